@@ -15,10 +15,10 @@ pub(super) async fn read(
 pub(super) async fn write(
     store: &dyn Store,
     put: Put<'_>,
-    operation: Operation,
+    operation_id: Operation,
 ) -> Result<Written<Vec<u8>>, StoreError> {
-    let written = store.commit(&[put], operation).await?.written();
-    written.ok_or_else(|| Verdict::Later.told(store.name(), "a lock holder has reserved the key"))
+    let written = store.commit(&[put], operation_id).await?.written();
+    written.ok_or_else(|| Verdict::Later.into_store_error(store.name(), "a lock holder has reserved the key"))
 }
 
 pub(super) async fn forget(store: &dyn Store, key: &str) -> Result<(), StoreError> {

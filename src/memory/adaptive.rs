@@ -34,29 +34,29 @@ const MAX_KEYS: usize = 10_000;
 
 /// The keys whose updates take the lock, each with its number of consecutive uncontended updates.
 #[derive(Debug, Default)]
-pub(super) struct Phases(Mutex<HashMap<String, u32>>);
+pub(super) struct LockedKeys(Mutex<HashMap<String, u32>>);
 
-impl Phases {
+impl LockedKeys {
     pub(super) fn is_locked(&self, key: &str) -> bool {
         self.keys().contains_key(key)
     }
 
     /// Makes the updates of `key` take the lock.
-    pub(super) fn lock(&self, key: &str) {
+    pub(super) fn insert(&self, key: &str) {
         let mut keys = self.keys();
         if keys.len() >= MAX_KEYS
-            && let Some(any) = keys.keys().next().cloned()
+            && let Some(evicted) = keys.keys().next().cloned()
         {
-            keys.remove(&any);
+            keys.remove(&evicted);
         }
         keys.insert(key.to_owned(), 0);
     }
 
     /// Counts a locked update. After enough uncontended ones, the key is updated optimistically again.
-    pub(super) fn note(&self, key: &str, calm: bool, rule: AdaptiveRule) {
+    pub(super) fn record_locked_update(&self, key: &str, uncontended: bool, rule: AdaptiveRule) {
         let mut keys = self.keys();
         let Some(streak) = keys.get_mut(key) else { return };
-        *streak = if calm { *streak + 1 } else { 0 };
+        *streak = if uncontended { *streak + 1 } else { 0 };
         if *streak >= rule.calm {
             keys.remove(key);
         }
@@ -72,27 +72,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_locked_until_it_has_been_calm_in_a_row() {
-        let (phases, rule) = (Phases::default(), AdaptiveRule { persist: 1, calm: 2 });
-        phases.note("k", true, rule);
-        assert!(!phases.is_locked("k"), "it begins optimistic");
-        phases.lock("k");
-        assert!(phases.is_locked("k") && !phases.is_locked("other"));
-        for calm in [true, false, true] {
-            phases.note("k", calm, rule);
-            assert!(phases.is_locked("k"), "not yet two in a row");
+    fn a_key_is_locked_until_enough_consecutive_updates_are_uncontended() {
+        let (locked_keys, rule) = (LockedKeys::default(), AdaptiveRule { persist: 1, calm: 2 });
+        locked_keys.record_locked_update("k", true, rule);
+        assert!(!locked_keys.is_locked("k"), "it begins optimistic");
+        locked_keys.insert("k");
+        assert!(locked_keys.is_locked("k") && !locked_keys.is_locked("other"));
+        for uncontended in [true, false, true] {
+            locked_keys.record_locked_update("k", uncontended, rule);
+            assert!(locked_keys.is_locked("k"), "not yet two in a row");
         }
-        phases.note("k", true, rule);
-        assert!(!phases.is_locked("k"));
+        locked_keys.record_locked_update("k", true, rule);
+        assert!(!locked_keys.is_locked("k"));
     }
 
     #[test]
-    fn no_more_keys_are_remembered_than_the_bound() {
-        let phases = Phases::default();
+    fn the_number_of_tracked_keys_is_bounded() {
+        let locked_keys = LockedKeys::default();
         for number in 0..=MAX_KEYS {
-            phases.lock(&number.to_string());
+            locked_keys.insert(&number.to_string());
         }
-        assert_eq!(phases.keys().len(), MAX_KEYS);
-        assert!(phases.is_locked(&MAX_KEYS.to_string()), "the newest is among them");
+        assert_eq!(locked_keys.keys().len(), MAX_KEYS);
+        assert!(locked_keys.is_locked(&MAX_KEYS.to_string()), "the newest is among them");
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use redfence_proto::memory::fencing::{Conditions, LockToken};
 
-use super::commit::Origin;
+use super::commit::ImportMetadata;
 use super::entry::micros;
 use super::error::invalid;
 use super::limits::MAX_TIME;
@@ -14,18 +14,18 @@ use super::{Action, BackendId, Embeddings, Expiry, Fence, MAX_EMBEDDINGS, Operat
 
 const MAX_RECEIPT_BYTES: usize = 1024;
 const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
-pub(super) struct Batch {
-    pub(super) steps: Vec<Step>,
-    pub(super) operation: Operation,
+pub(super) struct ValidatedCommit {
+    pub(super) puts: Vec<ValidatedPut>,
+    pub(super) operation_id: Operation,
     /// The lock back end that issued all fencing tokens in the commit.
     pub(super) backend: Option<BackendId>,
     /// The dimension of all embeddings.
     pub(super) dimension: Option<usize>,
 }
 
-pub(super) struct Step {
+pub(super) struct ValidatedPut {
     pub(super) key: String,
-    pub(super) kind: Kind,
+    pub(super) kind: PutKind,
     pub(super) value: Option<Vec<u8>>,
     pub(super) expected: Option<u64>,
     pub(super) fence: Option<Fence>,
@@ -36,18 +36,18 @@ pub(super) struct Step {
     pub(super) receipt: Vec<u8>,
     pub(super) stamped: bool,
     pub(super) yields: bool,
-    pub(super) origin: Origin,
+    pub(super) origin: ImportMetadata,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PutKind {
     Set,
     Remove,
     Check,
     Forget,
 }
 
-impl Kind {
+impl PutKind {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
@@ -58,49 +58,49 @@ impl Kind {
     }
 }
 
-impl Batch {
-    pub(super) fn new(puts: &[Put<'_>], operation: Operation) -> Result<Self, StoreError> {
-        let mut batch = Self { steps: Vec::new(), operation, backend: None, dimension: None };
+impl ValidatedCommit {
+    pub(super) fn new(puts: &[Put<'_>], operation_id: Operation) -> Result<Self, StoreError> {
+        let mut batch = Self { puts: Vec::new(), operation_id, backend: None, dimension: None };
         let mut keys = BTreeSet::new();
         for put in puts {
-            let step = Step::new(put, &mut batch.dimension)?;
+            let validated = ValidatedPut::new(put, &mut batch.dimension)?;
             if !keys.insert(put.key) {
                 return Err(invalid(format!("key {:?} appears twice in one commit", put.key)));
             }
-            if admit_backend(batch.backend.as_ref(), put.fence)? {
+            if check_backend(batch.backend.as_ref(), put.fence)? {
                 batch.backend = put.fence.map(|fence| BackendId::new(fence.backend.as_str()));
             }
-            batch.steps.push(step);
+            batch.puts.push(validated);
         }
         Ok(batch)
     }
 
     /// How many expired keys this commit reclaims: more than it can add.
     pub(super) const fn purge_limit(&self) -> usize {
-        self.steps.len() + 8
+        self.puts.len() + 8
     }
 
     /// The approximate size of the request.
     pub(super) fn bytes(&self) -> usize {
-        let size = |step: &Step| {
-            let floats: usize = step.embeddings.iter().flatten().map(Vec::len).sum();
-            200 + step.key.len() + step.value.as_ref().map_or(0, Vec::len) + 4 * floats
+        let size = |put: &ValidatedPut| {
+            let floats: usize = put.embeddings.iter().flatten().map(Vec::len).sum();
+            200 + put.key.len() + put.value.as_ref().map_or(0, Vec::len) + 4 * floats
         };
-        self.steps.iter().map(size).sum()
+        self.puts.iter().map(size).sum()
     }
 
     /// The time that a bulk write gets in addition to the store's timeout.
     pub(super) fn extra_time(&self) -> Duration {
-        Duration::from_secs((self.steps.len() / 200 + (self.bytes() >> 20)) as u64)
+        Duration::from_secs((self.puts.len() / 200 + (self.bytes() >> 20)) as u64)
     }
 }
 
-impl Step {
+impl ValidatedPut {
     pub(super) fn conditions(&self) -> Conditions<'_> {
         Conditions {
             fence: self.fence.as_ref().map(LockToken::from),
             expected: self.expected,
-            check_only: self.kind == Kind::Check,
+            check_only: self.kind == PutKind::Check,
             yields: self.yields,
         }
     }
@@ -109,27 +109,27 @@ impl Step {
     pub(super) fn new(put: &Put<'_>, dimension: &mut Option<usize>) -> Result<Self, StoreError> {
         let key = checked_key(put.key)?.to_owned();
         let (kind, value) = match put.action {
-            Action::Set(value) => (Kind::Set, checked_value(Some(value))?),
-            Action::Remove => (Kind::Remove, None),
-            Action::Check => (Kind::Check, None),
-            Action::Forget => (Kind::Forget, None),
+            Action::Set(value) => (PutKind::Set, checked_value(Some(value))?),
+            Action::Remove => (PutKind::Remove, None),
+            Action::Check => (PutKind::Check, None),
+            Action::Forget => (PutKind::Forget, None),
         };
         if put.receipt.len() > MAX_RECEIPT_BYTES {
             return Err(invalid(format!("a receipt can have at most {MAX_RECEIPT_BYTES} bytes")));
         }
         let embeddings = match put.embeddings {
-            _ if kind != Kind::Set => Some(Vec::new()),
+            _ if kind != PutKind::Set => Some(Vec::new()),
             Embeddings::Keep => None,
             Embeddings::Set(embeddings) => Some(checked_embeddings(embeddings, dimension)?.to_vec()),
         };
-        let expiry = if kind == Kind::Set { put.expiry } else { Expiry::Never };
+        let expiry = if kind == PutKind::Set { put.expiry } else { Expiry::Never };
         let (mut ttl, mut origin) = (None, put.origin);
         match expiry {
             Expiry::Never | Expiry::Keep => {}
-            Expiry::After(span) if span.is_zero() || span > MAX_TTL => {
+            Expiry::After(duration) if duration.is_zero() || duration > MAX_TTL => {
                 return Err(invalid("a value's TTL must be positive and at most 100 years"));
             }
-            Expiry::After(span) => ttl = Some(micros(span)),
+            Expiry::After(duration) => ttl = Some(micros(duration)),
             Expiry::At(time) => origin.expires = Some(time.duration_since(UNIX_EPOCH).map_or(0, micros)),
         }
         if [origin.created, origin.updated, origin.expires].iter().any(|time| *time >= Some(MAX_TIME)) {
@@ -171,7 +171,7 @@ fn checked_embeddings<'a>(
 
 /// Fails if the fence comes from another lock back end than `stored`, since their tokens are not comparable.
 /// Returns true if it is the first fence, whose back end the caller must record.
-fn admit_backend(stored: Option<&BackendId>, fence: Option<&Fence>) -> Result<bool, StoreError> {
+fn check_backend(stored: Option<&BackendId>, fence: Option<&Fence>) -> Result<bool, StoreError> {
     match (stored, fence) {
         (_, None) => Ok(false),
         (None, Some(_)) => Ok(true),

@@ -42,12 +42,12 @@ pub struct Put<'a> {
     pub stamped: bool,
     /// Whether the commit fails while a lock holder has [reserved](super::Fetch::reserving) the key.
     pub yields: bool,
-    pub(super) origin: Origin,
+    pub(super) origin: ImportMetadata,
 }
 
 /// Metadata that an import carries over from another store. Times are in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Origin {
+pub(super) struct ImportMetadata {
     /// A lower bound for the new version.
     pub(super) version: u64,
     pub(super) created: Option<i64>,
@@ -107,7 +107,7 @@ impl<'a> Put<'a> {
             receipt: &[],
             stamped: false,
             yields: false,
-            origin: Origin::default(),
+            origin: ImportMetadata::default(),
         }
     }
 
@@ -175,7 +175,7 @@ impl<'a> Put<'a> {
 
     #[doc(hidden)]
     pub const fn with_origin(self, (version, [created, updated, expires]): (u64, [Option<i64>; 3])) -> Self {
-        Self { origin: Origin { version, created, updated, expires }, ..self }
+        Self { origin: ImportMetadata { version, created, updated, expires }, ..self }
     }
 
     /// Sets the receipt.

@@ -42,6 +42,6 @@ fn check_file(path: &std::path::Path) -> Result<(), StoreError> {
     let probe = path.with_file_name(format!(".redfence-{:032x}", super::new_operation().0));
     std::fs::File::create_new(&probe).map(drop).and_then(|()| std::fs::remove_file(&probe)).map_err(|error| {
         let store = format!("sqlite:{}", path.display());
-        Verdict::Never.told(&store, format!("cannot create a file in its directory: {error}"))
+        Verdict::Never.into_store_error(&store, format!("cannot create a file in its directory: {error}"))
     })
 }

@@ -55,7 +55,7 @@ pub async fn export(
         loop {
             let page = store.search(&query).await?;
             for entry in &page.entries {
-                if let Some(import) = UnfinishedImport::at(&entry.key) {
+                if let Some(import) = UnfinishedImport::from_key(&entry.key) {
                     return Err(DumpError::Unfinished(import));
                 }
                 write_record(&mut out, entry)?;

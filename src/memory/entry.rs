@@ -36,7 +36,7 @@ pub struct Entry {
 impl Entry {
     /// An entry without metadata.
     pub fn new(key: impl Into<String>, value: Vec<u8>, version: u64) -> Self {
-        Head { version, ..Head::default() }.entry(key.into(), value)
+        Metadata { version, ..Metadata::default() }.entry(key.into(), value)
     }
 
     /// The entry's size, as counted towards a page's byte limit.
@@ -72,12 +72,12 @@ impl<'a> Fetch<'a> {
     }
 
     /// Reserves the key for the lock holder: the store refuses [yielding](super::Put::yielding) writes for
-    /// `span`, or until the next fenced write. Zero ends a reservation. This has an effect only if the read
-    /// has a fence that the store accepts.
+    /// `duration`, or until the next fenced write. Zero ends a reservation. This has an effect only if the
+    /// read has a fence that the store accepts.
     ///
     /// A reservation only helps a lock holder make progress; safety does not depend on it.
-    pub const fn reserving(self, span: Duration) -> Self {
-        Self { reserve: Some(span), renew: false, ..self }
+    pub const fn reserving(self, duration: Duration) -> Self {
+        Self { reserve: Some(duration), renew: false, ..self }
     }
 
     /// Like [`reserving`](Self::reserving), for a caller that does not use the value that is returned.
@@ -85,26 +85,26 @@ impl<'a> Fetch<'a> {
     /// A fenced read tells the store that the holder has seen the current value; see
     /// [`Put::under`](super::Put::under). A renewal does not. If the holder of another lock has written
     /// since this token last read or wrote the key, the renewal only reads, as if it had no fence.
-    pub const fn renewing(self, span: Duration) -> Self {
-        Self { reserve: Some(span), renew: true, ..self }
+    pub const fn renewing(self, duration: Duration) -> Self {
+        Self { reserve: Some(duration), renew: true, ..self }
     }
 
-    pub(super) fn reading(&self) -> Reading {
+    pub(super) fn read_mode(&self) -> Reading {
         match self.reserve.map(micros) {
             None => Reading::Plain,
-            Some(span) if self.renew => Reading::Renewing(span),
-            Some(span) => Reading::Reserving(span),
+            Some(duration) if self.renew => Reading::Renewing(duration),
+            Some(duration) => Reading::Reserving(duration),
         }
     }
 
     pub(super) fn is_renewal(&self) -> bool {
-        matches!(self.reading(), Reading::Renewing(_))
+        matches!(self.read_mode(), Reading::Renewing(_))
     }
 }
 
 /// A key's metadata as stored. Times are in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Head {
+pub(super) struct Metadata {
     pub(super) version: u64,
     pub(super) created: Option<i64>,
     pub(super) updated: Option<i64>,
@@ -112,14 +112,14 @@ pub(super) struct Head {
     pub(super) ttl: Option<i64>,
 }
 
-impl Head {
+impl Metadata {
     pub(super) fn is_expired(&self, now: i64) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
 
     pub(super) fn entry(self, key: String, value: Vec<u8>) -> Entry {
-        let span = |micros: i64| Duration::from_micros(micros.clamp(0, MAX_TIME).cast_unsigned());
-        let time = |micros: Option<i64>| micros.map(|micros| UNIX_EPOCH + span(micros));
+        let duration = |micros: i64| Duration::from_micros(micros.clamp(0, MAX_TIME).cast_unsigned());
+        let time = |micros: Option<i64>| micros.map(|micros| UNIX_EPOCH + duration(micros));
         Entry {
             key,
             value,
@@ -129,7 +129,7 @@ impl Head {
             created_at: time(self.created),
             updated_at: time(self.updated),
             expires_at: time(self.expires),
-            ttl: self.ttl.map(span),
+            ttl: self.ttl.map(duration),
         }
     }
 
@@ -154,8 +154,8 @@ impl Head {
     }
 }
 
-pub(super) fn micros(span: Duration) -> i64 {
-    i64::try_from(span.as_micros()).map_or(MAX_TIME, |micros| micros.min(MAX_TIME))
+pub(super) fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).map_or(MAX_TIME, |micros| micros.min(MAX_TIME))
 }
 
 /// This machine's wall clock, in microseconds.

@@ -6,7 +6,11 @@ use super::StoreError;
 pub(super) use crate::backend::fault::{Verdict, in_full};
 
 impl Verdict {
-    pub(super) fn told(self, store: &str, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
+    pub(super) fn into_store_error(
+        self,
+        store: &str,
+        source: impl Into<Box<dyn Error + Send + Sync>>,
+    ) -> StoreError {
         let (store, source) = (store.to_owned(), source.into());
         match self {
             Self::Later => StoreError::Unavailable { store, source },

@@ -13,10 +13,10 @@ use super::{Committed, Expiry, Operation, Put, RESERVED, Store, StoreError, chec
 use crate::proto::FencingToken;
 
 /// The namespace of all digests. Never change it: stores remember them.
-const NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
+const DIGEST_NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
 
 /// No key reaches this version, so a write that expects it is never applied: it is a replay or a conflict.
-const UNREACHABLE: u64 = i64::MAX as u64;
+const UNREACHABLE_VERSION: u64 = i64::MAX as u64;
 
 /// A caller's name for one write, with a digest of the request.
 ///
@@ -66,8 +66,8 @@ impl Idempotency {
     /// Creates the idempotency key `name`. `request` is any description of the write that stays the
     /// same when it is resent.
     pub fn new(name: impl AsRef<[u8]>, request: impl AsRef<[u8]>) -> Self {
-        let request = Uuid::new_v5(&NAMESPACE, request.as_ref());
-        Self { name: Uuid::new_v5(&NAMESPACE, name.as_ref()), request, attempt: request }
+        let request = Uuid::new_v5(&DIGEST_NAMESPACE, request.as_ref());
+        Self { name: Uuid::new_v5(&DIGEST_NAMESPACE, name.as_ref()), request, attempt: request }
     }
 
     /// Distinguishes attempts at one request, such as those under different leases, so that
@@ -95,15 +95,17 @@ impl Idempotency {
         metadata: Option<Put<'_>>,
     ) -> Result<KeyedWrite, StoreError> {
         if !store.capabilities().transactions {
-            return Ok(self.interpret(store.commit(&[put], self.operation()).await?));
+            return Ok(self.interpret(store.commit(&[put], self.operation_id()).await?));
         }
         let digest = self.request.as_bytes();
-        let (row, mut expected) = (self.receipt_key(put.key), 0);
+        let (receipt_key, mut expected) = (self.receipt_key(put.key), 0);
         loop {
-            let puts = [Some(retained(&row, &[], expected)), metadata, Some(put)];
+            let puts = [Some(receipt_put(&receipt_key, &[], expected)), metadata, Some(put)];
             let puts: Vec<_> = puts.into_iter().flatten().map(|put| put.receipt(digest).stamped()).collect();
-            match store.commit(&puts, self.operation()).await? {
-                Committed::Conflict { index: 0, value: Some(list), .. } if self.is_among(&list) => {
+            match store.commit(&puts, self.operation_id()).await? {
+                Committed::Conflict { index: 0, value: Some(cancelled), .. }
+                    if self.is_cancelled(&cancelled) =>
+                {
                     return Ok(KeyedWrite::Cancelled);
                 }
                 Committed::Conflict { index: 0, version, .. } => expected = version,
@@ -121,7 +123,7 @@ impl Idempotency {
     /// # Errors
     /// [`StoreError`].
     pub async fn recall(&self, store: &dyn Store, key: &str) -> Result<Option<KeyedWrite>, StoreError> {
-        let found = self.probe(store, key).await?;
+        let found = self.find_earlier_write(store, key).await?;
         Ok(matches!(found, Committed::Applied { .. }).then(|| self.interpret(found)))
     }
 
@@ -131,42 +133,45 @@ impl Idempotency {
     /// # Errors
     /// [`StoreError`].
     pub async fn cancel(&self, store: &dyn Store, key: &str) -> Result<Option<KeyedWrite>, StoreError> {
-        let row = self.receipt_key(key);
+        let receipt_key = self.receipt_key(key);
         loop {
-            let (version, mut list) = match self.probe(store, key).await? {
+            let (version, mut cancelled) = match self.find_earlier_write(store, key).await? {
                 Committed::Conflict { version, value, .. } => (version, value.unwrap_or_default()),
                 applied => return Ok(Some(self.interpret(applied))),
             };
-            if !store.capabilities().transactions || self.is_among(&list) {
+            if !store.capabilities().transactions || self.is_cancelled(&cancelled) {
                 return Ok(None);
             }
-            list.extend(self.attempt.as_bytes());
+            cancelled.extend(self.attempt.as_bytes());
             if let Committed::Applied { .. } =
-                store.commit(&[retained(&row, &list, version)], new_operation()).await?
+                store.commit(&[receipt_put(&receipt_key, &cancelled, version)], new_operation()).await?
             {
                 return Ok(None);
             }
         }
     }
 
-    pub(super) fn operation(&self) -> Operation {
+    pub(super) fn operation_id(&self) -> Operation {
         Operation(self.name.as_u128())
     }
 
     /// Returns the earlier result if the write was applied, or else a conflict that carries the receipt's
     /// value.
-    async fn probe(&self, store: &dyn Store, key: &str) -> Result<Committed, StoreError> {
-        let row = self.receipt_key(checked_key(key)?);
-        let puts = [Put::remove(&row).expecting(UNREACHABLE), Put::remove(key).expecting(UNREACHABLE)];
+    async fn find_earlier_write(&self, store: &dyn Store, key: &str) -> Result<Committed, StoreError> {
+        let receipt_key = self.receipt_key(checked_key(key)?);
+        let puts = [
+            Put::remove(&receipt_key).expecting(UNREACHABLE_VERSION),
+            Put::remove(key).expecting(UNREACHABLE_VERSION),
+        ];
         let puts = if store.capabilities().transactions { &puts[..] } else { &puts[1..] };
-        store.commit(puts, self.operation()).await
+        store.commit(puts, self.operation_id()).await
     }
 
     fn receipt_key(&self, key: &str) -> String {
         format!("{RESERVED}writes/{}", Uuid::new_v5(&self.name, key.as_bytes()).simple())
     }
 
-    fn is_among(&self, cancelled: &[u8]) -> bool {
+    fn is_cancelled(&self, cancelled: &[u8]) -> bool {
         cancelled.as_chunks().0.contains(self.attempt.as_bytes())
     }
 
@@ -198,6 +203,6 @@ impl KeyedWrite {
     }
 }
 
-fn retained<'a>(row: &'a str, cancelled: &'a [u8], expected: u64) -> Put<'a> {
-    Put::set(row, cancelled).expecting(expected).expiry(Expiry::After(Idempotency::RETENTION))
+fn receipt_put<'a>(receipt_key: &'a str, cancelled: &'a [u8], expected: u64) -> Put<'a> {
+    Put::set(receipt_key, cancelled).expecting(expected).expiry(Expiry::After(Idempotency::RETENTION))
 }

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use async_trait::async_trait;
 use redfence_proto::memory::fencing::Mark;
 
-use super::batch::Batch;
-use super::entry::{Head, now};
+use super::batch::ValidatedCommit;
+use super::entry::{Metadata, now};
 use super::key_range::KeyRange;
 use super::search::Pager;
 use super::tables::{self, Tables};
@@ -21,55 +21,55 @@ use super::{
 /// A store in this process's memory, without persistence. Clones share the same values.
 #[derive(Clone, Default)]
 pub struct InProcessStore {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<InProcessTables>>,
 }
 
 /// Omits the values, which may be large or secret.
 impl fmt::Debug for InProcessStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("InProcessStore").field("keys", &self.state().guards.len()).finish()
+        f.debug_struct("InProcessStore").field("keys", &self.state().key_states.len()).finish()
     }
 }
 
 #[derive(Default)]
-struct State {
+struct InProcessTables {
     backend: Option<BackendId>,
-    /// Separate from `guards`, so that listings do not visit removed keys.
-    values: BTreeMap<String, Stored>,
-    guards: BTreeMap<String, Guard>,
-    deadlines: BTreeSet<(i64, String)>,
-    /// The keys that remember operations, each with its [`Guard::oldest`].
-    histories: BTreeSet<(i64, String)>,
+    /// Separate from `key_states`, so that listings do not visit removed keys.
+    values: BTreeMap<String, StoredValue>,
+    key_states: BTreeMap<String, KeyState>,
+    value_expiry: BTreeSet<(i64, String)>,
+    /// The keys that remember operations, each with its [`KeyState::oldest_recorded_at`].
+    history_expiry: BTreeSet<(i64, String)>,
     embedding_count: usize,
     dimension: usize,
 }
 
-struct Stored {
-    head: Head,
+struct StoredValue {
+    metadata: Metadata,
     value: Vec<u8>,
     embeddings: Vec<Vec<f32>>,
 }
 
 /// The part of a key that outlives its value.
 #[derive(Default)]
-struct Guard {
+struct KeyState {
     version: u64,
-    marks: Vec<Mark>,
+    recorded_tokens: Vec<Mark>,
     reserved_until: Option<i64>,
-    applied: VecDeque<Applied>,
+    applied: VecDeque<AppliedWrite>,
     /// No operation in `applied` was recorded before this time.
-    oldest: i64,
+    oldest_recorded_at: i64,
 }
 
-struct Applied {
-    operation: Operation,
+struct AppliedWrite {
+    operation_id: Operation,
     version: u64,
     receipt: Vec<u8>,
-    recorded: i64,
+    recorded_at: i64,
 }
 
 impl InProcessStore {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, InProcessTables> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -100,18 +100,18 @@ impl Store for InProcessStore {
         tables::fetch(&mut *self.state(), checked_key(key)?, options, now())
     }
 
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let batch = Batch::new(puts, operation)?;
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let batch = ValidatedCommit::new(puts, operation_id)?;
         tables::commit(&mut *self.state(), batch, now())
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
         let range = KeyRange::new(prefix, after, None);
-        Ok(self.state().live(range).take(limit).map(|(key, _)| key.clone()).collect())
+        Ok(self.state().unexpired(range).take(limit).map(|(key, _)| key.clone()).collect())
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
-        Ok(self.state().live(KeyRange::new(prefix, None, None)).count() as u64)
+        Ok(self.state().unexpired(KeyRange::new(prefix, None, None)).count() as u64)
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
@@ -122,11 +122,16 @@ impl Store for InProcessStore {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
         let (mut state, now) = (self.state(), now());
         for key in keys {
-            let head = state.head(key)?;
-            if let Some(ttl) = head.ttl.filter(|_| !head.is_expired(now))
-                && let Some(Stored { value, embeddings, .. }) = state.take(key)
+            let metadata = state.metadata(key)?;
+            if let Some(ttl) = metadata.ttl.filter(|_| !metadata.is_expired(now))
+                && let Some(StoredValue { value, embeddings, .. }) = state.take(key)
             {
-                state.put(key, Head { expires: Some(now + ttl), ..head }, Some(value), Some(embeddings))?;
+                state.put(
+                    key,
+                    Metadata { expires: Some(now + ttl), ..metadata },
+                    Some(value),
+                    Some(embeddings),
+                )?;
             }
         }
         Ok(())
@@ -157,26 +162,26 @@ impl Store for InProcessStore {
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
         let mut state = self.state();
         if tables::change_backend(&mut *state, from, to)? {
-            state.guards.values_mut().for_each(|guard| guard.marks.clear());
+            state.key_states.values_mut().for_each(|key_state| key_state.recorded_tokens.clear());
         }
         Ok(())
     }
 }
 
-impl State {
-    fn guard(&mut self, key: &str) -> &mut Guard {
-        self.guards.entry(key.to_owned()).or_default()
+impl InProcessTables {
+    fn key_state(&mut self, key: &str) -> &mut KeyState {
+        self.key_states.entry(key.to_owned()).or_default()
     }
 
-    fn live(&self, range: KeyRange) -> impl Iterator<Item = (&String, &Stored)> {
+    fn unexpired(&self, range: KeyRange) -> impl Iterator<Item = (&String, &StoredValue)> {
         let now = now();
-        self.values.range(range.from..range.to).filter(move |(_, stored)| !stored.head.is_expired(now))
+        self.values.range(range.from..range.to).filter(move |(_, stored)| !stored.metadata.is_expired(now))
     }
 
-    fn take(&mut self, key: &str) -> Option<Stored> {
+    fn take(&mut self, key: &str) -> Option<StoredValue> {
         let (key, stored) = self.values.remove_entry(key)?;
-        if let Some(expires) = stored.head.expires {
-            self.deadlines.remove(&(expires, key));
+        if let Some(expires) = stored.metadata.expires {
+            self.value_expiry.remove(&(expires, key));
         }
         self.embedding_count -= stored.embeddings.len();
         Some(stored)
@@ -184,12 +189,13 @@ impl State {
 
     fn search(&self, query: &Query) -> Result<Page, StoreError> {
         let matcher = query.matcher()?;
-        let found = self.live(query.range()).filter(|(key, stored)| matcher.matches(key, &stored.value));
+        let found = self.unexpired(query.range()).filter(|(key, stored)| matcher.matches(key, &stored.value));
         let mut hits: Vec<_> = match &query.near {
             Some(near) => {
                 tables::check_dimension(self, near.len())?;
-                let best =
-                    |stored: &Stored| stored.embeddings.iter().map(|own| cosine(own, near)).reduce(f64::max);
+                let best = |stored: &StoredValue| {
+                    stored.embeddings.iter().map(|embedding| cosine(embedding, near)).reduce(f64::max)
+                };
                 let scored = found.map(|(key, stored)| (best(stored), key, stored));
                 scored.filter(|(score, ..)| score.is_some() || query.unembedded).collect()
             }
@@ -203,7 +209,7 @@ impl State {
         if query.near.is_some() {
             hits.sort_by(|(a, ..), (b, ..)| b.partial_cmp(a).unwrap_or(Ordering::Equal));
         } else if query.newest_first {
-            hits.sort_by_key(|(.., stored)| std::cmp::Reverse(stored.head.updated));
+            hits.sort_by_key(|(.., stored)| std::cmp::Reverse(stored.metadata.updated));
         }
         let mut pager = Pager::new(query);
         for (score, key, stored) in hits.into_iter().skip(query.offset) {
@@ -211,7 +217,7 @@ impl State {
             if !pager.push(Entry {
                 score,
                 embeddings,
-                ..stored.head.entry(key.clone(), stored.value.clone())
+                ..stored.metadata.entry(key.clone(), stored.value.clone())
             }) {
                 break;
             }
@@ -220,7 +226,7 @@ impl State {
     }
 }
 
-impl Tables for State {
+impl Tables for InProcessTables {
     type Error = StoreError;
     #[cfg(feature = "metrics")]
     const NAME: &str = "in-process";
@@ -239,113 +245,120 @@ impl Tables for State {
     }
 
     fn expired(&self, now: i64, limit: usize) -> Result<Vec<String>, StoreError> {
-        let due = self.deadlines.iter().take_while(|(expires, _)| *expires <= now);
+        let due = self.value_expiry.iter().take_while(|(expires, _)| *expires <= now);
         Ok(due.take(limit).map(|(_, key)| key.clone()).collect())
     }
 
-    fn head(&self, key: &str) -> Result<Head, StoreError> {
+    fn metadata(&self, key: &str) -> Result<Metadata, StoreError> {
         Ok(match self.values.get(key) {
-            Some(stored) => stored.head,
-            None => {
-                Head { version: self.guards.get(key).map_or(0, |guard| guard.version), ..Head::default() }
-            }
+            Some(stored) => stored.metadata,
+            None => Metadata {
+                version: self.key_states.get(key).map_or(0, |key_state| key_state.version),
+                ..Metadata::default()
+            },
         })
     }
 
-    fn look(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, StoreError> {
+    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, StoreError> {
         let stored = self.values.get(key);
         let embeddings = stored.filter(|_| embeddings).map(|stored| stored.embeddings.clone());
         let value = stored.map(|stored| stored.value.clone());
-        Ok(self.head(key)?.read(key, value, embeddings.unwrap_or_default(), now))
+        Ok(self.metadata(key)?.read(key, value, embeddings.unwrap_or_default(), now))
     }
 
     fn put(
         &mut self,
         key: &str,
-        head: Head,
+        metadata: Metadata,
         value: Option<Vec<u8>>,
         embeddings: Option<Vec<Vec<f32>>>,
     ) -> Result<(), StoreError> {
         let old = self.take(key);
-        self.guard(key).version = head.version;
+        self.key_state(key).version = metadata.version;
         let Some(value) = value else { return Ok(()) };
         let embeddings = embeddings.or(old.map(|old| old.embeddings)).unwrap_or_default();
         self.embedding_count += embeddings.len();
         self.dimension = embeddings.first().map_or(self.dimension, Vec::len);
-        self.deadlines.extend(head.expires.map(|expires| (expires, key.to_owned())));
-        self.values.insert(key.to_owned(), Stored { head, value, embeddings });
+        self.value_expiry.extend(metadata.expires.map(|expires| (expires, key.to_owned())));
+        self.values.insert(key.to_owned(), StoredValue { metadata, value, embeddings });
         Ok(())
     }
 
     fn forget(&mut self, key: &str) -> Result<(), StoreError> {
         self.take(key);
-        if let Some((key, guard)) = self.guards.remove_entry(key) {
-            self.histories.remove(&(guard.oldest, key));
+        if let Some((key, key_state)) = self.key_states.remove_entry(key) {
+            self.history_expiry.remove(&(key_state.oldest_recorded_at, key));
         }
         Ok(())
     }
 
-    fn marks(&self, key: &str) -> Result<Vec<Mark>, StoreError> {
-        Ok(self.guards.get(key).map(|guard| guard.marks.clone()).unwrap_or_default())
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, StoreError> {
+        Ok(self.key_states.get(key).map(|key_state| key_state.recorded_tokens.clone()).unwrap_or_default())
     }
 
-    fn set_mark(&mut self, key: &str, mark: Mark) -> Result<(), StoreError> {
-        let marks = &mut self.guard(key).marks;
-        marks.retain(|old| old.lock != mark.lock);
-        marks.push(mark);
+    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), StoreError> {
+        let recorded_tokens = &mut self.key_state(key).recorded_tokens;
+        recorded_tokens.retain(|old| old.lock != mark.lock);
+        recorded_tokens.push(mark);
         Ok(())
     }
 
     fn reserved_until(&self, key: &str) -> Result<Option<i64>, StoreError> {
-        Ok(self.guards.get(key).and_then(|guard| guard.reserved_until))
+        Ok(self.key_states.get(key).and_then(|key_state| key_state.reserved_until))
     }
 
     fn reserve(&mut self, key: &str, until: Option<i64>) -> Result<(), StoreError> {
-        self.guard(key).reserved_until = until;
+        self.key_state(key).reserved_until = until;
         Ok(())
     }
 
-    fn applied(&self, key: &str, operation: Operation) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
-        let found = self
-            .guards
-            .get(key)
-            .and_then(|guard| guard.applied.iter().find(|done| done.operation == operation));
-        Ok(found.map(|done| (done.version, done.receipt.clone())))
+    fn find_operation(
+        &self,
+        key: &str,
+        operation_id: Operation,
+    ) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
+        let found = self.key_states.get(key).and_then(|key_state| {
+            key_state.applied.iter().find(|applied| applied.operation_id == operation_id)
+        });
+        Ok(found.map(|applied| (applied.version, applied.receipt.clone())))
     }
 
-    fn record(
+    fn record_operation(
         &mut self,
         key: &str,
-        operation: Operation,
+        operation_id: Operation,
         version: u64,
         receipt: Vec<u8>,
         now: i64,
     ) -> Result<(), StoreError> {
-        let guard = self.guards.entry(key.to_owned()).or_default();
-        if guard.applied.is_empty() {
-            guard.oldest = now;
-            self.histories.insert((now, key.to_owned()));
-        } else if guard.applied.len() == REMEMBERED {
-            guard.applied.pop_front();
+        let key_state = self.key_states.entry(key.to_owned()).or_default();
+        if key_state.applied.is_empty() {
+            key_state.oldest_recorded_at = now;
+            self.history_expiry.insert((now, key.to_owned()));
+        } else if key_state.applied.len() == REMEMBERED {
+            key_state.applied.pop_front();
         }
-        guard.applied.push_back(Applied { operation, version, receipt, recorded: now });
+        key_state.applied.push_back(AppliedWrite { operation_id, version, receipt, recorded_at: now });
         Ok(())
     }
 
     fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, StoreError> {
-        let (horizon, mut dropped) = (tables::history_horizon(now), 0);
+        let (cutoff, mut dropped) = (tables::history_cutoff(now), 0);
         while dropped < limit
-            && self.histories.first().is_some_and(|(oldest, _)| *oldest <= horizon)
-            && let Some((_, key)) = self.histories.pop_first()
+            && self
+                .history_expiry
+                .first()
+                .is_some_and(|(oldest_recorded_at, _)| *oldest_recorded_at <= cutoff)
+            && let Some((_, key)) = self.history_expiry.pop_first()
         {
-            let guard = self.guard(&key);
-            let old = guard.applied.iter().take_while(|done| done.recorded <= horizon).count();
-            guard.applied.drain(..old);
-            guard.applied.shrink_to(2 * guard.applied.len());
+            let key_state = self.key_state(&key);
+            let old = key_state.applied.iter().take_while(|applied| applied.recorded_at <= cutoff).count();
+            key_state.applied.drain(..old);
+            key_state.applied.shrink_to(2 * key_state.applied.len());
             dropped += old;
-            if let Some(oldest) = guard.applied.front().map(|done| done.recorded) {
-                guard.oldest = oldest;
-                self.histories.insert((oldest, key));
+            if let Some(oldest_recorded_at) = key_state.applied.front().map(|applied| applied.recorded_at) {
+                key_state.oldest_recorded_at = oldest_recorded_at;
+                self.history_expiry.insert((oldest_recorded_at, key));
             }
         }
         Ok(dropped)
@@ -372,9 +385,10 @@ mod tests {
 
     #[test]
     fn operations_expire_with_age_and_versions_remain() {
-        let (mut state, hour) = (State::default(), micros(REMEMBERED_FOR));
-        let mut commit = |put, operation, now| {
-            tables::commit(&mut state, Batch::new(&[put], Operation(operation)).unwrap(), now).unwrap()
+        let (mut state, hour) = (InProcessTables::default(), micros(REMEMBERED_FOR));
+        let mut commit = |put, operation_id, now| {
+            tables::commit(&mut state, ValidatedCommit::new(&[put], Operation(operation_id)).unwrap(), now)
+                .unwrap()
         };
         let remembered = |committed| matches!(committed, Committed::Applied { replayed: true, .. });
         commit(Put::set("idle", b""), 1, 0);
@@ -388,7 +402,7 @@ mod tests {
         assert!(!remembered(commit(Put::check("removed"), 2, hour)));
         let late = commit(Put::remove("removed").expecting(1), 3, hour + 10);
         assert_eq!(late, Committed::Conflict { index: 0, version: 2, value: None });
-        assert!(state.histories.is_empty());
-        assert!(state.guards.values().all(|guard| guard.applied.capacity() == 0));
+        assert!(state.history_expiry.is_empty());
+        assert!(state.key_states.values().all(|key_state| key_state.applied.capacity() == 0));
     }
 }

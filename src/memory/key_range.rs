@@ -32,24 +32,24 @@ impl KeyRange {
             Some(after) if after >= prefix => format!("{after}\u{1}"),
             _ => prefix.to_owned(),
         };
-        let end = behind_prefix(prefix).unwrap_or_else(|| match is_reserved(prefix) {
+        let end = prefix_end(prefix).unwrap_or_else(|| match is_reserved(prefix) {
             true => RESERVED.repeat(MAX_RESERVED_KEY_BYTES / RESERVED.len() + 1),
             false => RESERVED.to_owned(),
         });
-        let to = without_zero(before.map_or(end.as_str(), |before| before.min(&end)));
-        Self { from: without_zero(&from).min(to.clone()), to }
+        let to = bound_without_nul(before.map_or(end.as_str(), |before| before.min(&end)));
+        Self { from: bound_without_nul(&from).min(to.clone()), to }
     }
 }
 
 /// An equivalent bound, given that no key contains a zero byte.
-fn without_zero(bound: &str) -> String {
+fn bound_without_nul(bound: &str) -> String {
     bound.split_once('\0').map_or_else(|| bound.to_owned(), |(start, _)| format!("{start}\u{1}"))
 }
 
 /// The smallest string that sorts after all strings that start with `prefix`, if there is one.
 ///
 /// UTF-8 sorts by code point, so this is the prefix with its last character incremented.
-fn behind_prefix(prefix: &str) -> Option<String> {
+fn prefix_end(prefix: &str) -> Option<String> {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
         // A range of `char` skips the surrogates.
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_behind_a_prefix_is_behind_all_that_begin_with_it_and_no_further() {
-        let end = |prefix| behind_prefix(prefix);
+    fn prefix_end_is_the_smallest_string_after_all_with_the_prefix() {
+        let end = |prefix| prefix_end(prefix);
         assert_eq!(end("a"), Some("b".into()));
         assert_eq!(end("a%"), Some("a&".into()));
         assert_eq!(end("ä\u{d7ff}"), Some("ä\u{e000}".into()));

@@ -80,9 +80,9 @@ impl StoreOptions {
         Self { existing_only: true, ..self }
     }
 
-    /// Whether a store whose schema is the outdated version `found` may be changed.
-    pub(super) fn permit_migration(&self, store: &str, found: i64) -> Result<(), StoreError> {
-        match found {
+    /// Whether a store whose schema is the outdated version `schema_version` may be changed.
+    pub(super) fn check_migration_allowed(&self, store: &str, schema_version: i64) -> Result<(), StoreError> {
+        match schema_version {
             _ if !self.existing_only => Ok(()),
             0 => Err(StoreError::NotCreated { store: store.to_owned() }),
             _ => Err(StoreError::NotMigrated { store: store.to_owned() }),

@@ -6,8 +6,8 @@ mod json;
 mod lease;
 mod log;
 mod outcome;
-mod patience;
 mod queues;
+mod resend_budget;
 mod strategy;
 mod update;
 mod warnings;
@@ -16,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::adaptive::{AdaptiveRule, Phases};
+use super::adaptive::{AdaptiveRule, LockedKeys};
 use super::{Operation, Read, Store, StoreError};
 use crate::lock::DistributedLock;
 use crate::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
@@ -24,14 +24,14 @@ use crate::proto::retry::Backoff;
 pub use edit::{Edit, Revision};
 pub use json::JsonValue;
 pub use outcome::{UpdateError, Updated};
-pub(super) use patience::Patience;
-use queues::Queues;
+use queues::UpdateQueues;
+pub(super) use resend_budget::ResendBudget;
 pub use strategy::Strategy;
-use warnings::Warnings;
+use warnings::WarningLimiter;
 
 /// Bounds on one update.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Limits {
+pub(super) struct UpdateLimits {
     pub(super) max_attempts: u32,
     pub(super) resends: u32,
     pub(super) lock_timeout: Duration,
@@ -55,13 +55,13 @@ pub struct SharedMemory {
     store: Arc<dyn Store>,
     locks: Option<DistributedLock>,
     /// The name of the lock that guards all keys. If `None`, each key has its own lock.
-    resource: Option<Arc<str>>,
-    pub(super) limits: Limits,
-    phases: Arc<Phases>,
+    lock_name: Option<Arc<str>>,
+    pub(super) limits: UpdateLimits,
+    locked_keys: Arc<LockedKeys>,
     /// Shared by the clones that have the same store, locks and clock.
-    queues: Arc<Queues>,
-    pub(super) recipes: Arc<super::recipes::Local>,
-    warnings: Arc<Warnings>,
+    queues: Arc<UpdateQueues>,
+    pub(super) recipes: Arc<super::recipes::LocalRecipeState>,
+    warnings: Arc<WarningLimiter>,
     pub(super) clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
 }
@@ -80,7 +80,7 @@ impl SharedMemory {
 
     /// Like [`new`](Self::new), for a store that is also used elsewhere.
     pub fn shared(store: Arc<dyn Store>) -> Self {
-        let limits = Limits {
+        let limits = UpdateLimits {
             max_attempts: 100,
             resends: 8,
             lock_timeout: Duration::from_secs(60),
@@ -88,13 +88,13 @@ impl SharedMemory {
             rule: AdaptiveRule::default(),
         };
         let (clock, entropy) = (Arc::new(SystemClock::default()), Arc::new(SystemEntropy::default()));
-        let (phases, warnings) = (Arc::default(), Arc::default());
+        let (locked_keys, warnings) = (Arc::default(), Arc::default());
         Self {
             store,
             locks: None,
-            resource: None,
+            lock_name: None,
             limits,
-            phases,
+            locked_keys,
             queues: Arc::default(),
             recipes: Arc::default(),
             warnings,
@@ -112,8 +112,8 @@ impl SharedMemory {
 
     /// Guards all keys with the one lock of this name, instead of one lock for each key. Locked updates
     /// of different keys then wait for each other.
-    pub fn one_lock(mut self, resource: &str) -> Self {
-        (self.resource, self.queues) = (Some(Arc::from(resource)), Arc::default());
+    pub fn one_lock(mut self, lock_name: &str) -> Self {
+        (self.lock_name, self.queues) = (Some(Arc::from(lock_name)), Arc::default());
         self
     }
 
@@ -167,7 +167,7 @@ impl SharedMemory {
     }
 
     /// A random number in `0..1`.
-    pub(super) fn chance(&self) -> f64 {
+    pub(super) fn random_fraction(&self) -> f64 {
         self.entropy.chance()
     }
 
@@ -187,7 +187,7 @@ impl SharedMemory {
 
     /// Whether [`Strategy::Adaptive`] currently takes the lock for this key.
     pub fn takes_lock(&self, key: &str) -> bool {
-        self.phases.is_locked(key)
+        self.locked_keys.is_locked(key)
     }
 
     /// Whether an update with this strategy would now begin by acquiring the lock.

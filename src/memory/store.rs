@@ -18,7 +18,7 @@ use super::{
 const KEYS_PER_REQUEST: usize = 1000;
 
 /// Appended to the back end's name during [`reset_tokens`].
-const RESETTING: &str = "+interrupted-reset-tokens";
+const RESET_SUFFIX: &str = "+interrupted-reset-tokens";
 
 /// A key-value store that checks fencing tokens, versions and operation IDs, as
 /// [`Guarded`](super::Guarded) specifies.
@@ -123,7 +123,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Applies all of `puts` or none. Their keys must be distinct.
     ///
-    /// If any of the keys [remembers](super::REMEMBERED) `operation`, the commit is a replay and does
+    /// If any of the keys [remembers](super::REMEMBERED) `operation_id`, the commit is a replay and does
     /// nothing. Otherwise the store checks all fences, then all versions, then all reservations.
     /// Checks and forgets do not record the operation.
     ///
@@ -133,8 +133,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// As [`write`](Self::write); [`StoreError::Invalid`], [`StoreError::Embedding`] and
     /// [`StoreError::Dimension`] for bad input; [`StoreError::Unsupported`].
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        default_commit(self, puts, operation).await
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        default_commit(self, puts, operation_id).await
     }
 
     /// Returns a page of matching entries. The default reads them one by one.
@@ -230,8 +230,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 /// interruption, a second call recognizes the temporary name and completes the reset.
 async fn default_reset_tokens<S: Store + ?Sized>(store: &S) -> Result<(), StoreError> {
     let Some(stored) = store.backend().await? else { return Ok(()) };
-    let name = stored.as_str().strip_suffix(RESETTING).unwrap_or(stored.as_str());
-    let (backend, temporary) = (BackendId::new(name), BackendId::new(format!("{name}{RESETTING}")));
+    let name = stored.as_str().strip_suffix(RESET_SUFFIX).unwrap_or(stored.as_str());
+    let (backend, temporary) = (BackendId::new(name), BackendId::new(format!("{name}{RESET_SUFFIX}")));
     store.change_backend(&backend, &temporary).await?;
     store.change_backend(&temporary, &backend).await
 }
@@ -249,7 +249,7 @@ async fn default_fetch<S: Store + ?Sized>(
 async fn default_commit<S: Store + ?Sized>(
     store: &S,
     puts: &[Put<'_>],
-    operation: Operation,
+    operation_id: Operation,
 ) -> Result<Committed, StoreError> {
     let (put, value) = match puts {
         [] => return Ok(Committed::fresh(Vec::new())),
@@ -262,7 +262,7 @@ async fn default_commit<S: Store + ?Sized>(
     {
         return Err(unsupported(store.name(), "this store does not support embeddings or expiry"));
     }
-    let change = Change { value, fence: put.fence, expected: put.expected, operation };
+    let change = Change { value, fence: put.fence, expected: put.expected, operation: operation_id };
     Ok(match store.write(put.key, change).await? {
         Written::Applied { version } => Committed::fresh(vec![version]),
         Written::Conflict { value, version } => Committed::Conflict { index: 0, version, value: Some(value) },
@@ -277,9 +277,9 @@ async fn default_search<S: Store + ?Sized>(store: &S, query: &Query) -> Result<P
     }
     let (mut pager, mut after, end) = (Pager::new(query), query.after.clone(), query.range().to);
     let options = Fetch { embeddings: query.embeddings, ..Fetch::default() };
-    let wanted = query.limit.min(KEYS_PER_REQUEST) + 1;
+    let page_size = query.limit.min(KEYS_PER_REQUEST) + 1;
     loop {
-        let mut keys = store.keys(&query.prefix, after.as_deref(), wanted).await?;
+        let mut keys = store.keys(&query.prefix, after.as_deref(), page_size).await?;
         keys.retain(|key| *key < end);
         for key in &keys {
             if let Read::Value { value, .. } = store.fetch(key, options).await?
@@ -288,7 +288,7 @@ async fn default_search<S: Store + ?Sized>(store: &S, query: &Query) -> Result<P
                 return Ok(pager.page);
             }
         }
-        if keys.len() < wanted {
+        if keys.len() < page_size {
             return Ok(pager.page);
         }
         after = keys.pop();
@@ -324,8 +324,8 @@ async fn default_count_unembedded<S: Store + ?Sized>(store: &S, prefix: &str) ->
 pub(super) async fn search_by_scan<S: Store + ?Sized>(store: &S, query: &Query) -> Result<Page, StoreError> {
     let matcher = query.matcher()?;
     if query.near.is_some() {
-        let what = "this store cannot search by vector; use SQLite, or PostgreSQL with pgvector";
-        return Err(unsupported(store.name(), what));
+        let problem = "this store cannot search by vector; use SQLite, or PostgreSQL with pgvector";
+        return Err(unsupported(store.name(), problem));
     }
     let mut listing = Query {
         after: query.after.clone(),

@@ -6,12 +6,12 @@
 use redfence_proto::memory::REMEMBERED_FOR;
 use redfence_proto::memory::fencing::{self, Fencing, Mark, Participant, Refusal};
 
-use super::batch::{Batch, Kind, Step};
-use super::entry::{Head, micros};
+use super::batch::{PutKind, ValidatedCommit, ValidatedPut};
+use super::entry::{Metadata, micros};
 use super::{BackendId, Committed, Entry, Fetch, Operation, Read, StoreError, is_reserved};
 
 /// How many expired operation IDs a commit drops, in addition to one for each of its puts.
-const HISTORY_PER_COMMIT: usize = 64;
+const EXTRA_IDS_PURGED_PER_COMMIT: usize = 64;
 
 /// Exclusive access to a store's data. Times are in microseconds.
 pub(super) trait Tables {
@@ -25,40 +25,44 @@ pub(super) trait Tables {
     fn dimension(&self) -> Result<Option<usize>, Self::Error>;
     fn expired(&self, now: i64, limit: usize) -> Result<Vec<String>, Self::Error>;
 
-    fn head(&self, key: &str) -> Result<Head, Self::Error>;
-    fn look(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, Self::Error>;
+    fn metadata(&self, key: &str) -> Result<Metadata, Self::Error>;
+    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, Self::Error>;
     /// Stores or removes a value. If `embeddings` is `None`, the current embeddings remain.
     fn put(
         &mut self,
         key: &str,
-        head: Head,
+        metadata: Metadata,
         value: Option<Vec<u8>>,
         embeddings: Option<Vec<Vec<f32>>>,
     ) -> Result<(), Self::Error>;
     fn forget(&mut self, key: &str) -> Result<(), Self::Error>;
 
-    fn marks(&self, key: &str) -> Result<Vec<Mark>, Self::Error>;
-    fn set_mark(&mut self, key: &str, mark: Mark) -> Result<(), Self::Error>;
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, Self::Error>;
+    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), Self::Error>;
     fn reserved_until(&self, key: &str) -> Result<Option<i64>, Self::Error>;
     fn reserve(&mut self, key: &str, until: Option<i64>) -> Result<(), Self::Error>;
 
     /// The version and receipt of a remembered operation.
-    fn applied(&self, key: &str, operation: Operation) -> Result<Option<(u64, Vec<u8>)>, Self::Error>;
+    fn find_operation(
+        &self,
+        key: &str,
+        operation_id: Operation,
+    ) -> Result<Option<(u64, Vec<u8>)>, Self::Error>;
     /// Also drops the operations that `version` pushes out of the deduplication window.
-    fn record(
+    fn record_operation(
         &mut self,
         key: &str,
-        operation: Operation,
+        operation_id: Operation,
         version: u64,
         receipt: Vec<u8>,
         now: i64,
     ) -> Result<(), Self::Error>;
-    /// Drops about `limit` operations that have [expired](history_horizon), and returns their number.
+    /// Drops about `limit` operations that have [expired](history_cutoff), and returns their number.
     fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, Self::Error>;
 }
 
 /// The operations that were recorded up to this time have expired.
-pub(super) fn history_horizon(now: i64) -> i64 {
+pub(super) fn history_cutoff(now: i64) -> i64 {
     now - micros(REMEMBERED_FOR)
 }
 
@@ -69,29 +73,36 @@ pub(super) fn fetch<T: Tables>(
     now: i64,
 ) -> Result<Read<Entry>, T::Error> {
     if let Some(fence) = options.fence {
-        admit_backend(tables, &fence.backend)?;
-        settle(tables, key, now)?;
-        let read = |fencing: &mut Fencing| fencing.read(fence.into(), options.reading(), now);
+        check_backend(tables, &fence.backend)?;
+        remove_if_expired(tables, key, now)?;
+        let read = |fencing: &mut Fencing| fencing.read(fence.into(), options.read_mode(), now);
         if let Err(seen) = change_fencing(tables, key, read)? {
             metered!(fenced(T::NAME));
             return Ok(Read::Fenced { seen });
         }
     }
-    tables.look(key, options.embeddings, now)
+    tables.read_entry(key, options.embeddings, now)
 }
 
-pub(super) fn commit<T: Tables>(tables: &mut T, mut batch: Batch, now: i64) -> Result<Committed, T::Error> {
+pub(super) fn commit<T: Tables>(
+    tables: &mut T,
+    mut batch: ValidatedCommit,
+    now: i64,
+) -> Result<Committed, T::Error> {
     if let Some(backend) = &batch.backend {
-        admit_backend(tables, backend)?;
+        check_backend(tables, backend)?;
     }
     purge(tables, now, batch.purge_limit())?;
-    tables.expire_history(now, batch.steps.len() + HISTORY_PER_COMMIT)?;
-    let heads =
-        batch.steps.iter().map(|step| settle(tables, &step.key, now)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(outcome) = replay(tables, &batch)? {
+    tables.expire_history(now, batch.puts.len() + EXTRA_IDS_PURGED_PER_COMMIT)?;
+    let old_metadata = batch
+        .puts
+        .iter()
+        .map(|put| remove_if_expired(tables, &put.key, now))
+        .collect::<Result<Vec<_>, _>>()?;
+    if let Some(outcome) = find_replay(tables, &batch)? {
         return Ok(outcome);
     }
-    if let Some(outcome) = refusal(tables, &batch.steps, &heads, now)? {
+    if let Some(outcome) = check_conditions(tables, &batch.puts, &old_metadata, now)? {
         return Ok(outcome);
     }
     if let Some(given) = batch.dimension {
@@ -101,17 +112,17 @@ pub(super) fn commit<T: Tables>(tables: &mut T, mut batch: Batch, now: i64) -> R
         }
         check_dimension(tables, given)?;
     }
-    let stamp = heads.last().map_or(0, |head| head.version + 1).to_be_bytes();
-    batch.steps.iter_mut().filter(|step| step.stamped).for_each(|step| step.receipt.extend(stamp));
-    let steps = batch.steps.into_iter().zip(heads);
-    let versions = steps.map(|(step, head)| apply(tables, step, head, batch.operation, now));
+    let version_stamp = old_metadata.last().map_or(0, |metadata| metadata.version + 1).to_be_bytes();
+    batch.puts.iter_mut().filter(|put| put.stamped).for_each(|put| put.receipt.extend(version_stamp));
+    let puts = batch.puts.into_iter().zip(old_metadata);
+    let versions = puts.map(|(put, metadata)| apply(tables, put, metadata, batch.operation_id, now));
     Ok(Committed::fresh(versions.collect::<Result<_, _>>()?))
 }
 
 pub(super) fn purge<T: Tables>(tables: &mut T, now: i64, limit: usize) -> Result<usize, T::Error> {
     let keys = tables.expired(now, limit)?;
     for key in &keys {
-        settle(tables, key, now)?;
+        remove_if_expired(tables, key, now)?;
     }
     Ok(keys.len())
 }
@@ -132,55 +143,55 @@ pub(super) fn change_backend<T: Tables>(
     if tables.backend()?.as_ref() == Some(to) {
         return Ok(false);
     }
-    admit_backend(tables, from)?;
+    check_backend(tables, from)?;
     tables.set_backend(to)?;
     Ok(true)
 }
 
-fn replay<T: Tables>(tables: &T, batch: &Batch) -> Result<Option<Committed>, T::Error> {
+fn find_replay<T: Tables>(tables: &T, batch: &ValidatedCommit) -> Result<Option<Committed>, T::Error> {
     let (mut versions, mut first) = (Vec::new(), None);
-    for step in &batch.steps {
-        let (version, receipt) = tables.applied(&step.key, batch.operation)?.unzip();
+    for put in &batch.puts {
+        let (version, receipt) = tables.find_operation(&put.key, batch.operation_id)?.unzip();
         versions.push(version.unwrap_or(0));
         first = first.or(receipt);
     }
     Ok(first.map(|receipt| Committed::Applied { versions, replayed: true, receipt }))
 }
 
-fn refusal<T: Tables>(
+fn check_conditions<T: Tables>(
     tables: &mut T,
-    steps: &[Step],
-    heads: &[Head],
+    puts: &[ValidatedPut],
+    old_metadata: &[Metadata],
     now: i64,
 ) -> Result<Option<Committed>, T::Error> {
     // Load only the state that a put's conditions refer to, so that an import makes no extra queries.
-    let load = |step: &Step| -> Result<Fencing, T::Error> {
-        let marks = if step.fence.is_some() { tables.marks(&step.key)? } else { Vec::new() };
-        Ok(Fencing::new(marks, if step.yields { tables.reserved_until(&step.key)? } else { None }))
+    let load = |put: &ValidatedPut| -> Result<Fencing, T::Error> {
+        let marks = if put.fence.is_some() { tables.recorded_tokens(&put.key)? } else { Vec::new() };
+        Ok(Fencing::new(marks, if put.yields { tables.reserved_until(&put.key)? } else { None }))
     };
-    let before = steps.iter().map(load).collect::<Result<Vec<_>, _>>()?;
+    let before = puts.iter().map(load).collect::<Result<Vec<_>, _>>()?;
     let mut after = before.clone();
-    let keys = after.iter_mut().zip(steps).zip(heads).map(|((fencing, step), head)| Participant {
+    let keys = after.iter_mut().zip(puts).zip(old_metadata).map(|((fencing, put), metadata)| Participant {
         fencing,
-        version: head.version,
-        conditions: step.conditions(),
+        version: metadata.version,
+        conditions: put.conditions(),
     });
-    let verdict = fencing::admit(&mut keys.collect::<Vec<_>>(), now);
-    for ((step, before), after) in steps.iter().zip(&before).zip(&after) {
-        save_fencing(tables, &step.key, before, after)?;
+    let admission = fencing::admit(&mut keys.collect::<Vec<_>>(), now);
+    for ((put, before), after) in puts.iter().zip(&before).zip(&after) {
+        save_fencing(tables, &put.key, before, after)?;
     }
-    let Err((index, refusal)) = verdict else { return Ok(None) };
+    let Err((index, refusal)) = admission else { return Ok(None) };
     Ok(Some(match refusal {
         Refusal::Fenced(seen) => {
             metered!(fenced(T::NAME));
             Committed::Fenced { index, seen }
         }
         Refusal::Conflict => {
-            let value = match tables.look(&steps[index].key, false, now)? {
+            let value = match tables.read_entry(&puts[index].key, false, now)? {
                 Read::Value { value: entry, .. } => Some(entry.value),
                 _ => None,
             };
-            Committed::Conflict { index, version: heads[index].version, value }
+            Committed::Conflict { index, version: old_metadata[index].version, value }
         }
         Refusal::Reserved => Committed::Reserved { index },
     }))
@@ -188,45 +199,45 @@ fn refusal<T: Tables>(
 
 fn apply<T: Tables>(
     tables: &mut T,
-    step: Step,
-    old: Head,
-    operation: Operation,
+    put: ValidatedPut,
+    old: Metadata,
+    operation_id: Operation,
     now: i64,
 ) -> Result<u64, T::Error> {
-    let version = (old.version + 1).max(step.origin.version);
-    let head = match step.kind {
-        Kind::Check => return Ok(0),
-        Kind::Forget => return tables.forget(&step.key).map(|()| 0),
-        Kind::Remove => Head { version, ..Head::default() },
-        Kind::Set => {
-            let (expires, ttl) = match step.keeps_expiry {
+    let version = (old.version + 1).max(put.origin.version);
+    let metadata = match put.kind {
+        PutKind::Check => return Ok(0),
+        PutKind::Forget => return tables.forget(&put.key).map(|()| 0),
+        PutKind::Remove => Metadata { version, ..Metadata::default() },
+        PutKind::Set => {
+            let (expires, ttl) = match put.keeps_expiry {
                 true => (old.expires, old.ttl),
-                false => (step.origin.expires.or(step.ttl.map(|ttl| now + ttl)), step.ttl),
+                false => (put.origin.expires.or(put.ttl.map(|ttl| now + ttl)), put.ttl),
             };
-            let created = step.origin.created.or(old.created).or(Some(now));
-            Head { version, created, updated: step.origin.updated.or(Some(now)), expires, ttl }
+            let created = put.origin.created.or(old.created).or(Some(now));
+            Metadata { version, created, updated: put.origin.updated.or(Some(now)), expires, ttl }
         }
     };
-    tables.put(&step.key, head, step.value, step.embeddings)?;
-    tables.record(&step.key, operation, version, step.receipt, now)?;
-    if let Some(fence) = &step.fence {
-        change_fencing(tables, &step.key, |fencing| fencing.note_write(fence.into()))?;
+    tables.put(&put.key, metadata, put.value, put.embeddings)?;
+    tables.record_operation(&put.key, operation_id, version, put.receipt, now)?;
+    if let Some(fence) = &put.fence {
+        change_fencing(tables, &put.key, |fencing| fencing.note_write(fence.into()))?;
     }
     Ok(version)
 }
 
 /// Removes the key's value if it has expired, and returns the current metadata.
-fn settle<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<Head, T::Error> {
-    let head = tables.head(key)?;
-    if !head.is_expired(now) {
-        return Ok(head);
+fn remove_if_expired<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<Metadata, T::Error> {
+    let metadata = tables.metadata(key)?;
+    if !metadata.is_expired(now) {
+        return Ok(metadata);
     }
     if is_reserved(key) {
-        return tables.forget(key).map(|()| Head::default());
+        return tables.forget(key).map(|()| Metadata::default());
     }
-    let head = Head { version: head.version + 1, ..Head::default() };
-    tables.put(key, head, None, Some(Vec::new()))?;
-    Ok(head)
+    let metadata = Metadata { version: metadata.version + 1, ..Metadata::default() };
+    tables.put(key, metadata, None, Some(Vec::new()))?;
+    Ok(metadata)
 }
 
 /// Runs `change` on the key's recorded tokens and reservation, and stores the result.
@@ -235,7 +246,7 @@ fn change_fencing<T: Tables, R>(
     key: &str,
     change: impl FnOnce(&mut Fencing) -> R,
 ) -> Result<R, T::Error> {
-    let before = Fencing::new(tables.marks(key)?, tables.reserved_until(key)?);
+    let before = Fencing::new(tables.recorded_tokens(key)?, tables.reserved_until(key)?);
     let mut after = before.clone();
     let outcome = change(&mut after);
     save_fencing(tables, key, &before, &after)?;
@@ -250,7 +261,7 @@ fn save_fencing<T: Tables>(
     after: &Fencing,
 ) -> Result<(), T::Error> {
     for mark in after.marks().iter().filter(|mark| before.mark(&mark.lock) != Some(mark)) {
-        tables.set_mark(key, mark.clone())?;
+        tables.record_token(key, mark.clone())?;
     }
     if after.reserved_until() != before.reserved_until() {
         tables.reserve(key, after.reserved_until())?;
@@ -258,7 +269,7 @@ fn save_fencing<T: Tables>(
     Ok(())
 }
 
-fn admit_backend<T: Tables>(tables: &mut T, shown: &BackendId) -> Result<(), T::Error> {
+fn check_backend<T: Tables>(tables: &mut T, shown: &BackendId) -> Result<(), T::Error> {
     match tables.backend()? {
         None => tables.set_backend(shown),
         Some(stored) if stored == *shown => Ok(()),

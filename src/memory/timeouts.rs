@@ -7,20 +7,20 @@ use tokio::time::error::Elapsed;
 use crate::backend::connect::Network;
 
 /// How long a new or idle connection may stay unresponsive before another one is opened.
-pub(super) fn patience(timeout: Duration) -> Duration {
+pub(super) fn reconnect_after(timeout: Duration) -> Duration {
     (timeout / 2).min(Duration::from_secs(1))
 }
 
 /// Runs a connection attempt under `timeout`. Slow setup steps extend the default timeout, but not one that
 /// the application has set.
-pub(super) async fn connecting<T>(
+pub(super) async fn with_connect_timeout<T>(
     network: &Network,
     timeout: Duration,
-    is_strict: bool,
+    has_explicit_timeout: bool,
     work: impl Future<Output = T>,
 ) -> Result<T, Elapsed> {
     let work = Box::pin(work);
-    if is_strict {
+    if has_explicit_timeout {
         tokio::time::timeout(timeout, work).await
     } else {
         network.setup.timeout(timeout, work).await

@@ -34,7 +34,7 @@ pub(super) fn log_migration(store: &str, from: i64, to: i64) {
 
 /// Logs how many removed keys were recorded. A failure leaves the store usable, for example by a
 /// read-only user: queues then treat every removed key as a completed task, as in 0.3.0.
-pub(super) fn log_recorded(store: &str, recorded: Result<u64, StoreError>) {
+pub(super) fn log_removed_keys(store: &str, recorded: Result<u64, StoreError>) {
     match recorded {
         Ok(0) => {}
         Ok(keys) => tracing::warn!(

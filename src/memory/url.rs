@@ -77,11 +77,11 @@ impl StoreUrl {
             #[cfg(feature = "sqlite")]
             Self::Sqlite(path) => Arc::new(super::SqliteStore::open_with(path.clone(), options).await?),
             #[cfg(not(feature = "sqlite"))]
-            Self::Sqlite(_) => return Err(disabled("sqlite")),
+            Self::Sqlite(_) => return Err(feature_disabled_error("sqlite")),
             #[cfg(feature = "postgres-no-provider")]
             Self::Postgres(url) => Arc::new(super::PostgresStore::open_with(url, options).await?),
             #[cfg(not(feature = "postgres-no-provider"))]
-            Self::Postgres(_) => return Err(disabled("postgres")),
+            Self::Postgres(_) => return Err(feature_disabled_error("postgres")),
         })
     }
 }
@@ -143,7 +143,7 @@ impl fmt::Debug for StoreUrl {
 }
 
 #[cfg(not(all(feature = "sqlite", feature = "postgres-no-provider")))]
-fn disabled(feature: &str) -> StoreError {
+fn feature_disabled_error(feature: &str) -> StoreError {
     StoreError::Address {
         problem: format!("this kind of store requires the Cargo feature {feature} of redfence"),
     }
@@ -180,16 +180,16 @@ mod tests {
     #[test]
     fn debug_output_and_errors_omit_passwords() {
         for url in ["redis://:hunter2@a", "postgres://a/db?password=hunter2", "mysql://u:hunter2@a"] {
-            let shown = format!("{:?}", url.parse::<StoreUrl>());
-            assert!(!shown.contains("hunter2"), "{shown}");
+            let output = format!("{:?}", url.parse::<StoreUrl>());
+            assert!(!output.contains("hunter2"), "{output}");
         }
     }
 
     #[test]
-    fn a_memory_that_no_two_workers_would_share_is_refused() {
+    fn in_memory_sqlite_and_unknown_urls_are_refused() {
         assert_eq!("sqlite:a.db".parse::<StoreUrl>().unwrap(), StoreUrl::Sqlite("a.db".into()));
-        for wrong in ["sqlite:", "sqlite::memory:", "memory"] {
-            assert!(matches!(wrong.parse::<StoreUrl>(), Err(StoreError::Address { .. })), "{wrong}");
+        for invalid in ["sqlite:", "sqlite::memory:", "memory"] {
+            assert!(matches!(invalid.parse::<StoreUrl>(), Err(StoreError::Address { .. })), "{invalid}");
         }
     }
 }

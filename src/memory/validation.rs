@@ -9,8 +9,9 @@ use super::{MAX_DIMENSION, MAX_KEY_BYTES, MAX_VALUE_BYTES, StoreError, is_reserv
 /// [`StoreError::Embedding`].
 pub fn checked_embedding(embedding: &[f32]) -> Result<&[f32], StoreError> {
     let numbers = embedding.len();
-    let fits = (1..=MAX_DIMENSION).contains(&numbers) && embedding.iter().all(|number| number.is_finite());
-    if fits { Ok(embedding) } else { Err(StoreError::Embedding { numbers }) }
+    let is_valid =
+        (1..=MAX_DIMENSION).contains(&numbers) && embedding.iter().all(|number| number.is_finite());
+    if is_valid { Ok(embedding) } else { Err(StoreError::Embedding { numbers }) }
 }
 
 /// Validates a key as every store does. [Reserved](super::RESERVED) keys may have 2048 bytes.
@@ -18,8 +19,8 @@ pub fn checked_embedding(embedding: &[f32]) -> Result<&[f32], StoreError> {
 /// # Errors
 /// [`StoreError::Key`].
 pub fn checked_key(key: &str) -> Result<&str, StoreError> {
-    let longest = if is_reserved(key) { MAX_RESERVED_KEY_BYTES } else { MAX_KEY_BYTES };
-    if key.is_empty() || key.len() > longest || key.contains('\0') {
+    let max_bytes = if is_reserved(key) { MAX_RESERVED_KEY_BYTES } else { MAX_KEY_BYTES };
+    if key.is_empty() || key.len() > max_bytes || key.contains('\0') {
         return Err(StoreError::Key { key: key.chars().take(40).collect() });
     }
     Ok(key)

@@ -7,17 +7,18 @@ use std::sync::{Mutex, PoisonError};
 use redfence::memory::{BackendId, Change, Fence, Operation, Read, Store, StoreError, Written};
 use redfence_proto::FencingToken;
 
-use crate::subject::Kind;
+use crate::fixture::StoreKind;
 use crate::support::Live;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
-    pub(crate) kinds: &'static [Kind],
-    pub(crate) body: fn(Kind) -> Pin<Box<dyn Future<Output = ()>>>,
+    pub(crate) kinds: &'static [StoreKind],
+    pub(crate) body: fn(StoreKind) -> Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// Lists functions with the stores that they run on: `cases![Kind::ALL => one, two; Kind::REMOTE => three]`.
+/// Lists functions with the stores that they run on:
+/// `cases![StoreKind::ALL => one, two; StoreKind::REMOTE => three]`.
 macro_rules! cases {
     ($($kinds:expr => $($name:ident),+ $(,)?);+ $(;)?) => {
         vec![$($($crate::case::Case {
@@ -30,27 +31,27 @@ macro_rules! cases {
 pub(crate) use cases;
 
 /// The cases that have passed on each store, for the final report.
-static PASSED: Mutex<BTreeSet<(&'static str, Kind)>> = Mutex::new(BTreeSet::new());
+static PASSED: Mutex<BTreeSet<(&'static str, StoreKind)>> = Mutex::new(BTreeSet::new());
 
-pub(crate) fn has_passed(case: &Case, kind: Kind) -> bool {
+pub(crate) fn has_passed(case: &Case, kind: StoreKind) -> bool {
     PASSED.lock().unwrap_or_else(PoisonError::into_inner).contains(&(case.name, kind))
 }
 
 pub(crate) fn tests(cases: &[Case]) -> Vec<Live> {
-    let of_all = cases.iter().flat_map(|case| case.kinds.iter().map(|kind| test(*case, *kind)));
-    of_all.collect()
+    let tests = cases.iter().flat_map(|case| case.kinds.iter().map(|kind| test(*case, *kind)));
+    tests.collect()
 }
 
-fn test(case: Case, kind: Kind) -> Live {
+fn test(case: Case, kind: StoreKind) -> Live {
     let name = format!("{}::{}", kind.name(), case.name);
     let body = move || async move {
         (case.body)(kind).await;
         PASSED.lock().unwrap_or_else(PoisonError::into_inner).insert((case.name, kind));
     };
-    Live::multi_thread(&name, body).needing(kind.needs())
+    Live::multi_thread(&name, body).needing(kind.prerequisite())
 }
 
-pub(crate) type Told<T> = Result<T, StoreError>;
+pub(crate) type StoreResult<T> = Result<T, StoreError>;
 
 pub(crate) fn fence(token: u64) -> Fence {
     fence_of("redlock", token)
@@ -72,38 +73,38 @@ pub(crate) const fn fenced(seen: u64) -> Written<Vec<u8>> {
     Written::Fenced { seen: FencingToken::from_wire(seen) }
 }
 
-pub(crate) fn at(value: &[u8], version: u64) -> Read<Vec<u8>> {
+pub(crate) fn value_at(value: &[u8], version: u64) -> Read<Vec<u8>> {
     Read::Value { value: value.to_vec(), version }
 }
 
-pub(crate) const fn shut_out(seen: u64) -> Read<Vec<u8>> {
+pub(crate) const fn fenced_read(seen: u64) -> Read<Vec<u8>> {
     Read::Fenced { seen: FencingToken::from_wire(seen) }
 }
 
 /// A write with a fixed operation ID.
-pub(crate) fn set(value: &[u8], operation: u128) -> Change<'_> {
-    Change::set(value).by(Operation(operation))
+pub(crate) fn set(value: &[u8], operation_id: u128) -> Change<'_> {
+    Change::set(value).by(Operation(operation_id))
 }
 
 pub(crate) async fn read(store: &dyn Store, key: &str) -> Read<Vec<u8>> {
-    store.read(key, None).await.expect("an answer")
+    store.read(key, None).await.expect("a reply")
 }
 
 pub(crate) async fn write(store: &dyn Store, key: &str, change: Change<'_>) -> Written<Vec<u8>> {
-    store.write(key, change).await.expect("an answer")
+    store.write(key, change).await.expect("a reply")
 }
 
 /// An error with all its causes, as it is printed and as it is logged.
-pub(crate) fn in_full(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     causes.map(|cause| format!("{cause}\n{cause:?}\n")).collect()
 }
 
-/// Asserts a permanent error whose message contains `why` and does not call the store unreachable.
-pub(crate) fn refused_for_good<T: std::fmt::Debug>(answer: &Told<T>, why: &str) {
-    let Err(error) = answer else { panic!("{answer:?}") };
-    assert!(error.to_string().contains(why), "{}", in_full(error));
-    assert!(!error.is_retryable() && !error.to_string().contains("reach"), "{}", in_full(error));
+/// Asserts a permanent error whose message contains `expected` and does not call the store unreachable.
+pub(crate) fn assert_permanent_error<T: std::fmt::Debug>(result: &StoreResult<T>, expected: &str) {
+    let Err(error) = result else { panic!("{result:?}") };
+    assert!(error.to_string().contains(expected), "{}", error_chain(error));
+    assert!(!error.is_retryable() && !error.to_string().contains("reach"), "{}", error_chain(error));
 }
 
 /// Generates a password and its pieces. The pieces occur in no message by chance, and are separated by
@@ -118,7 +119,7 @@ pub(crate) fn passwords() -> impl proptest::strategy::Strategy<Value = (String, 
 }
 
 /// Opens one store from eight tasks at once, and asserts that each can write.
-pub(crate) async fn eight_open_at_once<S, F>(open: impl Fn() -> F)
+pub(crate) async fn assert_concurrent_opens_succeed<S, F>(open: impl Fn() -> F)
 where
     S: Store + Send + 'static,
     F: Future<Output = Result<S, StoreError>> + Send + 'static,

@@ -9,54 +9,56 @@ use redfence::memory::{
 };
 use serde_json::json;
 
-use crate::case::{Case, Told, cases, set, write};
-use crate::subject::{Kind, LONG, PREFIX, Subject};
+use crate::case::{Case, StoreResult, cases, set, write};
+use crate::fixture::{Fixture, PREFIX, STORE_TIMEOUT, StoreKind};
 
 pub(crate) fn cases() -> Vec<Case> {
     cases![
-        Kind::ALL => passes_the_conformance_suite, writes_reclaim_expired_values;
-        Kind::LASTING => existing_only_creates_nothing;
-        &[Kind::InProcess] => the_suite_accepts_a_minimal_store_and_rejects_faulty_ones, bad_filters_are_explained;
-        &[Kind::Redis] => a_page_reads_only_its_own_keys,
+        StoreKind::ALL => passes_the_conformance_suite, writes_reclaim_expired_values;
+        StoreKind::PERSISTENT => existing_only_creates_nothing;
+        &[StoreKind::InProcess] => the_suite_accepts_a_minimal_store_and_rejects_faulty_ones,
+            bad_filters_are_explained;
+        &[StoreKind::Redis] => a_page_reads_only_its_own_keys,
     ]
 }
 
-async fn passes_the_conformance_suite(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let report = conformance::run(&*subject.open().await).await.expect("it conforms");
-    let may_skip = |case: &&str| *case == "vector_search" && Kind::REMOTE.contains(&kind);
+async fn passes_the_conformance_suite(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let report = conformance::run(&*fixture.open().await).await.expect("it conforms");
+    let may_skip = |case: &&str| *case == "vector_search" && StoreKind::REMOTE.contains(&kind);
     assert!(report.skipped.iter().all(may_skip), "{report:?}");
 }
 
-async fn writes_reclaim_expired_values(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
+async fn writes_reclaim_expired_values(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
     let puts = ["a", "b", "c"].map(|key| Put::set(key, b"").expiry(Expiry::After(Duration::from_millis(1))));
-    store.commit(&puts, new_operation()).await.expect("an answer");
+    store.commit(&puts, new_operation()).await.expect("a reply");
     tokio::time::sleep(Duration::from_millis(20)).await;
     write(&*store, "other", set(b"", 1)).await;
-    assert_eq!(store.purge_expired(9).await.expect("an answer"), 0);
+    assert_eq!(store.purge_expired(9).await.expect("a reply"), 0);
 }
 
-async fn existing_only_creates_nothing(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let url: StoreUrl = subject.url(kind).parse().expect("a URL");
-    let options = StoreOptions::default().timeout(LONG).existing_only();
+async fn existing_only_creates_nothing(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let url: StoreUrl = fixture.url(kind).parse().expect("a URL");
+    let options = StoreOptions::default().timeout(STORE_TIMEOUT).existing_only();
     for _ in 0..2 {
         let absent = url.open_with(PREFIX, &options).await;
         assert!(matches!(absent, Err(StoreError::NotCreated { .. })), "{absent:?}");
     }
-    drop(subject.open().await);
+    drop(fixture.open().await);
     url.open_with(PREFIX, &options).await.expect("it exists").check().await.expect("it is ready");
 }
 
-async fn a_page_reads_only_its_own_keys(_: Kind) {
+async fn a_page_reads_only_its_own_keys(_: StoreKind) {
     let server = crate::support::Options::new().in_memory().start();
-    let store =
-        redfence::memory::RedisStore::open_within(&server.url(), PREFIX, LONG).await.expect("it opens");
+    let store = redfence::memory::RedisStore::open_within(&server.url(), PREFIX, STORE_TIMEOUT)
+        .await
+        .expect("it opens");
     let keys: Vec<_> = (0..1500).map(|number| format!("{number:04}")).collect();
     let puts: Vec<_> = keys.iter().map(|key| Put::set(key, b"")).collect();
-    store.commit(&puts, new_operation()).await.expect("an answer");
+    store.commit(&puts, new_operation()).await.expect("a reply");
     let before = server.calls("hmget");
     assert_eq!(store.keys("", Some("0700"), 2).await.expect("keys"), ["0701", "0702"]);
     assert_eq!((server.calls("hmget") - before, server.calls("hkeys")), (3, 0));
@@ -64,7 +66,7 @@ async fn a_page_reads_only_its_own_keys(_: Kind) {
     assert_eq!(store.search(&Query::prefix("").text("1499")).await.expect("a page").entries.len(), 1);
 }
 
-async fn bad_filters_are_explained(_: Kind) {
+async fn bad_filters_are_explained(_: StoreKind) {
     for (filter, problem) in [
         (json!([]), "JSON object"),
         (json!({"a": {"$regex": "x"}}), "\"$regex\" is unknown"),
@@ -77,8 +79,8 @@ async fn bad_filters_are_explained(_: Kind) {
     }
 }
 
-async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: Kind) {
-    let run = async |fault| conformance::run(&Minimal(InProcessStore::default(), fault)).await;
+async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: StoreKind) {
+    let run = async |fault| conformance::run(&MinimalStore(InProcessStore::default(), fault)).await;
     let report = run("").await.expect("it conforms");
     assert!(report.passed.contains(&"filters") && report.skipped.contains(&"atomicity"), "{report:?}");
     for fault in ["versions", "fencing", "deduplication", "pages"] {
@@ -88,15 +90,15 @@ async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: Kind) {
 
 /// A store with only the required methods, and a bug that the named conformance case must detect.
 #[derive(Debug)]
-struct Minimal(InProcessStore, &'static str);
+struct MinimalStore(InProcessStore, &'static str);
 
 #[async_trait]
-impl Store for Minimal {
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Told<Read<Vec<u8>>> {
+impl Store for MinimalStore {
+    async fn read(&self, key: &str, fence: Option<&Fence>) -> StoreResult<Read<Vec<u8>>> {
         self.0.read(key, fence.filter(|_| self.1 != "fencing")).await
     }
 
-    async fn write(&self, key: &str, change: Change<'_>) -> Told<Written<Vec<u8>>> {
+    async fn write(&self, key: &str, change: Change<'_>) -> StoreResult<Written<Vec<u8>>> {
         let change = match self.1 {
             "versions" => Change { expected: None, ..change },
             "deduplication" => change.by(new_operation()),
@@ -105,19 +107,19 @@ impl Store for Minimal {
         self.0.write(key, change).await
     }
 
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Told<Vec<String>> {
+    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<String>> {
         self.0.keys(prefix, after.filter(|_| self.1 != "pages"), limit).await
     }
 
-    async fn forget(&self, key: &str) -> Told<()> {
+    async fn forget(&self, key: &str) -> StoreResult<()> {
         self.0.forget(key).await
     }
 
-    async fn backend(&self) -> Told<Option<BackendId>> {
+    async fn backend(&self) -> StoreResult<Option<BackendId>> {
         self.0.backend().await
     }
 
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Told<()> {
+    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> StoreResult<()> {
         self.0.change_backend(from, to).await
     }
 }

@@ -6,21 +6,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use redfence::memory::dump::{self, DumpError, Import};
 use redfence::memory::{InProcessStore, Put, RESERVED, Store, new_operation};
 
-use crate::case::{Case, at, cases, read};
-use crate::subject::{Kind, Subject};
+use crate::case::{Case, cases, read, value_at};
+use crate::fixture::{Fixture, StoreKind};
 
 pub(crate) fn cases() -> Vec<Case> {
     cases![
-        Kind::ALL => a_dump_round_trips, an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned;
-        &[Kind::InProcess] => a_bad_line_is_named_and_nothing_is_imported, an_array_with_extra_fields_is_imported,
+        StoreKind::ALL => a_dump_round_trips,
+            an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned;
+        &[StoreKind::InProcess] => a_bad_line_is_named_and_nothing_is_imported,
+            an_array_with_extra_fields_is_imported,
             an_incomplete_dump_is_refused, a_damaged_array_is_refused, a_small_import_is_one_transaction,
             a_large_dump_with_a_late_fault_changes_nothing, an_interrupted_import_can_be_repeated;
-        Kind::LASTING => a_large_dump_is_written_in_batches,
+        StoreKind::PERSISTENT => a_large_dump_is_written_in_batches,
     ]
 }
 
 /// Every store reproduces the same text, so a dump moves between any two.
-async fn a_dump_round_trips(kind: Kind) {
+async fn a_dump_round_trips(kind: StoreKind) {
     let meta = r#""version":7,"created_at_us":1,"updated_at_us":2"#;
     let text = format!(
         r#"{{"redfence_dump":"begin"}}
@@ -32,16 +34,16 @@ async fn a_dump_round_trips(kind: Kind) {
 {{"redfence_dump":"end","records":5}}
 "#
     );
-    let subject = Subject::start(kind).await;
-    let (store, mut out, mut progress) = (subject.open().await, Vec::new(), [0, 0]);
+    let fixture = Fixture::start(kind).await;
+    let (store, mut out, mut progress) = (fixture.open().await, Vec::new(), [0, 0]);
     assert_eq!(dump::import(&*store, text.as_bytes(), |done| progress[0] = done).await.expect("imported"), 5);
     assert_eq!(dump::export(&*store, "", &mut out, |done| progress[1] = done).await.expect("exported"), 5);
     assert_eq!((String::from_utf8_lossy(&out).as_ref(), progress), (text.as_str(), [5, 5]));
     dump::import(&*store, text.as_bytes(), drop).await.expect("imported");
-    assert_eq!(read(&*store, "b").await, at(b"\0\xff", 8), "a version is never reused");
+    assert_eq!(read(&*store, "b").await, value_at(b"\0\xff", 8), "a version is never reused");
 }
 
-async fn a_bad_line_is_named_and_nothing_is_imported(_: Kind) {
+async fn a_bad_line_is_named_and_nothing_is_imported(_: StoreKind) {
     let (store, good) = (InProcessStore::default(), r#"{"key":"a","value":1,"embedding":[1]}"#);
     for (bad, expected) in [
         (r#"{"key":"b","value":NaN}"#, "NaN is not allowed"),
@@ -69,14 +71,14 @@ async fn a_bad_line_is_named_and_nothing_is_imported(_: Kind) {
     assert_eq!(store.count("").await.expect("a count"), 0);
 }
 
-async fn an_array_with_extra_fields_is_imported(_: Kind) {
+async fn an_array_with_extra_fields_is_imported(_: StoreKind) {
     let store = InProcessStore::default();
     let text = "\u{feff}[\r\n {\"key\": \"a\",\r\n  \"source\": {}, \"text\": \"x\"}\r\n]";
     dump::import(&store, text.as_bytes(), drop).await.expect("imported");
-    assert_eq!(read(&store, "a").await, at(b"x", 1));
+    assert_eq!(read(&store, "a").await, value_at(b"x", 1));
 }
 
-async fn an_incomplete_dump_is_refused(_: Kind) {
+async fn an_incomplete_dump_is_refused(_: StoreKind) {
     let (source, target) = (InProcessStore::default(), InProcessStore::default());
     let handwritten = ["a1", "a2", "b"].map(|key| format!(r#"{{"key":"{key}","value":1}}"#)).join("\n");
     dump::import(&source, handwritten.as_bytes(), drop).await.expect("markers are optional");
@@ -88,20 +90,20 @@ async fn an_incomplete_dump_is_refused(_: Kind) {
     let gaps =
         [lines[2..].concat(), [lines[0], lines[2], lines[3]].concat(), [lines[0], lines[1], &b].concat()];
     for damaged in (1..a.len() - 1).map(|end| a[..end].to_vec()).chain(gaps) {
-        let answer = dump::import(&target, &damaged[..], drop).await;
-        assert!(matches!(answer, Err(DumpError::Record { .. })), "{}", damaged.escape_ascii());
+        let result = dump::import(&target, &damaged[..], drop).await;
+        assert!(matches!(result, Err(DumpError::Record { .. })), "{}", damaged.escape_ascii());
     }
     assert_eq!(target.count("").await.expect("a count"), 0);
     assert_eq!(dump::import(&target, &[a, b].concat()[..], drop).await.expect("two whole dumps"), 3);
 }
 
-async fn a_damaged_array_is_refused(_: Kind) {
+async fn a_damaged_array_is_refused(_: StoreKind) {
     let store = InProcessStore::default();
     let text = r#"[{"key":"a],\"}\\","value":[{}, "]"]} , {"key":"b","value":1}]"#;
     let damaged = [text.replace(" , ", " "), text.replace("1}]", "1},]"), format!("{text} {text}")];
     for damaged in (1..text.len()).map(|end| text[..end].to_owned()).chain(damaged) {
-        let answer = dump::import(&store, damaged.as_bytes(), drop).await;
-        assert!(matches!(answer, Err(DumpError::Record { line: 1, .. })), "{damaged}: {answer:?}");
+        let result = dump::import(&store, damaged.as_bytes(), drop).await;
+        assert!(matches!(result, Err(DumpError::Record { line: 1, .. })), "{damaged}: {result:?}");
     }
     for (bytes, cause) in
         [(&b"\x1f\x8b\x08"[..], "gzip"), (b"\xff\xfe[\0", "UTF-16"), (b"{\"key", "truncated")]
@@ -112,7 +114,7 @@ async fn a_damaged_array_is_refused(_: Kind) {
     assert_eq!(store.count("").await.expect("a count"), 0);
     assert_eq!(dump::import(&store, &b" [\n] "[..], drop).await.expect("an empty array"), 0);
     assert_eq!(dump::import(&store, text.as_bytes(), drop).await.expect("imported"), 2);
-    assert_eq!(read(&store, "a],\"}\\").await, at(br#"[{}, "]"]"#, 1));
+    assert_eq!(read(&store, "a],\"}\\").await, value_at(br#"[{}, "]"]"#, 1));
 }
 
 fn records(count: usize, bytes: usize) -> String {
@@ -131,22 +133,25 @@ fn checked(text: String) -> Import<Cursor<String>> {
     Import::check(Cursor::new(text), drop).expect("a valid dump")
 }
 
-async fn a_small_import_is_one_transaction(_: Kind) {
+async fn a_small_import_is_one_transaction(_: StoreKind) {
     let store = InProcessStore::default();
     assert_eq!(transactions(&store, checked(records(5000, 1))).await, [5000]);
     assert_eq!(transactions(&store, checked(records(5001, 1)).atomically()).await, [5001]);
     assert_eq!(transactions(&store, checked(records(9, 1 << 20))).await, [2, 4, 6, 8, 9]);
 }
 
-async fn a_large_dump_is_written_in_batches(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
+async fn a_large_dump_is_written_in_batches(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
     let expected: Vec<_> = (500..=5000).step_by(500).chain([5001]).collect();
     assert_eq!(transactions(&*store, checked(records(5001, 1))).await, expected);
-    assert_eq!((store.count("").await.expect("a count"), read(&*store, "k5000").await), (5001, at(b"x", 1)));
+    assert_eq!(
+        (store.count("").await.expect("a count"), read(&*store, "k5000").await),
+        (5001, value_at(b"x", 1))
+    );
 }
 
-async fn a_large_dump_with_a_late_fault_changes_nothing(_: Kind) {
+async fn a_large_dump_with_a_late_fault_changes_nothing(_: StoreKind) {
     let store = InProcessStore::default();
     store.commit(&[Put::set("own", b"").embeddings(&[vec![1.0]])], new_operation()).await.expect("stored");
     for (last, expected) in [
@@ -166,9 +171,9 @@ async fn a_large_dump_with_a_late_fault_changes_nothing(_: Kind) {
 }
 
 /// Fails once the import has written this many records.
-struct Failing<'a>(Cursor<String>, &'a AtomicU64, u64);
+struct FailingReader<'a>(Cursor<String>, &'a AtomicU64, u64);
 
-impl Read for Failing<'_> {
+impl Read for FailingReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self(input, written, limit) = self;
         if written.load(Ordering::Relaxed) < *limit {
@@ -179,16 +184,16 @@ impl Read for Failing<'_> {
     }
 }
 
-impl Seek for Failing<'_> {
+impl Seek for FailingReader<'_> {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
         self.0.seek(position)
     }
 }
 
-async fn an_interrupted_import_can_be_repeated(_: Kind) {
+async fn an_interrupted_import_can_be_repeated(_: StoreKind) {
     let (store, written) = (InProcessStore::default(), AtomicU64::new(0));
     let text = records(5001, 1) + r#"{"key":"l","text":"last","embedding":[1]}"#;
-    let input = BufReader::new(Failing(Cursor::new(text.clone()), &written, 1000));
+    let input = BufReader::new(FailingReader(Cursor::new(text.clone()), &written, 1000));
     let import = Import::check(input, drop).expect("a valid dump");
     let stopped = import.write(&store, |total| written.store(total, Ordering::Relaxed)).await;
     assert!(
@@ -197,15 +202,18 @@ async fn an_interrupted_import_can_be_repeated(_: Kind) {
     );
     assert_eq!(store.count("").await.expect("a count"), 1001);
     assert_eq!(transactions(&store, checked(text)).await.last(), Some(&5002));
-    assert_eq!((store.count("").await.expect("a count"), read(&store, "l").await), (5002, at(b"last", 2)));
+    assert_eq!(
+        (store.count("").await.expect("a count"), read(&store, "l").await),
+        (5002, value_at(b"last", 2))
+    );
 }
 
-async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind: Kind) {
-    let (subject, text) = (Subject::start(kind).await, records(5001, 1));
-    let store = &*subject.open().await;
+async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind: StoreKind) {
+    let (fixture, text) = (Fixture::start(kind).await, records(5001, 1));
+    let store = &*fixture.open().await;
     for abandons in [true, false] {
         let written = AtomicU64::new(0);
-        let input = BufReader::new(Failing(Cursor::new(text.clone()), &written, 1));
+        let input = BufReader::new(FailingReader(Cursor::new(text.clone()), &written, 1));
         let import = Import::check(input, drop).expect("a valid dump");
         import.write(store, |total| written.store(total, Ordering::Relaxed)).await.expect_err("interrupted");
         transactions(store, checked(records(3, 1))).await;

@@ -2,11 +2,11 @@
 
 use redfence::memory::{Change, MAX_KEY_BYTES, MAX_VALUE_BYTES, Read, Store, StoreError};
 
-use crate::case::{Case, applied, at, cases, read, set, write};
-use crate::subject::{Kind, Subject};
+use crate::case::{Case, applied, cases, read, set, value_at, write};
+use crate::fixture::{Fixture, StoreKind};
 
 /// Keys with special characters, in byte order.
-const STRANGE: [&str; 18] = [
+const SPECIAL_KEYS: [&str; 18] = [
     " ",
     " a b ",
     "\"double\"",
@@ -28,69 +28,69 @@ const STRANGE: [&str; 18] = [
 ];
 
 pub(crate) fn cases() -> Vec<Case> {
-    cases![Kind::ALL =>
+    cases![StoreKind::ALL =>
         values_of_all_sizes_and_bytes,
         values_above_the_limit_are_refused,
         keys_of_all_characters,
-        keys_that_cannot_be,
+        invalid_keys_are_refused,
         keys_are_listed_in_order_and_in_pages,
-        a_prefix_is_no_pattern,
+        a_prefix_is_matched_literally,
     ]
 }
 
-async fn values_of_all_sizes_and_bytes(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let (store, other) = (subject.open().await, subject.open().await);
-    let mut dice = fastrand::Rng::with_seed(7);
-    let random = |dice: &mut fastrand::Rng, bytes| (0..bytes).map(|_| dice.u8(..)).collect::<Vec<u8>>();
+async fn values_of_all_sizes_and_bytes(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let (store, other) = (fixture.open().await, fixture.open().await);
+    let mut rng = fastrand::Rng::with_seed(7);
+    let random = |rng: &mut fastrand::Rng, bytes| (0..bytes).map(|_| rng.u8(..)).collect::<Vec<u8>>();
     let values = [
         Vec::new(),
         vec![0],
         (0..=255).collect(),
         b"\r\n$-1\r\n".to_vec(),
-        random(&mut dice, 10_000),
-        random(&mut dice, 1 << 20),
+        random(&mut rng, 10_000),
+        random(&mut rng, 1 << 20),
     ];
     for (value, version) in values.iter().zip(1..) {
         assert_eq!(write(&*store, "k", Change::set(value)).await, applied(version));
-        assert!(read(&*other, "k").await == at(value, version), "{} bytes", value.len());
+        assert!(read(&*other, "k").await == value_at(value, version), "{} bytes", value.len());
     }
     // A conflict also returns the largest value intact.
     let refused = write(&*other, "k", set(b"x", 1).expecting(0)).await;
     assert!(refused == crate::case::conflict(&values[5], 6), "another value");
 }
 
-async fn values_above_the_limit_are_refused(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
+async fn values_above_the_limit_are_refused(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
     let mut value = vec![b'x'; MAX_VALUE_BYTES + 1];
     let refused = store.write("k", Change::set(&value)).await;
     assert!(matches!(refused, Err(StoreError::TooLarge { bytes }) if bytes == value.len()), "{refused:?}");
     assert_eq!(read(&*store, "k").await, Read::Missing { version: 0 });
     value.pop();
     assert_eq!(write(&*store, "k", Change::set(&value)).await, applied(1));
-    assert!(read(&*store, "k").await == at(&value, 1), "another value");
+    assert!(read(&*store, "k").await == value_at(&value, 1), "another value");
 }
 
-async fn keys_of_all_characters(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let (store, other) = (subject.open().await, subject.open().await);
-    for key in STRANGE {
+async fn keys_of_all_characters(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let (store, other) = (fixture.open().await, fixture.open().await);
+    for key in SPECIAL_KEYS {
         assert_eq!(
             write(&*store, key, Change::set(key.as_bytes()).expecting(0)).await,
             applied(1),
             "{key:?}"
         );
     }
-    for key in STRANGE {
-        assert_eq!(read(&*other, key).await, at(key.as_bytes(), 1));
+    for key in SPECIAL_KEYS {
+        assert_eq!(read(&*other, key).await, value_at(key.as_bytes(), 1));
     }
-    assert_eq!(all(&*other, "").await, STRANGE);
+    assert_eq!(list_keys(&*other, "").await, SPECIAL_KEYS);
 }
 
-async fn keys_that_cannot_be(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
+async fn invalid_keys_are_refused(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
     for key in ["", "a\0b", &"x".repeat(MAX_KEY_BYTES + 1), &"ä".repeat(MAX_KEY_BYTES / 2 + 1)] {
         let refused = store.read(key, None).await;
         assert!(matches!(refused, Err(StoreError::Key { .. })), "{refused:?}");
@@ -100,12 +100,12 @@ async fn keys_that_cannot_be(kind: Kind) {
     for key in ["x".repeat(MAX_KEY_BYTES), "ä".repeat(MAX_KEY_BYTES / 2)] {
         assert_eq!(write(&*store, &key, Change::set(b"x")).await, applied(1));
     }
-    assert_eq!(all(&*store, "").await, ["x".repeat(MAX_KEY_BYTES), "ä".repeat(MAX_KEY_BYTES / 2)]);
+    assert_eq!(list_keys(&*store, "").await, ["x".repeat(MAX_KEY_BYTES), "ä".repeat(MAX_KEY_BYTES / 2)]);
 }
 
-async fn keys_are_listed_in_order_and_in_pages(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
+async fn keys_are_listed_in_order_and_in_pages(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
     let mut numbers: Vec<u32> = (0..40).collect();
     fastrand::Rng::with_seed(3).shuffle(&mut numbers);
     for number in numbers {
@@ -138,24 +138,24 @@ async fn keys_are_listed_in_order_and_in_pages(kind: Kind) {
     assert_eq!(store.keys("", None, usize::MAX).await.expect("keys").len(), 44);
 }
 
-async fn a_prefix_is_no_pattern(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
-    for key in STRANGE.iter().chain(&["aXb", "bb", "*a", "\u{10ffff}", "\u{10ffff}a"]) {
+async fn a_prefix_is_matched_literally(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
+    for key in SPECIAL_KEYS.iter().chain(&["aXb", "bb", "*a", "\u{10ffff}", "\u{10ffff}a"]) {
         write(&*store, key, Change::set(b"x")).await;
     }
-    assert_eq!(all(&*store, "%").await, ["%"]);
-    assert_eq!(all(&*store, "_").await, ["_"]);
-    assert_eq!(all(&*store, "*").await, ["*", "*a"]);
-    assert_eq!(all(&*store, "b_").await, ["b_"]);
-    assert_eq!(all(&*store, "a*").await, ["a*"]);
-    assert_eq!(all(&*store, "\\").await, ["\\"]);
-    assert_eq!(all(&*store, "'").await, ["'; DROP TABLE entry; --"]);
-    assert_eq!(all(&*store, "ä").await, ["ä/ö"]);
-    assert_eq!(all(&*store, "\u{10ffff}").await, ["\u{10ffff}", "\u{10ffff}a"]);
-    assert_eq!(all(&*store, "no such").await, Vec::<String>::new());
+    assert_eq!(list_keys(&*store, "%").await, ["%"]);
+    assert_eq!(list_keys(&*store, "_").await, ["_"]);
+    assert_eq!(list_keys(&*store, "*").await, ["*", "*a"]);
+    assert_eq!(list_keys(&*store, "b_").await, ["b_"]);
+    assert_eq!(list_keys(&*store, "a*").await, ["a*"]);
+    assert_eq!(list_keys(&*store, "\\").await, ["\\"]);
+    assert_eq!(list_keys(&*store, "'").await, ["'; DROP TABLE entry; --"]);
+    assert_eq!(list_keys(&*store, "ä").await, ["ä/ö"]);
+    assert_eq!(list_keys(&*store, "\u{10ffff}").await, ["\u{10ffff}", "\u{10ffff}a"]);
+    assert_eq!(list_keys(&*store, "no such").await, Vec::<String>::new());
 }
 
-async fn all(store: &dyn Store, prefix: &str) -> Vec<String> {
+async fn list_keys(store: &dyn Store, prefix: &str) -> Vec<String> {
     store.keys(prefix, None, 1000).await.expect("keys")
 }

@@ -6,49 +6,49 @@
 
 use redfence_testing as support;
 
-mod aging;
 mod backends;
 mod case;
+mod checks;
 mod child;
 mod contract;
+mod deduplication;
 #[cfg(feature = "sqlite")]
 mod documents;
 mod dumps;
-mod history;
+mod fixture;
+mod history_expiry;
 mod inputs;
-mod lost;
-mod newer;
-mod operations;
-mod order;
+mod network_faults;
+mod newer_schema;
 mod outages;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod postgres_addons;
 mod race;
+mod random_histories;
 mod redis_server;
+mod report;
 mod reservations;
 #[cfg(feature = "sqlite")]
 mod sqlite;
-mod subject;
-mod table;
 mod vector_index;
 
 fn main() {
-    child::play();
+    child::run_if_child();
     let mut cases = [
-        order::cases(),
-        history::cases(),
+        checks::cases(),
+        random_histories::cases(),
         reservations::cases(),
         race::cases(),
-        operations::cases(),
-        aging::cases(),
+        deduplication::cases(),
+        history_expiry::cases(),
         inputs::cases(),
         backends::cases(),
         contract::cases(),
         dumps::cases(),
         outages::cases(),
-        lost::cases(),
-        newer::cases(),
+        network_faults::cases(),
+        newer_schema::cases(),
         redis_server::cases(),
     ]
     .concat();
@@ -63,7 +63,7 @@ fn main() {
             .chain(vector_index::tests())
             .collect(),
     );
-    table::print(&cases);
-    subject::stop_shared_servers();
+    report::print(&cases);
+    fixture::stop_shared_servers();
     conclusion.exit();
 }

@@ -7,29 +7,27 @@ use futures_util::FutureExt;
 use redfence::credentials::CredentialsFile;
 use redfence::memory::{Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl};
 
-use crate::case::{Case, Told, applied, at, cases, read, set, write};
-use crate::subject::{Kind, PREFIX, Subject};
+use crate::case::{Case, StoreResult, applied, cases, read, set, value_at, write};
+use crate::fixture::{Fixture, PREFIX, StoreKind};
 use crate::support::{
-    LOCKED_USER, Options, PostgresServer, Proxy, RedisServer, Restart, Stopwatch, eventually,
+    DEADLINE, LOCKED_USER, Options, PostgresServer, Proxy, RedisServer, Restart, Stopwatch, eventually,
 };
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn cases() -> Vec<Case> {
     cases![
-        &[Kind::Redis] =>
+        &[StoreKind::Redis] =>
             writes_follow_a_demoted_or_silent_primary, unsafe_settings_are_reported, lost_data_is_reported,
             a_cluster_is_refused_on_opening, a_missing_permission_leaves_no_partial_write,
             a_reconnect_with_a_rotated_password_is_retryable;
-        Kind::POSTGRES => writes_follow_a_promotion;
-        &[Kind::Redis, Kind::Postgres] => each_connection_asks_for_credentials;
-        Kind::SQLITE => a_deleted_file_is_reported, a_backup_gets_a_write_ahead_log,
+        StoreKind::POSTGRES => writes_follow_a_promotion;
+        &[StoreKind::Redis, StoreKind::Postgres] => each_connection_asks_for_credentials;
+        StoreKind::SQLITE => a_deleted_file_is_reported, a_backup_gets_a_write_ahead_log,
     ]
 }
 
 /// Opens a store with a timeout far beyond `DEADLINE`, so that no test recovers merely by timing out.
-async fn open_with(url: &str, options: StoreOptions) -> Told<Arc<dyn Store>> {
-    url.parse::<StoreUrl>()?.open_with(PREFIX, &options.timeout(10 * LIMIT)).await
+async fn open_with(url: &str, options: StoreOptions) -> StoreResult<Arc<dyn Store>> {
+    url.parse::<StoreUrl>()?.open_with(PREFIX, &options.timeout(10 * DEADLINE)).await
 }
 
 pub(crate) async fn open(url: &str) -> Arc<dyn Store> {
@@ -37,23 +35,23 @@ pub(crate) async fn open(url: &str) -> Arc<dyn Store> {
 }
 
 /// Repeats a request until it succeeds or fails permanently.
-pub(crate) async fn retry<T>(request: impl AsyncFn() -> Told<T>) -> Told<T> {
+pub(crate) async fn retry<T>(request: impl AsyncFn() -> StoreResult<T>) -> StoreResult<T> {
     let attempts = async {
         loop {
             match request().await {
                 Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(20)).await,
-                answer => return answer,
+                result => return result,
             }
         }
     };
-    tokio::time::timeout(LIMIT, attempts).await.expect("the store recovers")
+    tokio::time::timeout(DEADLINE, attempts).await.expect("the store recovers")
 }
 
-pub(crate) async fn resumes(store: &dyn Store, version: u64) {
-    let (change, watch) = (set(b"x", version.into()), Stopwatch::start());
-    assert_eq!(retry(async || store.write("k", change).await).await.expect("an answer"), applied(version));
+pub(crate) async fn assert_write_resumes(store: &dyn Store, version: u64) {
+    let (change, stopwatch) = (set(b"x", version.into()), Stopwatch::start());
+    assert_eq!(retry(async || store.write("k", change).await).await.expect("a reply"), applied(version));
     if std::env::var_os("REDFENCE_MEMORY_TABLE").is_some() {
-        println!("{}: version {version} after {:?}", store.name(), watch.elapsed());
+        println!("{}: version {version} after {:?}", store.name(), stopwatch.elapsed());
     }
 }
 
@@ -71,80 +69,80 @@ async fn assert_read_only(store: &dyn Store, cause: &str) {
     assert!(store.ready().await.is_err());
 }
 
-fn assert_lost<T: std::fmt::Debug>(answer: Told<T>, expected: &str) {
+fn assert_lost<T: std::fmt::Debug>(result: StoreResult<T>, expected: &str) {
     assert!(
-        matches!(&answer, Err(StoreError::DataLoss { evidence, .. }) if evidence.contains(expected)),
-        "{answer:?}"
+        matches!(&result, Err(StoreError::DataLoss { evidence, .. }) if evidence.contains(expected)),
+        "{result:?}"
     );
 }
 
-async fn writes_follow_a_demoted_or_silent_primary(_: Kind) {
+async fn writes_follow_a_demoted_or_silent_primary(_: StoreKind) {
     let [one, two] =
         [(); 2].map(|()| Options::new().in_memory().config("repl-diskless-sync-delay", "0").start());
     let shows = |server: &RedisServer, line| server.ask::<String>(&["INFO", "replication"]).contains(line);
     let fail_over = async |from: &RedisServer, to: &RedisServer| {
-        eventually(LIMIT, || shows(from, "state=online") && shows(to, "link_status:up")).await;
+        eventually(DEADLINE, || shows(from, "state=online") && shows(to, "link_status:up")).await;
         from.ask::<()>(&["FAILOVER"]);
-        eventually(LIMIT, || shows(to, "role:master") && shows(from, "no-failover")).await;
+        eventually(DEADLINE, || shows(to, "role:master") && shows(from, "no-failover")).await;
     };
     two.ask::<()>(&["REPLICAOF", "127.0.0.1", &one.addr().port().to_string()]);
     let address = Proxy::to(one.addr());
     let store = open(&format!("redis://{}", address.addr())).await;
-    resumes(&*store, 1).await;
-    eventually(LIMIT, || shows(&one, "state=online")).await;
+    assert_write_resumes(&*store, 1).await;
+    eventually(DEADLINE, || shows(&one, "state=online")).await;
     assert!(findings(&*store).await.contains(&"store-replicas"));
 
     fail_over(&one, &two).await;
     assert_read_only(&*store, "read only replica").await;
     address.retarget(two.addr());
-    resumes(&*store, 2).await;
+    assert_write_resumes(&*store, 2).await;
 
     fail_over(&two, &one).await;
     two.stop();
     address.retarget(one.addr());
-    resumes(&*store, 3).await;
+    assert_write_resumes(&*store, 3).await;
     store.ready().await.expect("ready");
 }
 
-async fn writes_follow_a_promotion(_: Kind) {
+async fn writes_follow_a_promotion(_: StoreKind) {
     let old = PostgresServer::start();
     let silent = Proxy::to(old.addr());
-    let stranded = open(&PostgresServer::url_at(silent.addr(), "postgres")).await;
-    resumes(&*stranded, 1).await;
+    let via_silent_proxy = open(&PostgresServer::url_at(silent.addr(), "postgres")).await;
+    assert_write_resumes(&*via_silent_proxy, 1).await;
     let new = old.standby();
-    assert!(findings(&*stranded).await.contains(&"store-replicas"));
+    assert!(findings(&*via_silent_proxy).await.contains(&"store-replicas"));
     let both = open(&format!("postgres://tester@{},{}/postgres", new.addr(), old.addr())).await;
-    resumes(&*both, 2).await;
+    assert_write_resumes(&*both, 2).await;
 
     let frozen = Proxy::to(old.addr());
     let frozen_first = format!("postgres://tester@{},{}/postgres", frozen.addr(), new.addr());
-    let behind_frozen = open(&frozen_first).await;
+    let via_frozen_proxy = open(&frozen_first).await;
     frozen.black_hole();
 
     let address = Proxy::to(new.addr());
-    let misdirected = open(&PostgresServer::url_at(address.addr(), "postgres")).await;
-    assert_read_only(&*misdirected, "read-only transaction").await;
+    let on_standby = open(&PostgresServer::url_at(address.addr(), "postgres")).await;
+    assert_read_only(&*on_standby, "read-only transaction").await;
     address.retarget(old.addr());
-    resumes(&*misdirected, 3).await;
+    assert_write_resumes(&*on_standby, 3).await;
 
     silent.abandon();
     let standbys = format!("postgres://tester@{0},{0}/postgres", new.addr());
     assert!(open_with(&standbys, StoreOptions::default()).await.is_err_and(|error| error.is_retryable()));
-    eventually(LIMIT, || new.sql("SELECT version FROM redfence_value") == "3").await;
+    eventually(DEADLINE, || new.sql("SELECT version FROM redfence_value") == "3").await;
     new.promote();
     silent.retarget(new.addr());
-    resumes(&*stranded, 4).await;
-    resumes(&*behind_frozen, 5).await;
-    resumes(&*open(&frozen_first).await, 6).await;
+    assert_write_resumes(&*via_silent_proxy, 4).await;
+    assert_write_resumes(&*via_frozen_proxy, 5).await;
+    assert_write_resumes(&*open(&frozen_first).await, 6).await;
     old.stop();
-    resumes(&*both, 7).await;
+    assert_write_resumes(&*both, 7).await;
 }
 
-async fn each_connection_asks_for_credentials(kind: Kind) {
-    let redis = (kind == Kind::Redis).then(|| Options::new().in_memory().start());
+async fn each_connection_asks_for_credentials(kind: StoreKind) {
+    let redis = (kind == StoreKind::Redis).then(|| Options::new().in_memory().start());
     let postgres = redis.is_none().then(PostgresServer::start);
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let rotate = |verb: &str, password: &str| {
+    let rotate = |command: &str, password: &str| {
         std::fs::write(&file, format!("{LOCKED_USER}\n{password}\n")).expect("written");
         if let Some(redis) = &redis {
             redis.ask::<()>(&[
@@ -158,7 +156,7 @@ async fn each_connection_asks_for_credentials(kind: Kind) {
                 &format!(">{password}"),
             ]);
         } else if let Some(postgres) = &postgres {
-            postgres.sql(&format!("{verb} USER {LOCKED_USER} SUPERUSER PASSWORD '{password}'"));
+            postgres.sql(&format!("{command} USER {LOCKED_USER} SUPERUSER PASSWORD '{password}'"));
         }
     };
     rotate("CREATE", "first");
@@ -173,14 +171,14 @@ async fn each_connection_asks_for_credentials(kind: Kind) {
     let provider = Arc::new(CredentialsFile::open(file.path()).expect("credentials"));
     let store =
         open_with(&url, StoreOptions::default().credentials(provider)).await.expect("the store opens");
-    resumes(&*store, 1).await;
+    assert_write_resumes(&*store, 1).await;
     rotate("ALTER", "second");
     proxy.reset();
-    resumes(&*store, 2).await;
+    assert_write_resumes(&*store, 2).await;
 }
 
 /// The first write must load its script. The connection ends between these two commands.
-async fn a_reconnect_with_a_rotated_password_is_retryable(_: Kind) {
+async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >first ~* +@all").start();
     let (proxy, file) = (Proxy::to(server.addr()), tempfile::NamedTempFile::new().expect("a file"));
     std::fs::write(&file, "app\nfirst").expect("written");
@@ -197,21 +195,21 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: Kind) {
     std::fs::write(&file, "app\nsecond").expect("written");
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">second"]);
     proxy.reset();
-    eventually(LIMIT, || !server.ask::<String>(&["CLIENT", "LIST"]).contains("user=app")).await;
+    eventually(DEADLINE, || !server.ask::<String>(&["CLIENT", "LIST"]).contains("user=app")).await;
     // The write is applied if the client has noticed the disconnect by now. Its outcome is known either way.
-    let answer = suspended.await;
-    assert!(answer.as_ref().err().is_none_or(StoreError::is_retryable), "{answer:?}");
-    resumes(&*store, 1 + u64::from(answer.is_ok())).await;
+    let result = suspended.await;
+    assert!(result.as_ref().err().is_none_or(StoreError::is_retryable), "{result:?}");
+    assert_write_resumes(&*store, 1 + u64::from(result.is_ok())).await;
     let denials: Vec<redis::Value> = server.ask(&["ACL", "LOG"]);
     assert_eq!(denials, [], "the old password is not tried again");
 
     server.ask::<()>(&["ACL", "SETUSER", "app", "resetpass", ">third"]);
     proxy.reset();
-    let answer = retry(async || store.ready().await).await;
-    assert!(matches!(answer, Err(StoreError::Denied { .. })), "{answer:?}");
+    let result = retry(async || store.ready().await).await;
+    assert!(matches!(result, Err(StoreError::Denied { .. })), "{result:?}");
 }
 
-async fn unsafe_settings_are_reported(_: Kind) {
+async fn unsafe_settings_are_reported(_: StoreKind) {
     let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
     assert_eq!(findings(&*store).await, [""; 0]);
@@ -225,17 +223,17 @@ async fn unsafe_settings_are_reported(_: Kind) {
     }
 }
 
-async fn lost_data_is_reported(_: Kind) {
+async fn lost_data_is_reported(_: StoreKind) {
     let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
-    resumes(&*store, 1).await;
+    assert_write_resumes(&*store, 1).await;
     let length = server.append_only_length();
-    resumes(&*store, 2).await;
+    assert_write_resumes(&*store, 2).await;
     server.kill();
     server.cut_append_only(length);
     server.restart(Restart::KeepData);
     assert_lost(retry(async || store.read("k", None).await).await, "went back from 2 to 1");
-    assert_eq!(read(&*store, "k").await, at(b"x", 1));
+    assert_eq!(read(&*store, "k").await, value_at(b"x", 1));
     assert_eq!(findings(&*open(&server.url()).await).await, ["store-lost-writes"]);
 
     server.ask::<()>(&["DEL", &format!("{PREFIX}value:k")]);
@@ -250,17 +248,17 @@ async fn lost_data_is_reported(_: Kind) {
 
     server.ask::<()>(&["FLUSHALL"]);
     assert_lost(store.ready().await, "is gone");
-    resumes(&*open(&server.url()).await, 1).await;
+    assert_write_resumes(&*open(&server.url()).await, 1).await;
     assert_lost(store.write("k", set(b"x", 4)).await, "is gone");
 }
 
-async fn a_cluster_is_refused_on_opening(_: Kind) {
+async fn a_cluster_is_refused_on_opening(_: StoreKind) {
     let server = Options::new().in_memory().cluster().start();
     let error = open_with(&server.url(), StoreOptions::default()).await.expect_err("a cluster");
     assert!(error.with_causes().to_lowercase().contains("cluster"), "{error:?}");
 }
 
-async fn a_missing_permission_leaves_no_partial_write(_: Kind) {
+async fn a_missing_permission_leaves_no_partial_write(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
     let store = open(&server.url_as("app", "secret")).await;
     for command in ["-zadd", "-zrem", "-hdel", "-hset", "-hincrby"] {
@@ -274,20 +272,20 @@ async fn a_missing_permission_leaves_no_partial_write(_: Kind) {
     assert_eq!(findings(&*store).await, ["store-unverified"]);
 }
 
-async fn a_deleted_file_is_reported(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let store = subject.open().await;
-    std::fs::remove_file(subject.file()).expect("removed");
+async fn a_deleted_file_is_reported(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
+    std::fs::remove_file(fixture.file()).expect("removed");
     assert_lost(store.write("k", set(b"x", 1)).await, "deleted");
-    std::fs::write(subject.file(), "").expect("written");
+    std::fs::write(fixture.file(), "").expect("written");
     assert_lost(store.ready().await, "replaced");
 }
 
-async fn a_backup_gets_a_write_ahead_log(kind: Kind) {
-    let subject = Subject::start(kind).await;
-    let (_original, copy) = (subject.open().await, subject.file().with_extension("copy"));
+async fn a_backup_gets_a_write_ahead_log(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let (_original, copy) = (fixture.open().await, fixture.file().with_extension("copy"));
     let connect = |file| rusqlite::Connection::open(file).expect("a connection");
-    connect(subject.file()).execute("VACUUM INTO ?1", [copy.to_str()]).expect("a copy");
+    connect(fixture.file()).execute("VACUUM INTO ?1", [copy.to_str()]).expect("a copy");
     let _store = SqliteStore::open(&copy).await.expect("the store opens");
     assert_eq!(
         connect(copy).pragma_query_value(None, "journal_mode", |row| row.get(0)),

@@ -5,9 +5,10 @@ use std::time::Duration;
 use redfence::memory::{Put, Query, StoreError, conformance, new_operation};
 
 use crate::case::{fence, set};
-use crate::outages::{open, resumes};
+use crate::outages::{assert_write_resumes, open};
 use crate::support::{
-    Live, PgBouncer, PostgresServer, Proxy, Stopwatch, eventually, require_pgbouncer, require_pgvector,
+    DEADLINE, Live, PgBouncer, PostgresServer, Proxy, Stopwatch, eventually, require_pgbouncer,
+    require_pgvector,
 };
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -42,31 +43,31 @@ async fn pgvector() {
 async fn pgbouncer() {
     let server = PostgresServer::start();
     for (mode, connections) in [("transaction", 1), ("session", 20)] {
-        let link = Proxy::to(server.addr());
-        let bouncer = PgBouncer::start(link.addr(), mode, connections);
+        let proxy = Proxy::to(server.addr());
+        let bouncer = PgBouncer::start(proxy.addr(), mode, connections);
         let url = PostgresServer::url_at(bouncer.addr(), "postgres");
         let store = open(&url).await;
-        store.forget("k").await.expect("an answer");
-        resumes(&*store, 1).await;
+        store.forget("k").await.expect("a reply");
+        assert_write_resumes(&*store, 1).await;
 
         // A slow request starts a failover probe, whose end can make the pooler drop its server
         // connection. It could not open another one while replies are held.
         loop {
-            let watch = Stopwatch::start();
+            let stopwatch = Stopwatch::start();
             store.ready().await.expect("ready");
-            if watch.elapsed() < Duration::from_millis(500) {
+            if stopwatch.elapsed() < Duration::from_millis(500) {
                 break;
             }
         }
-        link.hold_replies();
+        proxy.hold_replies();
         let (lost, ()) = tokio::join!(biased; store.write("k", set(b"x", 2)), async {
             let version = "SELECT version FROM redfence_value WHERE key = 'k'";
-            eventually(Duration::from_secs(60), || server.sql(version) == "2").await;
-            link.reset();
-            link.pass();
+            eventually(DEADLINE, || server.sql(version) == "2").await;
+            proxy.reset();
+            proxy.pass();
         });
         assert!(matches!(lost, Err(StoreError::Unknown { .. })), "{mode}: {lost:?}");
-        resumes(&*store, 2).await;
+        assert_write_resumes(&*store, 2).await;
 
         let (fence, query) = (fence(1), Query::prefix("").text("x"));
         let (_, page, ()) =

@@ -1,12 +1,10 @@
 //! Approximate search on pgvector's HNSW index.
 
-use std::time::Duration;
-
 use redfence::memory::{Filter, Put, Query, Store, StoreError, VectorIndex, conformance, new_operation};
 use serde_json::json;
 
 use crate::outages::open;
-use crate::support::{Live, PostgresServer, eventually, require_pgvector};
+use crate::support::{DEADLINE, Live, PostgresServer, eventually, require_pgvector};
 
 pub(crate) fn tests() -> Vec<Live> {
     vec![Live::multi_thread("postgres::vector_index", vector_index).needing(require_pgvector)]
@@ -49,7 +47,7 @@ async fn assert_index_used(server: &PostgresServer, url: &str, query: Query) {
     assert_as_exact(&*open(url).await, query).await;
     let scans =
         "SELECT idx_scan > 0 FROM pg_stat_user_indexes WHERE indexrelname = 'redfence_embedding_hnsw'";
-    eventually(Duration::from_secs(60), || server.sql(scans) == "t").await;
+    eventually(DEADLINE, || server.sql(scans) == "t").await;
 }
 
 /// Starts and ends with an index that has the default settings.
@@ -107,8 +105,8 @@ async fn vector_index() {
         )
         .await
         .expect("stored");
-    let wrong = store.set_vector_index(Some(VectorIndex::default().m(64))).await;
-    assert!(matches!(wrong, Err(StoreError::Invalid { .. })), "{wrong:?}");
+    let invalid = store.set_vector_index(Some(VectorIndex::default().m(64))).await;
+    assert!(matches!(invalid, Err(StoreError::Invalid { .. })), "{invalid:?}");
     store.set_vector_index(index).await.expect("built");
     let identity = || server.sql("SELECT to_regclass('app.redfence_embedding_hnsw')::oid");
     let built = identity();

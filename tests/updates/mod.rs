@@ -18,11 +18,14 @@ use redfence::memory::{
 };
 use redfence::node::EmbeddedCluster;
 use redfence::{DistributedLock, Timestamp};
-use redfence_testing::log;
+use redfence_testing::{DEADLINE, log};
 use tokio::task::JoinSet;
 use tracing::Level;
 
 const KEY: &str = "documents/7";
+const TTL: Duration = Duration::from_secs(40);
+/// Shorter than `TTL`, so that a lock that merely expired does not pass as released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn cluster() -> EmbeddedCluster {
     EmbeddedCluster::start(3).await.expect("three nodes on loopback")
@@ -30,18 +33,18 @@ async fn cluster() -> EmbeddedCluster {
 
 /// A lock client with its own connections, as another process would have.
 fn locks(cluster: &EmbeddedCluster) -> DistributedLock {
-    patient(cluster).ttl(Duration::from_secs(40)).build().expect("a lock")
+    long_lease_builder(cluster).ttl(TTL).build().expect("a lock")
 }
 
 /// Locks whose leases and requests outlast any stall of the test.
-fn patient(cluster: &EmbeddedCluster) -> redfence::LockBuilder {
+fn long_lease_builder(cluster: &EmbeddedCluster) -> redfence::LockBuilder {
     DistributedLock::builder()
         .nodes(cluster.urls())
         .ttl(Duration::from_mins(2))
         .node_timeout(Duration::from_secs(10))
 }
 
-fn number(value: Option<Vec<u8>>) -> u64 {
+fn parse_count(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8(text).expect("digits").parse().expect("a number"))
 }
 
@@ -50,11 +53,16 @@ async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
     for _ in 0..fastrand::u8(1..8) {
         tokio::task::yield_now().await;
     }
-    Ok((number(value) + 1).to_string().into_bytes())
+    Ok((parse_count(value) + 1).to_string().into_bytes())
 }
 
 /// Each writer increments the key `times` times through its own client. Returns the final value.
-async fn add(store: &InProcessStore, cluster: &EmbeddedCluster, writers: &[Strategy], times: u64) -> u64 {
+async fn run_writers(
+    store: &InProcessStore,
+    cluster: &EmbeddedCluster,
+    writers: &[Strategy],
+    times: u64,
+) -> u64 {
     let mut tasks = JoinSet::new();
     for &strategy in writers {
         let memory = SharedMemory::new(store.clone()).with_locks(locks(cluster)).max_attempts(10_000);
@@ -66,7 +74,7 @@ async fn add(store: &InProcessStore, cluster: &EmbeddedCluster, writers: &[Strat
         });
     }
     tasks.join_all().await;
-    number(SharedMemory::new(store.clone()).get(KEY).await.expect("in this process"))
+    parse_count(SharedMemory::new(store.clone()).get(KEY).await.expect("in this process"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,8 +82,8 @@ async fn no_strategy_loses_an_update_alone_or_mixed() {
     use Strategy::{Adaptive, Locked, Optimistic};
     let cluster = cluster().await;
     for writers in [[Locked; 4], [Optimistic; 4], [Adaptive; 4], [Locked, Optimistic, Adaptive, Optimistic]] {
-        let shown = add(&InProcessStore::default(), &cluster, &writers, 50).await;
-        assert_eq!(shown, 200, "{writers:?}");
+        let total = run_writers(&InProcessStore::default(), &cluster, &writers, 50).await;
+        assert_eq!(total, 200, "{writers:?}");
     }
 }
 
@@ -84,14 +92,14 @@ async fn adaptive_takes_the_lock_when_conflicts_persist_and_leaves_it_when_they_
     let cluster = cluster().await;
     let rule = AdaptiveRule { persist: 2, calm: 3 };
     let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks(&cluster)).adaptive(rule);
-    let intrusions = AtomicU32::new(0);
+    let attempts = AtomicU32::new(0);
     // A concurrent write makes each of the first two attempts conflict.
     let updated = memory
         .update(KEY, Strategy::Adaptive, |value| {
-            let (store, intrudes) =
-                (Arc::clone(memory.store()), intrusions.fetch_add(1, Ordering::Relaxed) < 2);
+            let (store, conflicts) =
+                (Arc::clone(memory.store()), attempts.fetch_add(1, Ordering::Relaxed) < 2);
             async move {
-                if intrudes {
+                if conflicts {
                     store.write(KEY, Change::set(b"10")).await.expect("in this process");
                 }
                 plus_one(value).await
@@ -100,24 +108,25 @@ async fn adaptive_takes_the_lock_when_conflicts_persist_and_leaves_it_when_they_
         .await
         .expect("the third try is under the lock");
     assert!(updated.locked && !updated.waited && updated.conflicts == 2, "{updated:?}");
-    assert_eq!(number(memory.get(KEY).await.unwrap()), 11);
-    for calm in 1..=rule.calm {
+    assert_eq!(parse_count(memory.get(KEY).await.unwrap()), 11);
+    for uncontended in 1..=rule.calm {
         // The update that first took the lock already counts as uncontended.
-        assert_eq!(memory.takes_lock(KEY), calm < rule.calm, "after {calm} calm updates");
+        assert_eq!(memory.takes_lock(KEY), uncontended < rule.calm, "after {uncontended} calm updates");
         let updated = memory.update(KEY, Strategy::Adaptive, plus_one).await.expect("nobody else");
-        assert_eq!(updated.locked, calm < rule.calm, "{updated:?}");
+        assert_eq!(updated.locked, uncontended < rule.calm, "{updated:?}");
     }
 }
 
 #[tokio::test]
-async fn work_that_outlasts_its_lease_is_dropped_and_begun_again() {
+async fn work_that_outlasts_its_lease_is_dropped_and_restarted() {
     let cluster = cluster().await;
-    let locks = patient(&cluster).extend_interval(Duration::from_millis(500)).build().expect("a lock");
+    let locks =
+        long_lease_builder(&cluster).extend_interval(Duration::from_millis(500)).build().expect("a lock");
     let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks);
-    let begun = AtomicU32::new(0);
+    let runs = AtomicU32::new(0);
     let updated = memory
         .update(KEY, Strategy::Locked, |value| {
-            let (first, cluster) = (begun.fetch_add(1, Ordering::Relaxed) == 0, cluster.clone());
+            let (first, cluster) = (runs.fetch_add(1, Ordering::Relaxed) == 0, cluster.clone());
             async move {
                 if first {
                     // Delete the lock's key on every node, so that the next extension loses the lease.
@@ -142,7 +151,7 @@ async fn work_that_outlasts_its_lease_is_dropped_and_begun_again() {
         })
         .await
         .expect("the second lease lasts");
-    assert_eq!((updated.fenced, updated.version, begun.into_inner()), (1, 1, 2));
+    assert_eq!((updated.fenced, updated.version, runs.into_inner()), (1, 1, 2));
 }
 
 #[tokio::test]
@@ -153,7 +162,7 @@ async fn an_older_holder_is_refused_by_the_store() {
     let old = locks.try_acquire(KEY).await.expect("free");
     let old_fence = fence(old.token().expect("a fenced lock"));
     old.release().await;
-    let new = locks.acquire_timeout(KEY, Duration::from_secs(30)).await.expect("free again");
+    let new = locks.acquire_timeout(KEY, RELEASE_TIMEOUT).await.expect("free again");
     let new_fence = fence(new.token().expect("a fenced lock"));
     store.read(KEY, Some(&new_fence)).await.expect("admitted");
     let late = store.write(KEY, Change::set(b"late").under(&old_fence)).await.expect("an answer");
@@ -162,11 +171,11 @@ async fn an_older_holder_is_refused_by_the_store() {
 }
 
 #[tokio::test]
-async fn a_store_is_moved_to_another_lock_service_by_a_step_of_its_own() {
+async fn another_lock_back_end_is_refused_until_change_backend() {
     let cluster = cluster().await;
     let store = InProcessStore::default();
     let named = |name: &str| {
-        let locks = patient(&cluster).backend_id(BackendId::new(name)).build().expect("a lock");
+        let locks = long_lease_builder(&cluster).backend_id(BackendId::new(name)).build().expect("a lock");
         SharedMemory::new(store.clone()).with_locks(locks)
     };
     let (old, new) = (named("old"), named("new"));
@@ -189,7 +198,7 @@ async fn a_store_is_moved_to_another_lock_service_by_a_step_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_all_who_miss_one_fills() {
+async fn concurrent_cache_misses_fill_once() {
     let cluster = cluster().await;
     let (store, fills) = (InProcessStore::default(), Arc::new(AtomicU32::new(0)));
     let mut tasks = JoinSet::new();
@@ -250,22 +259,22 @@ async fn a_budget_is_kept_under_every_strategy() {
 
 /// `Keep` under the lock writes nothing, and releases the lock.
 #[tokio::test]
-async fn looking_under_the_lock_changes_nothing() {
+async fn a_locked_update_that_keeps_the_value_writes_nothing() {
     let cluster = cluster().await;
     let (locks, memory) = (locks(&cluster), SharedMemory::new(InProcessStore::default()));
     let memory = memory.with_locks(locks.clone());
     let kept = memory.update(KEY, Strategy::Locked, |_| async { Ok::<_, Infallible>(Edit::Keep) }).await;
     assert_eq!(kept.expect("looked").version, 0);
-    locks.acquire_timeout(KEY, Duration::from_secs(30)).await.expect("given back").release().await;
+    locks.acquire_timeout(KEY, RELEASE_TIMEOUT).await.expect("given back").release().await;
 }
 
 /// Wipes all nodes and bootstraps them with counters above `floor`, as `redfence init --floor` does.
-async fn rebuilt(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock {
+async fn rebuild_nodes(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock {
     for node in 0..cluster.urls().len() {
         cluster.wipe(node).expect("a node without data");
     }
     // With automatic joins, the previous client could bootstrap the wiped nodes first.
-    let locks = patient(cluster).auto_join(false).build().expect("a lock");
+    let locks = long_lease_builder(cluster).auto_join(false).build().expect("a lock");
     let first = FirstStart { floor, trust_restarts: false };
     let joined = locks.init(first).await.expect("Redis nodes");
     assert!(matches!(joined.outcome, JoinOutcome::Started { .. }), "{joined:?}");
@@ -273,18 +282,18 @@ async fn rebuilt(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock {
 }
 
 #[tokio::test]
-async fn numbers_that_begin_below_the_store_are_named_and_may_be_started_above_it() {
+async fn tokens_behind_the_store_are_reported_and_fixed_by_a_floor() {
     let (cluster, store) = (cluster().await, InProcessStore::default());
     let memory = |locks| SharedMemory::new(store.clone()).with_locks(locks);
-    memory(rebuilt(&cluster, 1_000_000).await)
+    memory(rebuild_nodes(&cluster, 1_000_000).await)
         .update(KEY, Strategy::Locked, plus_one)
         .await
         .expect("the first lock");
-    let behind = memory(rebuilt(&cluster, 500).await);
-    let begun = AtomicU32::new(0);
+    let behind = memory(rebuild_nodes(&cluster, 500).await);
+    let runs = AtomicU32::new(0);
     let error = behind
         .update(KEY, Strategy::Locked, |value| {
-            begun.fetch_add(1, Ordering::Relaxed);
+            runs.fetch_add(1, Ordering::Relaxed);
             plus_one(value)
         })
         .await
@@ -294,10 +303,10 @@ async fn numbers_that_begin_below_the_store_are_named_and_may_be_started_above_i
     for part in [seen.to_string(), offered.to_string(), format!("redfence init --floor {seen}")] {
         assert!(error.to_string().contains(&part), "{part}: {error}");
     }
-    assert_eq!(begun.into_inner(), 0, "nothing was computed in vain");
-    assert_eq!(number(behind.get(KEY).await.unwrap()), 1);
+    assert_eq!(runs.into_inner(), 0, "nothing was computed in vain");
+    assert_eq!(parse_count(behind.get(KEY).await.unwrap()), 1);
     // The floor that the error recommends fixes the problem.
-    memory(rebuilt(&cluster, seen.get()).await)
+    memory(rebuild_nodes(&cluster, seen.get()).await)
         .update(KEY, Strategy::Locked, plus_one)
         .await
         .expect("above the store");
@@ -305,9 +314,9 @@ async fn numbers_that_begin_below_the_store_are_named_and_may_be_started_above_i
 
 /// A clock that advances only when the test sets it.
 #[derive(Debug, Default)]
-struct Stopped(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Stopped {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_micros(self.0.load(Ordering::Relaxed))
     }
@@ -318,9 +327,9 @@ impl Clock for Stopped {
 }
 
 #[tokio::test]
-async fn what_keeps_an_update_is_in_the_log_and_warnings_come_once_a_second() {
+async fn retries_are_logged_and_warnings_are_limited_to_one_per_second() {
     let (lines, _listening) = log::listen_from(Level::DEBUG);
-    let (store, clock) = (InProcessStore::default(), Arc::new(Stopped::default()));
+    let (store, clock) = (InProcessStore::default(), Arc::new(ManualClock::default()));
     let memory = SharedMemory::new(store.clone()).max_attempts(3).clock(clock.clone());
     let conflicts = async |memory: &SharedMemory| {
         let error = memory.update(KEY, Strategy::Optimistic, |value| {
@@ -332,46 +341,61 @@ async fn what_keeps_an_update_is_in_the_log_and_warnings_come_once_a_second() {
         });
         assert!(matches!(error.await, Err(UpdateError::Conflicts { attempts: 3 })));
     };
-    let told = |level, text: &str| {
+    let count_lines = |level, text: &str| {
         let all = lines.all().into_iter();
-        all.filter(|(of, line)| {
-            *of == level && line.contains(text) && line.contains(KEY) && line.contains("in-process")
+        all.filter(|(line_level, line)| {
+            *line_level == level && line.contains(text) && line.contains(KEY) && line.contains("in-process")
         })
         .count()
     };
     conflicts(&memory).await;
-    assert_eq!((told(Level::DEBUG, "concurrent"), told(Level::WARN, "gave up")), (2, 1), "{:?}", lines.all());
+    assert_eq!(
+        (count_lines(Level::DEBUG, "concurrent"), count_lines(Level::WARN, "gave up")),
+        (2, 1),
+        "{:?}",
+        lines.all()
+    );
     conflicts(&memory.clone()).await;
-    assert_eq!((told(Level::DEBUG, "concurrent"), told(Level::WARN, "gave up")), (4, 1), "{:?}", lines.all());
+    assert_eq!(
+        (count_lines(Level::DEBUG, "concurrent"), count_lines(Level::WARN, "gave up")),
+        (4, 1),
+        "{:?}",
+        lines.all()
+    );
     clock.0.store(1_000_000, Ordering::Relaxed);
     conflicts(&memory).await;
-    assert_eq!(told(Level::WARN, "gave up"), 2, "{:?}", lines.all());
-    assert_eq!(told(Level::WARN, "suppressed=1"), 1, "{:?}", lines.all());
+    assert_eq!(count_lines(Level::WARN, "gave up"), 2, "{:?}", lines.all());
+    assert_eq!(count_lines(Level::WARN, "suppressed=1"), 1, "{:?}", lines.all());
 
     // Each cause has its own rate limit.
     let cluster = cluster().await;
-    let first = SharedMemory::new(store.clone()).with_locks(rebuilt(&cluster, 900).await);
+    let first = SharedMemory::new(store.clone()).with_locks(rebuild_nodes(&cluster, 900).await);
     first.update(KEY, Strategy::Locked, plus_one).await.expect("the first lock");
-    let behind = memory.with_locks(rebuilt(&cluster, 5).await);
+    let behind = memory.with_locks(rebuild_nodes(&cluster, 5).await);
     for _ in 0..2 {
         behind.update(KEY, Strategy::Locked, plus_one).await.expect_err("the store has seen larger tokens");
     }
-    assert_eq!((told(Level::WARN, " seen="), told(Level::WARN, "--floor")), (1, 1), "{:?}", lines.all());
+    assert_eq!(
+        (count_lines(Level::WARN, " seen="), count_lines(Level::WARN, "--floor")),
+        (1, 1),
+        "{:?}",
+        lines.all()
+    );
     let secret = lines.all().iter().any(|(_, line)| line.contains("value: "));
     assert!(!secret, "no values are logged");
 }
 
 #[tokio::test]
-async fn an_update_that_begins_again_and_again_is_told_once_a_second() {
+async fn repeated_restarts_are_logged_once_per_second() {
     let (lines, _listening) = log::listen();
     let store = InProcessStore::default();
-    let memory = SharedMemory::new(store.clone()).max_attempts(20).clock(Arc::new(Stopped::default()));
+    let memory = SharedMemory::new(store.clone()).max_attempts(20).clock(Arc::new(ManualClock::default()));
     let memory = memory.backoff(Duration::from_micros(10), Duration::from_micros(10));
-    for beaten in [3, 15, 15] {
+    for conflict_count in [3, 15, 15] {
         let mut tries = 0;
         let updated = memory.update(KEY, Strategy::Optimistic, |value| {
             tries += 1;
-            let (late, store) = (tries <= beaten, store.clone());
+            let (late, store) = (tries <= conflict_count, store.clone());
             async move {
                 if late {
                     store.write(KEY, Change::set(b"5")).await.expect("in this process");
@@ -379,8 +403,8 @@ async fn an_update_that_begins_again_and_again_is_told_once_a_second() {
                 plus_one(value).await
             }
         });
-        assert_eq!(updated.await.expect("it is made in the end").conflicts, beaten);
-        assert_eq!(lines.of("keeps restarting"), usize::from(beaten > 3), "{:?}", lines.all());
+        assert_eq!(updated.await.expect("it is made in the end").conflicts, conflict_count);
+        assert_eq!(lines.of("keeps restarting"), usize::from(conflict_count > 3), "{:?}", lines.all());
     }
     assert_eq!(lines.warnings(), 0, "{:?}", lines.all());
 }

@@ -15,7 +15,7 @@ use super::*;
 
 /// A store that applies the first commit, waits for the test's action, and then loses the reply.
 #[derive(Debug, Default)]
-struct LostReply {
+struct LostReplyStore {
     inner: InProcessStore,
     used: AtomicBool,
     applied: Notify,
@@ -23,8 +23,8 @@ struct LostReply {
     reservations: AtomicU32,
 }
 
-impl LostReply {
-    async fn meanwhile(&self, act: impl Future<Output = ()>) {
+impl LostReplyStore {
+    async fn before_reply_is_lost(&self, act: impl Future<Output = ()>) {
         self.applied.notified().await;
         act.await;
         self.resume.notify_one();
@@ -32,9 +32,9 @@ impl LostReply {
 }
 
 #[async_trait::async_trait]
-impl Store for LostReply {
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let committed = self.inner.commit(puts, operation).await?;
+impl Store for LostReplyStore {
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let committed = self.inner.commit(puts, operation_id).await?;
         if !matches!(committed, Committed::Applied { .. }) || self.used.swap(true, Ordering::Relaxed) {
             return Ok(committed);
         }
@@ -71,12 +71,12 @@ impl Store for LostReply {
 
 /// A clock that skips an hour when `jump` is cancelled, which ends every lease.
 #[derive(Debug, Default)]
-struct Jumping {
+struct JumpingClock {
     clock: SystemClock,
     jump: CancellationToken,
 }
 
-impl Clock for Jumping {
+impl Clock for JumpingClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_micros(
             self.clock.now().as_micros() + u64::from(self.jump.is_cancelled()) * 3_600_000_000,
@@ -103,12 +103,12 @@ async fn rewrite(store: &InProcessStore, times: usize) {
 #[tokio::test]
 async fn a_lost_reply_is_resolved_within_the_window_and_unknown_beyond_it() {
     let cluster = cluster().await;
-    let locks = patient(&cluster).build().unwrap();
+    let locks = long_lease_builder(&cluster).build().unwrap();
     for strategy in [Strategy::Optimistic, Strategy::Locked] {
         for (writes, expected) in [(REMEMBERED - 1, Ok(1)), (REMEMBERED, Err(("unknown", false)))] {
-            let store = Arc::new(LostReply::default());
+            let store = Arc::new(LostReplyStore::default());
             let memory = SharedMemory::shared(store.clone()).with_locks(locks.clone());
-            let others = store.meanwhile(async {
+            let others = store.before_reply_is_lost(async {
                 rewrite(&store.inner, writes).await;
                 let newer = Fence::new(locks.backend_id(), FencingToken::from_wire(1 << 62));
                 store.read(KEY, Some(&newer)).await.unwrap();
@@ -116,7 +116,7 @@ async fn a_lost_reply_is_resolved_within_the_window_and_unknown_beyond_it() {
             let (updated, ()) = tokio::join!(memory.update(KEY, strategy, plus_one), others);
             let outcome =
                 updated.map(|updated| updated.version).map_err(|error| (error.kind(), error.is_retryable()));
-            assert_eq!((outcome, number(memory.get(KEY).await.unwrap())), (expected, 1), "{strategy}");
+            assert_eq!((outcome, parse_count(memory.get(KEY).await.unwrap())), (expected, 1), "{strategy}");
         }
     }
 }
@@ -125,9 +125,9 @@ async fn a_lost_reply_is_resolved_within_the_window_and_unknown_beyond_it() {
 #[tokio::test]
 async fn a_lost_reply_is_unknown_once_its_operation_may_have_expired() {
     for recipe in [false, true] {
-        let (clock, store) = (Arc::new(Jumping::default()), Arc::new(LostReply::default()));
+        let (clock, store) = (Arc::new(JumpingClock::default()), Arc::new(LostReplyStore::default()));
         let memory = SharedMemory::shared(store.clone()).clock(clock.clone());
-        let expiry = store.meanwhile(async {
+        let expiry = store.before_reply_is_lost(async {
             let value = SharedMemory::new(store.inner.clone()).get(KEY).await.unwrap().unwrap();
             store.inner.forget(KEY).await.unwrap();
             store.inner.write(KEY, Change::set(&value)).await.unwrap();
@@ -148,28 +148,28 @@ async fn a_lost_reply_is_unknown_once_its_operation_may_have_expired() {
 #[tokio::test]
 async fn a_write_in_flight_is_resolved_when_its_lease_ends() {
     let (cluster, clock, store) =
-        (cluster().await, Arc::new(Jumping::default()), Arc::new(LostReply::default()));
-    let locks = patient(&cluster).clock(clock.clone()).build().unwrap();
+        (cluster().await, Arc::new(JumpingClock::default()), Arc::new(LostReplyStore::default()));
+    let locks = long_lease_builder(&cluster).clock(clock.clone()).build().unwrap();
     let memory = SharedMemory::shared(store.clone()).with_locks(locks).max_attempts(1);
-    let expiry = store.meanwhile(async { clock.jump.cancel() });
+    let expiry = store.before_reply_is_lost(async { clock.jump.cancel() });
     let (updated, ()) = tokio::join!(memory.update(KEY, Strategy::Locked, plus_one), expiry);
     assert_eq!(updated.unwrap().version, 1);
 }
 
 #[tokio::test]
 async fn work_that_outlasts_its_lease_without_yielding_is_lost() {
-    let (cluster, clock) = (cluster().await, Arc::new(Jumping::default()));
-    let locks = patient(&cluster).clock(clock.clone()).build().unwrap();
+    let (cluster, clock) = (cluster().await, Arc::new(JumpingClock::default()));
+    let locks = long_lease_builder(&cluster).clock(clock.clone()).build().unwrap();
     let ended = locks.run(KEY, |_| async { clock.jump.cancel() }).await;
     assert!(matches!(ended, Err(RunError::Lost { .. })), "{ended:?}");
 }
 
 #[tokio::test]
 async fn an_idempotency_key_outlasts_the_window_and_belongs_to_one_request() {
-    let store = Arc::new(LostReply::default());
+    let store = Arc::new(LostReplyStore::default());
     let memory = SharedMemory::shared(store.clone());
     let name = Idempotency::new("order 7", "add 1");
-    let others = store.meanwhile(rewrite(&store.inner, REMEMBERED + 6));
+    let others = store.before_reply_is_lost(rewrite(&store.inner, REMEMBERED + 6));
     let (first, ()) = tokio::join!(memory.update_once(KEY, Strategy::Optimistic, name, plus_one), others);
     assert_eq!(first.unwrap().version, 1);
 
@@ -180,7 +180,7 @@ async fn an_idempotency_key_outlasts_the_window_and_belongs_to_one_request() {
     let other = Idempotency::new("order 7", "add 2");
     let reused = elsewhere.update_once(KEY, Strategy::Optimistic, other, plus_one).await;
     assert!(matches!(reused, Err(UpdateError::KeyReused)), "{reused:?}");
-    assert_eq!(number(memory.get(KEY).await.unwrap()), 1);
+    assert_eq!(parse_count(memory.get(KEY).await.unwrap()), 1);
 }
 
 #[tokio::test]
@@ -213,9 +213,9 @@ async fn an_unconditional_write_replays_its_version_beyond_the_window() {
 #[tokio::test]
 async fn a_reservation_is_renewed_while_the_work_runs() {
     let (cluster, clock, store) =
-        (cluster().await, Arc::new(Jumping::default()), Arc::new(LostReply::default()));
+        (cluster().await, Arc::new(JumpingClock::default()), Arc::new(LostReplyStore::default()));
     let memory = SharedMemory::shared(store.clone())
-        .with_locks(patient(&cluster).build().unwrap())
+        .with_locks(long_lease_builder(&cluster).build().unwrap())
         .clock(clock.clone());
     let update = memory.update(KEY, Strategy::Locked, |_| async {
         clock.jump.cancel();
@@ -224,6 +224,6 @@ async fn a_reservation_is_renewed_while_the_work_runs() {
         }
         Ok::<_, Infallible>(Edit::Keep)
     });
-    let updated = tokio::time::timeout(Duration::from_secs(60), update).await.expect("a renewal");
+    let updated = tokio::time::timeout(DEADLINE, update).await.expect("a renewal");
     assert_eq!(updated.unwrap().fenced, 0);
 }

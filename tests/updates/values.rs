@@ -9,15 +9,15 @@ use super::*;
 #[tokio::test]
 async fn a_locked_update_runs_once_while_optimistic_writers_wait() {
     let (cluster, store) = (cluster().await, InProcessStore::default());
-    let holder = SharedMemory::new(store.clone()).with_locks(patient(&cluster).build().unwrap());
+    let holder = SharedMemory::new(store.clone()).with_locks(long_lease_builder(&cluster).build().unwrap());
     let waiting = &SharedMemory::new(store.clone());
-    let hasty = &SharedMemory::new(store).lock_timeout(Duration::ZERO);
+    let non_waiting = &SharedMemory::new(store).lock_timeout(Duration::ZERO);
     let mut waiters = JoinSet::new();
     let updated = holder.update(KEY, Strategy::Locked, |value| {
         let waiting = waiting.clone();
         waiters.spawn(async move { waiting.update(KEY, Strategy::Optimistic, plus_one).await });
         async move {
-            let refused = hasty.update(KEY, Strategy::Optimistic, plus_one).await.unwrap_err();
+            let refused = non_waiting.update(KEY, Strategy::Optimistic, plus_one).await.unwrap_err();
             assert!(matches!(refused, UpdateError::Reserved) && refused.is_retryable(), "{refused:?}");
             plus_one(value).await
         }
@@ -30,14 +30,14 @@ async fn a_locked_update_runs_once_while_optimistic_writers_wait() {
     for result in [Ok(Edit::Keep), Err("failed")] {
         let ended = holder.update(KEY, Strategy::Locked, |_| async { result.clone() }).await;
         assert_eq!(ended.is_ok(), result.is_ok());
-        hasty.update(KEY, Strategy::Optimistic, plus_one).await.expect("the reservation was cleared");
+        non_waiting.update(KEY, Strategy::Optimistic, plus_one).await.expect("the reservation was cleared");
     }
 }
 
 #[tokio::test]
 async fn a_lease_fences_only_the_earlier_leases_of_its_own_lock() {
     let (cluster, store) = (cluster().await, InProcessStore::default());
-    let locks = patient(&cluster).build().unwrap();
+    let locks = long_lease_builder(&cluster).build().unwrap();
     let fence = async |name| locks.run(name, |lease| async move { lease.fence().unwrap() }).await.unwrap();
     let guarding = fence("all documents").await;
     let mut unrelated = fence("unrelated").await;
@@ -55,9 +55,10 @@ async fn a_lease_fences_only_the_earlier_leases_of_its_own_lock() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_no_lock_name_works_with_every_strategy() {
+async fn a_key_that_is_a_reserved_lock_name_works_with_every_strategy() {
     let cluster = cluster().await;
-    let memory = SharedMemory::new(InProcessStore::default()).with_locks(patient(&cluster).build().unwrap());
+    let memory = SharedMemory::new(InProcessStore::default())
+        .with_locks(long_lease_builder(&cluster).build().unwrap());
     for (strategy, expected) in [(Strategy::Optimistic, 1), (Strategy::Locked, 2)] {
         let counter = memory.json::<u64>("redfence:x").strategy(strategy);
         let increment = tokio::spawn(async move { counter.update(|count| count.unwrap_or(0) + 1).await });
@@ -104,7 +105,7 @@ async fn an_update_keeps_embeddings_and_expiry_unless_it_revises_them() {
 #[expect(deprecated, reason = "it calls `run_fallible`, so this tests both")]
 async fn try_run_returns_the_error_of_the_work_or_of_the_lock() {
     let cluster = cluster().await;
-    let locks = patient(&cluster).build().unwrap();
+    let locks = long_lease_builder(&cluster).build().unwrap();
     let parse = async |name, text: &str| -> Result<u8, Box<dyn Error>> {
         locks.try_run(name, |_| async { Ok(text.parse()?) }).await
     };
@@ -141,5 +142,5 @@ async fn a_repeated_idempotent_update_neither_inherits_nor_passes_on_a_value() {
     let again =
         memory.update_once(KEY, Strategy::Optimistic, name, |_| async { Err::<Edit, _>("ran again") });
     let again = async { assert_eq!(again.await.unwrap().version, 1) };
-    assert_eq!(number(input_after(&memory, again).await), 2);
+    assert_eq!(parse_count(input_after(&memory, again).await), 2);
 }

@@ -2,18 +2,18 @@
 
 use futures_util::future::try_join_all;
 
-use super::{Outcome, fence};
+use super::{CaseResult, fence};
 use crate::memory::{
     BackendId, Change, Fence, MAX_KEY_BYTES, MAX_VALUE_BYTES, REMEMBERED, Read, Store, StoreError, Written,
 };
 
-pub(super) async fn starts_empty(store: &dyn Store) -> Outcome {
+pub(super) async fn starts_empty(store: &dyn Store) -> CaseResult {
     expect!(store.keys("", None, 1).await?.len(), 0);
     expect!(store.backend().await? => None);
     Ok(store.ready().await?)
 }
 
-pub(super) async fn versions(store: &dyn Store) -> Outcome {
+pub(super) async fn versions(store: &dyn Store) -> CaseResult {
     let (key, value) = ("versions", b"\0\xff".to_vec());
     expect!(store.write(key, Change::set(b"").expecting(1)).await? => Written::Missing { version: 0 });
     expect!(store.write(key, Change::set(&value).expecting(0)).await? => Written::Applied { version: 1 });
@@ -27,7 +27,7 @@ pub(super) async fn versions(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn fencing(store: &dyn Store) -> Outcome {
+pub(super) async fn fencing(store: &dyn Store) -> CaseResult {
     let key = "fencing";
     for token in [9, 1 << 53, (1 << 63) - 1, u64::MAX - 2] {
         let [old, reader, writer] = [token, token + 1, token + 2].map(fence);
@@ -43,7 +43,7 @@ pub(super) async fn fencing(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn deduplication(store: &dyn Store) -> Outcome {
+pub(super) async fn deduplication(store: &dyn Store) -> CaseResult {
     let (key, old) = ("deduplication", fence(1));
     let first = Change::set(b"first").expecting(0).under(&old);
     store.write(key, first).await?;
@@ -59,7 +59,7 @@ pub(super) async fn deduplication(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn concurrent_writers(store: &dyn Store) -> Outcome {
+pub(super) async fn concurrent_writers(store: &dyn Store) -> CaseResult {
     for version in 0..5 {
         let writes = (0..8).map(|_| store.write("concurrent", Change::set(b"").expecting(version)));
         let outcomes = try_join_all(writes).await?;
@@ -68,7 +68,7 @@ pub(super) async fn concurrent_writers(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn bad_input(store: &dyn Store) -> Outcome {
+pub(super) async fn bad_input(store: &dyn Store) -> CaseResult {
     for key in ["", "a\0", &"k".repeat(MAX_KEY_BYTES + 1)] {
         expect!(store.read(key, None).await => Err(StoreError::Key { .. }));
         expect!(store.write(key, Change::set(b"")).await => Err(StoreError::Key { .. }));
@@ -78,7 +78,7 @@ pub(super) async fn bad_input(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn backend_change(store: &dyn Store) -> Outcome {
+pub(super) async fn backend_change(store: &dyn Store) -> CaseResult {
     let (key, old) = ("backend", fence(9).for_lock("lock"));
     let new = Fence::new(BackendId::new("other"), fence(1).token).for_lock("lock");
     store.write(key, Change::set(b"").under(&fence(8))).await?;

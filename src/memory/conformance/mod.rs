@@ -41,8 +41,8 @@ use futures_util::future::BoxFuture;
 use super::{BackendId, Committed, Entry, Fence, Fetch, Put, Query, Read, Store, StoreError, new_operation};
 use crate::proto::FencingToken;
 
-type Problem = Box<dyn Error + Send + Sync>;
-type Outcome<T = ()> = Result<T, Problem>;
+type CaseError = Box<dyn Error + Send + Sync>;
+type CaseResult<T = ()> = Result<T, CaseError>;
 
 /// The names of the cases of a successful run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -70,19 +70,20 @@ pub struct Failure {
 /// # Errors
 /// [`Failure`]. If the store is not empty, the first case fails and nothing is written.
 pub fn run(store: &dyn Store) -> BoxFuture<'_, Result<Report, Failure>> {
-    let mut cases: Vec<(&'static str, bool, BoxFuture<'_, Outcome>)> = Vec::new();
+    let mut cases: Vec<(&'static str, bool, BoxFuture<'_, CaseResult>)> = Vec::new();
     macro_rules! cases {
         ($applies:expr, $module:ident: $($case:ident),+) => {
             cases.extend([$((stringify!($case), $applies, Box::pin($module::$case(store)) as BoxFuture<'_, _>)),+])
         };
     }
-    let has = store.capabilities();
+    let capabilities = store.capabilities();
     cases!(true, basics: starts_empty, versions, fencing, deduplication, concurrent_writers, bad_input);
     cases!(true, queries: pages, filters, text_search, declared_vector_search);
-    cases!(has.transactions, transactions: atomicity, concurrent_commits, marks_per_lock, reservations);
-    cases!(has.transactions, transactions: metadata, expiry, reserved_keys, bad_commits);
-    cases!(has.transactions, transactions: stale_locks, stamped_receipts);
-    cases!(has.vector_search, queries: vector_search);
+    cases!(capabilities.transactions, transactions: atomicity, concurrent_commits);
+    cases!(capabilities.transactions, transactions: marks_per_lock, reservations);
+    cases!(capabilities.transactions, transactions: metadata, expiry, reserved_keys, bad_commits);
+    cases!(capabilities.transactions, transactions: stale_locks, stamped_receipts);
+    cases!(capabilities.vector_search, queries: vector_search);
     cases!(true, basics: backend_change);
     Box::pin(async move {
         let mut report = Report::default();
@@ -98,7 +99,7 @@ pub fn run(store: &dyn Store) -> BoxFuture<'_, Result<Report, Failure>> {
     })
 }
 
-fn mismatch(expression: &str, found: &dyn Debug, expected: &dyn Debug) -> Problem {
+fn mismatch(expression: &str, found: &dyn Debug, expected: &dyn Debug) -> CaseError {
     format!("{expression} is {found:?}, expected {expected:?}").into()
 }
 
@@ -110,7 +111,7 @@ async fn put(store: &dyn Store, put: Put<'_>) -> Result<Committed, StoreError> {
     store.commit(&[put], new_operation()).await
 }
 
-async fn entry(store: &dyn Store, key: &str) -> Outcome<Entry> {
+async fn entry(store: &dyn Store, key: &str) -> CaseResult<Entry> {
     match store.fetch(key, Fetch::default().with_embeddings()).await? {
         Read::Value { value, .. } => Ok(value),
         other => Err(mismatch(key, &other, &"a value")),
@@ -118,7 +119,7 @@ async fn entry(store: &dyn Store, key: &str) -> Outcome<Entry> {
 }
 
 /// The keys of a page without the prefix, concatenated, with `+` if there are more.
-async fn found(store: &dyn Store, query: Query) -> Outcome<String> {
+async fn found(store: &dyn Store, query: Query) -> CaseResult<String> {
     let page = store.search(&query).await?;
     let keys = page.entries.iter().map(|entry| entry.key.strip_prefix(&query.prefix).unwrap_or("?"));
     Ok(keys.chain(page.more.then_some("+")).collect())

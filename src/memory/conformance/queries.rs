@@ -2,22 +2,22 @@
 
 use std::time::UNIX_EPOCH;
 
-use super::{Outcome, fence, found, put};
+use super::{CaseResult, fence, found, put};
 use crate::memory::{Committed, Expiry, Filter, Put, Query, Store, StoreError, new_operation};
 
 /// Stores the values under the prefix as `a`, `b`, and so on.
-async fn fill(store: &dyn Store, prefix: &str, values: &[&str]) -> Outcome {
+async fn fill(store: &dyn Store, prefix: &str, values: &[&str]) -> CaseResult {
     for (name, value) in ('a'..='z').zip(values) {
         put(store, Put::set(&format!("{prefix}{name}"), value.as_bytes())).await?;
     }
     Ok(())
 }
 
-fn filter(json: &str) -> Outcome<Filter> {
+fn filter(json: &str) -> CaseResult<Filter> {
     Ok(Filter::parse(&serde_json::from_str(json)?)?)
 }
 
-pub(super) async fn pages(store: &dyn Store) -> Outcome {
+pub(super) async fn pages(store: &dyn Store) -> CaseResult {
     // Each entry has ten bytes with its key.
     fill(store, "p%", &["1234567"; 5]).await?;
     fill(store, "p&", &[""]).await?;
@@ -43,7 +43,7 @@ pub(super) async fn pages(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn filters(store: &dyn Store) -> Outcome {
+pub(super) async fn filters(store: &dyn Store) -> CaseResult {
     let values = [
         r#"{"n": 1, "s": "Z", "in": {"a.b'": [1, {}], "cut": "\ud800"}, "huge": 1e999}"#,
         r#"{"n": 2.5, "s": "a\u0000", "in": {"\u00e9": 9007199254740993}}"#,
@@ -77,7 +77,7 @@ pub(super) async fn filters(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn text_search(store: &dyn Store) -> Outcome {
+pub(super) async fn text_search(store: &dyn Store) -> CaseResult {
     let values = [
         r#"{"at": "Caf\u00e9 \"Stra\u00dfe\""}"#,
         "cafe\u{301} Москва",
@@ -103,13 +103,13 @@ pub(super) async fn text_search(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn declared_vector_search(store: &dyn Store) -> Outcome {
+pub(super) async fn declared_vector_search(store: &dyn Store) -> CaseResult {
     let answer = store.search(&Query::prefix("").near(vec![1.0])).await.map(|page| page.entries.len());
     expect!((store.capabilities().vector_search, answer) => (true, Ok(0)) | (false, Err(StoreError::Unsupported { .. })));
     Ok(())
 }
 
-pub(super) async fn vector_search(store: &dyn Store) -> Outcome {
+pub(super) async fn vector_search(store: &dyn Store) -> CaseResult {
     let east = [vec![1.0, 0.0]];
     for (key, value, embeddings) in [
         ("v/a", r#"{"n": 1}"#, vec![vec![-1.0, 0.0]]),

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
 
-use super::{Outcome, entry, fence, found, put};
+use super::{CaseResult, entry, fence, found, put};
 use crate::memory::{
     Committed, Entry, Expiry, Fetch, Put, Query, RESERVED, Read, Store, StoreError, new_operation,
 };
@@ -13,7 +13,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Long enough for a store's clock to advance.
 const TICK: Duration = Duration::from_millis(20);
 
-pub(super) async fn atomicity(store: &dyn Store) -> Outcome {
+pub(super) async fn atomicity(store: &dyn Store) -> CaseResult {
     let (a, b, c, operation) = ("atomic/a", "atomic/b", "atomic/c", new_operation());
     let (old, new) = (fence(1), fence(2));
     put(store, Put::set(b, b"old").under(&new)).await?;
@@ -37,7 +37,7 @@ pub(super) async fn atomicity(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn concurrent_commits(store: &dyn Store) -> Outcome {
+pub(super) async fn concurrent_commits(store: &dyn Store) -> CaseResult {
     for version in 0..5 {
         let [a, b] = ["pair/a", "pair/b"].map(|key| Put::set(key, b"").expecting(version));
         let orders = [[a, b], [b, a], [a, b], [b, a]];
@@ -49,7 +49,7 @@ pub(super) async fn concurrent_commits(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn marks_per_lock(store: &dyn Store) -> Outcome {
+pub(super) async fn marks_per_lock(store: &dyn Store) -> CaseResult {
     // The lock, its token, and the token that rejects it.
     let accesses = [
         (Some("own"), 5, None),
@@ -73,7 +73,7 @@ pub(super) async fn marks_per_lock(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn stale_locks(store: &dyn Store) -> Outcome {
+pub(super) async fn stale_locks(store: &dyn Store) -> CaseResult {
     let [a, next, b] = [(5, "a"), (6, "a"), (50, "b")].map(|(token, lock)| fence(token).for_lock(lock));
     let write = Put::set("stale", b"");
     store.read("stale", Some(&a)).await?;
@@ -92,7 +92,7 @@ pub(super) async fn stale_locks(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn stamped_receipts(store: &dyn Store) -> Outcome {
+pub(super) async fn stamped_receipts(store: &dyn Store) -> CaseResult {
     // This key's version takes two bytes.
     let (last, operation) = (entry(store, "deduplication").await?, new_operation());
     let puts = [Put::set("stamp", b"").receipt(b"r").stamped(), Put::set(&last.key, b"")];
@@ -103,7 +103,7 @@ pub(super) async fn stamped_receipts(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn reservations(store: &dyn Store) -> Outcome {
+pub(super) async fn reservations(store: &dyn Store) -> CaseResult {
     let (key, holder) = ("reservation", fence(1));
     let (reserve, write) =
         (|span| store.fetch(key, Fetch::default().under(&holder).reserving(span)), Put::set(key, b""));
@@ -121,7 +121,7 @@ pub(super) async fn reservations(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn metadata(store: &dyn Store) -> Outcome {
+pub(super) async fn metadata(store: &dyn Store) -> CaseResult {
     let (key, embeddings) = ("meta/a", [vec![0.1, -2.5, 0.0], vec![1.0, 2.0, 3.0]]);
     put(store, Put::set(key, b"1").embeddings(&embeddings).expiry(Expiry::After(HOUR))).await?;
     let first = entry(store, key).await?;
@@ -152,7 +152,7 @@ pub(super) async fn metadata(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn expiry(store: &dyn Store) -> Outcome {
+pub(super) async fn expiry(store: &dyn Store) -> CaseResult {
     let key = "expiry/a";
     put(store, Put::set("expiry/b", b"").expiry(Expiry::After(HOUR))).await?;
     put(store, Put::set(key, b"").under(&fence(2)).expiry(Expiry::After(Duration::from_millis(1)))).await?;
@@ -174,7 +174,7 @@ pub(super) async fn expiry(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn reserved_keys(store: &dyn Store) -> Outcome {
+pub(super) async fn reserved_keys(store: &dyn Store) -> CaseResult {
     let (key, visible) = (format!("{RESERVED}{}", "k".repeat(2000)), store.keys("", None, usize::MAX).await?);
     put(store, Put::set(&key, b"")).await?;
     expect!(store.keys("", None, usize::MAX).await?, visible);
@@ -187,7 +187,7 @@ pub(super) async fn reserved_keys(store: &dyn Store) -> Outcome {
     Ok(())
 }
 
-pub(super) async fn bad_commits(store: &dyn Store) -> Outcome {
+pub(super) async fn bad_commits(store: &dyn Store) -> CaseResult {
     let (good, bad) = (Put::set("bad/a", b""), Put::set("bad/b", b""));
     for second in [good, bad.expiry(Expiry::After(Duration::ZERO)), bad.expiry(Expiry::After(Duration::MAX))]
     {

@@ -5,26 +5,26 @@ use std::io::{self, BufRead, Seek, SeekFrom};
 
 use super::error::DumpError;
 use super::reader::Reader;
-use super::record::Item;
+use super::record::DecodedRecord;
 use super::unfinished::{UnfinishedImport, digest, unfinished_imports};
-use crate::memory::batch::Step;
+use crate::memory::batch::ValidatedPut;
 use crate::memory::fault::Verdict;
 use crate::memory::{Committed, Put, RESERVED, Store, StoreError, new_operation};
 
 /// The largest dump that is written in one transaction by default. The embedded node accepts it.
-const SMALL: Size = Size { records: 5000, bytes: 8 << 20 };
+const MAX_ATOMIC_SIZE: Size = Size { records: 5000, bytes: 8 << 20 };
 
 /// A batch ends when it reaches either limit. Redis serves no other client while it writes one.
-const BATCH: Size = Size { records: 500, bytes: 2 << 20 };
+const BATCH_SIZE: Size = Size { records: 500, bytes: 2 << 20 };
 
 /// The number of key hashes that the search for duplicates holds at once: 16 MiB.
 const MAX_HASHES: usize = if cfg!(test) { 64 } else { 2 << 20 };
 
 /// A dump that has been checked, and can be written to a store.
 ///
-/// The input is JSON lines or one JSON array. It is read at least twice and never held in memory.
-/// A dump of up to 5,000 records and 8 MiB is written in one transaction, and a larger one in batches. Until the
-/// last batch, the store lists it among its [`unfinished_imports`].
+/// The input is JSON lines or one JSON array. It is read at least twice and never held in memory. A dump of
+/// up to 5,000 records and 8 MiB is written in one transaction, and a larger one in batches. Until the last
+/// batch, the store lists it among its [`unfinished_imports`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), redfence::memory::dump::DumpError> {
@@ -40,7 +40,7 @@ const MAX_HASHES: usize = if cfg!(test) { 64 } else { 2 << 20 };
 pub struct Import<R> {
     input: R,
     start: u64,
-    survey: Survey,
+    summary: DumpSummary,
     atomic: bool,
 }
 
@@ -51,7 +51,7 @@ struct Size {
 }
 
 impl Size {
-    fn add(&mut self, item: &Item) {
+    fn add(&mut self, item: &DecodedRecord) {
         self.records += 1;
         self.bytes += item.bytes() as u64;
     }
@@ -59,13 +59,13 @@ impl Size {
 
 /// Collected while the dump is validated.
 #[derive(Debug, Default)]
-struct Survey {
+struct DumpSummary {
     size: Size,
     digest: u128,
     has_tasks: bool,
     /// Whether any key is not larger than the one before it. Otherwise all are distinct.
     unordered: bool,
-    first_embedded: Option<Item>,
+    first_embedded: Option<DecodedRecord>,
 }
 
 impl<R: BufRead + Seek + Send> Import<R> {
@@ -77,28 +77,29 @@ impl<R: BufRead + Seek + Send> Import<R> {
     /// [`DumpError::Io`].
     pub fn check(mut input: R, mut progress: impl FnMut(u64)) -> Result<Self, DumpError> {
         let start = input.stream_position()?;
-        let (mut survey, mut hashes, mut dimension) = (Survey::default(), Vec::new(), None);
+        let (mut summary, mut hashes, mut dimension) = (DumpSummary::default(), Vec::new(), None);
         let (mut reader, mut previous, tasks) =
             (Reader::new(&mut input)?, String::new(), format!("{RESERVED}tasks/"));
         while let Some(item) = reader.next()? {
-            Step::new(&item.put(), &mut dimension)
+            ValidatedPut::new(&item.put(), &mut dimension)
                 .map_err(|error| DumpError::Record { line: item.line, problem: error.to_string() })?;
-            survey.size.add(&item);
-            survey.digest = survey.digest.wrapping_add(digest(&item.key));
-            survey.has_tasks |= item.key.starts_with(&tasks);
-            survey.unordered |= item.key <= previous;
+            summary.size.add(&item);
+            summary.digest = summary.digest.wrapping_add(digest(&item.key));
+            summary.has_tasks |= item.key.starts_with(&tasks);
+            summary.unordered |= item.key <= previous;
             previous.clone_from(&item.key);
             if hashes.len() < MAX_HASHES {
                 hashes.push(hash(&item.key));
             }
-            if survey.first_embedded.is_none() && !item.embeddings.is_empty() {
-                survey.first_embedded = Some(item);
+            if summary.first_embedded.is_none() && !item.embeddings.is_empty() {
+                summary.first_embedded = Some(item);
             }
-            progress(survey.size.records);
+            progress(summary.size.records);
         }
-        let atomic = survey.size.records <= SMALL.records && survey.size.bytes <= SMALL.bytes;
-        let mut import = Self { input, start, survey, atomic };
-        if import.survey.unordered {
+        let atomic =
+            summary.size.records <= MAX_ATOMIC_SIZE.records && summary.size.bytes <= MAX_ATOMIC_SIZE.bytes;
+        let mut import = Self { input, start, summary, atomic };
+        if import.summary.unordered {
             import.check_distinct(hashes)?;
         }
         Ok(import)
@@ -111,7 +112,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
 
     /// Whether the dump has records of [task queues](crate::memory::recipes::TaskQueue).
     pub const fn has_tasks(&self) -> bool {
-        self.survey.has_tasks
+        self.summary.has_tasks
     }
 
     /// Writes a dump of any size in one transaction. It is then held in memory, and limited to 300 MiB
@@ -147,7 +148,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
             }
             error => error,
         };
-        Err(DumpError::Interrupted { written, records: self.survey.size.records, source: Box::new(source) })
+        Err(DumpError::Interrupted { written, records: self.summary.size.records, source: Box::new(source) })
     }
 
     async fn write_batches(
@@ -155,23 +156,23 @@ impl<R: BufRead + Seek + Send> Import<R> {
         store: &dyn Store,
         written: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), DumpError> {
-        let (atomic, records) = (self.atomic, self.survey.size.records);
-        let mark = UnfinishedImport::new(records, self.survey.digest);
-        let mut is_marked = unfinished_imports(store).await?.contains(&mark);
+        let (atomic, records) = (self.atomic, self.summary.size.records);
+        let marker = UnfinishedImport::new(records, self.summary.digest);
+        let mut is_marked = unfinished_imports(store).await?.contains(&marker);
         // A record with embeddings goes into the first batch, so that a dimension mismatch with the store is
         // detected before anything is written.
-        let mut batch = Vec::from_iter(self.survey.first_embedded.take());
-        let moved = batch.first().map(|item| item.key.clone());
+        let mut batch = Vec::from_iter(self.summary.first_embedded.take());
+        let hoisted_key = batch.first().map(|item| item.key.clone());
         let (mut reader, mut size, mut read) = (self.reread()?, Size::default(), 0);
         while let Some(item) = reader.next()? {
             read += 1;
-            if moved.as_ref() == Some(&item.key) {
+            if hoisted_key.as_ref() == Some(&item.key) {
                 continue;
             }
             size.add(&item);
             batch.push(item);
-            if !atomic && (size.records >= BATCH.records || size.bytes >= BATCH.bytes) {
-                written(commit(store, std::mem::take(&mut batch), Some(Put::set(&mark.key, b"{}"))).await?);
+            if !atomic && (size.records >= BATCH_SIZE.records || size.bytes >= BATCH_SIZE.bytes) {
+                written(commit(store, std::mem::take(&mut batch), Some(Put::set(&marker.key, b"{}"))).await?);
                 (size, is_marked) = (Size::default(), true);
             }
         }
@@ -179,7 +180,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
             let problem = format!("the dump had {records} records when it was checked, and now has {read}");
             return Err(io::Error::other(problem).into());
         }
-        written(commit(store, batch, is_marked.then(|| Put::forget(&mark.key))).await?);
+        written(commit(store, batch, is_marked.then(|| Put::forget(&marker.key))).await?);
         Ok(())
     }
 
@@ -191,19 +192,19 @@ impl<R: BufRead + Seek + Send> Import<R> {
     /// Fails if a key occurs twice. `hashes` holds the hashes of the first keys. If the dump has more keys,
     /// the hash space is partitioned, and the input is read once for each partition.
     fn check_distinct(&mut self, mut hashes: Vec<u64>) -> Result<(), DumpError> {
-        let records = self.survey.size.records;
+        let records = self.summary.size.records;
         if hashes.len() as u64 == records {
             return self.check_hashes(&mut hashes);
         }
         // A partition holds half of `MAX_HASHES` on average, so only repeated keys can fill it.
-        let shares = records.div_ceil(MAX_HASHES as u64 / 2);
-        for share in 0..shares {
+        let partitions = records.div_ceil(MAX_HASHES as u64 / 2);
+        for partition in 0..partitions {
             hashes.clear();
             let mut reader = self.reread()?;
             while hashes.len() < MAX_HASHES
                 && let Some(item) = reader.next()?
             {
-                hashes.extend(Some(hash(&item.key)).filter(|hash| hash % shares == share));
+                hashes.extend(Some(hash(&item.key)).filter(|hash| hash % partitions == partition));
             }
             self.check_hashes(&mut hashes)?;
         }
@@ -215,7 +216,7 @@ impl<R: BufRead + Seek + Send> Import<R> {
         hashes.sort_unstable();
         for pair in hashes.windows(2).filter(|pair| pair[0] == pair[1]) {
             let (mut reader, mut seen) = (self.reread()?, Vec::new());
-            while let Some(Item { key, line, .. }) = reader.next()? {
+            while let Some(DecodedRecord { key, line, .. }) = reader.next()? {
                 if let Some((_, first)) = seen.iter().find(|(earlier, _)| *earlier == key) {
                     let problem = format!("key {key:?} is already on line {first}");
                     return Err(DumpError::Record { line, problem });
@@ -235,11 +236,17 @@ fn hash(key: &str) -> u64 {
     hasher.finish()
 }
 
-async fn commit(store: &dyn Store, items: Vec<Item>, mark: Option<Put<'_>>) -> Result<u64, DumpError> {
-    let puts: Vec<_> = items.iter().map(Item::put).chain(mark).collect();
+async fn commit(
+    store: &dyn Store,
+    items: Vec<DecodedRecord>,
+    marker: Option<Put<'_>>,
+) -> Result<u64, DumpError> {
+    let puts: Vec<_> = items.iter().map(DecodedRecord::put).chain(marker).collect();
     match store.commit(&puts, new_operation()).await {
         Ok(Committed::Applied { .. }) => Ok(items.len() as u64),
-        Ok(_) => Err(Verdict::Never.told(store.name(), "an unconditional commit was rejected").into()),
+        Ok(_) => {
+            Err(Verdict::Never.into_store_error(store.name(), "an unconditional commit was rejected").into())
+        }
         Err(error @ StoreError::Dimension { .. }) => {
             let line = items.iter().find(|item| !item.embeddings.is_empty()).map_or(1, |item| item.line);
             Err(DumpError::Record { line, problem: error.to_string() })

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Read};
 
 use super::error::DumpError;
-use super::record::{Item, Marker};
+use super::record::{DecodedRecord, Marker};
 
 /// Holds the largest value with every byte escaped, and all its embeddings.
 const MAX_RECORD_BYTES: usize = 160 << 20;
@@ -12,12 +12,12 @@ pub(super) struct Reader<R> {
     input: R,
     /// The line of the next byte.
     line: usize,
-    form: Form,
+    syntax: Syntax,
     section: Section,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Syntax {
     Lines,
     Array,
     /// After the array's closing bracket.
@@ -26,40 +26,44 @@ enum Form {
 
 impl<R: BufRead> Reader<R> {
     pub(super) fn new(input: R) -> Result<Self, DumpError> {
-        let mut reader = Self { input, line: 1, form: Form::Lines, section: Section::default() };
+        let mut reader = Self { input, line: 1, syntax: Syntax::Lines, section: Section::default() };
         while let Some(0xef | 0x1f | 0xfe | 0xff) = reader.input.fill_buf()?.first() {
             let mut start = Vec::new();
             reader.input.by_ref().take(3).read_to_end(&mut start)?;
             match start[..] {
                 [0xef, 0xbb, 0xbf] => {}
-                [0x1f, 0x8b, ..] => return Err(reader.bad("the dump is compressed with gzip; decompress it")),
-                [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                    return Err(reader.bad("the dump is in UTF-16; convert it to UTF-8"));
+                [0x1f, 0x8b, ..] => {
+                    return Err(reader.invalid_record("the dump is compressed with gzip; decompress it"));
                 }
-                _ => return Err(reader.bad("expected a JSON object")),
+                [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+                    return Err(reader.invalid_record("the dump is in UTF-16; convert it to UTF-8"));
+                }
+                _ => return Err(reader.invalid_record("expected a JSON object")),
             }
         }
         if reader.skip_space()? == Some(b'[') {
             reader.input.consume(1);
-            reader.form = Form::Array;
+            reader.syntax = Syntax::Array;
             if reader.skip_space()? == Some(b']') {
                 reader.input.consume(1);
-                reader.form = Form::Closed;
+                reader.syntax = Syntax::Closed;
             }
         }
         Ok(reader)
     }
 
     /// The next record, or `None` at the end of a complete dump.
-    pub(super) fn next(&mut self) -> Result<Option<Item>, DumpError> {
+    pub(super) fn next(&mut self) -> Result<Option<DecodedRecord>, DumpError> {
         loop {
             let (first, line, mut bytes) = (self.skip_space()?, self.line, Vec::new());
-            match (self.form, first) {
-                (Form::Array, None) => return Err(self.bad("the array is truncated: it has no closing `]`")),
+            match (self.syntax, first) {
+                (Syntax::Array, None) => {
+                    return Err(self.invalid_record("the array is truncated: it has no closing `]`"));
+                }
                 (_, None) => return self.section.check_closed().map(|()| None),
-                (Form::Closed, _) => return Err(self.bad("unexpected text after the array")),
-                (Form::Array, _) => self.read_element(&mut bytes)?,
-                (Form::Lines, _) => {
+                (Syntax::Closed, _) => return Err(self.invalid_record("unexpected text after the array")),
+                (Syntax::Array, _) => self.read_element(&mut bytes)?,
+                (Syntax::Lines, _) => {
                     self.input.by_ref().take(MAX_RECORD_BYTES as u64 + 1).read_until(b'\n', &mut bytes)?;
                 }
             }
@@ -72,15 +76,17 @@ impl<R: BufRead> Reader<R> {
                 line: line + newlines(&bytes[..error.valid_up_to()]),
                 problem: "invalid UTF-8".to_owned(),
             })?;
-            if self.form == Form::Lines && json.trim().is_empty() {
+            if self.syntax == Syntax::Lines && json.trim().is_empty() {
                 continue;
             }
-            match Item::decode(line, json) {
+            match DecodedRecord::decode(line, json) {
                 Ok(item) => {
                     self.section.records += 1;
                     return Ok(Some(item));
                 }
-                Err(error) => self.section.mark(line, serde_json::from_str(json).map_err(|_| error)?)?,
+                Err(error) => {
+                    self.section.apply_marker(line, serde_json::from_str(json).map_err(|_| error)?)?
+                }
             }
         }
     }
@@ -111,7 +117,7 @@ impl<R: BufRead> Reader<R> {
                 _ if quoted => {}
                 b',' if depth == 0 => break,
                 b']' if depth == 0 => {
-                    self.form = Form::Closed;
+                    self.syntax = Syntax::Closed;
                     break;
                 }
                 b'{' | b'[' => depth += 1,
@@ -123,7 +129,7 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
-    fn bad(&self, problem: &str) -> DumpError {
+    fn invalid_record(&self, problem: &str) -> DumpError {
         DumpError::Record { line: self.line, problem: problem.to_owned() }
     }
 }
@@ -136,13 +142,13 @@ fn newlines(bytes: &[u8]) -> usize {
 #[derive(Default)]
 struct Section {
     /// The line of a begin marker that has had no end marker yet.
-    begun: Option<usize>,
+    begin_line: Option<usize>,
     records: u64,
 }
 
 impl Section {
-    fn mark(&mut self, line: usize, marker: Marker) -> Result<(), DumpError> {
-        let begun = match marker {
+    fn apply_marker(&mut self, line: usize, marker: Marker) -> Result<(), DumpError> {
+        let begin_line = match marker {
             Marker::Begin => self.check_closed().map(|()| Some(line))?,
             Marker::End { records } if records == self.records => None,
             Marker::End { records } => {
@@ -153,12 +159,12 @@ impl Section {
                 return Err(DumpError::Record { line, problem });
             }
         };
-        *self = Self { begun, records: 0 };
+        *self = Self { begin_line, records: 0 };
         Ok(())
     }
 
     fn check_closed(&self) -> Result<(), DumpError> {
-        let Some(line) = self.begun else { return Ok(()) };
+        let Some(line) = self.begin_line else { return Ok(()) };
         let problem =
             format!("the dump that begins here is truncated: no end marker after {} records", self.records);
         Err(DumpError::Record { line, problem })

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::error::DumpError;
-use crate::memory::commit::Origin;
+use crate::memory::commit::ImportMetadata;
 use crate::memory::entry::micros;
 use crate::memory::{Entry, Expiry, Put};
 
@@ -82,34 +82,35 @@ pub(super) fn write_line(out: &mut dyn Write, line: &impl Serialize) -> io::Resu
 
 /// A decoded record.
 #[derive(Debug)]
-pub(super) struct Item {
+pub(super) struct DecodedRecord {
     pub(super) line: usize,
     pub(super) key: String,
     value: Vec<u8>,
     pub(super) embeddings: Vec<Vec<f32>>,
     expiry: Expiry,
-    origin: Origin,
+    origin: ImportMetadata,
 }
 
-impl Item {
+impl DecodedRecord {
     pub(super) fn decode(line: usize, json: &str) -> Result<Self, DumpError> {
-        let bad = |problem: String| DumpError::Record { line, problem };
+        let invalid_record = |problem: String| DumpError::Record { line, problem };
         if !json.trim_start().starts_with('{') {
-            return Err(bad("expected a JSON object".to_owned()));
+            return Err(invalid_record("expected a JSON object".to_owned()));
         }
-        let record: Record<'_> = serde_json::from_str(json).map_err(|error| syntax(line, json, &error))?;
+        let record: Record<'_> =
+            serde_json::from_str(json).map_err(|error| syntax_error(line, json, &error))?;
         let value = match (record.value, record.text, record.base64) {
             (Some(json), ..) => json.get().into(),
             (_, Some(text), _) => text.into_bytes(),
             (.., Some(encoded)) => {
-                STANDARD.decode(encoded).map_err(|error| bad(format!("base64: {error}")))?
+                STANDARD.decode(encoded).map_err(|error| invalid_record(format!("base64: {error}")))?
             }
-            _ => return Err(bad("missing field `value`, `text` or `base64`".to_owned())),
+            _ => return Err(invalid_record("missing field `value`, `text` or `base64`".to_owned())),
         };
         if record.version > Some(MAX_VERSION) {
-            return Err(bad(format!("`version` can be at most {MAX_VERSION}")));
+            return Err(invalid_record(format!("`version` can be at most {MAX_VERSION}")));
         }
-        let origin = Origin {
+        let origin = ImportMetadata {
             version: record.version.unwrap_or(0),
             created: record.created_at_us.map(Duration::from_micros).map(micros),
             updated: record.updated_at_us.map(Duration::from_micros).map(micros),
@@ -138,7 +139,7 @@ impl Item {
 }
 
 /// Explains why `json`, which starts on `first_line`, was not parsed.
-fn syntax(first_line: usize, json: &str, error: &serde_json::Error) -> DumpError {
+fn syntax_error(first_line: usize, json: &str, error: &serde_json::Error) -> DumpError {
     let message = error.to_string();
     let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(problem, _)| problem);
     let skipped = error.line().saturating_sub(1);

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::memory::{RESERVED, Store, StoreError};
 
 /// The maximum number of unfinished imports that are listed.
-const LIMIT: usize = 1000;
+const MAX_LISTED: usize = 1000;
 
 /// An import in batches that is running or was interrupted. The store may hold a part of its dump.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ impl UnfinishedImport {
     }
 
     /// Returns `None` unless `key` is the marker of an import.
-    pub(super) fn at(key: &str) -> Option<Self> {
+    pub(super) fn from_key(key: &str) -> Option<Self> {
         let (records, _) = key.strip_prefix(&prefix())?.split_once('/')?;
         Some(Self { records: records.parse().ok()?, key: key.to_owned() })
     }
@@ -63,5 +63,10 @@ pub async fn unfinished_imports(store: &dyn Store) -> Result<Vec<UnfinishedImpor
     if !store.capabilities().transactions {
         return Ok(Vec::new());
     }
-    Ok(store.keys(&prefix(), None, LIMIT).await?.iter().filter_map(|key| UnfinishedImport::at(key)).collect())
+    Ok(store
+        .keys(&prefix(), None, MAX_LISTED)
+        .await?
+        .iter()
+        .filter_map(|key| UnfinishedImport::from_key(key))
+        .collect())
 }

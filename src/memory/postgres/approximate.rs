@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use tokio_postgres::types::Type;
 
 use super::columns::{self, get};
-use super::fault::Effect;
+use super::fault::SideEffect;
 use super::hnsw::{self, Hnsw};
-use super::link::Link;
-use super::search::{Statement, integer};
+use super::search::{SearchStatement, sql_count};
+use super::transport::Transport;
 use crate::memory::search::Pager;
 use crate::memory::{Entry, Page, Query, Read, StoreError};
 
@@ -21,7 +21,7 @@ const MAX_CANDIDATES: usize = 1000;
 
 /// Returns `None` if the index cannot fill the page. `schema` is that of pgvector.
 pub(super) async fn search(
-    link: &Link,
+    transport: &Transport,
     schema: &str,
     index: Hnsw,
     query: &Query,
@@ -36,21 +36,21 @@ pub(super) async fn search(
     // The rows that can fill the page if every value has one embedding.
     let mut rows = needed;
     while candidates <= MAX_CANDIDATES {
-        let mut sql = Statement::over(link, query);
+        let mut sql = SearchStatement::for_query(transport, query);
         let statement = statement(&mut sql, schema, index, query, near, [candidates, rows])?;
-        let found = link.query(&statement, &sql.params()).await?;
+        let found = transport.query(&statement, &sql.params()).await?;
         let (mut pager, mut keys, mut omitted) = (Pager::new(query), BTreeSet::new(), false);
         for row in &found {
-            let key: &str = get(row, "key").ok_or_else(|| link.strange(Effect::None))?;
+            let key: &str = get(row, "key").ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             if !keys.insert(key) || keys.len() <= query.offset {
                 continue;
             }
-            match link.keys.decode(key).and_then(|key| columns::read(row, &key)) {
+            match transport.key_encoding.decode(key).and_then(|key| columns::read(row, &key)) {
                 Some(Read::Value { value, .. }) => {
                     _ = pager.push(Entry { score: get(row, "score"), ..value })
                 }
                 Some(_) => omitted = true,
-                None => return Err(link.strange(Effect::None)),
+                None => return Err(transport.unexpected_reply(SideEffect::None)),
             }
             if omitted || pager.page.more {
                 break;
@@ -78,7 +78,7 @@ pub(super) async fn search(
 /// Up to `rows` of the nearest `candidates` embeddings that meet the conditions, nearest first. A value
 /// occurs once for each of its embeddings. Rows beyond the byte limit come without their content.
 fn statement(
-    sql: &mut Statement,
+    sql: &mut SearchStatement,
     schema: &str,
     index: Hnsw,
     query: &Query,
@@ -87,25 +87,27 @@ fn statement(
 ) -> Result<String, StoreError> {
     let conditions = sql.conditions(query.matcher()?);
     let near = format!("{}::{schema}.vector", sql.bind(near.to_vec(), Type::FLOAT4_ARRAY));
-    let mut target = hnsw::indexed(schema, &near, index.dimension);
+    let mut target = hnsw::index_expression(schema, &near, index.dimension);
     if candidates > index.candidates {
         // The scan evaluates this before it starts. The setting ends with the transaction.
         target = format!("(SELECT {target} FROM set_config('hnsw.ef_search', '{candidates}', true))");
     }
-    let (column, covered) =
-        (hnsw::indexed(schema, "embedding", index.dimension), hnsw::covered(schema, index.dimension));
-    let room = integer(query.max_bytes);
+    let (column, index_predicate) = (
+        hnsw::index_expression(schema, "embedding", index.dimension),
+        hnsw::index_predicate(schema, index.dimension),
+    );
+    let byte_budget = sql_count(query.max_bytes);
     let embeddings = if query.embeddings { "redfence_embeddings(key)" } else { "NULL::real[]" };
     let floats = if query.embeddings { "+ 4 * floats" } else { "" };
     // OFFSET 0 makes the join one lookup per candidate, which keeps their order and stops at the limit.
     // A zero vector has no distance. The index omits it, but a scan of a small table does not.
     Ok(format!(
         "SELECT key, version, created, updated, expires, ttl, 1 - distance AS score,
-           CASE WHEN before <= {room} THEN value END AS value, CASE WHEN before <= {room} THEN {embeddings} END AS embeddings
+           CASE WHEN before <= {byte_budget} THEN value END AS value, CASE WHEN before <= {byte_budget} THEN {embeddings} END AS embeddings
          FROM (
            SELECT *, coalesce(sum(length(value) {floats}) OVER (ROWS UNBOUNDED PRECEDING EXCLUDE CURRENT ROW), 0) AS before
            FROM (SELECT key, embedding OPERATOR({schema}.<=>) {near} AS distance FROM redfence_embedding
-                 WHERE {covered} ORDER BY {column} OPERATOR({schema}.<=>) {target} LIMIT {candidates}) e,
+                 WHERE {index_predicate} ORDER BY {column} OPERATOR({schema}.<=>) {target} LIMIT {candidates}) e,
              LATERAL (SELECT value, version, created, updated, expires, ttl, floats FROM redfence_value v
                       WHERE v.key = e.key AND (expires > redfence_micros(now())) IS NOT FALSE {conditions} OFFSET 0) v
            WHERE key >= $1 AND key < $2 AND distance <> 'NaN' LIMIT {rows}

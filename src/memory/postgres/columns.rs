@@ -9,7 +9,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 
 use super::encoding::escaped;
-use crate::memory::entry::Head;
+use crate::memory::entry::Metadata;
 use crate::memory::search::filter::MAX_DEPTH;
 use crate::memory::{Entry, Read, is_reserved, searchable_text};
 
@@ -56,7 +56,7 @@ pub(super) fn get<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Option<T> {
 
 /// Decodes an entry. A row without the column `moment` has already been checked for expiry.
 pub(super) fn read(row: &Row, key: &str) -> Option<Read<Entry>> {
-    let head = Head {
+    let metadata = Metadata {
         version: get::<i64>(row, "version")?.cast_unsigned(),
         created: get(row, "created"),
         updated: get(row, "updated"),
@@ -64,7 +64,7 @@ pub(super) fn read(row: &Row, key: &str) -> Option<Read<Entry>> {
         ttl: get(row, "ttl"),
     };
     let embeddings = row.try_get::<_, Option<Matrix>>("embeddings").ok()?.unwrap_or_default().0;
-    Some(head.read(key, row.try_get("value").ok()?, embeddings, get(row, "moment").unwrap_or(i64::MIN)))
+    Some(metadata.read(key, row.try_get("value").ok()?, embeddings, get(row, "moment").unwrap_or(i64::MIN)))
 }
 
 /// A two-dimensional `real[]` without nulls. The client library decodes only one dimension.

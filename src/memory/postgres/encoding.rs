@@ -8,13 +8,13 @@ use crate::memory::key_range::KeyRange;
 
 /// How keys are stored.
 #[derive(Clone, Copy)]
-pub(super) enum Keys {
+pub(super) enum KeyEncoding {
     Verbatim,
     /// For encodings such as LATIN1, which lack the characters of the reserved prefix.
     Escaped,
 }
 
-impl Keys {
+impl KeyEncoding {
     /// The choice is stored, so that it survives a restore into a database with another encoding.
     pub(super) const QUERY: &str = "SELECT escaped_keys FROM redfence_store";
 

@@ -6,38 +6,38 @@ use redfence_proto::memory::REMEMBERED_FOR;
 use tokio_postgres::types::Type;
 
 use super::columns::get;
-use super::fault::Effect;
-use super::link::{Link, Params};
+use super::fault::SideEffect;
 use super::schema::MIGRATION_TIMEOUT;
+use super::transport::{Params, Transport};
 use crate::memory::StoreError;
 
-const CHUNK: i64 = 2000;
+const CHUNK_SIZE: i64 = 2000;
 
 /// Adds the time of each operation, and makes every commit drop a few old ones. Writes nothing if that
 /// was done before; otherwise it needs the owner of the tables.
-pub(super) async fn enable(link: &Link) -> Result<(), StoreError> {
+pub(super) async fn enable(transport: &Transport) -> Result<(), StoreError> {
     let enabled =
         "SELECT 1 FROM pg_attribute WHERE attrelid = 'redfence_operation'::regclass AND attname = 'recorded'";
-    if link.query(enabled, &[]).await?.is_empty() {
+    if transport.query(enabled, &[]).await?.is_empty() {
         let statement = include_str!("history.sql")
-            .replace("{lock_timeout_ms}", &link.lock_timeout_ms)
+            .replace("{lock_timeout_ms}", &transport.lock_timeout_ms)
             .replace("{seconds}", &REMEMBERED_FOR.as_secs().to_string());
-        link.run(Effect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await?;
+        transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await?;
     }
     Ok(())
 }
 
 /// Drops all expired operations, and returns their number.
-pub(super) async fn purge(link: &Link) -> Result<u64, StoreError> {
-    enable(link).await?;
+pub(super) async fn purge(transport: &Transport) -> Result<u64, StoreError> {
+    enable(transport).await?;
     let (statement, mut total) = ("SELECT redfence_purge_history($2) AS purged FROM redfence_begin($1)", 0);
     loop {
-        let params: Params<'_> = &[(&link.lock_timeout_ms, Type::TEXT), (&CHUNK, Type::INT8)];
-        let rows = link.run(Effect::Change, &[], Duration::ZERO, statement, params).await?;
+        let params: Params<'_> = &[(&transport.lock_timeout_ms, Type::TEXT), (&CHUNK_SIZE, Type::INT8)];
+        let rows = transport.run(SideEffect::Change, &[], Duration::ZERO, statement, params).await?;
         let purged = rows.first().and_then(|row| get::<i64>(row, "purged"));
-        let purged = purged.ok_or_else(|| link.strange(Effect::Change))?;
+        let purged = purged.ok_or_else(|| transport.unexpected_reply(SideEffect::Change))?;
         total += purged.cast_unsigned();
-        if purged < CHUNK {
+        if purged < CHUNK_SIZE {
             return Ok(total);
         }
     }

@@ -16,10 +16,10 @@ mod encoding;
 mod fault;
 mod history;
 mod hnsw;
-mod link;
 mod removed;
 mod schema;
 mod search;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use futures_util::future::BoxFuture;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
-use super::batch::Batch;
+use super::batch::ValidatedCommit;
 use super::entry::micros;
 use super::error::unsupported;
 use super::fault::Verdict;
@@ -42,10 +42,10 @@ use super::{
 };
 use crate::proto::FencingToken;
 use columns::get;
-use encoding::Keys;
-use fault::Effect;
-use link::{Link, Params};
-use search::{LIVE, integer};
+use encoding::KeyEncoding;
+use fault::SideEffect;
+use search::{LIVE_ROWS, sql_count};
+use transport::{Params, Transport};
 
 const FETCH: &str = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
 
@@ -70,10 +70,10 @@ const KEEP_RESERVED: &str = "UPDATE redfence_value SET marks = '{}' WHERE id IN 
 /// privilege. Without it, embeddings are still stored.
 #[derive(Clone, Debug)]
 pub struct PostgresStore {
-    link: Arc<Link>,
+    transport: Arc<Transport>,
     /// The schema of pgvector, or why it cannot be used.
-    vectors: Result<String, String>,
-    index: Arc<hnsw::Lookup>,
+    pgvector_schema: Result<String, String>,
+    index: Arc<hnsw::IndexCache>,
 }
 
 impl PostgresStore {
@@ -111,22 +111,26 @@ impl PostgresStore {
         options: &'a StoreOptions,
     ) -> BoxFuture<'a, Result<Self, StoreError>> {
         Box::pin(async move {
-            let mut link = Link::new(url, options)?;
-            schema::prepare(&link, options).await?;
-            let keys = link.query(Keys::QUERY, &[]).await?.first().and_then(|row| Keys::of(row).ok());
-            link.keys = keys.ok_or_else(|| link.strange(Effect::None))?;
+            let mut transport = Transport::new(url, options)?;
+            schema::prepare(&transport, options).await?;
+            let keys = transport
+                .query(KeyEncoding::QUERY, &[])
+                .await?
+                .first()
+                .and_then(|row| KeyEncoding::of(row).ok());
+            transport.key_encoding = keys.ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             if !options.existing_only {
-                super::upgrade::log_recorded(link.store(), removed::record(&link).await);
-                if let Err(error) = history::enable(&link).await {
+                super::upgrade::log_removed_keys(transport.store(), removed::record(&transport).await);
+                if let Err(error) = history::enable(&transport).await {
                     tracing::warn!(
-                        store = link.store(),
+                        store = transport.store(),
                         error = error.with_causes(),
                         "old operations do not expire; run redfence memory upgrade as the owner of the tables"
                     );
                 }
             }
-            let vectors = schema::enable_vectors(&link, options).await?;
-            let store = Self { vectors, link: Arc::new(link), index: Arc::default() };
+            let pgvector_schema = schema::enable_vectors(&transport, options).await?;
+            let store = Self { pgvector_schema, transport: Arc::new(transport), index: Arc::default() };
             log_warnings(store.name(), &store.findings().await?);
             Ok(store)
         })
@@ -135,13 +139,13 @@ impl PostgresStore {
     /// Runs a statement that returns one row.
     async fn row(
         &self,
-        effect: Effect,
+        effect: SideEffect,
         keys: &[&str],
         statement: &str,
         params: Params<'_>,
     ) -> Result<Row, StoreError> {
-        let mut rows = self.link.run(effect, keys, Duration::ZERO, statement, params).await?;
-        rows.pop().ok_or_else(|| self.link.strange(effect))
+        let mut rows = self.transport.run(effect, keys, Duration::ZERO, statement, params).await?;
+        rows.pop().ok_or_else(|| self.transport.unexpected_reply(effect))
     }
 
     async fn fetch_under(
@@ -151,8 +155,8 @@ impl PostgresStore {
         options: Fetch<'_>,
     ) -> Result<Read<Entry>, StoreError> {
         let params: Params<'_> = &[
-            (&self.link.lock_timeout_ms, Type::TEXT),
-            (&self.link.keys.encode(key), Type::TEXT),
+            (&self.transport.lock_timeout_ms, Type::TEXT),
+            (&self.transport.key_encoding.encode(key), Type::TEXT),
             (&fence.backend.as_str(), Type::TEXT),
             // A token does not fit into a bigint.
             (&fence.token.get().to_string(), Type::TEXT),
@@ -161,11 +165,15 @@ impl PostgresStore {
             (&options.embeddings, Type::BOOL),
         ];
         let statement = if options.is_renewal() { RENEW } else { FETCH };
-        let row = match self.link.run(Effect::Change, &[key], Duration::ZERO, statement, params).await?.pop()
+        let row = match self
+            .transport
+            .run(SideEffect::Change, &[key], Duration::ZERO, statement, params)
+            .await?
+            .pop()
         {
             Some(row) => row,
             None if options.is_renewal() => return self.fetch(key, Fetch { fence: None, ..options }).await,
-            None => return Err(self.link.strange(Effect::Change)),
+            None => return Err(self.transport.unexpected_reply(SideEffect::Change)),
         };
         let read = match (get::<&str>(&row, "answer"), get::<&str>(&row, "said")) {
             (Some("other"), Some(stored)) => {
@@ -180,14 +188,14 @@ impl PostgresStore {
             }
             _ => columns::read(&row, key),
         };
-        read.ok_or_else(|| self.link.strange(Effect::Change))
+        read.ok_or_else(|| self.transport.unexpected_reply(SideEffect::Change))
     }
 
     async fn findings(&self) -> Result<Vec<Finding>, StoreError> {
         let statement = "SELECT NOT current_setting('fsync')::bool AS unsynced,
             EXISTS (SELECT FROM pg_stat_replication) AND (current_setting('synchronous_standby_names') = ''
               OR current_setting('synchronous_commit') = 'local') AS asynchronous";
-        let (row, mut findings) = (self.row(Effect::None, &[], statement, &[]).await?, Vec::new());
+        let (row, mut findings) = (self.row(SideEffect::None, &[], statement, &[]).await?, Vec::new());
         if get(&row, "unsynced") == Some(true) {
             findings.push(Finding::warning(
                 "store-fsync",
@@ -199,30 +207,34 @@ impl PostgresStore {
                            set synchronous_standby_names and synchronous_commit = on";
             findings.push(Finding::warning("store-replicas", message));
         }
-        findings.extend(self.vectors.as_ref().err().map(|why| Finding::info("store-no-vectors", why)));
+        findings
+            .extend(self.pgvector_schema.as_ref().err().map(|why| Finding::info("store-no-vectors", why)));
         Ok(findings)
     }
 
     async fn count_where(&self, prefix: &str, condition: &str) -> Result<u64, StoreError> {
-        let KeyRange { from, to } = self.link.keys.range(KeyRange::new(prefix, None, None));
-        let statement = format!("SELECT count(*) FROM {LIVE} {condition}");
-        let row = self.row(Effect::None, &[], &statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
-        get(&row, "count").map(i64::cast_unsigned).ok_or_else(|| self.link.strange(Effect::None))
+        let KeyRange { from, to } = self.transport.key_encoding.range(KeyRange::new(prefix, None, None));
+        let statement = format!("SELECT count(*) FROM {LIVE_ROWS} {condition}");
+        let row =
+            self.row(SideEffect::None, &[], &statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
+        get(&row, "count")
+            .map(i64::cast_unsigned)
+            .ok_or_else(|| self.transport.unexpected_reply(SideEffect::None))
     }
 }
 
 #[async_trait]
 impl Store for PostgresStore {
     fn name(&self) -> &str {
-        self.link.store()
+        self.transport.store()
     }
 
     fn request_timeout(&self) -> std::time::Duration {
-        self.link.timeout
+        self.transport.timeout
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { transactions: true, vector_search: self.vectors.is_ok() }
+        Capabilities { transactions: true, vector_search: self.pgvector_schema.is_ok() }
     }
 
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
@@ -247,15 +259,18 @@ impl Store for PostgresStore {
             CASE WHEN $2 AND floats > 0 THEN redfence_embeddings(key) END AS embeddings
             FROM redfence_value WHERE key = $1";
         let rows = self
-            .link
-            .query(statement, &[(&self.link.keys.encode(key), Type::TEXT), (&options.embeddings, Type::BOOL)])
+            .transport
+            .query(
+                statement,
+                &[(&self.transport.key_encoding.encode(key), Type::TEXT), (&options.embeddings, Type::BOOL)],
+            )
             .await?;
         let Some(row) = rows.first() else { return Ok(Read::Missing { version: 0 }) };
-        columns::read(row, key).ok_or_else(|| self.link.strange(Effect::None))
+        columns::read(row, key).ok_or_else(|| self.transport.unexpected_reply(SideEffect::None))
     }
 
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let committed = commit::commit(&self.link, &Batch::new(puts, operation)?).await?;
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let committed = commit::commit(&self.transport, &ValidatedCommit::new(puts, operation_id)?).await?;
         if matches!(committed, Committed::Fenced { .. }) {
             metered!(fenced(self.name()));
         }
@@ -263,15 +278,17 @@ impl Store for PostgresStore {
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        let KeyRange { from, to } = self.link.keys.range(KeyRange::new(prefix, after, None));
-        let statement =
-            format!("SELECT key FROM {LIVE} ORDER BY key LIMIT {}", search::opaque(integer(limit)));
-        let rows = self.link.query(&statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
+        let KeyRange { from, to } = self.transport.key_encoding.range(KeyRange::new(prefix, after, None));
+        let statement = format!(
+            "SELECT key FROM {LIVE_ROWS} ORDER BY key LIMIT {}",
+            search::opaque_limit(sql_count(limit))
+        );
+        let rows = self.transport.query(&statement, &[(&from, Type::TEXT), (&to, Type::TEXT)]).await?;
         rows.iter()
             .map(|row| {
                 get(row, "key")
-                    .and_then(|key| self.link.keys.decode(key))
-                    .ok_or_else(|| self.link.strange(Effect::None))
+                    .and_then(|key| self.transport.key_encoding.decode(key))
+                    .ok_or_else(|| self.transport.unexpected_reply(SideEffect::None))
             })
             .collect()
     }
@@ -285,91 +302,99 @@ impl Store for PostgresStore {
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        if let (Some(near), false, Ok(schema)) = (&query.near, query.exact, &self.vectors)
-            && let Some(index) = self.index.get(&self.link).await?
-            && let Some(page) = approximate::search(&self.link, schema, index, query, near).await?
+        if let (Some(near), false, Ok(schema)) = (&query.near, query.exact, &self.pgvector_schema)
+            && let Some(index) = self.index.get(&self.transport).await?
+            && let Some(page) = approximate::search(&self.transport, schema, index, query, near).await?
         {
             return Ok(page);
         }
-        search::search(&self.link, &self.vectors, query).await
+        search::search(&self.transport, &self.pgvector_schema, query).await
     }
 
     async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
-        let schema = self.vectors.as_ref().map_err(|why| unsupported(self.name(), why))?;
-        let result = hnsw::set(&self.link, schema, index).await;
+        let schema = self.pgvector_schema.as_ref().map_err(|why| unsupported(self.name(), why))?;
+        let result = hnsw::set(&self.transport, schema, index).await;
         self.index.clear();
         result
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
-        let stored: Vec<_> = keys.iter().map(|key| self.link.keys.encode(key)).collect();
-        let params: Params<'_> = &[(&self.link.lock_timeout_ms, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
-        self.row(Effect::Change, keys, "SELECT redfence_touch($1, $2)", params).await.map(drop)
+        let stored: Vec<_> = keys.iter().map(|key| self.transport.key_encoding.encode(key)).collect();
+        let params: Params<'_> =
+            &[(&self.transport.lock_timeout_ms, Type::TEXT), (&stored, Type::TEXT_ARRAY)];
+        self.row(SideEffect::Change, keys, "SELECT redfence_touch($1, $2)", params).await.map(drop)
     }
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
-        const CHUNK: usize = 500;
+        const CHUNK_SIZE: usize = 500;
         let (statement, mut total) = ("SELECT redfence_purge($2) AS purged FROM redfence_begin($1)", 0);
         loop {
-            let most = integer(CHUNK.min(limit - total));
-            let params: Params<'_> = &[(&self.link.lock_timeout_ms, Type::TEXT), (&most, Type::INT8)];
-            let row = self.row(Effect::Change, &[], statement, params).await?;
+            let chunk_limit = sql_count(CHUNK_SIZE.min(limit - total));
+            let params: Params<'_> =
+                &[(&self.transport.lock_timeout_ms, Type::TEXT), (&chunk_limit, Type::INT8)];
+            let row = self.row(SideEffect::Change, &[], statement, params).await?;
             let purged = get::<i64>(&row, "purged").unwrap_or(0) as usize;
             total += purged;
-            if purged < CHUNK {
+            if purged < CHUNK_SIZE {
                 return Ok(total);
             }
         }
     }
 
     async fn purge_history(&self) -> Result<u64, StoreError> {
-        history::purge(&self.link).await
+        history::purge(&self.transport).await
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
         let statement = "SELECT current_setting('transaction_read_only')::bool AS read_only,
             current_setting('synchronous_standby_names') <> ''
                 AND current_setting('synchronous_commit') NOT IN ('off', 'local') AS synchronous FROM redfence_store";
-        let settings = self.row(Effect::None, &[], statement, &[]).await?;
+        let settings = self.row(SideEffect::None, &[], statement, &[]).await?;
         if get(&settings, "read_only") == Some(false) {
             let standbys = "SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders()) AS connected";
             if get(&settings, "synchronous") == Some(true)
-                && let Ok(standbys) = self.row(Effect::None, &[], standbys, &[]).await
+                && let Ok(standbys) = self.row(SideEffect::None, &[], standbys, &[]).await
                 && get(&standbys, "connected") == Some(false)
             {
-                return Err(Verdict::Later
-                    .told(self.name(), "commits wait for a synchronous standby, and none is connected"));
+                return Err(Verdict::Later.into_store_error(
+                    self.name(),
+                    "commits wait for a synchronous standby, and none is connected",
+                ));
             }
             return Ok(());
         }
-        self.link.close_idle();
-        Err(Verdict::Later.told(self.name(), "the server is a standby or read-only"))
+        self.transport.close_idle();
+        Err(Verdict::Later.into_store_error(self.name(), "the server is a standby or read-only"))
     }
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         self.ready().await?;
         let mut findings = self.findings().await?;
-        if self.vectors.is_ok() {
-            findings.extend(hnsw::findings(&self.link).await?);
+        if self.pgvector_schema.is_ok() {
+            findings.extend(hnsw::findings(&self.transport).await?);
         }
         Ok(findings)
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        let row = self.row(Effect::None, &[], "SELECT backend FROM redfence_store", &[]).await?;
+        let row = self.row(SideEffect::None, &[], "SELECT backend FROM redfence_store", &[]).await?;
         Ok(get::<&str>(&row, "backend").map(BackendId::new))
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
         let params: Params<'_> = &[
-            (&self.link.lock_timeout_ms, Type::TEXT),
+            (&self.transport.lock_timeout_ms, Type::TEXT),
             (&from.as_str(), Type::TEXT),
             (&to.as_str(), Type::TEXT),
         ];
         let statement = "SELECT redfence_change_backend($1, $2, $3) AS stored";
-        match get::<&str>(&self.row(Effect::Change, &[], statement, params).await?, "stored") {
-            None => self.link.run(Effect::Change, &[], Duration::ZERO, KEEP_RESERVED, &[]).await.map(drop),
+        match get::<&str>(&self.row(SideEffect::Change, &[], statement, params).await?, "stored") {
+            None => self
+                .transport
+                .run(SideEffect::Change, &[], Duration::ZERO, KEEP_RESERVED, &[])
+                .await
+                .map(drop),
             Some(stored) => {
                 Err(StoreError::OtherBackend { stored: BackendId::new(stored), shown: from.clone() })
             }

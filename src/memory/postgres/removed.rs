@@ -2,18 +2,18 @@
 
 use tokio_postgres::types::Type;
 
-use super::fault::Effect;
-use super::link::{Link, Params};
+use super::fault::SideEffect;
 use super::schema::MIGRATION_TIMEOUT;
+use super::transport::{Params, Transport};
 use crate::memory::StoreError;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION, NEVER_PRUNED};
 
-const PENDING: &str = "SELECT 1 FROM redfence_value v WHERE v.key = $1
+const NEEDS_RECORDING: &str = "SELECT 1 FROM redfence_value v WHERE v.key = $1
     AND NOT EXISTS (SELECT FROM redfence_operation o WHERE o.value_id = v.id AND o.operation = $2)";
 
 /// Of two concurrent clients, the second waits at the marker's row and then inserts nothing.
-const RECORD: &str = "WITH marker AS (
+const RECORD_REMOVED_KEYS: &str = "WITH marker AS (
       INSERT INTO redfence_operation (value_id, version, operation)
       SELECT id, $3, $2 FROM redfence_value WHERE key = $1
       ON CONFLICT DO NOTHING RETURNING 1
@@ -26,18 +26,19 @@ const RECORD: &str = "WITH marker AS (
     SELECT count(*) FROM removed";
 
 /// Returns the number of keys. Writes nothing if they are recorded already.
-pub(super) async fn record(link: &Link) -> Result<u64, StoreError> {
-    let (marker, operation) = (link.keys.encode(&upgrade_marker()), BEFORE_UPGRADE.0.to_be_bytes().to_vec());
+pub(super) async fn record(transport: &Transport) -> Result<u64, StoreError> {
+    let (marker, operation_id) =
+        (transport.key_encoding.encode(&upgrade_marker()), BEFORE_UPGRADE.0.to_be_bytes().to_vec());
     let params: Params<'_> = &[
         (&marker, Type::TEXT),
-        (&operation, Type::BYTEA),
+        (&operation_id, Type::BYTEA),
         (&NEVER_PRUNED, Type::INT8),
         (&COMPLETED_VERSION.cast_signed(), Type::INT8),
     ];
-    if link.query(PENDING, &params[..2]).await?.is_empty() {
+    if transport.query(NEEDS_RECORDING, &params[..2]).await?.is_empty() {
         return Ok(0);
     }
-    let rows = link.run(Effect::Change, &[], MIGRATION_TIMEOUT, RECORD, params).await?;
+    let rows = transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, RECORD_REMOVED_KEYS, params).await?;
     let count = rows.first().and_then(|row| row.try_get(0).ok());
-    count.map(i64::cast_unsigned).ok_or_else(|| link.strange(Effect::Change))
+    count.map(i64::cast_unsigned).ok_or_else(|| transport.unexpected_reply(SideEffect::Change))
 }

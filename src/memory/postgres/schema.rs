@@ -6,35 +6,35 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::columns::{document, words};
-use super::encoding::Keys;
-use super::fault::{Effect, told};
-use super::link::{Link, Params};
+use super::encoding::KeyEncoding;
+use super::fault::{SideEffect, convert_error};
+use super::transport::{Params, Transport};
 use crate::memory::fault::Verdict;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
 /// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty database.
-pub(super) const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
+pub(super) const MIGRATIONS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
 
-const KNOWN: i64 = STEPS.len() as i64;
+const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
 pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-const LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
+const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
 const VERSION: &str = "SELECT schema_version FROM redfence_store";
 const STORE_SCHEMAS: &str = "SELECT schemaname::text, schemaname = current_schema() FROM pg_tables
     WHERE tablename = 'redfence_store' AND schemaname = ANY (current_schemas(false))
     ORDER BY array_position(current_schemas(false), schemaname)";
 
 /// Creates or migrates the schema. Writes nothing if it is up to date.
-pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), StoreError> {
-    let (store, schemas) = (link.store(), link.query(STORE_SCHEMAS, &[]).await?);
+pub(super) async fn prepare(transport: &Transport, options: &StoreOptions) -> Result<(), StoreError> {
+    let (store, schemas) = (transport.store(), transport.query(STORE_SCHEMAS, &[]).await?);
     let found = match schemas.first() {
-        None => require_schema(link).await.map(|()| 0)?,
+        None => require_schema(transport).await.map(|()| 0)?,
         Some(row) => {
-            let version = link.query(VERSION, &[]).await?.first().and_then(|row| row.try_get(0).ok());
-            let version = version.ok_or_else(|| link.strange(Effect::None))?;
+            let version = transport.query(VERSION, &[]).await?.first().and_then(|row| row.try_get(0).ok());
+            let version = version.ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             // Clients of schema 1 used a store from any schema in `search_path`. Keep using it, but warn,
             // because the user may have meant a separate store.
             if let (Ok(schema), Ok(false)) = (row.try_get::<_, &str>(0), row.try_get(1)) {
@@ -48,52 +48,53 @@ pub(super) async fn prepare(link: &Link, options: &StoreOptions) -> Result<(), S
         }
     };
     match found {
-        KNOWN => return Ok(()),
-        0..KNOWN => options.permit_migration(store, found)?,
-        _ => return Err(StoreError::Schema { store: store.to_owned(), found, known: KNOWN }),
+        SCHEMA_VERSION => return Ok(()),
+        0..SCHEMA_VERSION => options.check_migration_allowed(store, found)?,
+        _ => return Err(StoreError::Schema { store: store.to_owned(), found, known: SCHEMA_VERSION }),
     }
-    let session = link.dedicated().await?;
-    let found = match tokio::time::timeout(MIGRATION_TIMEOUT, migrate(&session.client, &link.begin())).await {
-        Ok(migrated) => migrated.map_err(|error| told(store, Effect::None, error))?,
-        Err(elapsed) => return Err(Verdict::Later.told(store, elapsed)),
-    };
-    upgrade::log_migration(store, found, KNOWN);
+    let session = transport.dedicated_session().await?;
+    let found =
+        match tokio::time::timeout(MIGRATION_TIMEOUT, migrate(&session.client, &transport.begin())).await {
+            Ok(migrated) => migrated.map_err(|error| convert_error(store, SideEffect::None, error))?,
+            Err(elapsed) => return Err(Verdict::Later.into_store_error(store, elapsed)),
+        };
+    upgrade::log_migration(store, found, SCHEMA_VERSION);
     Ok(())
 }
 
 /// Fails if there is no schema in which a store could be, or be created.
-async fn require_schema(link: &Link) -> Result<(), StoreError> {
+async fn require_schema(transport: &Transport) -> Result<(), StoreError> {
     let query = "SELECT current_setting('search_path'), current_user::text, EXISTS (
           SELECT FROM pg_namespace
           WHERE quote_ident(nspname) = ANY (regexp_split_to_array(current_setting('search_path'), ' *, *'))
         ) WHERE current_schema() IS NULL";
-    let Some(row) = link.query(query, &[]).await?.pop() else { return Ok(()) };
+    let Some(row) = transport.query(query, &[]).await?.pop() else { return Ok(()) };
     let (Ok(path), Ok(role)) = (row.try_get::<_, &str>(0), row.try_get::<_, &str>(1)) else {
-        return Err(link.strange(Effect::None));
+        return Err(transport.unexpected_reply(SideEffect::None));
     };
-    let schema = match link.schema() {
+    let schema = match transport.schema() {
         Some(_) => format!("the schema {path}"),
         None => format!("the schema in search_path ({path})"),
     };
     Err(match row.try_get(2) {
-        Ok(true) => {
-            Verdict::Denied.told(link.store(), format!("{role} lacks the USAGE privilege on {schema}"))
-        }
-        _ => Verdict::Never.told(link.store(), format!("{schema} does not exist; run CREATE SCHEMA first")),
+        Ok(true) => Verdict::Denied
+            .into_store_error(transport.store(), format!("{role} lacks the USAGE privilege on {schema}")),
+        _ => Verdict::Never
+            .into_store_error(transport.store(), format!("{schema} does not exist; run CREATE SCHEMA first")),
     })
 }
 
 /// Migrates in one transaction, and returns the previous version. Concurrent clients wait for it and then
 /// find nothing to do.
 async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
-    client.batch_execute(&format!("{begin}; SELECT {LOCK}")).await?;
+    client.batch_execute(&format!("{begin}; SELECT {MIGRATION_LOCK}")).await?;
     let mut found = 0_i64;
     if let Some(row) = client.query_typed(STORE_SCHEMAS, &[]).await?.first() {
         let enter = "SELECT set_config('search_path', quote_ident($1), true)";
         client.query_typed(enter, &[(&row.try_get::<_, &str>(0)?, Type::TEXT)]).await?;
         found = client.query_typed_one(VERSION, &[]).await?.try_get(0)?;
     }
-    for (version, step) in (1..).zip(STEPS) {
+    for (version, step) in (1..).zip(MIGRATIONS) {
         if version > found {
             client
                 .batch_execute(&format!("{step}; UPDATE redfence_store SET schema_version = {version}"))
@@ -101,18 +102,18 @@ async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
         }
     }
     if found == 1 {
-        let keys = Keys::of(&client.query_typed_one(Keys::QUERY, &[]).await?)?;
+        let keys = KeyEncoding::of(&client.query_typed_one(KeyEncoding::QUERY, &[]).await?)?;
         fill_search_columns(client).await?;
-        if matches!(keys, Keys::Escaped) {
+        if matches!(keys, KeyEncoding::Escaped) {
             for row in client.query_typed("SELECT key FROM redfence_value WHERE key ~ '[^ -~]'", &[]).await? {
                 let key: &str = row.try_get(0)?;
                 let rename = "UPDATE redfence_value SET key = $2 WHERE key = $1";
                 client.query_typed(rename, &[(&key, Type::TEXT), (&keys.encode(key), Type::TEXT)]).await?;
             }
         }
-        let mark =
+        let insert_marker =
             "INSERT INTO redfence_value (key, value, version) VALUES ($1, '1', 1) ON CONFLICT DO NOTHING";
-        client.query_typed(mark, &[(&keys.encode(&upgrade_marker()), Type::TEXT)]).await?;
+        client.query_typed(insert_marker, &[(&keys.encode(&upgrade_marker()), Type::TEXT)]).await?;
     }
     client.batch_execute("COMMIT").await.map(|()| found)
 }
@@ -144,14 +145,14 @@ async fn fill_search_columns(client: &Client) -> Result<(), Error> {
 /// Converts the embeddings to pgvector's type if that is possible. Returns the extension's quoted
 /// schema, or the reason why the store cannot search by vector.
 pub(super) async fn enable_vectors(
-    link: &Link,
+    transport: &Transport,
     options: &StoreOptions,
 ) -> Result<Result<String, String>, StoreError> {
-    if let Some(schema) = vector_schema(link).await? {
+    if let Some(schema) = vector_schema(transport).await? {
         return Ok(Ok(schema));
     }
     let missing = |why: &str| format!("this store cannot search by vector: {why}");
-    if link.query("SELECT 1 FROM pg_available_extensions WHERE name = 'vector'", &[]).await?.is_empty() {
+    if transport.query("SELECT 1 FROM pg_available_extensions WHERE name = 'vector'", &[]).await?.is_empty() {
         return Ok(Err(missing("install pgvector on the server and reopen the store")));
     }
     let advice = missing("run CREATE EXTENSION vector, and reopen the store as the owner of its tables");
@@ -161,23 +162,23 @@ pub(super) async fn enable_vectors(
     // In `public`, so that dropping one store's schema does not take other stores' embeddings along.
     let convert = format!(
         "DO $$ BEGIN
-           PERFORM redfence_begin('{}'), {LOCK};
+           PERFORM redfence_begin('{}'), {MIGRATION_LOCK};
            CREATE EXTENSION IF NOT EXISTS vector SCHEMA public;
            EXECUTE format('ALTER TABLE redfence_embedding ALTER embedding TYPE %s.vector',
              (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'vector'));
          END $$",
-        link.lock_timeout_ms
+        transport.lock_timeout_ms
     );
-    let advice = match link.run(Effect::Change, &[], MIGRATION_TIMEOUT, &convert, &[]).await {
+    let advice = match transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &convert, &[]).await {
         Ok(_) => advice,
         Err(error) => format!("{advice} ({})", error.with_causes()),
     };
-    Ok(vector_schema(link).await?.ok_or(advice))
+    Ok(vector_schema(transport).await?.ok_or(advice))
 }
 
-async fn vector_schema(link: &Link) -> Result<Option<String>, StoreError> {
+async fn vector_schema(transport: &Transport) -> Result<Option<String>, StoreError> {
     let column =
         "SELECT typnamespace::regnamespace::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
         WHERE attrelid = 'redfence_embedding'::regclass AND typname = 'vector'";
-    Ok(link.query(column, &[]).await?.first().and_then(|row| row.try_get(0).ok()))
+    Ok(transport.query(column, &[]).await?.first().and_then(|row| row.try_get(0).ok()))
 }

@@ -5,29 +5,29 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::columns::{self, escaped_json, get};
 use super::encoding::escaped;
-use super::fault::Effect;
-use super::link::Link;
+use super::fault::SideEffect;
+use super::transport::Transport;
 use crate::memory::error::unsupported;
 use crate::memory::search::Matcher;
-use crate::memory::search::filter::Test;
+use crate::memory::search::filter::Predicate;
 use crate::memory::{Entry, Page, Query, Read, StoreError, is_reserved};
 
 /// The rows in the key range `$1..$2` that have a value now.
-pub(super) const LIVE: &str = "redfence_value v WHERE v.key >= $1 AND v.key < $2 AND value IS NOT NULL
+pub(super) const LIVE_ROWS: &str = "redfence_value v WHERE v.key >= $1 AND v.key < $2 AND value IS NOT NULL
     AND (expires > (SELECT redfence_micros(now()))) IS NOT FALSE";
 
 const COLUMNS: &str = "key, value, version, created, updated, expires, ttl, floats";
 
 pub(super) async fn search(
-    link: &Link,
-    vectors: &Result<String, String>,
+    transport: &Transport,
+    pgvector_schema: &Result<String, String>,
     query: &Query,
 ) -> Result<Page, StoreError> {
-    let mut sql = Statement::over(link, query);
+    let mut sql = SearchStatement::for_query(transport, query);
     let conditions = sql.conditions(query.matcher()?);
-    let (limit, offset) = (integer(query.limit) + 1, integer(query.offset));
+    let (limit, offset) = (sql_count(query.limit) + 1, sql_count(query.offset));
     let (order, hits) = if let Some(near) = &query.near {
-        let schema = vectors.as_ref().map_err(|why| unsupported(link.store(), why))?;
+        let schema = pgvector_schema.as_ref().map_err(|why| unsupported(transport.store(), why))?;
         let ranked = sql.ranked(schema, near, &conditions, query.unembedded, offset + limit);
         // OFFSET 0 makes the join one index lookup per result, even without table statistics.
         let hits = format!(
@@ -37,48 +37,48 @@ pub(super) async fn search(
         ("distance, key", hits)
     } else {
         let order = if query.newest_first { "updated DESC NULLS LAST, key" } else { "key" };
-        let limit = if query.is_listing() { opaque(limit) } else { limit.to_string() };
+        let limit = if query.is_listing() { opaque_limit(limit) } else { limit.to_string() };
         // The predicate of the index on `updated`, which leaves out reserved keys.
         let indexed =
             if query.newest_first && !is_reserved(&query.prefix) { "AND words IS NOT NULL" } else { "" };
         let hits = format!(
-            "SELECT {COLUMNS}, NULL::float8 AS distance FROM {LIVE} {conditions} {indexed}
+            "SELECT {COLUMNS}, NULL::float8 AS distance FROM {LIVE_ROWS} {conditions} {indexed}
              ORDER BY {order} LIMIT {limit} OFFSET {offset}"
         );
         (order, hits)
     };
     // Rows beyond the page's limits come without their content.
-    let (room, embeddings) = (integer(query.max_bytes), query.embeddings);
+    let (byte_budget, embeddings) = (sql_count(query.max_bytes), query.embeddings);
     let statement = format!(
         "SELECT key, version, created, updated, expires, ttl, 1 - distance AS score,
            CASE WHEN fits THEN value END AS value,
            CASE WHEN {embeddings} AND fits AND floats > 0 THEN redfence_embeddings(key) END AS embeddings
          FROM (SELECT *, count(*) OVER page < {limit} AND (count(*) OVER page = 1 OR
-                 sum(octet_length(key) + length(value) + 4 * floats * {embeddings}::int) OVER page <= {room}) AS fits
+                 sum(octet_length(key) + length(value) + 4 * floats * {embeddings}::int) OVER page <= {byte_budget}) AS fits
                FROM ({hits}) hits WINDOW page AS (ORDER BY {order} ROWS UNBOUNDED PRECEDING)) sized
          ORDER BY {order}"
     );
     let mut page = Page::default();
-    for row in link.query(&statement, &sql.params()).await? {
-        match get(&row, "key").and_then(|key| columns::read(&row, &link.keys.decode(key)?)) {
+    for row in transport.query(&statement, &sql.params()).await? {
+        match get(&row, "key").and_then(|key| columns::read(&row, &transport.key_encoding.decode(key)?)) {
             Some(Read::Value { value, .. }) => {
                 page.entries.push(Entry { score: get(&row, "score"), ..value })
             }
             Some(_) => page.more = true,
-            None => return Err(link.strange(Effect::None)),
+            None => return Err(transport.unexpected_reply(SideEffect::None)),
         }
     }
     if let Some(near) = &query.near
         && page.entries.first().is_none_or(|entry| entry.score.is_none())
     {
-        check_dimension(link, near.len()).await?;
+        check_dimension(transport, near.len()).await?;
     }
     Ok(page)
 }
 
-async fn check_dimension(link: &Link, given: usize) -> Result<(), StoreError> {
+async fn check_dimension(transport: &Transport, given: usize) -> Result<(), StoreError> {
     let statement = "SELECT dimension FROM redfence_store WHERE EXISTS (SELECT FROM redfence_embedding)";
-    match link.query(statement, &[]).await?.first().and_then(|row| get::<i32>(row, "dimension")) {
+    match transport.query(statement, &[]).await?.first().and_then(|row| get::<i32>(row, "dimension")) {
         Some(stored) if stored as usize != given => {
             Err(StoreError::Dimension { stored: stored as usize, given })
         }
@@ -88,23 +88,23 @@ async fn check_dimension(link: &Link, given: usize) -> Result<(), StoreError> {
 
 /// Hides a limit from the planner, which then prefers the ordered index scan. Otherwise, with outdated
 /// statistics, it expects the limit to cover most of the range and sorts all of it.
-pub(super) fn opaque(limit: i64) -> String {
+pub(super) fn opaque_limit(limit: i64) -> String {
     format!("(SELECT {limit})")
 }
 
 /// A count that is small enough for further arithmetic in a `bigint`.
-pub(super) fn integer(count: usize) -> i64 {
+pub(super) fn sql_count(count: usize) -> i64 {
     (count as u64).min(1 << 48).cast_signed()
 }
 
-pub(super) struct Statement {
+pub(super) struct SearchStatement {
     params: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
 }
 
-impl Statement {
-    /// Binds the query's key range, as [`LIVE`] expects it.
-    pub(super) fn over(link: &Link, query: &Query) -> Self {
-        let range = link.keys.range(query.range());
+impl SearchStatement {
+    /// Binds the query's key range, as [`LIVE_ROWS`] expects it.
+    pub(super) fn for_query(transport: &Transport, query: &Query) -> Self {
+        let range = transport.key_encoding.range(query.range());
         Self { params: vec![(Box::new(range.from), Type::TEXT), (Box::new(range.to), Type::TEXT)] }
     }
 
@@ -132,7 +132,7 @@ impl Statement {
         let (dimension, near) = (near.len(), self.bind(near.to_vec(), Type::FLOAT4_ARRAY));
         let eligible = match conditions {
             "" => "NOT EXISTS (SELECT FROM redfence_value v WHERE v.key = e.key AND expires <= redfence_micros(now()))".to_owned(),
-            _ => format!("e.key IN (SELECT key FROM {LIVE} {conditions})"),
+            _ => format!("e.key IN (SELECT key FROM {LIVE_ROWS} {conditions})"),
         };
         let mut ranked = format!(
             "SELECT key, min(distance) AS distance FROM (
@@ -145,7 +145,7 @@ impl Statement {
         if unembedded {
             ranked = format!(
                 "WITH scored AS ({ranked}) SELECT * FROM scored UNION ALL
-                 (SELECT key, NULL FROM {LIVE} {conditions} AND floats = 0
+                 (SELECT key, NULL FROM {LIVE_ROWS} {conditions} AND floats = 0
                   AND (SELECT count(*) FROM scored) < {needed} ORDER BY key LIMIT {needed})"
             );
         }
@@ -154,9 +154,12 @@ impl Statement {
 
     pub(super) fn conditions(&mut self, matcher: Matcher) -> String {
         let mut sql = String::from(if matcher.filter.is_empty() { "" } else { "AND document IS NOT NULL" });
-        for (path, test) in matcher.filter.conditions {
+        for (path, predicate) in matcher.filter.conditions {
             let path: Vec<_> = path.into_iter().map(|name| self.bind(escaped(name), Type::TEXT)).collect();
-            sql += &format!(" AND {}", self.test(&format!("(document -> {})", path.join(" -> ")), test));
+            sql += &format!(
+                " AND {}",
+                self.predicate(&format!("(document -> {})", path.join(" -> ")), predicate)
+            );
         }
         for word in matcher.words {
             let pattern = format!("%{}%", word.replace('\\', r"\\").replace('%', r"\%").replace('_', r"\_"));
@@ -166,18 +169,18 @@ impl Statement {
     }
 
     /// Operands are in subqueries so that each is parsed once.
-    fn test(&mut self, field: &str, test: Test) -> String {
-        match test {
-            Test::Among { values, negated } => {
+    fn predicate(&mut self, field: &str, predicate: Predicate) -> String {
+        match predicate {
+            Predicate::OneOf { values, negated } => {
                 let values: Vec<_> =
                     values.into_iter().map(|value| escaped_json(value).to_string()).collect();
                 let (operator, values) =
                     (if negated { "<> ALL" } else { "= ANY" }, self.bind(values, Type::TEXT_ARRAY));
                 format!("coalesce({field}, 'null') {operator} ((SELECT {values}::jsonb[])::jsonb[])")
             }
-            Test::Compare { bound, side, inclusive } => {
+            Predicate::Compare { bound, ordering, inclusive } => {
                 let operator =
-                    [if side.is_gt() { ">" } else { "<" }, if inclusive { "=" } else { "" }].concat();
+                    [if ordering.is_gt() { ">" } else { "<" }, if inclusive { "=" } else { "" }].concat();
                 if let Value::String(bound) = bound {
                     let bound = self.bind(escaped(bound), Type::TEXT);
                     format!(

@@ -24,8 +24,8 @@ where
         if let Some(value) = memory.get(key).await? {
             return Ok(value);
         }
-        let filled = memory.update(key, Strategy::Locked, |there| {
-            let filling = there.is_none().then(&mut fill);
+        let filled = memory.update(key, Strategy::Locked, |current| {
+            let filling = current.is_none().then(&mut fill);
             if filling.is_none() {
                 metered!(duplicate("fill"));
             }

@@ -30,23 +30,23 @@ impl From<serde_json::Error> for FormError {
     }
 }
 
-pub(super) fn parsed<T: DeserializeOwned>(value: &[u8]) -> Result<T, FormError> {
+pub(super) fn from_json<T: DeserializeOwned>(value: &[u8]) -> Result<T, FormError> {
     Ok(serde_json::from_slice(value)?)
 }
 
-pub(super) fn written<T: Serialize>(value: &T) -> Result<Vec<u8>, FormError> {
+pub(super) fn to_json<T: Serialize>(value: &T) -> Result<Vec<u8>, FormError> {
     Ok(serde_json::to_vec(value)?)
 }
 
 /// Encodes a line of JSON followed by raw bytes.
-pub(super) fn framed<T: Serialize>(header: &T, payload: &[u8]) -> Result<Vec<u8>, FormError> {
-    Ok([&written(header)?[..], b"\n", payload].concat())
+pub(super) fn encode_with_payload<T: Serialize>(header: &T, payload: &[u8]) -> Result<Vec<u8>, FormError> {
+    Ok([&to_json(header)?[..], b"\n", payload].concat())
 }
 
-/// The inverse of [`framed`].
-pub(super) fn unframed<T: DeserializeOwned>(value: &[u8]) -> Result<(T, Vec<u8>), FormError> {
+/// The inverse of [`encode_with_payload`].
+pub(super) fn decode_with_payload<T: DeserializeOwned>(value: &[u8]) -> Result<(T, Vec<u8>), FormError> {
     let mut parts = value.splitn(2, |&byte| byte == b'\n');
-    Ok((parsed(parts.next().unwrap_or_default())?, parts.next().unwrap_or_default().to_vec()))
+    Ok((from_json(parts.next().unwrap_or_default())?, parts.next().unwrap_or_default().to_vec()))
 }
 
 impl FormError {
@@ -66,15 +66,15 @@ impl FormError {
 /// The version of a stored record. A newer record is refused, since rewriting it would drop fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
-pub(super) struct Format;
+pub(super) struct FormatVersion;
 
-impl From<Format> for u32 {
-    fn from(Format: Format) -> Self {
+impl From<FormatVersion> for u32 {
+    fn from(FormatVersion: FormatVersion) -> Self {
         1
     }
 }
 
-impl TryFrom<u32> for Format {
+impl TryFrom<u32> for FormatVersion {
     type Error = String;
 
     fn try_from(found: u32) -> Result<Self, String> {

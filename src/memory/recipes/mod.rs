@@ -41,8 +41,8 @@ const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250)
 
 /// Process-local state, shared by the clones of a `SharedMemory`.
 #[derive(Default)]
-pub(super) struct Local {
-    batches: budget::Batches,
-    migrations: tasks::Migrations,
+pub(super) struct LocalRecipeState {
+    budget_calls: budget::PendingCalls,
+    migrations: tasks::MigrationProgress,
     waiters: tasks::Waiters,
 }

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::json::{FormError, Format, framed, unframed, written};
+use super::json::{FormError, FormatVersion, decode_with_payload, encode_with_payload, to_json};
 use super::write::Write;
 use crate::memory::RESERVED;
 
@@ -13,9 +13,10 @@ pub(super) struct Receipt {
     request: String,
 }
 
+/// A receipt's JSON header. `request` is the digest of the call's arguments.
 #[derive(Serialize, Deserialize)]
 struct Stored<T> {
-    format: Format,
+    format: FormatVersion,
     request: String,
     outcome: T,
 }
@@ -28,14 +29,14 @@ impl Receipt {
         request: &impl Serialize,
         payload: &[u8],
     ) -> Result<Self, FormError> {
-        let key = format!("{RESERVED}receipts/{}", digest(&written(&scope)?, key));
-        Ok(Self { key, request: digest(&written(request)?, payload) })
+        let key = format!("{RESERVED}receipts/{}", digest(&to_json(&scope)?, key));
+        Ok(Self { key, request: digest(&to_json(request)?, payload) })
     }
 
     /// The write that records the outcome. It conflicts if the key was used before.
     pub(super) fn record(&self, outcome: &impl Serialize, payload: &[u8]) -> Result<Write, FormError> {
-        let stored = Stored { format: Format, request: self.request.clone(), outcome };
-        Ok(Write::receipt(self.key.clone(), framed(&stored, payload)?))
+        let stored = Stored { format: FormatVersion, request: self.request.clone(), outcome };
+        Ok(Write::receipt(self.key.clone(), encode_with_payload(&stored, payload)?))
     }
 
     /// The recorded outcome and payload, or `None` if they belong to a different request.
@@ -43,7 +44,7 @@ impl Receipt {
         &self,
         value: &[u8],
     ) -> Result<Option<(T, Vec<u8>)>, FormError> {
-        let (stored, payload): (Stored<T>, _) = unframed(value)?;
+        let (stored, payload): (Stored<T>, _) = decode_with_payload(value)?;
         Ok((stored.request == self.request).then_some((stored.outcome, payload)))
     }
 }

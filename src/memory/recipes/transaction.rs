@@ -1,7 +1,7 @@
 //! Store access for recipes: retried reads, and conditional writes of several keys.
 
 use super::write::Write;
-use crate::memory::shared::Patience;
+use crate::memory::shared::ResendBudget;
 use crate::memory::{Committed, Idempotency, Put, Read, SharedMemory, StoreError, Strategy, UpdateError};
 use crate::proto::memory::update::may_have_expired;
 
@@ -46,7 +46,7 @@ pub(super) fn require_receipts(memory: &SharedMemory) -> Result<(), StoreError> 
 
 /// Reads a value and its version.
 pub(super) async fn read(memory: &SharedMemory, key: &str) -> Result<(Option<Vec<u8>>, u64), StoreError> {
-    Ok(match query(memory, || memory.store().read(key, None)).await? {
+    Ok(match with_retries(memory, || memory.store().read(key, None)).await? {
         Read::Value { value, version } => (Some(value), version),
         Read::Missing { version } => (None, version),
         Read::Fenced { .. } => (None, 0),
@@ -54,7 +54,10 @@ pub(super) async fn read(memory: &SharedMemory, key: &str) -> Result<(Option<Vec
 }
 
 /// Retries a request that has no effect on the outcome of the call.
-pub(super) async fn query<T, F>(memory: &SharedMemory, request: impl Fn() -> F) -> Result<T, StoreError>
+pub(super) async fn with_retries<T, F>(
+    memory: &SharedMemory,
+    request: impl Fn() -> F,
+) -> Result<T, StoreError>
 where
     F: Future<Output = Result<T, StoreError>>,
 {
@@ -76,14 +79,14 @@ pub(super) async fn commit(memory: &SharedMemory, writes: &[Write]) -> Result<Op
     if has_transactions(memory) {
         return Ok(send(memory, writes, &[]).await?.map(Rejection::conflict));
     }
-    let point = writes.iter().position(|write| write.expected.is_some()).unwrap_or(writes.len() - 1);
+    let commit_point = writes.iter().position(|write| write.expected.is_some()).unwrap_or(writes.len() - 1);
     let mut conflict = None;
-    for write in writes[..=point].chunks(1) {
+    for write in writes[..=commit_point].chunks(1) {
         conflict = send(memory, write, &[]).await?.map(Rejection::conflict);
     }
-    let obsolete = if conflict.is_some() { &writes[..point] } else { &writes[point + 1..] };
+    let obsolete = if conflict.is_some() { &writes[..commit_point] } else { &writes[commit_point + 1..] };
     for write in obsolete {
-        if let Err(error) = query(memory, || memory.store().forget(&write.key)).await {
+        if let Err(error) = with_retries(memory, || memory.store().forget(&write.key)).await {
             tracing::debug!(error = error.with_causes(), "an obsolete key was not deleted");
         }
     }
@@ -98,38 +101,38 @@ pub(super) async fn send(
 ) -> Result<Option<Rejection>, UpdateError> {
     let mut puts: Vec<_> = writes.iter().map(|write| write.put(has_transactions(memory))).collect();
     puts.extend(results);
-    let (store, operation) = (memory.store(), memory.new_operation());
-    let sent = memory.clock.now();
-    let (answer, in_doubt) = resend(memory, true, || store.commit(&puts, operation)).await;
-    match answer {
+    let (store, operation_id) = (memory.store(), memory.new_operation());
+    let sent_at = memory.clock.now();
+    let (reply, in_doubt) = resend(memory, true, || store.commit(&puts, operation_id)).await;
+    match reply {
         Ok(Committed::Applied { .. }) => Ok(None),
         Ok(Committed::Reserved { .. }) if in_doubt => {
             let source = "a reply was lost, and that request can be applied when a reservation ends".into();
             Err(UpdateError::Unknown {
-                operation,
+                operation: operation_id,
                 source: StoreError::Unknown { store: store.name().to_owned(), source },
             })
         }
         // Had an earlier send been applied, the task's record would have made this one a replay.
         Ok(
-            answer @ (Committed::Conflict { index, .. }
+            reply @ (Committed::Conflict { index, .. }
             | Committed::Fenced { index, .. }
             | Committed::Reserved { index }),
-        ) if index >= writes.len() => Ok(Some(Rejection::Result(puts[index].key.to_owned(), answer))),
+        ) if index >= writes.len() => Ok(Some(Rejection::Result(puts[index].key.to_owned(), reply))),
         Ok(Committed::Conflict { index, version, value }) => {
             // A receipt is written once, so it remembers its operation until it expires. The margin
             // allows for the store's clock.
             let conclusive = match writes.iter().any(|write| write.is_receipt) {
-                true => memory.clock.now().since(sent) < Idempotency::RETENTION / 2,
+                true => memory.clock.now().since(sent_at) < Idempotency::RETENTION / 2,
                 false => {
                     writes[index].is_remembered_at(version)
-                        && !may_have_expired(memory.clock.now().since(sent))
+                        && !may_have_expired(memory.clock.now().since(sent_at))
                 }
             };
             if in_doubt && !conclusive {
                 let source = "a reply was lost, and the store no longer remembers the write".into();
                 let source = StoreError::Unknown { store: store.name().to_owned(), source };
-                return Err(UpdateError::Unknown { operation, source });
+                return Err(UpdateError::Unknown { operation: operation_id, source });
             }
             Ok(Some(Rejection::Write(Conflict { key: writes[index].key.clone(), value })))
         }
@@ -137,7 +140,7 @@ pub(super) async fn send(
             let source = "a write without a token was refused because of a lock".into();
             Err(StoreError::Refused { store: store.name().to_owned(), source }.into())
         }
-        Err(source) if in_doubt => Err(UpdateError::Unknown { operation, source }),
+        Err(source) if in_doubt => Err(UpdateError::Unknown { operation: operation_id, source }),
         Err(error) => Err(error.into()),
     }
 }
@@ -151,15 +154,16 @@ async fn resend<T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let (mut resent, mut in_doubt, mut patience) = (0, false, Patience::new(&**memory.store()));
+    let (mut resent, mut in_doubt, mut resend_budget) = (0, false, ResendBudget::new(&**memory.store()));
     loop {
-        let sent = memory.clock.now();
+        let sent_at = memory.clock.now();
         match request().await {
-            Ok(answer) => return (Ok(answer), in_doubt),
+            Ok(reply) => return (Ok(reply), in_doubt),
             Err(error) => {
                 let unanswered = matches!(error, StoreError::Unknown { .. });
                 in_doubt |= unanswered;
-                let has_time = patience.allows_resend(memory.clock.now().since(sent), is_write && unanswered);
+                let has_time =
+                    resend_budget.allows_resend(memory.clock.now().since(sent_at), is_write && unanswered);
                 if !error.is_retryable() || !has_time || resent >= memory.limits.resends {
                     return (Err(error), in_doubt);
                 }
@@ -184,7 +188,7 @@ pub(super) async fn after_conflict(memory: &SharedMemory, conflicts: &mut u32) -
 }
 
 async fn pause(memory: &SharedMemory, attempt: u32) {
-    memory.clock.sleep(memory.limits.backoff.delay(attempt, memory.chance())).await;
+    memory.clock.sleep(memory.limits.backoff.delay(attempt, memory.random_fraction())).await;
 }
 
 /// Records the end of a call in its span, the metrics and the log.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 
-use super::link::{Effect, Link};
+use super::transport::{SideEffect, Transport};
 use crate::backend::topology::Target;
 use crate::lease::Topology;
 use crate::memory::{Finding, StoreError, StoreOptions};
@@ -12,7 +12,7 @@ use crate::proto::namespace::in_one_slot;
 
 /// Tests write access without changing anything, since no key contains NUL. A replica refuses the first
 /// command. On Redis 7.0 or later, it also checks the ACL for the other commands that create a store.
-const PROBE: &str = "redis.call('ZREM', KEYS[1], string.char(0))
+const CHECK_PERMISSIONS: &str = "redis.call('ZREM', KEYS[1], string.char(0))
 local can_ask, may_run = pcall(function() return redis.acl_check_cmd end)
 if can_ask and may_run then
   local key = KEYS[1]
@@ -32,10 +32,13 @@ pub(in crate::memory) async fn check(
         Topology::Cluster => in_one_slot(prefix, "{store}:").map_err(|why| invalid(why.to_owned()))?,
         _ => prefix.to_owned(),
     };
-    let link = Link::new(target, &prefix, options)?;
+    let transport = Transport::new(target, &prefix, options)?;
     let probe = |mut connection: MultiplexedConnection| async move {
-        redis::Script::new(PROBE).key(format!("{prefix}keys")).invoke_async::<()>(&mut connection).await
+        redis::Script::new(CHECK_PERMISSIONS)
+            .key(format!("{prefix}keys"))
+            .invoke_async::<()>(&mut connection)
+            .await
     };
-    link.ask(Effect::None, Duration::ZERO, probe).await?;
-    Ok(link.findings(&link.session().await?.settings))
+    transport.request(SideEffect::None, Duration::ZERO, probe).await?;
+    Ok(transport.findings(&transport.session().await?.settings))
 }

@@ -8,12 +8,12 @@ use redis::{Cmd, FromRedisValue, InfoDict, RedisResult};
 use crate::memory::Finding;
 
 /// The results of `INFO` and `CONFIG GET appendfsync`. Managed services and ACLs may deny either.
-pub(super) struct Settings {
+pub(super) struct ServerSettings {
     info: Option<InfoDict>,
     fsync: Option<String>,
 }
 
-impl Settings {
+impl ServerSettings {
     pub(super) async fn read(mut connection: MultiplexedConnection) -> RedisResult<Self> {
         let info = if_permitted(&redis::cmd("INFO"), &mut connection).await?;
         let config: Option<HashMap<String, String>> =
@@ -46,17 +46,18 @@ impl Settings {
         self.field("run_id").filter(|_| !self.is_replica())
     }
 
-    /// Reports unsafe settings. With `waits`, writes are acknowledged only once replicas have them.
-    pub(super) fn findings(&self, waits: bool) -> Vec<Finding> {
-        let no_log = self.differs("aof_enabled", "1");
+    /// Reports unsafe settings. With `waits_for_replicas`, writes are acknowledged only once replicas have
+    /// them.
+    pub(super) fn findings(&self, waits_for_replicas: bool) -> Vec<Finding> {
+        let lacks_aof = self.differs("aof_enabled", "1");
         let risks = [
             (
-                no_log,
+                lacks_aof,
                 "store-no-aof",
                 "a restart loses acknowledged writes; set appendonly yes and appendfsync always",
             ),
             (
-                !no_log && self.fsync.as_ref().is_some_and(|fsync| fsync != "always"),
+                !lacks_aof && self.fsync.as_ref().is_some_and(|fsync| fsync != "always"),
                 "store-fsync",
                 "a power failure loses the latest acknowledged writes; set appendfsync always",
             ),
@@ -67,7 +68,7 @@ impl Settings {
                 "the server can evict values and fencing marks; set maxmemory-policy noeviction",
             ),
             (
-                self.is_replica() || (!waits && self.differs("connected_slaves", "0")),
+                self.is_replica() || (!waits_for_replicas && self.differs("connected_slaves", "0")),
                 "store-replicas",
                 "replication is asynchronous, so promoting a replica can lose acknowledged writes; switch \
                  only with the FAILOVER command, or add ?wait=1 to the URL",
@@ -93,6 +94,6 @@ async fn if_permitted<T: FromRedisValue>(
 ) -> RedisResult<Option<T>> {
     match command.query_async(connection).await {
         Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),
-        answer => answer.map(Some),
+        reply => reply.map(Some),
     }
 }

@@ -6,15 +6,15 @@ use crate::memory::fault::Verdict;
 
 /// Classifies an error reply or a permanent connection failure. `None` for other errors, such as a reset
 /// connection. The scripts provoke the expected error replies before their first write.
-pub(super) fn verdict(error: &RedisError) -> Option<Verdict> {
+pub(super) fn classify(error: &RedisError) -> Option<Verdict> {
     // In a pipeline or a transaction, the first failed command gives the cause.
-    let said = error.clone().into_server_errors();
-    if let Some((_, first)) = said.as_ref().and_then(|errors| errors.first()) {
-        return Some(said_by_server(first.code(), first.details().unwrap_or_default()));
+    let server_errors = error.clone().into_server_errors();
+    if let Some((_, first)) = server_errors.as_ref().and_then(|errors| errors.first()) {
+        return Some(classify_code(first.code(), first.details().unwrap_or_default()));
     }
     match error.kind() {
         ErrorKind::Server(_) | ErrorKind::Extension => {
-            Some(said_by_server(error.code().unwrap_or_default(), &error.to_string()))
+            Some(classify_code(error.code().unwrap_or_default(), &error.to_string()))
         }
         ErrorKind::AuthenticationFailed => Some(Verdict::Denied),
         ErrorKind::InvalidClientConfig | ErrorKind::RESP3NotSupported => Some(Verdict::Never),
@@ -22,7 +22,7 @@ pub(super) fn verdict(error: &RedisError) -> Option<Verdict> {
     }
 }
 
-fn said_by_server(code: &str, text: &str) -> Verdict {
+fn classify_code(code: &str, text: &str) -> Verdict {
     match code {
         "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => Verdict::Denied,
         // The server is loading, full or busy, cannot persist, lacks replicas, its primary or a part of its
@@ -40,7 +40,7 @@ fn said_by_server(code: &str, text: &str) -> Verdict {
             let mut words = text.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
             let code =
                 words.find(|word| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-            code.filter(|code| *code != "ERR").map_or(Verdict::Never, |code| said_by_server(code, text))
+            code.filter(|code| *code != "ERR").map_or(Verdict::Never, |code| classify_code(code, text))
         }
         _ => Verdict::Never,
     }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_of_the_server_has_its_meaning() {
+    fn server_error_codes_are_classified() {
         use Verdict::{Denied, Later, Never};
         let table = [
             (Later, "LOADING Redis is loading the dataset in memory"),
@@ -102,27 +102,27 @@ mod tests {
             (Never, "ERR -1 is out of range"),
             (Never, "UNHEARDOF of"),
         ];
-        for (meaning, line) in table {
-            assert_eq!(verdict(&server(line)), Some(meaning), "{line}");
+        for (expected, line) in table {
+            assert_eq!(classify(&server(line)), Some(expected), "{line}");
         }
     }
 
     #[test]
-    fn what_nobody_said_is_told_from_what_the_server_said() {
-        let torn = RedisError::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
-        let strange = RedisError::from((ErrorKind::Parse, "?"));
-        assert_eq!((verdict(&torn), verdict(&strange)), (None, None));
+    fn connection_errors_are_classified_only_if_permanent() {
+        let reset = RedisError::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
+        let malformed = RedisError::from((ErrorKind::Parse, "?"));
+        assert_eq!((classify(&reset), classify(&malformed)), (None, None));
         let closed = RedisError::from(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
-        assert_eq!(verdict(&closed), Some(Verdict::Denied));
+        assert_eq!(classify(&closed), Some(Verdict::Denied));
         let password = RedisError::from((ErrorKind::AuthenticationFailed, "no"));
-        assert_eq!(verdict(&password), Some(Verdict::Denied));
+        assert_eq!(classify(&password), Some(Verdict::Denied));
     }
 
     #[test]
     #[cfg(feature = "tls-no-provider")]
-    fn a_certificate_that_is_not_trusted_is_no_broken_connection() {
+    fn an_untrusted_certificate_is_a_tls_error() {
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        let shaken = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);
-        assert_eq!(verdict(&RedisError::from(shaken)), Some(Verdict::Tls));
+        let handshake_error = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);
+        assert_eq!(classify(&RedisError::from(handshake_error)), Some(Verdict::Tls));
     }
 }

@@ -16,8 +16,8 @@ use std::time::Duration;
 use redfence_proto::memory::REMEMBERED_FOR;
 use redis::{Script, ScriptInvocation};
 
-use super::answer::Answer;
-use super::link::{Effect, Link};
+use super::reply::ScriptReply;
+use super::transport::{SideEffect, Transport};
 use crate::backend::topology::Target;
 use crate::lease::Topology;
 use crate::memory::entry::{micros, now};
@@ -27,10 +27,10 @@ use crate::memory::upgrade::{self, BEFORE_UPGRADE, COMPLETED_VERSION};
 use crate::memory::{BackendId, StoreError, StoreOptions, new_operation};
 use crate::proto::namespace::in_one_slot;
 
-const SCHEMA: i64 = 2;
+const SCHEMA_VERSION: i64 = 2;
 
 /// The maximum number of keys in one listing or maintenance script, since a script blocks the server.
-pub(super) const CHUNK: usize = 1024;
+pub(super) const CHUNK_SIZE: usize = 1024;
 
 const WRITE: &str = include_str!("scripts/write.lua");
 
@@ -61,15 +61,15 @@ fn removed_field() -> String {
 
 #[derive(Debug)]
 pub(super) struct Layout {
-    pub(super) link: Link,
+    pub(super) transport: Transport,
     /// The keys that every script declares, the store's record first.
     pub(super) keys: Vec<String>,
-    values: String,
-    id: String,
+    value_prefix: String,
+    store_id: String,
     /// The highest write counter seen. A server with a lower one has lost data.
-    writes: AtomicU64,
+    write_counter: AtomicU64,
     /// Whether the latest reply reported data loss, so that a persistent loss is logged only once.
-    failing: AtomicBool,
+    has_logged_loss: AtomicBool,
 }
 
 impl Layout {
@@ -80,7 +80,8 @@ impl Layout {
     ) -> Result<Self, StoreError> {
         let target = Target::parse(url).map_err(|problem| StoreError::Address { problem })?;
         let (prefix, names) = match target.topology {
-            // `value:` never exists, so a slot migration refuses whole scripts instead of failing them halfway.
+            // `value:` never exists, so a slot migration refuses whole scripts instead of failing them
+            // halfway.
             Topology::Cluster => {
                 let invalid = |why| StoreError::Address { problem: format!("invalid key prefix: {why}") };
                 (
@@ -90,33 +91,43 @@ impl Layout {
             }
             _ => (prefix.to_string(), &["store", "keys", "expiry"][..]),
         };
-        let link = Link::new(target, &prefix, options)?;
+        let transport = Transport::new(target, &prefix, options)?;
         let keys: Vec<_> = names.iter().map(|name| format!("{prefix}{name}")).collect();
-        let values = format!("{prefix}value:");
+        let value_prefix = format!("{prefix}value:");
         let mut open = OPEN.key(&keys);
         open.arg(format!("{:032x}", new_operation().0)).arg(options.existing_only);
-        open.arg(format!("{values}{}", upgrade_marker())).arg(removed_field());
-        let (mut answer, session) = link.invoke(Effect::None, Duration::ZERO, &open).await?;
-        match answer.number().ok_or_else(|| link.strange(Effect::None))? {
-            SCHEMA => {}
-            found @ ..SCHEMA => options.permit_migration(link.store(), found)?,
-            found => return Err(StoreError::Schema { store: link.store().to_owned(), found, known: SCHEMA }),
+        open.arg(format!("{value_prefix}{}", upgrade_marker())).arg(removed_field());
+        let (mut reply, session) = transport.invoke(SideEffect::None, Duration::ZERO, &open).await?;
+        match reply.number().ok_or_else(|| transport.unexpected_reply(SideEffect::None))? {
+            SCHEMA_VERSION => {}
+            found @ ..SCHEMA_VERSION => options.check_migration_allowed(transport.store(), found)?,
+            found => {
+                return Err(StoreError::Schema {
+                    store: transport.store().to_owned(),
+                    found,
+                    known: SCHEMA_VERSION,
+                });
+            }
         }
-        let (id, writes) = (answer.text().unwrap_or_default(), AtomicU64::new(answer.number().unwrap_or(0)));
-        link.replicated(&session, Effect::None, (!id.is_empty()).then_some(&keys[0])).await?;
-        let layout = Self { link, keys, values, id, writes, failing: false.into() };
-        let (store, indexing, unrecorded) = (layout.link.store(), answer.text(), answer.text().is_some());
+        let (store_id, write_counter) =
+            (reply.text().unwrap_or_default(), AtomicU64::new(reply.number().unwrap_or(0)));
+        transport
+            .confirm_replication(&session, SideEffect::None, (!store_id.is_empty()).then_some(&keys[0]))
+            .await?;
+        let layout =
+            Self { transport, keys, value_prefix, store_id, write_counter, has_logged_loss: false.into() };
+        let (store, indexing, unrecorded) = (layout.transport.store(), reply.text(), reply.text().is_some());
         let upgrading = indexing.as_deref() == Some("upgrade");
         if indexing.is_some() {
-            options.permit_migration(store, 1)?;
+            options.check_migration_allowed(store, 1)?;
             if upgrading {
                 // The script has locked out older clients, whether or not this one finishes the index.
-                upgrade::log_migration(store, 1, SCHEMA);
+                upgrade::log_migration(store, 1, SCHEMA_VERSION);
             }
             layout.rebuild_index().await?;
         }
         if (upgrading || unrecorded) && !options.existing_only {
-            upgrade::log_recorded(store, layout.record_removed().await);
+            upgrade::log_removed_keys(store, layout.record_removed().await);
         }
         Ok(layout)
     }
@@ -126,33 +137,34 @@ impl Layout {
         let mut cursor = Some(0);
         while let Some(keys) = self.scan(&mut cursor).await? {
             let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-            for keys in keys.chunks(CHUNK) {
-                self.maintain(Effect::None, "index", keys).await?;
+            for keys in keys.chunks(CHUNK_SIZE) {
+                self.maintain(SideEffect::None, "index", keys).await?;
             }
         }
-        self.maintain(Effect::None, "finish_index", &[&upgrade_marker()]).await.map(drop)
+        self.maintain(SideEffect::None, "finish_index", &[&upgrade_marker()]).await.map(drop)
     }
 
     /// Records the keys that were removed before the upgrade, and returns their number; see [`upgrade`].
     /// Idempotent, like [`rebuild_index`](Self::rebuild_index).
     async fn record_removed(&self) -> Result<u64, StoreError> {
         let (marker, field, version) = (upgrade_marker(), removed_field(), COMPLETED_VERSION.to_string());
-        let (session, mut cursor, mut total) = (self.link.session().await?, Some(0), 0);
+        let (session, mut cursor, mut total) = (self.transport.session().await?, Some(0), 0);
         while let Some(keys) = self.scan(&mut cursor).await? {
             let keys: Vec<_> = keys.iter().map(String::as_str).filter(|key| key.contains('/')).collect();
-            for keys in keys.chunks(CHUNK) {
+            for keys in keys.chunks(CHUNK_SIZE) {
                 let arguments = [&[marker.as_str(), &field, &version], keys].concat();
-                match self.maintain(Effect::Change, "record_removed", &arguments).await?.number::<u64>() {
+                match self.maintain(SideEffect::Change, "record_removed", &arguments).await?.number::<u64>() {
                     Some(count) => total += count,
                     None => return Ok(total),
                 }
             }
         }
         // A cursor is valid only on the server that issued it, and a missed task could run again.
-        if !Arc::ptr_eq(&session, &self.link.session().await?) {
-            return Err(Verdict::Later.told(self.link.store(), "the connection ended during the scan"));
+        if !Arc::ptr_eq(&session, &self.transport.session().await?) {
+            return Err(Verdict::Later
+                .into_store_error(self.transport.store(), "the connection ended during the scan"));
         }
-        self.maintain(Effect::Change, "finish_removed", &[&marker, &field]).await?;
+        self.maintain(SideEffect::Change, "finish_removed", &[&marker, &field]).await?;
         Ok(total)
     }
 
@@ -160,21 +172,22 @@ impl Layout {
     pub(super) async fn purge_history(&self) -> Result<u64, StoreError> {
         let mut total = 0;
         let scan_due = loop {
-            let mut answer = self.maintain(Effect::Change, "purge_history", &[&CHUNK.to_string()]).await?;
-            total += answer.number::<u64>().unwrap_or(0);
-            if answer.text().is_none() {
-                break answer.text().is_some();
+            let mut reply =
+                self.maintain(SideEffect::Change, "purge_history", &[&CHUNK_SIZE.to_string()]).await?;
+            total += reply.number::<u64>().unwrap_or(0);
+            if reply.text().is_none() {
+                break reply.text().is_some();
             }
         };
         if scan_due {
             let mut cursor = Some(0);
             while let Some(keys) = self.scan(&mut cursor).await? {
                 let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-                for keys in keys.chunks(CHUNK) {
-                    self.maintain(Effect::Change, "find_histories", keys).await?;
+                for keys in keys.chunks(CHUNK_SIZE) {
+                    self.maintain(SideEffect::Change, "find_histories", keys).await?;
                 }
             }
-            self.maintain(Effect::Change, "finish_histories", &[]).await?;
+            self.maintain(SideEffect::Change, "finish_histories", &[]).await?;
         }
         Ok(total)
     }
@@ -183,45 +196,55 @@ impl Layout {
     async fn scan(&self, cursor: &mut Option<u64>) -> Result<Option<Vec<String>>, StoreError> {
         let Some(position) = *cursor else { return Ok(None) };
         let escape = |c| r"\*?[]".contains(c).then_some('\\').into_iter().chain([c]);
-        let pattern: String = self.values.chars().flat_map(escape).chain(['*']).collect();
+        let pattern: String = self.value_prefix.chars().flat_map(escape).chain(['*']).collect();
         let mut scan = redis::cmd("SCAN");
-        scan.arg(position).arg("MATCH").arg(&pattern).arg("COUNT").arg(CHUNK).arg("TYPE").arg("hash");
-        let ask =
+        scan.arg(position).arg("MATCH").arg(&pattern).arg("COUNT").arg(CHUNK_SIZE).arg("TYPE").arg("hash");
+        let request =
             |mut connection| async move { scan.query_async::<(u64, Vec<String>)>(&mut connection).await };
-        let (next, names) = self.link.ask(Effect::None, Duration::ZERO, ask).await?;
+        let (next, names) = self.transport.request(SideEffect::None, Duration::ZERO, request).await?;
         *cursor = (next != 0).then_some(next);
-        Ok(Some(names.iter().filter_map(|name| name.strip_prefix(&self.values)).map(str::to_owned).collect()))
+        Ok(Some(
+            names
+                .iter()
+                .filter_map(|name| name.strip_prefix(&self.value_prefix))
+                .map(str::to_owned)
+                .collect(),
+        ))
     }
 
     /// Starts a script invocation with the keys and arguments that `prelude.lua` expects.
     pub(super) fn call(&self, script: &'static Script) -> ScriptInvocation<'static> {
         let mut call = script.key(&self.keys);
-        call.arg(&self.id).arg(self.writes.load(Ordering::Relaxed)).arg(&self.values).arg(now());
+        call.arg(&self.store_id)
+            .arg(self.write_counter.load(Ordering::Relaxed))
+            .arg(&self.value_prefix)
+            .arg(now());
         call
     }
 
     pub(super) async fn maintain(
         &self,
-        effect: Effect,
+        effect: SideEffect,
         request: &str,
         arguments: &[&str],
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ScriptReply, StoreError> {
         Ok(self.run(effect, Duration::ZERO, self.call(&MAINTAIN).arg(request).arg(arguments)).await?.1)
     }
 
     /// Returns the tag and the remaining fields of the reply, unless the tag names an error.
     pub(super) async fn run(
         &self,
-        effect: Effect,
-        extra: Duration,
+        effect: SideEffect,
+        extra_timeout: Duration,
         call: &ScriptInvocation<'_>,
-    ) -> Result<(String, Answer), StoreError> {
-        let (mut answer, session) = self.link.invoke(effect, extra, call).await?;
-        let (writes, tag) = answer.number().zip(answer.text()).ok_or_else(|| self.link.strange(effect))?;
-        let is_new = writes > self.writes.load(Ordering::Relaxed);
-        self.link.replicated(&session, effect, is_new.then_some(&self.keys[0])).await?;
-        let store = self.link.store();
-        let mut field = || answer.text().unwrap_or_default();
+    ) -> Result<(String, ScriptReply), StoreError> {
+        let (mut reply, session) = self.transport.invoke(effect, extra_timeout, call).await?;
+        let (write_counter, tag) =
+            reply.number().zip(reply.text()).ok_or_else(|| self.transport.unexpected_reply(effect))?;
+        let is_new = write_counter > self.write_counter.load(Ordering::Relaxed);
+        self.transport.confirm_replication(&session, effect, is_new.then_some(&self.keys[0])).await?;
+        let store = self.transport.store();
+        let mut field = || reply.text().unwrap_or_default();
         let lost = |evidence| StoreError::DataLoss { store: store.to_owned(), evidence };
         let error = match tag.as_str() {
             "other" => {
@@ -236,7 +259,7 @@ impl Layout {
             }
             "schema" => {
                 let found = field().parse().unwrap_or(i64::MAX);
-                return Err(StoreError::Schema { store: store.to_owned(), found, known: SCHEMA });
+                return Err(StoreError::Schema { store: store.to_owned(), found, known: SCHEMA_VERSION });
             }
             "vanished" => lost(
                 "the store's record or index is gone (a restart without appendonly, a flush or \
@@ -249,12 +272,12 @@ impl Layout {
             }
             "evicted" => StoreError::KeyLost { store: store.to_owned(), key: field() },
             _ => {
-                self.writes.fetch_max(writes, Ordering::Relaxed);
-                self.failing.store(false, Ordering::Relaxed);
-                return Ok((tag, answer));
+                self.write_counter.fetch_max(write_counter, Ordering::Relaxed);
+                self.has_logged_loss.store(false, Ordering::Relaxed);
+                return Ok((tag, reply));
             }
         };
-        if !self.failing.swap(true, Ordering::Relaxed) {
+        if !self.has_logged_loss.swap(true, Ordering::Relaxed) {
             tracing::error!(store, %error, "the store has lost acknowledged writes");
         }
         Err(error)

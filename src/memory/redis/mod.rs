@@ -4,13 +4,13 @@
 //! `appendfsync always`). Losing a recorded token admits a stale holder, and losing an operation ID lets a
 //! resent write be applied twice. Unsafe settings are logged as warnings on connecting.
 
-mod answer;
 pub(super) mod creation;
 mod durability;
 mod errors;
 mod layout;
-mod link;
+mod reply;
 mod session;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use redis::ScriptInvocation;
 
-use super::batch::Batch;
+use super::batch::ValidatedCommit;
 use super::entry::micros;
 use super::error::invalid;
 use super::key_range::KeyRange;
@@ -29,10 +29,10 @@ use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, MAX_VALUE_BYTES, Operation,
     Page, Put, Query, Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,
 };
-use answer::{Answer, optional};
-use durability::Settings;
-use layout::{CHUNK, COMMIT, FETCH, LIST, Layout};
-use link::Effect;
+use durability::ServerSettings;
+use layout::{CHUNK_SIZE, COMMIT, FETCH, LIST, Layout};
+use reply::{ScriptReply, optional_arg};
+use transport::SideEffect;
 
 /// A store in one Redis server. Clones share one connection.
 ///
@@ -90,29 +90,30 @@ impl RedisStore {
         range: &mut KeyRange,
         limit: usize,
         query: Option<&Query>,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ScriptReply, StoreError> {
         let mut call = self.layout.call(&LIST);
-        call.arg(&range.from).arg(&range.to).arg(limit.min(CHUNK));
-        call.arg(optional(query.map(|query| query.max_bytes.min(MAX_VALUE_BYTES))));
+        call.arg(&range.from).arg(&range.to).arg(limit.min(CHUNK_SIZE));
+        call.arg(optional_arg(query.map(|query| query.max_bytes.min(MAX_VALUE_BYTES))));
         call.arg(query.is_some_and(|query| query.embeddings));
-        let (_, mut answer) = self.layout.run(Effect::None, Duration::ZERO, &call).await?;
-        range.from = answer.text().map_or_else(|| range.to.clone(), |last| last + "\u{1}");
-        if let Some(key) = answer.text() {
+        let (_, mut reply) = self.layout.run(SideEffect::None, Duration::ZERO, &call).await?;
+        range.from = reply.text().map_or_else(|| range.to.clone(), |last| last + "\u{1}");
+        if let Some(key) = reply.text() {
             if query.is_some_and(|query| query.complete) {
                 return Err(StoreError::KeyLost { store: self.name().to_owned(), key });
             }
             tracing::warn!(store = self.name(), key, "a listing omits values that were evicted or deleted");
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    async fn check_size(&self, batch: &Batch) -> Result<(), StoreError> {
-        let (keys, bytes) = (batch.steps.len(), batch.bytes());
+    async fn check_size(&self, batch: &ValidatedCommit) -> Result<(), StoreError> {
+        let (keys, bytes) = (batch.puts.len(), batch.bytes());
         // Redis drops a client whose request exceeds 1 GiB. The embedded node aborts large scripts.
         if bytes > 900 << 20 {
             return Err(invalid("a commit or import to Redis can have at most 900 MiB; split it"));
         }
-        if (keys > 5000 || bytes > 25 << 20) && self.layout.link.session().await?.settings.is_embedded() {
+        if (keys > 5000 || bytes > 25 << 20) && self.layout.transport.session().await?.settings.is_embedded()
+        {
             return Err(invalid(
                 "a commit or import to an embedded node can have at most 5000 keys and 25 MiB",
             ));
@@ -124,11 +125,11 @@ impl RedisStore {
 #[async_trait]
 impl Store for RedisStore {
     fn name(&self) -> &str {
-        self.layout.link.store()
+        self.layout.transport.store()
     }
 
     fn request_timeout(&self) -> std::time::Duration {
-        self.layout.link.timeout
+        self.layout.transport.timeout
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -152,49 +153,53 @@ impl Store for RedisStore {
         call.arg(checked_key(key)?).arg(options.embeddings);
         if let Some(fence) = options.fence {
             add_fence(call.arg(fence.backend.as_str()), Some(fence));
-            call.arg(optional(options.reserve.map(micros))).arg(options.is_renewal());
+            call.arg(optional_arg(options.reserve.map(micros))).arg(options.is_renewal());
         }
-        let effect = if options.fence.is_some() { Effect::Change } else { Effect::None };
-        let (tag, answer) = self.layout.run(effect, Duration::ZERO, &call).await?;
+        let effect = if options.fence.is_some() { SideEffect::Change } else { SideEffect::None };
+        let (tag, reply) = self.layout.run(effect, Duration::ZERO, &call).await?;
         if tag == "fenced" {
             metered!(fenced(self.name()));
         }
-        answer.fetched(&tag, key).ok_or_else(|| self.layout.link.strange(effect))
+        reply.into_read(&tag, key).ok_or_else(|| self.layout.transport.unexpected_reply(effect))
     }
 
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let batch = Batch::new(puts, operation)?;
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let batch = ValidatedCommit::new(puts, operation_id)?;
         self.check_size(&batch).await?;
-        let (mut call, extra) = (self.layout.call(&COMMIT), batch.extra_time());
-        call.arg(format!("{:032x}", operation.0)).arg(batch.backend.is_some());
-        call.arg(optional(batch.backend.as_ref())).arg(batch.purge_limit()).arg(optional(batch.dimension));
-        for step in batch.steps {
-            let successor = optional(step.conditions().mark_if_stale().map(answer::token));
-            call.arg(step.key)
-                .arg(step.kind.name())
-                .arg(step.value.unwrap_or_default())
-                .arg(optional(step.expected));
-            add_fence(&mut call, step.fence.as_ref());
-            call.arg(step.embeddings.as_deref().map_or_else(|| b"keep".to_vec(), answer::pack));
-            call.arg(step.keeps_expiry).arg(optional(step.ttl)).arg(step.receipt).arg(step.yields);
-            let origin = step.origin;
-            call.arg(origin.version).arg(&[origin.created, origin.updated, origin.expires].map(optional));
-            call.arg(step.stamped).arg(successor);
+        let (mut call, extra_timeout) = (self.layout.call(&COMMIT), batch.extra_time());
+        call.arg(format!("{:032x}", operation_id.0)).arg(batch.backend.is_some());
+        call.arg(optional_arg(batch.backend.as_ref()))
+            .arg(batch.purge_limit())
+            .arg(optional_arg(batch.dimension));
+        for put in batch.puts {
+            let successor = optional_arg(put.conditions().mark_if_stale().map(reply::encode_token));
+            call.arg(put.key)
+                .arg(put.kind.name())
+                .arg(put.value.unwrap_or_default())
+                .arg(optional_arg(put.expected));
+            add_fence(&mut call, put.fence.as_ref());
+            call.arg(put.embeddings.as_deref().map_or_else(|| b"keep".to_vec(), reply::pack_embeddings));
+            call.arg(put.keeps_expiry).arg(optional_arg(put.ttl)).arg(put.receipt).arg(put.yields);
+            let origin = put.origin;
+            call.arg(origin.version).arg(&[origin.created, origin.updated, origin.expires].map(optional_arg));
+            call.arg(put.stamped).arg(successor);
         }
-        let (tag, answer) = self.layout.run(Effect::Change, extra, &call).await?;
+        let (tag, reply) = self.layout.run(SideEffect::Change, extra_timeout, &call).await?;
         if tag == "fenced" {
             metered!(fenced(self.name()));
         }
-        answer.committed(&tag, puts.len()).ok_or_else(|| self.layout.link.strange(Effect::Change))
+        reply
+            .into_committed(&tag, puts.len())
+            .ok_or_else(|| self.layout.transport.unexpected_reply(SideEffect::Change))
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        let (mut range, mut keys, mut wanted) = (KeyRange::new(prefix, after, None), Vec::new(), limit);
+        let (mut range, mut keys, mut page_size) = (KeyRange::new(prefix, after, None), Vec::new(), limit);
         while range.from < range.to && keys.len() < limit {
-            let mut answer = self.list(&mut range, wanted, None).await?;
-            keys.extend(std::iter::from_fn(|| answer.text()));
+            let mut reply = self.list(&mut range, page_size, None).await?;
+            keys.extend(std::iter::from_fn(|| reply.text()));
             // Larger steps get past expired keys sooner.
-            wanted = wanted.saturating_mul(2);
+            page_size = page_size.saturating_mul(2);
         }
         keys.truncate(limit);
         Ok(keys)
@@ -204,26 +209,27 @@ impl Store for RedisStore {
         if !query.is_listing() {
             return search_by_scan(self, query).await;
         }
-        let (mut range, mut pager, mut wanted) =
+        let (mut range, mut pager, mut page_size) =
             (query.range(), Pager::new(query), query.limit.saturating_add(1));
         while range.from < range.to && !pager.page.more {
-            let mut answer = self.list(&mut range, wanted, Some(query)).await?;
-            while let Some(key) = answer.text() {
+            let mut reply = self.list(&mut range, page_size, Some(query)).await?;
+            while let Some(key) = reply.text() {
                 // The script has left out expired entries.
-                let read =
-                    answer.entry(&key, i64::MIN).ok_or_else(|| self.layout.link.strange(Effect::None))?;
+                let read = reply
+                    .entry(&key, i64::MIN)
+                    .ok_or_else(|| self.layout.transport.unexpected_reply(SideEffect::None))?;
                 if let Read::Value { value, .. } = read {
                     pager.push(value);
                 }
             }
-            wanted = wanted.saturating_mul(2);
+            page_size = page_size.saturating_mul(2);
         }
         Ok(pager.page)
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
         let KeyRange { from, to } = KeyRange::new(prefix, None, None);
-        match self.layout.maintain(Effect::None, "count", &[&from, &to, prefix]).await?.number() {
+        match self.layout.maintain(SideEffect::None, "count", &[&from, &to, prefix]).await?.number() {
             Some(count) => Ok(count),
             None => default_count(self, prefix).await,
         }
@@ -231,8 +237,8 @@ impl Store for RedisStore {
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         keys.iter().try_for_each(|key| checked_key(key).map(drop))?;
-        for keys in keys.chunks(CHUNK) {
-            self.layout.maintain(Effect::Change, "touch", keys).await?;
+        for keys in keys.chunks(CHUNK_SIZE) {
+            self.layout.maintain(SideEffect::Change, "touch", keys).await?;
         }
         Ok(())
     }
@@ -240,10 +246,15 @@ impl Store for RedisStore {
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         let mut total = 0;
         loop {
-            let most = CHUNK.min(limit - total).to_string();
-            let purged = self.layout.maintain(Effect::Change, "purge", &[&most]).await?.number().unwrap_or(0);
+            let chunk_limit = CHUNK_SIZE.min(limit - total).to_string();
+            let purged = self
+                .layout
+                .maintain(SideEffect::Change, "purge", &[&chunk_limit])
+                .await?
+                .number()
+                .unwrap_or(0);
             total += purged;
-            if purged < CHUNK {
+            if purged < CHUNK_SIZE {
                 return Ok(total);
             }
         }
@@ -254,13 +265,14 @@ impl Store for RedisStore {
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        self.layout.maintain(Effect::None, "ready", &[]).await.map(drop)
+        self.layout.maintain(SideEffect::None, "ready", &[]).await.map(drop)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
-        let loss = self.layout.maintain(Effect::None, "ready", &[]).await?.text();
-        let link = &self.layout.link;
-        let mut findings = link.findings(&link.ask(Effect::None, Duration::ZERO, Settings::read).await?);
+        let loss = self.layout.maintain(SideEffect::None, "ready", &[]).await?.text();
+        let transport = &self.layout.transport;
+        let mut findings = transport
+            .findings(&transport.request(SideEffect::None, Duration::ZERO, ServerSettings::read).await?);
         findings.extend(loss.map(|loss| {
             let record = &self.layout.keys[0];
             Finding::warning(
@@ -272,15 +284,18 @@ impl Store for RedisStore {
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        Ok(self.layout.maintain(Effect::None, "backend", &[]).await?.text().map(BackendId::new))
+        Ok(self.layout.maintain(SideEffect::None, "backend", &[]).await?.text().map(BackendId::new))
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.layout.maintain(Effect::Change, "change_backend", &[from.as_str(), to.as_str()]).await.map(drop)
+        self.layout
+            .maintain(SideEffect::Change, "change_backend", &[from.as_str(), to.as_str()])
+            .await
+            .map(drop)
     }
 }
 
 fn add_fence(call: &mut ScriptInvocation<'_>, fence: Option<&Fence>) {
-    call.arg(optional(fence.map(|fence| answer::token(fence.token))))
-        .arg(optional(fence.and_then(Fence::lock)));
+    call.arg(optional_arg(fence.map(|fence| reply::encode_token(fence.token))))
+        .arg(optional_arg(fence.and_then(Fence::lock)));
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use redis::{AsyncConnectionConfig, ProtocolVersion, PushInfo, PushKind};
 
-use super::durability::Settings;
+use super::durability::ServerSettings;
 use crate::backend::connect::{Dial, Open};
 use crate::backend::failover::Primary;
 use crate::backend::redis_error::Fault;
@@ -25,13 +25,13 @@ pub(super) struct Dialer {
     pub(super) store: String,
     pub(super) primary: Primary,
     /// The warnings that were logged last.
-    warned: Mutex<Vec<Finding>>,
+    logged_findings: Mutex<Vec<Finding>>,
 }
 
 /// One connection, and what is known of its server.
 pub(super) struct Session {
     pub(super) server: Connected,
-    pub(super) settings: Settings,
+    pub(super) settings: ServerSettings,
     pub(super) primary_id: Option<String>,
     pub(super) disconnected: Arc<AtomicBool>,
     is_replica: bool,
@@ -43,18 +43,18 @@ impl Dialer {
     pub(super) fn new(target: Target, prefix: &str, access: Access) -> Self {
         let (store, group) =
             (format!("redis at {}", target.address()), Group::new(&target, prefix, access.clone()));
-        Self { target, access, group, store, primary: Primary::default(), warned: Mutex::default() }
+        Self { target, access, group, store, primary: Primary::default(), logged_findings: Mutex::default() }
     }
 
-    pub(super) fn findings(&self, settings: &Settings) -> Vec<Finding> {
+    pub(super) fn findings(&self, settings: &ServerSettings) -> Vec<Finding> {
         settings.findings(self.target.wait != Wait::Replicas(0))
     }
 
-    fn warn(&self, settings: &Settings) {
-        let (findings, mut warned) = (self.findings(settings), self.warned.lock());
-        if *warned != findings {
+    fn warn(&self, settings: &ServerSettings) {
+        let (findings, mut logged_findings) = (self.findings(settings), self.logged_findings.lock());
+        if *logged_findings != findings {
             log_warnings(&self.store, &findings);
-            *warned = findings;
+            *logged_findings = findings;
         }
     }
 }
@@ -74,18 +74,19 @@ impl Dial for Dialer {
             let login = access.login(target, &primary.address).await?.set_protocol(ProtocolVersion::RESP3);
             let disconnected = Arc::new(AtomicBool::new(false));
             let flag = Arc::clone(&disconnected);
-            let hear = move |push: PushInfo| {
+            let on_push = move |push: PushInfo| {
                 flag.fetch_or(push.kind == PushKind::Disconnection, Ordering::AcqRel);
                 Ok::<(), std::convert::Infallible>(())
             };
-            let config = AsyncConnectionConfig::new().set_push_sender(hear);
+            let config = AsyncConnectionConfig::new().set_push_sender(on_push);
             let server = access.connect(target, &primary.address, &login, config).await?;
-            let settings = Settings::read(server.connection.clone()).await?;
+            let settings = ServerSettings::read(server.connection.clone()).await?;
             let primary_id = settings.primary_id().inspect(|id| self.primary.observe(id));
             self.warn(&settings);
             let clock = Arc::clone(&access.network.clock);
             let replicas = Replicas::new(target, group.clone(), primary, access.confirmation, clock);
-            // The replicas are counted before the first write, while a failure still means that nothing was done.
+            // The replicas are counted before the first write, while a failure still means that nothing was
+            // done.
             if let Some(replicas) = &replicas {
                 replicas.follow(&mut server.connection.clone()).await?;
             }

@@ -35,24 +35,28 @@ pub(in crate::memory) const MAX_DEPTH: usize = 32;
 /// ```
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Filter {
-    pub(in crate::memory) conditions: Vec<(Vec<String>, Test)>,
+    pub(in crate::memory) conditions: Vec<(Vec<String>, Predicate)>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(in crate::memory) enum Test {
-    Among { values: Vec<Value>, negated: bool },
-    Compare { bound: Value, side: Ordering, inclusive: bool },
+pub(in crate::memory) enum Predicate {
+    OneOf { values: Vec<Value>, negated: bool },
+    Compare { bound: Value, ordering: Ordering, inclusive: bool },
 }
 
 /// Serializes each condition as the arguments of [`Filter::and`].
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.conditions.iter().map(|(path, test)| match test.clone() {
-            Test::Among { values, negated } => (path, if negated { "$nin" } else { "$in" }, values.into()),
-            Test::Compare { bound, side, inclusive: true } => {
-                (path, if side.is_gt() { "$gte" } else { "$lte" }, bound)
+        serializer.collect_seq(self.conditions.iter().map(|(path, predicate)| match predicate.clone() {
+            Predicate::OneOf { values, negated } => {
+                (path, if negated { "$nin" } else { "$in" }, values.into())
             }
-            Test::Compare { bound, side, .. } => (path, if side.is_gt() { "$gt" } else { "$lt" }, bound),
+            Predicate::Compare { bound, ordering, inclusive: true } => {
+                (path, if ordering.is_gt() { "$gte" } else { "$lte" }, bound)
+            }
+            Predicate::Compare { bound, ordering, .. } => {
+                (path, if ordering.is_gt() { "$gt" } else { "$lt" }, bound)
+            }
         }))
     }
 }
@@ -97,25 +101,28 @@ impl Filter {
     /// [`StoreError::Invalid`] for an unknown operator, an operand of the wrong type, a path that is
     /// empty or has more than 32 names, or more than 256 conditions.
     pub fn and(mut self, path: &[&str], operator: &str, operand: Value) -> Result<Self, StoreError> {
-        let wrong = |problem: &str| Err(invalid(format!("filter operator {operator:?} {problem}")));
-        let test = match (operator, operand) {
-            ("$eq" | "$ne", value) => Test::Among { values: vec![value], negated: operator == "$ne" },
-            ("$in" | "$nin", Value::Array(values)) => Test::Among { values, negated: operator == "$nin" },
-            ("$in" | "$nin", _) => return wrong("requires an array"),
-            ("$gt" | "$gte" | "$lt" | "$lte", bound @ (Value::Number(_) | Value::String(_))) => {
-                let side = if operator.starts_with("$g") { Ordering::Greater } else { Ordering::Less };
-                Test::Compare { bound, side, inclusive: operator.ends_with('e') }
+        let invalid_operator =
+            |problem: &str| Err(invalid(format!("filter operator {operator:?} {problem}")));
+        let predicate = match (operator, operand) {
+            ("$eq" | "$ne", value) => Predicate::OneOf { values: vec![value], negated: operator == "$ne" },
+            ("$in" | "$nin", Value::Array(values)) => {
+                Predicate::OneOf { values, negated: operator == "$nin" }
             }
-            ("$gt" | "$gte" | "$lt" | "$lte", _) => return wrong("requires a number or a string"),
-            _ => return wrong("is unknown; use $eq, $ne, $gt, $gte, $lt, $lte, $in or $nin"),
+            ("$in" | "$nin", _) => return invalid_operator("requires an array"),
+            ("$gt" | "$gte" | "$lt" | "$lte", bound @ (Value::Number(_) | Value::String(_))) => {
+                let ordering = if operator.starts_with("$g") { Ordering::Greater } else { Ordering::Less };
+                Predicate::Compare { bound, ordering, inclusive: operator.ends_with('e') }
+            }
+            ("$gt" | "$gte" | "$lt" | "$lte", _) => return invalid_operator("requires a number or a string"),
+            _ => return invalid_operator("is unknown; use $eq, $ne, $gt, $gte, $lt, $lte, $in or $nin"),
         };
         if path.is_empty() || path.len() > MAX_DEPTH {
-            return wrong(&format!("must apply to a field, at most {MAX_DEPTH} levels deep"));
+            return invalid_operator(&format!("must apply to a field, at most {MAX_DEPTH} levels deep"));
         }
         if self.conditions.len() == MAX_CONDITIONS {
             return Err(invalid(format!("a filter can have at most {MAX_CONDITIONS} conditions")));
         }
-        self.conditions.push((path.iter().map(|name| (*name).to_owned()).collect(), test));
+        self.conditions.push((path.iter().map(|name| (*name).to_owned()).collect(), predicate));
         Ok(self)
     }
 
@@ -128,16 +135,16 @@ impl Filter {
     pub fn matches(&self, value: &[u8]) -> bool {
         self.conditions
             .iter()
-            .all(|(path, test)| extract(value, path).is_some_and(|field| test.holds(&field)))
+            .all(|(path, predicate)| extract(value, path).is_some_and(|field| predicate.holds(&field)))
     }
 }
 
-impl Test {
+impl Predicate {
     fn holds(&self, field: &Value) -> bool {
         match self {
-            Self::Among { values, negated } => values.iter().any(|value| equal(field, value)) != *negated,
-            Self::Compare { bound, side, inclusive } => {
-                compare(field, bound).is_some_and(|order| order == *side || (*inclusive && order.is_eq()))
+            Self::OneOf { values, negated } => values.iter().any(|value| equal(field, value)) != *negated,
+            Self::Compare { bound, ordering, inclusive } => {
+                compare(field, bound).is_some_and(|order| order == *ordering || (*inclusive && order.is_eq()))
             }
         }
     }
@@ -168,25 +175,25 @@ fn equal(a: &Value, b: &Value) -> bool {
 /// Decodes only the field at `path`. Returns `None` if `value` is not a JSON object.
 fn extract(value: &[u8], path: &[String]) -> Option<Value> {
     let (first, rest) = path.split_first()?;
-    let mut json = Field(first).of(str::from_utf8(value).ok()?)?;
+    let mut json = FieldFinder(first).find_in(str::from_utf8(value).ok()?)?;
     for name in rest {
-        json = Field(name).of(json).unwrap_or("null");
+        json = FieldFinder(name).find_in(json).unwrap_or("null");
     }
     serde_json::from_str(json).ok()
 }
 
 /// Finds the JSON text of one field of an object.
-struct Field<'a>(&'a str);
+struct FieldFinder<'a>(&'a str);
 
-impl Field<'_> {
-    fn of(self, object: &str) -> Option<&str> {
+impl FieldFinder<'_> {
+    fn find_in(self, object: &str) -> Option<&str> {
         let mut parser = serde_json::Deserializer::from_str(object);
         let found = parser.deserialize_map(self).ok()?;
         parser.end().is_ok().then_some(found)
     }
 }
 
-impl<'de> Visitor<'de> for Field<'_> {
+impl<'de> Visitor<'de> for FieldFinder<'_> {
     type Value = &'de str;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

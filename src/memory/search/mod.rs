@@ -195,20 +195,20 @@ impl Matcher {
 pub(super) struct Pager {
     pub(super) page: Page,
     limit: usize,
-    room: usize,
+    byte_budget: usize,
 }
 
 impl Pager {
     pub(super) fn new(query: &Query) -> Self {
-        Self { page: Page::default(), limit: query.limit, room: query.max_bytes }
+        Self { page: Page::default(), limit: query.limit, byte_budget: query.max_bytes }
     }
 
     /// Returns false if the entry does not fit, which completes the page.
     pub(super) fn push(&mut self, entry: Entry) -> bool {
         let (count, bytes) = (self.page.entries.len(), entry.bytes());
-        self.page.more |= count == self.limit || (count > 0 && bytes > self.room);
+        self.page.more |= count == self.limit || (count > 0 && bytes > self.byte_budget);
         if !self.page.more {
-            self.room = self.room.saturating_sub(bytes);
+            self.byte_budget = self.byte_budget.saturating_sub(bytes);
             self.page.entries.push(entry);
         }
         !self.page.more

@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::lease::KeyLease;
-use super::log::Log;
-use super::queues::{Offer, QueueEntry};
-use super::{Edit, Patience, Revision, SharedMemory, Strategy, UpdateError, Updated};
+use super::log::UpdateLog;
+use super::queues::{Inheritance, QueueEntry};
+use super::{Edit, ResendBudget, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::fault::in_full;
@@ -26,40 +26,41 @@ use crate::proto::namespace::LOCK_INFIX;
 use crate::spans;
 
 tokio::task_local! {
-    /// Set while the work of an update runs. An update within it joins no queue, where it could wait for itself.
+    /// Set while the work of an update runs. An update within it joins no queue, where it could wait for
+    /// itself.
     static COMPUTING: ();
 }
 
-pub(super) struct Driver<'a> {
+pub(super) struct UpdateDriver<'a> {
     memory: &'a SharedMemory,
     key: &'a str,
-    log: Log<'a>,
+    log: UpdateLog<'a>,
     machine: Update,
-    operation: Operation,
+    operation_id: Operation,
     idempotency: Option<Idempotency>,
     lease: Option<KeyLease>,
     /// Declared after the lease, so that a cancelled update releases the lock before the next asks for it.
-    turn: Option<QueueEntry<'a>>,
+    queue_entry: Option<QueueEntry<'a>>,
     /// How long a locked update has queued behind others. That counts as waiting for the first lease.
-    queued: Option<Duration>,
+    time_queued: Option<Duration>,
     /// When the current write began to wait for a lock holder's reservation.
     yielding_since: Option<Timestamp>,
     /// When the current write was first sent.
-    first_sent: Option<Timestamp>,
-    /// The input and the output of the work.
+    first_sent_at: Option<Timestamp>,
+    /// The input of the update's function. `revision` is its output.
     value: Option<Vec<u8>>,
     revision: Revision,
     /// Whether `value` is a copy of the work's input, for the next update.
-    has_input: bool,
+    has_input_copy: bool,
     last_error: Option<UpdateError>,
     /// The time that is left for resending the current request.
-    patience: Patience,
+    resend_budget: ResendBudget,
     /// The number of conflicts when the lock was first requested.
-    locked_at: Option<u32>,
+    conflicts_before_lock: Option<u32>,
     waited: bool,
 }
 
-impl<'a> Driver<'a> {
+impl<'a> UpdateDriver<'a> {
     pub(super) fn new(
         memory: &'a SharedMemory,
         key: &'a str,
@@ -69,21 +70,21 @@ impl<'a> Driver<'a> {
         Self {
             memory,
             key,
-            log: Log { memory, key, strategy },
+            log: UpdateLog { memory, key, strategy },
             machine: Update::new(bounds(memory, key, strategy)),
-            operation: idempotency.map_or_else(|| memory.new_operation(), |name| name.operation()),
+            operation_id: idempotency.map_or_else(|| memory.new_operation(), |name| name.operation_id()),
             idempotency,
             lease: None,
-            turn: None,
-            queued: None,
+            queue_entry: None,
+            time_queued: None,
             yielding_since: None,
-            first_sent: None,
+            first_sent_at: None,
             value: None,
             revision: Edit::Keep.into(),
-            has_input: false,
+            has_input_copy: false,
             last_error: None,
-            patience: Patience::new(&*memory.store),
-            locked_at: None,
+            resend_budget: ResendBudget::new(&*memory.store),
+            conflicts_before_lock: None,
             waited: false,
         }
     }
@@ -99,7 +100,7 @@ impl<'a> Driver<'a> {
         let (store, strategy) = (self.memory.store.name(), self.log.strategy.name());
         let span = spans::update(store, self.key, strategy);
         let steps = async {
-            self.take_turn().await;
+            self.wait_in_queue().await;
             let mut failure = None;
             let outcome = loop {
                 if let Some(outcome) = self.advance().await {
@@ -109,8 +110,8 @@ impl<'a> Driver<'a> {
                 let event = match self.compute(pin!(async { work(value).await.map(convert) })).await {
                     None => Event::LeaseEnded,
                     Some(Ok(revision)) => {
-                        (self.revision, self.yielding_since, self.first_sent) = (revision, None, None);
-                        if self.revision.keeps() { Event::Kept } else { Event::Computed }
+                        (self.revision, self.yielding_since, self.first_sent_at) = (revision, None, None);
+                        if self.revision.keeps_value() { Event::Kept } else { Event::Computed }
                     }
                     Some(Err(error)) => {
                         failure = Some(error);
@@ -119,10 +120,10 @@ impl<'a> Driver<'a> {
                 };
                 self.machine.handle(event);
             };
-            self.adapt();
+            self.update_adaptive_state();
             match failure {
                 Some(error) => Err(UpdateError::Work(error)),
-                None => self.conclude(outcome).map_err(UpdateError::widen),
+                None => self.conclude(outcome).map_err(UpdateError::with_work_error_type),
             }
         };
         let updated = steps.instrument(span.clone()).await;
@@ -134,22 +135,23 @@ impl<'a> Driver<'a> {
     }
 
     /// Waits in the key's queue, and takes what the previous update has passed on.
-    fn take_turn(&mut self) -> BoxFuture<'_, ()> {
+    fn wait_in_queue(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Log { memory, key, strategy } = self.log;
+            let UpdateLog { memory, key, strategy } = self.log;
             // Waiting needs Tokio's timers, which an update without conflicts does not.
             if COMPUTING.try_with(|()| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
                 return;
             }
             let entry = memory.queues.join(key, strategy, &*memory.clock);
-            let has_turn = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
-            self.queued = entry.lock_wait().filter(|_| self.machine.step() == Step::Acquire);
-            self.turn = has_turn.then_some(entry);
+            let is_first = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
+            self.time_queued = entry.lock_wait().filter(|_| self.machine.step() == Step::Acquire);
+            self.queue_entry = is_first.then_some(entry);
             // The adaptive rule may have changed its choice meanwhile.
             self.machine = Update::new(bounds(memory, key, strategy));
-            if let Some(turn) = &self.turn {
+            if let Some(queue_entry) = &self.queue_entry {
                 // An idempotent update looks for its earlier write as part of its read.
-                let Offer { value, lease } = turn.begin(&mut self.machine, self.idempotency.is_none());
+                let Inheritance { value, lease } =
+                    queue_entry.begin(&mut self.machine, self.idempotency.is_none());
                 (self.value, self.lease) = (value, lease);
             }
         })
@@ -158,25 +160,29 @@ impl<'a> Driver<'a> {
     /// Reports the next step to the key's queue. Once the outcome is decided, returns the queue entry for the
     /// caller to drop.
     fn advance_queue(&mut self) -> Option<QueueEntry<'a>> {
-        let turn = self.turn.as_ref()?;
-        let is_known =
-            if self.revision.keeps() { self.has_input } else { !self.revision.may_expire_at_once() };
+        let queue_entry = self.queue_entry.as_ref()?;
+        let is_known = if self.revision.keeps_value() {
+            self.has_input_copy
+        } else {
+            !self.revision.may_expire_at_once()
+        };
         let usable = Handover {
             // The write that is confirmed may be that of another call with the same idempotency key.
             value: is_known && self.idempotency.is_none(),
             lease: self.lease.as_ref().is_some_and(|lease| lease.guard.is_held())
-                && turn.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next)),
+                && queue_entry.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next)),
         };
-        let is_decided = turn.advance(&mut self.machine, usable, |handover| Offer {
+        let is_decided = queue_entry.advance(&mut self.machine, usable, |handover| Inheritance {
             value: self.revision.take_value(self.value.take()),
             lease: self.lease.take_if(|_| handover.lease),
         });
-        self.turn.take_if(|_| is_decided)
+        self.queue_entry.take_if(|_| is_decided)
     }
 
     fn input(&mut self) -> Option<Vec<u8>> {
-        self.has_input = self.turn.as_ref().is_some_and(|turn| turn.next_strategy().is_some());
-        if self.has_input { self.value.clone() } else { self.value.take() }
+        self.has_input_copy =
+            self.queue_entry.as_ref().is_some_and(|queue_entry| queue_entry.next_strategy().is_some());
+        if self.has_input_copy { self.value.clone() } else { self.value.take() }
     }
 
     /// Runs the work while the key stays reserved. Returns `None` if the lease ends first.
@@ -199,7 +205,7 @@ impl<'a> Driver<'a> {
     fn advance(&mut self) -> BoxFuture<'_, Option<Outcome>> {
         Box::pin(async move {
             loop {
-                let (leaving, sent) = (self.advance_queue(), self.memory.clock.now());
+                let (finished_entry, sent_at) = (self.advance_queue(), self.memory.clock.now());
                 let result = match self.machine.step() {
                     Step::Done(outcome) => return Some(outcome),
                     Step::Compute => return None,
@@ -208,20 +214,20 @@ impl<'a> Driver<'a> {
                         tokio::select! {
                             biased;
                             () = interrupted => Ok(Event::LeaseEnded),
-                            result = self.perform(step, leaving) => result,
+                            result = self.perform(step, finished_entry) => result,
                         }
                     }
                 };
                 if result.as_ref().is_ok_and(|event| *event != Event::Ready) {
-                    self.patience = Patience::new(&*self.memory.store);
+                    self.resend_budget = ResendBudget::new(&*self.memory.store);
                 }
-                let event = result.unwrap_or_else(|error| self.failed(error, sent));
+                let event = result.unwrap_or_else(|error| self.on_error(error, sent_at));
                 if let Event::Fenced(seen) = event {
                     self.forget_reservation();
                     self.log.fenced(self.lease.as_ref().and_then(KeyLease::fence), seen);
                 }
-                if let Some(sent) = self.first_sent {
-                    self.machine.note_write_age(self.memory.clock.now().since(sent));
+                if let Some(sent_at) = self.first_sent_at {
+                    self.machine.note_write_age(self.memory.clock.now().since(sent_at));
                 }
                 let conflicts = self.machine.conflicts();
                 self.machine.handle(event);
@@ -244,13 +250,17 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn perform(&mut self, step: Step, leaving: Option<QueueEntry<'a>>) -> Result<Event, UpdateError> {
+    async fn perform(
+        &mut self,
+        step: Step,
+        finished_entry: Option<QueueEntry<'a>>,
+    ) -> Result<Event, UpdateError> {
         match step {
             Step::Acquire => return self.acquire().await,
             Step::Read => return self.read().await,
             Step::Write { expected } => return self.write(expected).await,
             Step::Verify => return self.fetch().await,
-            Step::Release => self.release(leaving).await,
+            Step::Release => self.release(finished_entry).await,
             Step::Pause { reason, count } => self.pause(reason, count).await,
             Step::Compute | Step::Done(_) => {}
         }
@@ -260,14 +270,14 @@ impl<'a> Driver<'a> {
     async fn acquire(&mut self) -> Result<Event, UpdateError> {
         let (memory, conflicts) = (self.memory, self.machine.conflicts());
         let locks = memory.locks.as_ref().ok_or(UpdateError::NoLocks)?;
-        if self.locked_at.is_none() && conflicts > 0 {
-            memory.phases.lock(self.key);
+        if self.conflicts_before_lock.is_none() && conflicts > 0 {
+            memory.locked_keys.insert(self.key);
         }
-        self.locked_at.get_or_insert(conflicts);
-        let guard = match self.lock(locks, memory.resource.as_deref().unwrap_or(self.key)).await {
+        self.conflicts_before_lock.get_or_insert(conflicts);
+        let guard = match self.lock(locks, memory.lock_name.as_deref().unwrap_or(self.key)).await {
             Err(AcquireError::Config(
                 ConfigError::ReservedResource { .. } | ConfigError::NamespacedResource { .. },
-            )) if memory.resource.is_none() => {
+            )) if memory.lock_name.is_none() => {
                 self.lock(locks, &format!("memory:{}", self.key.replace(LOCK_INFIX, "redfence:lock/")))
                     .await?
             }
@@ -276,28 +286,28 @@ impl<'a> Driver<'a> {
         Ok(Event::Acquired(self.lease.insert(KeyLease::new(guard, &memory.store, self.key)).guard.token()))
     }
 
-    async fn lock(&mut self, locks: &DistributedLock, resource: &str) -> Result<LockGuard, AcquireError> {
-        let lock = || locks.lock(resource).auto_extend(true);
+    async fn lock(&mut self, locks: &DistributedLock, lock_name: &str) -> Result<LockGuard, AcquireError> {
+        let lock = || locks.lock(lock_name).auto_extend(true);
         match lock().try_acquire().await {
             Err(AcquireError::Contended { .. }) => self.waited = true,
             // Nodes may be rejoining or briefly unreachable, so continue with a waiting acquisition.
             Err(error) if error.is_retryable() => {}
             acquired => return acquired,
         }
-        let queued = self.queued.filter(|_| self.machine.leases_lost() == 0).unwrap_or_default();
+        let time_queued = self.time_queued.filter(|_| self.machine.leases_lost() == 0).unwrap_or_default();
         let mut acquired =
-            lock().timeout(self.memory.limits.lock_timeout.saturating_sub(queued)).acquire().await;
+            lock().timeout(self.memory.limits.lock_timeout.saturating_sub(time_queued)).acquire().await;
         if let Err(AcquireError::Contended { waited, .. } | AcquireError::NoQuorum { waited, .. }) =
             &mut acquired
         {
-            *waited += queued;
+            *waited += time_queued;
         }
         acquired
     }
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
         let read = match OptionFuture::from(self.lease.as_mut().map(KeyLease::read)).await.flatten() {
-            Some(read) => self.fetched(read),
+            Some(read) => self.on_read_reply(read),
             None => self.fetch().await,
         };
         // Under a stale claim, the update may have been applied before the claim ended.
@@ -308,7 +318,7 @@ impl<'a> Driver<'a> {
         if let Some(idempotency) = self.idempotency
             && let Some(earlier) = idempotency.recall(&*self.memory.store, self.key).await?
         {
-            return self.answered(earlier);
+            return self.on_write_reply(earlier);
         }
         read
     }
@@ -316,10 +326,10 @@ impl<'a> Driver<'a> {
     /// Reads without a fence.
     async fn fetch(&mut self) -> Result<Event, UpdateError> {
         let read = self.memory.store.fetch(self.key, Fetch::default()).await;
-        self.fetched(read)
+        self.on_read_reply(read)
     }
 
-    fn fetched(&mut self, read: Result<Read<Entry>, StoreError>) -> Result<Event, UpdateError> {
+    fn on_read_reply(&mut self, read: Result<Read<Entry>, StoreError>) -> Result<Event, UpdateError> {
         let (value, event) = match read? {
             Read::Value { value: entry, version } => (Some(entry.value), Event::Version(version)),
             Read::Missing { version } => (None, Event::Version(version)),
@@ -330,22 +340,22 @@ impl<'a> Driver<'a> {
     }
 
     async fn write(&mut self, expected: u64) -> Result<Event, UpdateError> {
-        self.first_sent.get_or_insert_with(|| self.memory.clock.now());
+        self.first_sent_at.get_or_insert_with(|| self.memory.clock.now());
         let store = &*self.memory.store;
         let put = self.revision.put(self.key).expecting(expected);
         let put =
             self.lease.as_ref().and_then(KeyLease::fence).map_or(put.yielding(), |fence| put.under(fence));
         let written = match self.idempotency {
             Some(idempotency) => idempotency.commit(store, put).await?,
-            None => KeyedWrite::of(store.commit(&[put], self.operation).await?),
+            None => KeyedWrite::of(store.commit(&[put], self.operation_id).await?),
         };
         if matches!(written, KeyedWrite::Applied { .. }) {
             self.forget_reservation();
         }
-        self.answered(written)
+        self.on_write_reply(written)
     }
 
-    fn answered(&mut self, written: KeyedWrite) -> Result<Event, UpdateError> {
+    fn on_write_reply(&mut self, written: KeyedWrite) -> Result<Event, UpdateError> {
         match written {
             KeyedWrite::Applied { version } => Ok(Event::Applied(version)),
             KeyedWrite::Conflict { version, .. } => Ok(Event::Version(version)),
@@ -367,23 +377,26 @@ impl<'a> Driver<'a> {
 
     /// Drops the queue entry as soon as the release is under way, so that the next update's acquisition
     /// follows it directly.
-    async fn release(&mut self, leaving: Option<QueueEntry<'a>>) {
+    async fn release(&mut self, finished_entry: Option<QueueEntry<'a>>) {
         if let Some(lease) = self.lease.take() {
-            join(lease.into_guard().await.release(), async { drop(leaving) }).await;
+            join(lease.into_guard().await.release(), async { drop(finished_entry) }).await;
         }
     }
 
     async fn pause(&self, reason: Retry, count: u32) {
         match (reason, &self.last_error) {
-            (Retry::Conflict | Retry::Lease, _) => self.log.begins_again(count, reason, self.updated(0)),
-            (Retry::Store, Some(UpdateError::Store(error))) => self.log.resends(error, count),
+            (Retry::Conflict | Retry::Lease, _) => self.log.restarting(count, reason, self.updated(0)),
+            (Retry::Store, Some(UpdateError::Store(error))) => self.log.resending(error, count),
             _ => {}
         }
         let doublings = if reason == Retry::Store { count } else { count - 1 };
-        self.memory.clock.sleep(self.memory.limits.backoff.delay(doublings, self.memory.chance())).await;
+        self.memory
+            .clock
+            .sleep(self.memory.limits.backoff.delay(doublings, self.memory.random_fraction()))
+            .await;
     }
 
-    fn failed(&mut self, error: UpdateError, sent: Timestamp) -> Event {
+    fn on_error(&mut self, error: UpdateError, sent_at: Timestamp) -> Event {
         let event = match self.last_error.insert(error) {
             UpdateError::Store(StoreError::Unknown { .. }) => Event::Unanswered,
             UpdateError::Store(error) if error.is_retryable() => Event::Unavailable,
@@ -391,7 +404,7 @@ impl<'a> Driver<'a> {
         };
         let unanswered_write =
             event == Event::Unanswered && matches!(self.machine.step(), Step::Write { .. });
-        if self.patience.allows_resend(self.memory.clock.now().since(sent), unanswered_write) {
+        if self.resend_budget.allows_resend(self.memory.clock.now().since(sent_at), unanswered_write) {
             return event;
         }
         // If an earlier write got no reply, the machine still reports the outcome as unknown. Clearing the
@@ -400,18 +413,18 @@ impl<'a> Driver<'a> {
         Event::Failed
     }
 
-    fn adapt(&self) {
-        if let (Strategy::Adaptive, Some(before)) = (self.log.strategy, self.locked_at) {
-            let calm = !self.waited && self.machine.conflicts() == before;
-            self.memory.phases.note(self.key, calm, self.memory.limits.rule);
+    fn update_adaptive_state(&self) {
+        if let (Strategy::Adaptive, Some(before)) = (self.log.strategy, self.conflicts_before_lock) {
+            let uncontended = !self.waited && self.machine.conflicts() == before;
+            self.memory.locked_keys.record_locked_update(self.key, uncontended, self.memory.limits.rule);
         }
     }
 
     fn updated(&self, version: u64) -> Updated {
         let (conflicts, fenced) = (self.machine.conflicts(), self.machine.leases_lost());
         let inherited = self.machine.has_inherited_lease();
-        let locked = inherited || self.locked_at.is_some();
-        let waited = inherited || self.waited || (locked && self.queued.is_some());
+        let locked = inherited || self.conflicts_before_lock.is_some();
+        let waited = inherited || self.waited || (locked && self.time_queued.is_some());
         Updated { version, conflicts, fenced, locked, waited }
     }
 
@@ -436,7 +449,7 @@ impl<'a> Driver<'a> {
                         }
                     }
                 };
-                UpdateError::Unknown { operation: self.operation, source }
+                UpdateError::Unknown { operation: self.operation_id, source }
             }
         };
         self.memory.report(self.key, &error);

@@ -47,7 +47,7 @@ impl Revision {
         self
     }
 
-    pub(super) fn keeps(&self) -> bool {
+    pub(super) fn keeps_value(&self) -> bool {
         self.edit == Edit::Keep
     }
 

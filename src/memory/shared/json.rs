@@ -63,23 +63,23 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
             let working = old.map(|bytes| self.decode::<E>(&bytes)).transpose().map(&mut work);
             async move {
                 let new = working?.await.map_err(UpdateError::Work)?;
-                let bytes = serde_json::to_vec(&new).map_err(|error| self.unfit::<E>(error))?;
+                let bytes = serde_json::to_vec(&new).map_err(|error| self.json_error::<E>(error))?;
                 // A NaN encodes as null, which no later update could decode.
                 self.decode::<E>(&bytes)?;
                 *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
                 Ok::<_, UpdateError<E>>(bytes)
             }
         });
-        updated.await.map_err(|error| error.recast::<E>().unwrap_or_else(|outer| outer))?;
+        updated.await.map_err(|error| error.split_as::<E>().unwrap_or_else(|outer| outer))?;
         let written = latest.lock().unwrap_or_else(PoisonError::into_inner).take();
         Ok(written.expect("an update writes the result of its last run"))
     }
 
     fn decode<E>(&self, bytes: &[u8]) -> Result<T, UpdateError<E>> {
-        serde_json::from_slice(bytes).map_err(|error| self.unfit(error))
+        serde_json::from_slice(bytes).map_err(|error| self.json_error(error))
     }
 
-    fn unfit<E>(&self, source: serde_json::Error) -> UpdateError<E> {
+    fn json_error<E>(&self, source: serde_json::Error) -> UpdateError<E> {
         UpdateError::Json { key: self.key.clone(), source }
     }
 }

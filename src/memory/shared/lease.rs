@@ -50,7 +50,8 @@ impl KeyLease {
         let Reservation { store, key, fence, is_active } = self.reservation.as_mut()?;
         // Set first, because the read may be cancelled after it has taken effect.
         let was_active = std::mem::replace(is_active, store.capabilities().transactions);
-        let read = store.fetch(key, Fetch::default().under(fence).reserving(span(&self.guard))).await;
+        let read =
+            store.fetch(key, Fetch::default().under(fence).reserving(reservation_ttl(&self.guard))).await;
         *is_active &= was_active || read.is_ok();
         Some(read)
     }
@@ -63,7 +64,7 @@ impl KeyLease {
         }
         loop {
             // The write of the previous update has ended the reservation of an inherited lease.
-            let pause = if *is_active { span(&self.guard) / 3 } else { Limits::DEFAULT.quick };
+            let pause = if *is_active { reservation_ttl(&self.guard) / 3 } else { Limits::DEFAULT.quick };
             tokio::select! {
                 biased;
                 () = computed.cancelled() => return,
@@ -73,7 +74,7 @@ impl KeyLease {
             // stay reserved after the update has ended.
             let renewed = tokio::select! {
                 biased;
-                renewed = store.fetch(key, renewing(fence, span(&self.guard))) => renewed,
+                renewed = store.fetch(key, renewing(fence, reservation_ttl(&self.guard))) => renewed,
                 () = computed.cancelled().then(|()| clock.sleep(RENEWAL_WAIT)) => return,
             };
             if let Ok(Read::Fenced { .. }) = renewed {
@@ -111,10 +112,10 @@ impl Drop for Reservation {
     }
 }
 
-fn span(guard: &LockGuard) -> Duration {
+fn reservation_ttl(guard: &LockGuard) -> Duration {
     guard.remaining().clamp(MIN_RESERVATION, MAX_RESERVATION)
 }
 
-fn renewing(fence: &Fence, span: Duration) -> Fetch<'_> {
-    Fetch::default().under(fence).renewing(span)
+fn renewing(fence: &Fence, duration: Duration) -> Fetch<'_> {
+    Fetch::default().under(fence).renewing(duration)
 }

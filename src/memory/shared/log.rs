@@ -1,6 +1,6 @@
 //! The log events and retry metrics of an update.
 
-use super::warnings::Cause;
+use super::warnings::WarningCause;
 use super::{SharedMemory, Strategy, UpdateError, Updated};
 use crate::memory::fault::in_full;
 use crate::memory::{Fence, StoreError};
@@ -8,24 +8,24 @@ use crate::proto::FencingToken;
 use redfence_proto::memory::update::Retry;
 
 /// From this many restarts of an update, or resends of a request, they are also logged above level `debug`.
-const MANY_TRIES: u32 = 8;
-const MANY_REQUESTS: u32 = 4;
+const RESTART_LOG_THRESHOLD: u32 = 8;
+const RESEND_LOG_THRESHOLD: u32 = 4;
 
-pub(super) struct Log<'a> {
+pub(super) struct UpdateLog<'a> {
     pub(super) memory: &'a SharedMemory,
     pub(super) key: &'a str,
     pub(super) strategy: Strategy,
 }
 
-impl Log<'_> {
-    pub(super) fn begins_again(&self, tries: u32, reason: Retry, so_far: Updated) {
+impl UpdateLog<'_> {
+    pub(super) fn restarting(&self, tries: u32, reason: Retry, so_far: Updated) {
         let (store, key, Updated { conflicts, fenced, .. }) = (self.memory.store.name(), self.key, so_far);
         let lost = reason == Retry::Lease;
         let why = if lost { "the lease ended" } else { "a concurrent write conflicted" };
         tracing::debug!(store, key, conflicts, fenced, why, "restarting the update");
         metered!(retried(store, if lost { "lease" } else { "conflict" }));
-        if tries >= MANY_TRIES
-            && let Some(suppressed) = self.memory.warns(Cause::Retries)
+        if tries >= RESTART_LOG_THRESHOLD
+            && let Some(suppressed) = self.memory.permit_warning(WarningCause::Retries)
         {
             let strategy = self.strategy.name();
             tracing::info!(
@@ -40,19 +40,19 @@ impl Log<'_> {
         }
     }
 
-    pub(super) fn resends(&self, error: &StoreError, sent: u32) {
+    pub(super) fn resending(&self, error: &StoreError, sent: u32) {
         let (store, key) = (self.memory.store.name(), self.key);
         tracing::debug!(store, key, error = in_full(error), sent, "retrying the store request");
         metered!(retried(store, "store"));
-        if sent >= MANY_REQUESTS
-            && let Some(suppressed) = self.memory.warns(Cause::Silence)
+        if sent >= RESEND_LOG_THRESHOLD
+            && let Some(suppressed) = self.memory.permit_warning(WarningCause::Unresponsive)
         {
             tracing::warn!(store, key, error = in_full(error), suppressed, "the store does not answer");
         }
     }
 
     pub(super) fn fenced(&self, fence: Option<&Fence>, seen: FencingToken) {
-        if let Some(suppressed) = self.memory.warns(Cause::Fenced) {
+        if let Some(suppressed) = self.memory.permit_warning(WarningCause::Fenced) {
             let (store, key) = (self.memory.store.name(), self.key);
             let token = fence.map(|fence| fence.token.get());
             tracing::warn!(
@@ -76,21 +76,23 @@ impl SharedMemory {
             | UpdateError::KeyReused
             | UpdateError::Store(StoreError::StaleClaim { .. })
             | UpdateError::Json { .. } => return,
-            UpdateError::Conflicts { .. } | UpdateError::Reserved => (Cause::Conflicts, error.to_string()),
-            UpdateError::LeaseLost { .. } => (Cause::LeaseLost, error.to_string()),
-            UpdateError::TokensBehind { .. } => (Cause::TokensBehind, error.to_string()),
-            UpdateError::Acquire(error) => (Cause::Lock, in_full(error)),
+            UpdateError::Conflicts { .. } | UpdateError::Reserved => {
+                (WarningCause::Conflicts, error.to_string())
+            }
+            UpdateError::LeaseLost { .. } => (WarningCause::LeaseLost, error.to_string()),
+            UpdateError::TokensBehind { .. } => (WarningCause::TokensBehind, error.to_string()),
+            UpdateError::Acquire(error) => (WarningCause::Lock, in_full(error)),
             UpdateError::Store(error) | UpdateError::Unknown { source: error, .. } => {
-                (Cause::Store, in_full(error))
+                (WarningCause::Store, in_full(error))
             }
         };
-        if let Some(suppressed) = self.warns(cause) {
+        if let Some(suppressed) = self.permit_warning(cause) {
             tracing::warn!(store = self.store.name(), key, error = why, suppressed, "update abandoned");
         }
     }
 
     /// Returns the number of suppressed warnings if one with this cause may be logged now.
-    fn warns(&self, cause: Cause) -> Option<u64> {
-        self.warnings.due(cause, self.clock.now())
+    fn permit_warning(&self, cause: WarningCause) -> Option<u64> {
+        self.warnings.permit(cause, self.clock.now())
     }
 }

@@ -128,11 +128,11 @@ impl<E> UpdateError<E> {
 
     /// Returns `Ok` with the work's own error, or `Err` with any other error.
     pub fn split(self) -> Result<E, UpdateError> {
-        self.recast()
+        self.split_as()
     }
 
     /// Like [`split`](Self::split), for any error type of the work.
-    pub(super) fn recast<O>(self) -> Result<E, UpdateError<O>> {
+    pub(super) fn split_as<O>(self) -> Result<E, UpdateError<O>> {
         Err(match self {
             Self::Work(error) => return Ok(error),
             Self::Conflicts { attempts } => UpdateError::Conflicts { attempts },
@@ -150,8 +150,8 @@ impl<E> UpdateError<E> {
 }
 
 impl UpdateError {
-    pub(super) fn widen<E>(self) -> UpdateError<E> {
-        let Err(error) = self.recast();
+    pub(super) fn with_work_error_type<E>(self) -> UpdateError<E> {
+        let Err(error) = self.split_as();
         error
     }
 }

@@ -17,48 +17,48 @@ use crate::proto::Timestamp;
 use crate::sync::Mutex;
 
 #[derive(Default)]
-pub(super) struct Queues(Mutex<HashMap<String, KeyQueue>>);
+pub(super) struct UpdateQueues(Mutex<HashMap<String, KeyQueue>>);
 
 struct KeyQueue {
     machine: Queue,
     waiters: BTreeMap<Ticket, (Strategy, Arc<Notify>)>,
-    offer: Offer,
+    inheritance: Inheritance,
 }
 
 /// The value and the lease that an update leaves for the next. The [`Queue`] decides which may be inherited.
 #[derive(Default)]
-pub(super) struct Offer {
+pub(super) struct Inheritance {
     pub(super) value: Option<Vec<u8>>,
     pub(super) lease: Option<KeyLease>,
 }
 
 /// An update's position in its key's queue. Dropping it wakes the update that is then first.
 pub(super) struct QueueEntry<'a> {
-    queues: &'a Arc<Queues>,
+    queues: &'a Arc<UpdateQueues>,
     clock: &'a dyn Clock,
     key: &'a str,
     ticket: Ticket,
-    joined: Timestamp,
-    called: Arc<Notify>,
+    joined_at: Timestamp,
+    wakeup: Arc<Notify>,
 }
 
-impl Queues {
+impl UpdateQueues {
     pub(super) fn join<'a>(
         self: &'a Arc<Self>,
         key: &'a str,
         strategy: Strategy,
         clock: &'a dyn Clock,
     ) -> QueueEntry<'a> {
-        let (now, called) = (clock.now(), Arc::default());
+        let (now, wakeup) = (clock.now(), Arc::default());
         let mut queues = self.0.lock();
         let queue = queues.entry(key.to_owned()).or_insert_with(|| KeyQueue {
             machine: Queue::new(Limits::DEFAULT, now),
             waiters: BTreeMap::new(),
-            offer: Offer::default(),
+            inheritance: Inheritance::default(),
         });
         let ticket = queue.machine.join();
-        queue.waiters.insert(ticket, (strategy, Arc::clone(&called)));
-        QueueEntry { queues: self, clock, key, ticket, joined: now, called }
+        queue.waiters.insert(ticket, (strategy, Arc::clone(&wakeup)));
+        QueueEntry { queues: self, clock, key, ticket, joined_at: now, wakeup }
     }
 }
 
@@ -70,7 +70,7 @@ impl QueueEntry<'_> {
     /// See [`Queue::lock_wait`].
     pub(super) fn lock_wait(&self) -> Option<Duration> {
         let now = self.clock.now();
-        self.queue(|queue| queue.machine.lock_wait(self.joined, now))
+        self.queue(|queue| queue.machine.lock_wait(self.joined_at, now))
     }
 
     /// The strategy of the update that is second in the queue.
@@ -79,21 +79,22 @@ impl QueueEntry<'_> {
     }
 
     /// Waits until this entry is first. Returns false if the update must proceed outside the queue.
-    pub(super) async fn wait(&self, timeout: Duration, locks: impl Fn() -> bool) -> bool {
-        let mut now = self.joined;
+    pub(super) async fn wait(&self, timeout: Duration, takes_lock: impl Fn() -> bool) -> bool {
+        let mut now = self.joined_at;
         let deadline = now + timeout;
         loop {
-            let locks = locks();
-            let until = match self.queue(|queue| queue.machine.wait(self.ticket, locks, now)) {
+            let takes_lock = takes_lock();
+            let until = match self.queue(|queue| queue.machine.wait(self.ticket, takes_lock, now)) {
                 Wait::Turn => return true,
                 Wait::Until(until) if now < deadline => until.min(deadline),
                 Wait::Until(_) | Wait::Leave => return false,
             };
-            // An update without conflicts must work on a runtime without timers, which Tokio reports only by a panic.
+            // An update without conflicts must work on a runtime without timers, which Tokio reports only by
+            // a panic.
             let sleep = AssertUnwindSafe(async { self.clock.sleep(until.since(now)).await }).catch_unwind();
             tokio::select! {
                 biased;
-                () = self.called.notified() => continue,
+                () = self.wakeup.notified() => continue,
                 slept = sleep => if slept.is_err() { return false },
             }
             // A custom clock may not have advanced during the sleep.
@@ -102,12 +103,12 @@ impl QueueEntry<'_> {
     }
 
     /// See [`Queue::begin`].
-    pub(super) fn begin(&self, update: &mut Update, accepts_value: bool) -> Offer {
+    pub(super) fn begin(&self, update: &mut Update, accepts_value: bool) -> Inheritance {
         let now = self.clock.now();
-        let (inherited, Offer { value, lease }) = self.queue(|queue| {
-            (queue.machine.begin(update, accepts_value, now), std::mem::take(&mut queue.offer))
+        let (inherited, Inheritance { value, lease }) = self.queue(|queue| {
+            (queue.machine.begin(update, accepts_value, now), std::mem::take(&mut queue.inheritance))
         });
-        Offer { value: value.filter(|_| inherited.value), lease: lease.filter(|_| inherited.lease) }
+        Inheritance { value: value.filter(|_| inherited.value), lease: lease.filter(|_| inherited.lease) }
     }
 
     /// See [`Queue::advance`]. Returns whether the outcome is decided.
@@ -115,11 +116,14 @@ impl QueueEntry<'_> {
         &self,
         update: &mut Update,
         usable: Handover,
-        offer: impl FnOnce(Handover) -> Offer,
+        inheritance: impl FnOnce(Handover) -> Inheritance,
     ) -> bool {
         let now = self.clock.now();
         let handover = self.queue(|queue| {
-            queue.machine.advance(update, usable, now).inspect(|handover| queue.offer = offer(*handover))
+            queue
+                .machine
+                .advance(update, usable, now)
+                .inspect(|handover| queue.inheritance = inheritance(*handover))
         });
         if handover.is_some_and(|handover| handover.lease) && !update.has_inherited_lease() {
             self.expire_at(now + Limits::DEFAULT.lease_age);
@@ -134,7 +138,8 @@ impl QueueEntry<'_> {
         let timer = self.clock.sleep(time.since(self.clock.now()));
         tokio::spawn(async move {
             timer.await;
-            let expire = |queue: &mut KeyQueue| queue.offer.lease.take_if(|_| queue.machine.expire(time));
+            let expire =
+                |queue: &mut KeyQueue| queue.inheritance.lease.take_if(|_| queue.machine.expire(time));
             let _released = queues.0.lock().get_mut(&key).and_then(expire);
         });
     }
@@ -147,12 +152,12 @@ impl Drop for QueueEntry<'_> {
         queue.machine.leave(self.ticket);
         queue.waiters.remove(&self.ticket);
         let first = queue.machine.first().and_then(|first| queue.waiters.get(&first));
-        let called = first.map(|(_, called)| Arc::clone(called));
-        let _ended = called.is_none().then(|| queues.remove(self.key));
+        let wakeup = first.map(|(_, wakeup)| Arc::clone(wakeup));
+        let _ended = wakeup.is_none().then(|| queues.remove(self.key));
         // Unlock first: waking a task, or dropping a lease that was not inherited, can run the caller's code.
         drop(queues);
-        if let Some(called) = called {
-            called.notify_one();
+        if let Some(wakeup) = wakeup {
+            wakeup.notify_one();
         }
     }
 }

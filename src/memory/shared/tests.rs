@@ -9,35 +9,35 @@ use async_trait::async_trait;
 use super::super::{BackendId, Change, Fence, InProcessStore, Written};
 use super::*;
 
-fn number(value: Option<Vec<u8>>) -> u64 {
+fn parse_count(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8(text).unwrap().parse().unwrap())
 }
 
 async fn plus_one(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
     tokio::task::yield_now().await;
-    Ok((number(value) + 1).to_string().into_bytes())
+    Ok((parse_count(value) + 1).to_string().into_bytes())
 }
 
 /// A store that randomly loses a third of its write requests, and the replies to another third.
 #[derive(Debug, Default)]
-struct Lossy {
+struct LossyStore {
     store: InProcessStore,
     writes: AtomicU32,
-    dice: Mutex<fastrand::Rng>,
+    rng: Mutex<fastrand::Rng>,
 }
 
 #[async_trait]
-impl Store for Lossy {
+impl Store for LossyStore {
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
         self.store.read(key, fence).await
     }
 
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
         self.writes.fetch_add(1, Ordering::Relaxed);
-        let lost = self.dice.lock().unwrap().u8(..3);
-        let answer = if lost == 1 { None } else { Some(self.store.write(key, change).await?) };
-        match (lost, answer) {
-            (0, Some(answer)) => Ok(answer),
+        let lost = self.rng.lock().unwrap().u8(..3);
+        let reply = if lost == 1 { None } else { Some(self.store.write(key, change).await?) };
+        match (lost, reply) {
+            (0, Some(reply)) => Ok(reply),
             _ => Err(StoreError::Unknown { store: "lossy".to_owned(), source: "lost".into() }),
         }
     }
@@ -60,10 +60,12 @@ impl Store for Lossy {
 }
 
 #[tokio::test]
-async fn lost_answers_lose_and_double_nothing() {
-    let memory =
-        SharedMemory::new(Lossy { dice: Mutex::new(fastrand::Rng::with_seed(7)), ..Lossy::default() });
-    let memory = SharedMemory { limits: Limits { resends: 100, ..memory.limits }, ..memory };
+async fn lost_replies_neither_lose_nor_duplicate_an_update() {
+    let memory = SharedMemory::new(LossyStore {
+        rng: Mutex::new(fastrand::Rng::with_seed(7)),
+        ..LossyStore::default()
+    });
+    let memory = SharedMemory { limits: UpdateLimits { resends: 100, ..memory.limits }, ..memory };
     let memory = memory.backoff(Duration::from_micros(10), Duration::from_micros(10));
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..4 {
@@ -75,15 +77,15 @@ async fn lost_answers_lose_and_double_nothing() {
         });
     }
     tasks.join_all().await;
-    assert_eq!(number(memory.get("n").await.unwrap()), 200);
+    assert_eq!(parse_count(memory.get("n").await.unwrap()), 200);
 }
 
 #[tokio::test]
-async fn an_answer_that_never_comes_is_unknown_and_not_failed() {
+async fn a_write_that_never_gets_a_reply_has_an_unknown_outcome() {
     #[derive(Debug)]
-    struct Silent(InProcessStore);
+    struct UnresponsiveStore(InProcessStore);
     #[async_trait]
-    impl Store for Silent {
+    impl Store for UnresponsiveStore {
         async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
             self.0.read(key, fence).await
         }
@@ -103,14 +105,14 @@ async fn an_answer_that_never_comes_is_unknown_and_not_failed() {
             Ok(())
         }
     }
-    let memory = SharedMemory::new(Silent(InProcessStore::default()));
+    let memory = SharedMemory::new(UnresponsiveStore(InProcessStore::default()));
     let memory = memory.backoff(Duration::from_micros(10), Duration::from_micros(10));
     let error = memory.update("n", Strategy::Optimistic, plus_one).await.unwrap_err();
     assert!(matches!(error, UpdateError::Unknown { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn conflicts_end_at_the_bound_and_write_nothing() {
+async fn conflicts_end_at_max_attempts_and_write_nothing() {
     let memory = SharedMemory::new(InProcessStore::default()).max_attempts(3);
     let store = Arc::clone(memory.store());
     let tried = AtomicU32::new(0);
@@ -126,7 +128,7 @@ async fn conflicts_end_at_the_bound_and_write_nothing() {
         .await
         .unwrap_err();
     assert!(matches!(error, UpdateError::Conflicts { attempts: 3 }), "{error:?}");
-    assert_eq!((number(memory.get("n").await.unwrap()), tried.into_inner()), (7, 3));
+    assert_eq!((parse_count(memory.get("n").await.unwrap()), tried.into_inner()), (7, 3));
 }
 
 #[tokio::test]
@@ -143,7 +145,7 @@ async fn work_that_fails_or_changes_nothing_writes_nothing() {
 }
 
 #[tokio::test]
-async fn locks_are_needed_where_they_are_taken() {
+async fn only_an_update_that_takes_the_lock_needs_locks() {
     let memory = SharedMemory::new(InProcessStore::default());
     let error = memory.update("n", Strategy::Locked, plus_one).await.unwrap_err();
     assert!(matches!(error, UpdateError::NoLocks), "{error:?}");

@@ -1,6 +1,6 @@
 //! The read-modify-write methods of [`SharedMemory`].
 
-use super::driver::Driver;
+use super::driver::UpdateDriver;
 use super::{Edit, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::memory::Idempotency;
 
@@ -33,7 +33,7 @@ impl SharedMemory {
         R: Into<Edit>,
         F: Future<Output = Result<R, E>>,
     {
-        Driver::new(self, key, strategy, None).run(work, |edit| Revision::from(R::into(edit))).await
+        UpdateDriver::new(self, key, strategy, None).run(work, |edit| Revision::from(R::into(edit))).await
     }
 
     /// Like [`update`](Self::update), but writes the value, its embeddings and its expiry together.
@@ -49,7 +49,7 @@ impl SharedMemory {
     where
         F: Future<Output = Result<Revision, E>>,
     {
-        Driver::new(self, key, strategy, None).run(work, std::convert::identity).await
+        UpdateDriver::new(self, key, strategy, None).run(work, std::convert::identity).await
     }
 
     /// Like [`update`](Self::update), but safe to call again from any process. If a call with this
@@ -69,6 +69,6 @@ impl SharedMemory {
         R: Into<Revision>,
         F: Future<Output = Result<R, E>>,
     {
-        Driver::new(self, key, strategy, Some(idempotency)).run(work, R::into).await
+        UpdateDriver::new(self, key, strategy, Some(idempotency)).run(work, R::into).await
     }
 }

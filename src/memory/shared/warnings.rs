@@ -10,7 +10,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each cause has its own rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Cause {
+pub(super) enum WarningCause {
     /// The store rejected a token.
     Fenced,
     /// Every attempt conflicted, or the key stayed reserved.
@@ -26,17 +26,17 @@ pub(super) enum Cause {
     /// An update keeps restarting.
     Retries,
     /// A request to the store has been resent several times.
-    Silence,
+    Unresponsive,
 }
 
 /// For each cause, the time of the last warning and the number suppressed since.
 #[derive(Debug, Default)]
-pub(super) struct Warnings(Mutex<Vec<(Cause, Timestamp, u64)>>);
+pub(super) struct WarningLimiter(Mutex<Vec<(WarningCause, Timestamp, u64)>>);
 
-impl Warnings {
+impl WarningLimiter {
     /// Returns the number of suppressed warnings if one may be logged now. Otherwise counts this one as
     /// suppressed.
-    pub(super) fn due(&self, cause: Cause, now: Timestamp) -> Option<u64> {
+    pub(super) fn permit(&self, cause: WarningCause, now: Timestamp) -> Option<u64> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, at, suppressed)) = last.iter_mut().find(|(of, ..)| *of == cause) else {
             last.push((cause, now, 0));

@@ -5,8 +5,8 @@
 
 use rusqlite::params;
 
-use super::fault::Fault;
-use super::rows::{Rows, encode_embedding, unsigned};
+use super::fault::JobError;
+use super::rows::{SqliteTables, encode_embedding, unsigned};
 use crate::memory::entry::now;
 use crate::memory::tables::check_dimension;
 
@@ -28,7 +28,7 @@ pub struct Neighbour {
 }
 
 /// Returns the nearest values first. Ties are ordered by key.
-pub(super) fn nearest(rows: &Rows<'_>, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, Fault> {
+pub(super) fn nearest(rows: &SqliteTables<'_>, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, JobError> {
     check_dimension(rows, to.len())?;
     let sql = "WITH near AS MATERIALIZED (
           SELECT id, (SELECT min(vec_distance_l2(embedding, ?1)) FROM vector v

@@ -10,29 +10,29 @@ use crate::memory::fault::Verdict;
 
 /// Why a job on the connection did not succeed.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(super) enum JobError {
     /// SQLite failed before the commit, so the transaction was rolled back.
-    Before(rusqlite::Error),
+    BeforeCommit(rusqlite::Error),
     /// The commit failed, and may still have taken effect.
     Commit(rusqlite::Error),
     /// One of the store's own checks rejected the request.
     Store(StoreError),
 }
 
-impl From<rusqlite::Error> for Fault {
+impl From<rusqlite::Error> for JobError {
     fn from(error: rusqlite::Error) -> Self {
-        Self::Before(error)
+        Self::BeforeCommit(error)
     }
 }
 
-impl From<StoreError> for Fault {
+impl From<StoreError> for JobError {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
 
-impl Fault {
-    pub(super) fn told(self, store: &str) -> StoreError {
+impl JobError {
+    pub(super) fn into_store_error(self, store: &str) -> StoreError {
         match self {
             Self::Store(error) => error,
             // A commit that fails as busy leaves the transaction open, and it is then rolled back. Any other
@@ -40,7 +40,9 @@ impl Fault {
             Self::Commit(error) if !is_busy(&error) => {
                 StoreError::Unknown { store: store.to_owned(), source: error.into() }
             }
-            Self::Before(error) | Self::Commit(error) => verdict(&error).told(store, error),
+            Self::BeforeCommit(error) | Self::Commit(error) => {
+                classify(&error).into_store_error(store, error)
+            }
         }
     }
 }
@@ -50,7 +52,7 @@ pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
-fn verdict(error: &rusqlite::Error) -> Verdict {
+fn classify(error: &rusqlite::Error) -> Verdict {
     let Some(error) = error.sqlite_error() else { return Verdict::Never };
     match error.code {
         // The file was moved or replaced while open.
@@ -73,7 +75,7 @@ fn verdict(error: &rusqlite::Error) -> Verdict {
 
 /// SQLite does not report why it cannot open a file, so this opens it directly to get the operating system's
 /// error.
-pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -> Fault {
+pub(super) fn open_error(path: &Path, store: &str, error: rusqlite::Error) -> JobError {
     if error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_READONLY_DIRECTORY) {
         return read_only_folder(store);
     }
@@ -82,25 +84,25 @@ pub(super) fn why_not_opened(path: &Path, store: &str, error: rusqlite::Error) -
     }
     if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         // The operating system would take an SQLite URI for a literal file name.
-        return Verdict::Never.told(store, error).into();
+        return Verdict::Never.into_store_error(store, error).into();
     }
     match std::fs::OpenOptions::new().read(true).append(true).create(true).open(path) {
         Ok(_) => error.into(),
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem && path.is_file() => {
             read_only_folder(store)
         }
-        Err(error) => of_file(error.kind()).told(store, error).into(),
+        Err(error) => classify_io(error.kind()).into_store_error(store, error).into(),
     }
 }
 
-fn read_only_folder(store: &str) -> Fault {
+fn read_only_folder(store: &str) -> JobError {
     let cause = "the folder is read-only, and SQLite creates the files -wal and -shm there even to read; copy \
                  the store to a writable folder, or, if it has no -wal file and nothing writes to it, open \
                  sqlite:file:PATH?immutable=1";
-    Verdict::Denied.told(store, cause).into()
+    Verdict::Denied.into_store_error(store, cause).into()
 }
 
-fn of_file(kind: io::ErrorKind) -> Verdict {
+fn classify_io(kind: io::ErrorKind) -> Verdict {
     match kind {
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Verdict::Denied,
         io::ErrorKind::NotFound
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn every_code_has_its_meaning() {
+    fn sqlite_error_codes_are_classified() {
         use Verdict::{Denied, Later, Never};
         let table: [(Verdict, &[i32]); 3] = [
             (
@@ -157,29 +159,29 @@ mod tests {
                 ],
             ),
         ];
-        for (meaning, codes) in table {
+        for (expected, codes) in table {
             for code in codes {
-                assert_eq!(verdict(&failure(*code)), meaning, "{code}");
+                assert_eq!(classify(&failure(*code)), expected, "{code}");
             }
         }
-        assert_eq!(verdict(&rusqlite::Error::QueryReturnedNoRows), Never);
+        assert_eq!(classify(&rusqlite::Error::QueryReturnedNoRows), Never);
     }
 
     #[test]
-    fn only_a_commit_may_have_done_what_it_did_not_confirm() {
+    fn a_failed_commit_has_an_unknown_outcome_unless_it_was_busy() {
         for code in [ffi::SQLITE_IOERR, ffi::SQLITE_FULL, ffi::SQLITE_CORRUPT] {
-            let told = Fault::Commit(failure(code)).told("store");
-            assert!(matches!(told, StoreError::Unknown { .. }), "{told:?}");
+            let error = JobError::Commit(failure(code)).into_store_error("store");
+            assert!(matches!(error, StoreError::Unknown { .. }), "{error:?}");
         }
         // A commit that fails as busy is rolled back.
-        let told = Fault::Commit(failure(ffi::SQLITE_BUSY)).told("store");
-        assert!(matches!(told, StoreError::Unavailable { .. }), "{told:?}");
+        let error = JobError::Commit(failure(ffi::SQLITE_BUSY)).into_store_error("store");
+        assert!(matches!(error, StoreError::Unavailable { .. }), "{error:?}");
     }
 
     #[test]
     fn a_read_only_folder_is_named_as_the_cause() {
-        let fault = why_not_opened(Path::new("m"), "sqlite:m", failure(ffi::SQLITE_READONLY_DIRECTORY));
-        let error = fault.told("sqlite:m");
+        let fault = open_error(Path::new("m"), "sqlite:m", failure(ffi::SQLITE_READONLY_DIRECTORY));
+        let error = fault.into_store_error("sqlite:m");
         let text = error.with_causes();
         assert!(matches!(error, StoreError::Denied { .. }), "{text}");
         assert!(text.contains("folder is read-only") && !text.contains("password"), "{text}");
@@ -187,8 +189,8 @@ mod tests {
 
     #[test]
     fn a_file_that_may_not_be_opened_is_denied() {
-        assert_eq!(of_file(io::ErrorKind::PermissionDenied), Verdict::Denied);
-        assert_eq!(of_file(io::ErrorKind::ReadOnlyFilesystem), Verdict::Denied);
-        assert_eq!(of_file(io::ErrorKind::QuotaExceeded), Verdict::Later);
+        assert_eq!(classify_io(io::ErrorKind::PermissionDenied), Verdict::Denied);
+        assert_eq!(classify_io(io::ErrorKind::ReadOnlyFilesystem), Verdict::Denied);
+        assert_eq!(classify_io(io::ErrorKind::QuotaExceeded), Verdict::Later);
     }
 }

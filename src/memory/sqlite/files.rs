@@ -7,9 +7,9 @@ use rusqlite::Connection;
 use crate::memory::StoreError;
 
 /// The database file and its write-ahead log, with their inode numbers.
-pub(super) struct Files(Vec<(String, u64)>);
+pub(super) struct OpenFiles(Vec<(String, u64)>);
 
-impl Files {
+impl OpenFiles {
     pub(super) fn of(connection: &Connection) -> Self {
         let path = connection.path().filter(|path| !path.is_empty());
         let paths = path.into_iter().flat_map(|path| [path.to_owned(), format!("{path}-wal")]);

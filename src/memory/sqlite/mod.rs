@@ -20,7 +20,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use rusqlite::params;
 
-use super::batch::Batch;
+use super::batch::ValidatedCommit;
 use super::entry::now;
 use super::fault::Verdict;
 use super::key_range::KeyRange;
@@ -30,8 +30,8 @@ use super::{
     Store, StoreError, StoreOptions, Written, adapters, checked_embedding, checked_key,
 };
 pub use embedding::{MAX_NEIGHBOURS, Neighbour};
-use rows::Rows;
-use thread::Thread;
+use rows::SqliteTables;
+use thread::ConnectionThread;
 
 /// A store in an SQLite file, with vector search. Clones share their connections. Any number of
 /// processes on one machine may open the file, but not over a network file system.
@@ -52,11 +52,11 @@ use thread::Thread;
 /// ```
 #[derive(Clone, Debug)]
 pub struct SqliteStore {
-    thread: Thread,
+    writer: ConnectionThread,
     /// A second connection, so that reads do not queue behind a write that waits for another process.
-    reads: Thread,
+    reader: ConnectionThread,
     /// A third connection, so that long searches do not delay reads and writes.
-    searches: Thread,
+    searcher: ConnectionThread,
 }
 
 impl SqliteStore {
@@ -75,9 +75,11 @@ impl SqliteStore {
         let name = Arc::<str>::from(format!("sqlite:{}", path.display()));
         let start = || {
             let (path, store, options) = (path.clone(), Arc::clone(&name), options.clone());
-            Thread::start(Arc::clone(&name), options.timeout, move || schema::open(&path, &store, &options))
+            ConnectionThread::start(Arc::clone(&name), options.timeout, move || {
+                schema::open(&path, &store, &options)
+            })
         };
-        Ok(Self { thread: start().await?, reads: start().await?, searches: start().await? })
+        Ok(Self { writer: start().await?, reader: start().await?, searcher: start().await? })
     }
 
     /// Creates a store in memory, whose data is lost when its last clone is dropped.
@@ -87,8 +89,8 @@ impl SqliteStore {
     pub async fn open_in_memory() -> Result<Self, StoreError> {
         let name = Arc::<str>::from("sqlite:memory");
         let store = Arc::clone(&name);
-        let thread = Thread::start(name, None, move || schema::open_in_memory(&store)).await?;
-        Ok(Self { reads: thread.clone(), searches: thread.clone(), thread })
+        let writer = ConnectionThread::start(name, None, move || schema::open_in_memory(&store)).await?;
+        Ok(Self { reader: writer.clone(), searcher: writer.clone(), writer })
     }
 
     /// Writes a value and its embedding atomically. The previous embedding is always removed, also if
@@ -118,8 +120,8 @@ impl SqliteStore {
     pub async fn nearest(&self, to: &[f32], limit: usize) -> Result<Vec<Neighbour>, StoreError> {
         let to = checked_embedding(to)?.to_vec();
         // One transaction, so that no other process changes the dimension between its check and the search.
-        self.searches
-            .run(move |connection| embedding::nearest(&Rows(&*connection.transaction()?), &to, limit))
+        self.searcher
+            .run(move |connection| embedding::nearest(&SqliteTables(&*connection.transaction()?), &to, limit))
             .await
     }
 }
@@ -127,11 +129,11 @@ impl SqliteStore {
 #[async_trait]
 impl Store for SqliteStore {
     fn name(&self) -> &str {
-        self.thread.store()
+        self.writer.store()
     }
 
     fn request_timeout(&self) -> std::time::Duration {
-        self.thread.timeout
+        self.writer.timeout
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -155,13 +157,15 @@ impl Store for SqliteStore {
         let Fetch { fence, embeddings, reserve, renew } = options;
         let Some(fence) = fence.cloned() else {
             return self
-                .reads
-                .run(move |connection| Rows(&*connection.transaction()?).look(&key, embeddings, now()))
+                .reader
+                .run(move |connection| {
+                    SqliteTables(&*connection.transaction()?).read_entry(&key, embeddings, now())
+                })
                 .await;
         };
-        let read = self.thread.transaction(move |transaction| {
+        let read = self.writer.transaction(move |transaction| {
             tables::fetch(
-                &mut Rows(transaction),
+                &mut SqliteTables(transaction),
                 &key,
                 Fetch { fence: Some(&fence), embeddings, reserve, renew },
                 now(),
@@ -170,67 +174,71 @@ impl Store for SqliteStore {
         read.await
     }
 
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let batch = Batch::new(puts, operation)?;
-        self.thread.transaction(move |transaction| tables::commit(&mut Rows(transaction), batch, now())).await
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let batch = ValidatedCommit::new(puts, operation_id)?;
+        self.writer
+            .transaction(move |transaction| tables::commit(&mut SqliteTables(transaction), batch, now()))
+            .await
     }
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
         let range = KeyRange::new(prefix, after, None);
-        self.reads.run(move |connection| search::keys(&Rows(connection), &range, limit)).await
+        self.reader.run(move |connection| search::keys(&SqliteTables(connection), &range, limit)).await
     }
 
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
         let range = KeyRange::new(prefix, None, None);
-        self.searches
-            .run(move |connection| search::count(&Rows(connection), &range, search::UNEMBEDDED))
+        self.searcher
+            .run(move |connection| search::count(&SqliteTables(connection), &range, search::UNEMBEDDED))
             .await
     }
 
     async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
         let range = KeyRange::new(prefix, None, None);
-        self.searches.run(move |connection| search::count(&Rows(connection), &range, "")).await
+        self.searcher.run(move |connection| search::count(&SqliteTables(connection), &range, "")).await
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        let thread = if query.is_listing() { &self.reads } else { &self.searches };
+        let thread = if query.is_listing() { &self.reader } else { &self.searcher };
         let query = query.clone();
-        thread.run(move |connection| search::search(&Rows(&*connection.transaction()?), &query)).await
+        thread.run(move |connection| search::search(&SqliteTables(&*connection.transaction()?), &query)).await
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
         let keys =
             keys.iter().map(|key| checked_key(key).map(str::to_owned)).collect::<Result<Vec<_>, _>>()?;
         let sql = "UPDATE entry SET expires = ?2 + ttl WHERE key = ?1 AND ttl IS NOT NULL AND expires > ?2";
-        let touched = self.thread.transaction(move |transaction| {
-            keys.iter().try_for_each(|key| Rows(transaction).execute(sql, params![key, now()]))
+        let touched = self.writer.transaction(move |transaction| {
+            keys.iter().try_for_each(|key| SqliteTables(transaction).execute(sql, params![key, now()]))
         });
         touched.await
     }
 
     async fn purge_history(&self) -> Result<u64, StoreError> {
-        rows::purge_history(&self.thread).await
+        rows::purge_history(&self.writer).await
     }
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
-        self.thread.transaction(move |transaction| tables::purge(&mut Rows(transaction), now(), limit)).await
+        self.writer
+            .transaction(move |transaction| tables::purge(&mut SqliteTables(transaction), now(), limit))
+            .await
     }
 
     async fn ready(&self) -> Result<(), StoreError> {
-        if self.reads.run(|connection| Ok(connection.is_readonly("main")?)).await? {
-            return Err(Verdict::Denied.told(self.name(), "the file is read-only"));
+        if self.reader.run(|connection| Ok(connection.is_readonly("main")?)).await? {
+            return Err(Verdict::Denied.into_store_error(self.name(), "the file is read-only"));
         }
         self.backend().await.map(drop)
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.reads.run(|connection| Rows(connection).backend()).await
+        self.reader.run(|connection| SqliteTables(connection).backend()).await
     }
 
     async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
         let (from, to) = (from.clone(), to.clone());
-        let changed = self.thread.transaction(move |transaction| {
-            if tables::change_backend(&mut Rows(transaction), &from, &to)? {
+        let changed = self.writer.transaction(move |transaction| {
+            if tables::change_backend(&mut SqliteTables(transaction), &from, &to)? {
                 transaction.execute("DELETE FROM lock_mark", [])?;
             }
             Ok(())

@@ -2,12 +2,12 @@
 
 use rusqlite::{Connection, params};
 
-use super::fault::Fault;
+use super::fault::JobError;
 use super::thread::in_transaction;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION, NEVER_PRUNED};
 
-const PENDING: &str = "SELECT EXISTS (SELECT 1 FROM entry WHERE key = ?1
+const NEEDS_RECORDING: &str = "SELECT EXISTS (SELECT 1 FROM entry WHERE key = ?1
     AND NOT EXISTS (SELECT 1 FROM applied WHERE applied.entry = entry.id AND operation = ?2))";
 const RECORD_MARKER: &str =
     "INSERT OR IGNORE INTO applied (entry, version, operation) SELECT id, ?1, ?2 FROM entry WHERE key = ?3";
@@ -15,19 +15,20 @@ const RECORD_KEYS: &str = "INSERT OR IGNORE INTO applied (entry, version, operat
     SELECT id, ?1, ?2 FROM entry WHERE value IS NULL AND version >= ?3 AND instr(key, '/') > 0";
 
 /// Returns the number of keys. Writes nothing if they are recorded already or the file is read-only.
-pub(super) fn record(connection: &mut Connection) -> Result<u64, Fault> {
-    let (marker, operation) = (upgrade_marker(), BEFORE_UPGRADE.0.to_be_bytes());
-    let pending: bool = connection.query_row(PENDING, params![marker, operation], |row| row.get(0))?;
+pub(super) fn record(connection: &mut Connection) -> Result<u64, JobError> {
+    let (marker, operation_id) = (upgrade_marker(), BEFORE_UPGRADE.0.to_be_bytes());
+    let pending: bool =
+        connection.query_row(NEEDS_RECORDING, params![marker, operation_id], |row| row.get(0))?;
     if !pending || connection.is_readonly("main")? {
         return Ok(0);
     }
     in_transaction(connection, |transaction| {
         // Another process may have recorded the keys since the check above.
-        if transaction.execute(RECORD_MARKER, params![NEVER_PRUNED, operation, marker])? == 0 {
+        if transaction.execute(RECORD_MARKER, params![NEVER_PRUNED, operation_id, marker])? == 0 {
             return Ok(0);
         }
-        let least = COMPLETED_VERSION.cast_signed();
-        Ok(transaction.execute(RECORD_KEYS, params![NEVER_PRUNED, operation, least])? as u64)
+        let min_version = COMPLETED_VERSION.cast_signed();
+        Ok(transaction.execute(RECORD_KEYS, params![NEVER_PRUNED, operation_id, min_version])? as u64)
     })
 }
 

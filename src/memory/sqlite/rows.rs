@@ -5,30 +5,32 @@ use std::time::Duration;
 use redfence_proto::memory::fencing::Mark;
 use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 
-use super::fault::Fault;
-use super::thread::Thread;
-use crate::memory::entry::{Head, now};
-use crate::memory::tables::{Tables, history_horizon};
+use super::fault::JobError;
+use super::thread::ConnectionThread;
+use crate::memory::entry::{Metadata, now};
+use crate::memory::tables::{Tables, history_cutoff};
 use crate::memory::{BackendId, Entry, MAX_EMBEDDINGS, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::FencingToken;
 
 /// The first commit adds the time of each operation. The schema keeps its version, because clients of
 /// 0.3.0 can ignore the column. The index omits [`NEVER_PRUNED`](crate::memory::upgrade::NEVER_PRUNED).
-const ADD_TIMES: &str = "ALTER TABLE applied ADD COLUMN recorded INTEGER;
+const ADD_TIMESTAMP_COLUMN: &str = "ALTER TABLE applied ADD COLUMN recorded INTEGER;
     CREATE INDEX applied_age ON applied (recorded) WHERE version < 9223372036854775807";
-const OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
+const EXPIRABLE_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
     WHERE version < 9223372036854775807";
 
-pub(super) struct Rows<'a>(pub(super) &'a Connection);
+pub(super) struct SqliteTables<'a>(pub(super) &'a Connection);
 
 /// Drops all expired operations, in transactions that are short enough for other writers to wait.
-pub(super) async fn purge_history(thread: &Thread) -> Result<u64, StoreError> {
-    const CHUNK: usize = 2000;
+pub(super) async fn purge_history(thread: &ConnectionThread) -> Result<u64, StoreError> {
+    const CHUNK_SIZE: usize = 2000;
     let mut total = 0;
     loop {
-        let (dated, dropped) = thread.transaction(|transaction| Rows(transaction).age(now(), CHUNK)).await?;
+        let (timestamped, dropped) = thread
+            .transaction(|transaction| SqliteTables(transaction).expire_operation_ids(now(), CHUNK_SIZE))
+            .await?;
         total += dropped as u64;
-        if dated.max(dropped) < CHUNK {
+        if timestamped.max(dropped) < CHUNK_SIZE {
             return Ok(total);
         }
         // Other processes poll for the write lock, at intervals of up to 100 ms.
@@ -36,8 +38,8 @@ pub(super) async fn purge_history(thread: &Thread) -> Result<u64, StoreError> {
     }
 }
 
-impl Rows<'_> {
-    pub(super) fn execute(&self, sql: &str, params: &[&dyn ToSql]) -> Result<(), Fault> {
+impl SqliteTables<'_> {
+    pub(super) fn execute(&self, sql: &str, params: &[&dyn ToSql]) -> Result<(), JobError> {
         self.0.prepare_cached(sql)?.execute(params)?;
         Ok(())
     }
@@ -47,7 +49,7 @@ impl Rows<'_> {
         sql: &str,
         params: &[&dyn ToSql],
         decode: fn(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Option<T>, Fault> {
+    ) -> Result<Option<T>, JobError> {
         Ok(self.0.prepare_cached(sql)?.query_row(params, decode).optional()?)
     }
 
@@ -56,29 +58,31 @@ impl Rows<'_> {
         sql: &str,
         params: &[&dyn ToSql],
         decode: fn(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Vec<T>, Fault> {
+    ) -> Result<Vec<T>, JobError> {
         Ok(self.0.prepare_cached(sql)?.query_map(params, decode)?.collect::<Result<_, _>>()?)
     }
 
     /// Adds a timestamp to up to `limit` operation IDs that earlier releases recorded without one, and drops
     /// up to `limit` expired IDs. Returns both counts.
-    fn age(&self, now: i64, limit: usize) -> Result<(usize, usize), Fault> {
+    fn expire_operation_ids(&self, now: i64, limit: usize) -> Result<(usize, usize), JobError> {
         if self.first("SELECT 1 FROM sqlite_schema WHERE name = 'applied_age'", &[], |_| Ok(()))?.is_none() {
-            self.0.execute_batch(ADD_TIMES)?;
+            self.0.execute_batch(ADD_TIMESTAMP_COLUMN)?;
         }
         let change = |action: &str, condition: &str, time: i64| {
-            let sql = format!("{action} WHERE (entry, version) IN ({OPERATIONS} AND {condition} LIMIT ?2)");
+            let sql = format!(
+                "{action} WHERE (entry, version) IN ({EXPIRABLE_OPERATIONS} AND {condition} LIMIT ?2)"
+            );
             self.0.prepare_cached(&sql)?.execute(params![time, i64::try_from(limit).unwrap_or(i64::MAX)])
         };
-        let dated = change("UPDATE applied SET recorded = ?1", "recorded IS NULL", now)?;
-        Ok((dated, change("DELETE FROM applied", "recorded <= ?1", history_horizon(now))?))
+        let timestamped = change("UPDATE applied SET recorded = ?1", "recorded IS NULL", now)?;
+        Ok((timestamped, change("DELETE FROM applied", "recorded <= ?1", history_cutoff(now))?))
     }
 
-    fn find(&self, key: &str) -> Result<Option<i64>, Fault> {
+    fn find(&self, key: &str) -> Result<Option<i64>, JobError> {
         self.first("SELECT id FROM entry WHERE key = ?1", &[&key], |row| row.get(0))
     }
 
-    fn find_or_create(&self, key: &str) -> Result<i64, Fault> {
+    fn find_or_create(&self, key: &str) -> Result<i64, JobError> {
         if let Some(id) = self.find(key)? {
             return Ok(id);
         }
@@ -87,52 +91,52 @@ impl Rows<'_> {
     }
 }
 
-impl Tables for Rows<'_> {
-    type Error = Fault;
+impl Tables for SqliteTables<'_> {
+    type Error = JobError;
     #[cfg(feature = "metrics")]
     const NAME: &'static str = "sqlite";
 
-    fn backend(&self) -> Result<Option<BackendId>, Fault> {
+    fn backend(&self) -> Result<Option<BackendId>, JobError> {
         let name = self.first("SELECT backend FROM store", &[], |row| row.get::<_, Option<String>>(0))?;
         Ok(name.flatten().map(BackendId::new))
     }
 
-    fn set_backend(&mut self, backend: &BackendId) -> Result<(), Fault> {
+    fn set_backend(&mut self, backend: &BackendId) -> Result<(), JobError> {
         self.execute("UPDATE store SET backend = ?1", &[&backend.as_str()])
     }
 
-    fn dimension(&self) -> Result<Option<usize>, Fault> {
+    fn dimension(&self) -> Result<Option<usize>, JobError> {
         self.first("SELECT length(embedding) / 4 FROM vector LIMIT 1", &[], |row| {
             row.get::<_, u16>(0).map(usize::from)
         })
     }
 
-    fn expired(&self, now: i64, limit: usize) -> Result<Vec<String>, Fault> {
+    fn expired(&self, now: i64, limit: usize) -> Result<Vec<String>, JobError> {
         let mut statement =
             self.0.prepare_cached("SELECT key FROM entry INDEXED BY entry_expiry WHERE expires <= ?1")?;
         Ok(statement.query_map([now], |row| row.get(0))?.take(limit).collect::<Result<_, _>>()?)
     }
 
-    fn head(&self, key: &str) -> Result<Head, Fault> {
+    fn metadata(&self, key: &str) -> Result<Metadata, JobError> {
         let sql = "SELECT version, created, updated, expires, ttl FROM entry WHERE key = ?1";
-        Ok(self.first(sql, &[&key], head)?.unwrap_or_default())
+        Ok(self.first(sql, &[&key], metadata)?.unwrap_or_default())
     }
 
-    fn look(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, Fault> {
+    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, JobError> {
         let sql = "SELECT version, created, updated, expires, ttl, value, id FROM entry WHERE key = ?1";
-        let row = self.first(sql, &[&key], |row| Ok((head(row)?, row.get(5)?, row.get(6)?)))?;
-        let Some((head, value, id)) = row else { return Ok(Read::Missing { version: 0 }) };
+        let row = self.first(sql, &[&key], |row| Ok((metadata(row)?, row.get(5)?, row.get(6)?)))?;
+        let Some((metadata, value, id)) = row else { return Ok(Read::Missing { version: 0 }) };
         let embeddings = if embeddings { read_embeddings(self, id)? } else { Vec::new() };
-        Ok(head.read(key, value, embeddings, now))
+        Ok(metadata.read(key, value, embeddings, now))
     }
 
     fn put(
         &mut self,
         key: &str,
-        head: Head,
+        metadata: Metadata,
         value: Option<Vec<u8>>,
         embeddings: Option<Vec<Vec<f32>>>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), JobError> {
         let id = self.find_or_create(key)?;
         self.execute(
             "UPDATE entry SET value = ?2, version = ?3, created = ?4, updated = ?5, expires = ?6, ttl = ?7
@@ -140,17 +144,17 @@ impl Tables for Rows<'_> {
             params![
                 id,
                 value,
-                head.version.cast_signed(),
-                head.created,
-                head.updated,
-                head.expires,
-                head.ttl
+                metadata.version.cast_signed(),
+                metadata.created,
+                metadata.updated,
+                metadata.expires,
+                metadata.ttl
             ],
         )?;
         embeddings.map_or(Ok(()), |embeddings| write_embeddings(self, id, &embeddings))
     }
 
-    fn forget(&mut self, key: &str) -> Result<(), Fault> {
+    fn forget(&mut self, key: &str) -> Result<(), JobError> {
         let Some(id) = self.find(key)? else { return Ok(()) };
         write_embeddings(self, id, &[])?;
         self.execute("DELETE FROM lock_mark WHERE entry = ?1", &[&id])?;
@@ -159,7 +163,7 @@ impl Tables for Rows<'_> {
         self.execute("DELETE FROM entry WHERE id = ?1", &[&id])
     }
 
-    fn marks(&self, key: &str) -> Result<Vec<Mark>, Fault> {
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, JobError> {
         let sql = "SELECT lock, token, stale FROM entry JOIN lock_mark m ON m.entry = id WHERE key = ?1";
         self.all(sql, &[&key], |row| {
             Ok(Mark {
@@ -170,7 +174,7 @@ impl Tables for Rows<'_> {
         })
     }
 
-    fn set_mark(&mut self, key: &str, mark: Mark) -> Result<(), Fault> {
+    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), JobError> {
         let id = self.find_or_create(key)?;
         self.execute(
             "REPLACE INTO lock_mark VALUES (?1, ?2, ?3, ?4)",
@@ -178,12 +182,12 @@ impl Tables for Rows<'_> {
         )
     }
 
-    fn reserved_until(&self, key: &str) -> Result<Option<i64>, Fault> {
+    fn reserved_until(&self, key: &str) -> Result<Option<i64>, JobError> {
         let sql = "SELECT until FROM entry JOIN reservation r ON r.entry = id WHERE key = ?1";
         self.first(sql, &[&key], |row| row.get(0))
     }
 
-    fn reserve(&mut self, key: &str, until: Option<i64>) -> Result<(), Fault> {
+    fn reserve(&mut self, key: &str, until: Option<i64>) -> Result<(), JobError> {
         let id = self.find_or_create(key)?;
         match until {
             Some(until) => self.execute("REPLACE INTO reservation VALUES (?1, ?2)", &[&id, &until]),
@@ -191,26 +195,26 @@ impl Tables for Rows<'_> {
         }
     }
 
-    fn applied(&self, key: &str, operation: Operation) -> Result<Option<(u64, Vec<u8>)>, Fault> {
+    fn find_operation(&self, key: &str, operation_id: Operation) -> Result<Option<(u64, Vec<u8>)>, JobError> {
         self.first(
             "SELECT a.version, receipt FROM entry JOIN applied a ON a.entry = id WHERE key = ?1 AND operation = ?2",
-            params![key, operation.0.to_be_bytes()],
+            params![key, operation_id.0.to_be_bytes()],
             |row| Ok((unsigned(row, 0)?, row.get(1)?)),
         )
     }
 
-    fn record(
+    fn record_operation(
         &mut self,
         key: &str,
-        operation: Operation,
+        operation_id: Operation,
         version: u64,
         receipt: Vec<u8>,
         now: i64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), JobError> {
         let (id, version) = (self.find_or_create(key)?, version.cast_signed());
         self.execute(
             "INSERT INTO applied (entry, version, operation, receipt, recorded) VALUES (?1, ?2, ?3, ?4, ?5)",
-            params![id, version, operation.0.to_be_bytes(), receipt, now],
+            params![id, version, operation_id.0.to_be_bytes(), receipt, now],
         )?;
         self.execute(
             "DELETE FROM applied WHERE entry = ?1 AND version <= ?2",
@@ -218,13 +222,13 @@ impl Tables for Rows<'_> {
         )
     }
 
-    fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, Fault> {
-        Ok(self.age(now, limit)?.1)
+    fn expire_history(&mut self, now: i64, limit: usize) -> Result<usize, JobError> {
+        Ok(self.expire_operation_ids(now, limit)?.1)
     }
 }
 
-fn head(row: &Row<'_>) -> rusqlite::Result<Head> {
-    Ok(Head {
+fn metadata(row: &Row<'_>) -> rusqlite::Result<Metadata> {
+    Ok(Metadata {
         version: unsigned(row, 0)?,
         created: row.get(1)?,
         updated: row.get(2)?,
@@ -240,7 +244,7 @@ pub(super) fn unsigned(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
 const _: () = assert!(MAX_EMBEDDINGS == 256, "row ids of the table `vector` depend on it");
 
 /// Replaces the embeddings of an entry.
-fn write_embeddings(rows: &Rows<'_>, entry: i64, embeddings: &[Vec<f32>]) -> Result<(), Fault> {
+fn write_embeddings(rows: &SqliteTables<'_>, entry: i64, embeddings: &[Vec<f32>]) -> Result<(), JobError> {
     rows.execute("DELETE FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255", &[&entry])?;
     for (id, embedding) in (entry * 256..).zip(embeddings) {
         rows.execute("INSERT INTO vector VALUES (?1, ?2)", params![id, encode_embedding(embedding)])?;
@@ -248,7 +252,7 @@ fn write_embeddings(rows: &Rows<'_>, entry: i64, embeddings: &[Vec<f32>]) -> Res
     Ok(())
 }
 
-fn read_embeddings(rows: &Rows<'_>, entry: i64) -> Result<Vec<Vec<f32>>, Fault> {
+fn read_embeddings(rows: &SqliteTables<'_>, entry: i64) -> Result<Vec<Vec<f32>>, JobError> {
     let sql = "SELECT embedding FROM vector WHERE id BETWEEN ?1 * 256 AND ?1 * 256 + 255 ORDER BY id";
     rows.all(sql, &[&entry], |row| {
         Ok(row.get_ref(0)?.as_blob()?.as_chunks().0.iter().copied().map(f32::from_ne_bytes).collect())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rusqlite::{Connection, Row, Transaction};
 
-use super::fault::{Fault, is_busy, why_not_opened};
+use super::fault::{JobError, is_busy, open_error};
 use super::thread::in_transaction;
 use super::{extension, removed};
 use crate::memory::key_range::upgrade_marker;
@@ -15,29 +15,32 @@ use crate::memory::{StoreError, StoreOptions, upgrade};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// "rdfn" in ASCII. In the file's header, it identifies a redfence store.
-const APPLICATION: i64 = 0x7264_666e;
+const APPLICATION_ID: i64 = 0x7264_666e;
 
 /// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty file.
-const STEPS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
+const MIGRATIONS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
 
-const KNOWN: i64 = STEPS.len() as i64;
+const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
-pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<Connection, Fault> {
+pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<Connection, JobError> {
     if matches!(path.try_exists(), Ok(false)) && !path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
-        options.permit_migration(store, 0)?;
+        options.check_migration_allowed(store, 0)?;
     }
-    let connection = Connection::open(path).map_err(|error| why_not_opened(path, store, error))?;
+    let connection = Connection::open(path).map_err(|error| open_error(path, store, error))?;
     // Several paths name an in-memory or temporary database, which would give each connection a separate
     // store.
     if !is_in_a_file(&connection)? {
-        return Err(no_file());
+        return Err(not_a_file_error());
     }
-    let mut connection = match prepared(connection, store, options) {
-        Err(Fault::Before(error)) => return Err(why_not_opened(path, store, error)),
+    let mut connection = match prepare(connection, store, options) {
+        Err(JobError::BeforeCommit(error)) => return Err(open_error(path, store, error)),
         prepared => prepared?,
     };
     if !options.existing_only {
-        upgrade::log_recorded(store, removed::record(&mut connection).map_err(|fault| fault.told(store)));
+        upgrade::log_removed_keys(
+            store,
+            removed::record(&mut connection).map_err(|fault| fault.into_store_error(store)),
+        );
     }
     Ok(connection)
 }
@@ -47,18 +50,18 @@ fn is_in_a_file(connection: &Connection) -> rusqlite::Result<bool> {
     connection.pragma_query_value(None, "database_list", named)
 }
 
-fn no_file() -> Fault {
+fn not_a_file_error() -> JobError {
     let problem = "this path opens a separate in-memory database for each handle: use \
                    SqliteStore::open_in_memory and clone it, or name a file";
     StoreError::Address { problem: problem.to_owned() }.into()
 }
 
 /// Opens an in-memory database that is private to the connection.
-pub(super) fn open_in_memory(store: &str) -> Result<Connection, Fault> {
-    prepared(Connection::open_in_memory()?, store, &StoreOptions::default())
+pub(super) fn open_in_memory(store: &str) -> Result<Connection, JobError> {
+    prepare(Connection::open_in_memory()?, store, &StoreOptions::default())
 }
 
-fn prepared(mut connection: Connection, store: &str, options: &StoreOptions) -> Result<Connection, Fault> {
+fn prepare(mut connection: Connection, store: &str, options: &StoreOptions) -> Result<Connection, JobError> {
     connection.busy_timeout(TIMEOUT)?;
     connection.set_prepared_statement_cache_capacity(64);
     // Otherwise SQLite prepares a statement again whenever the bounds of its range change.
@@ -71,7 +74,9 @@ fn prepared(mut connection: Connection, store: &str, options: &StoreOptions) -> 
     let (tries, pause) = (200, TIMEOUT / 200);
     for _ in 1..tries {
         match create_or_migrate(&mut connection, store, options) {
-            Err(Fault::Before(error) | Fault::Commit(error)) if is_busy(&error) => std::thread::sleep(pause),
+            Err(JobError::BeforeCommit(error) | JobError::Commit(error)) if is_busy(&error) => {
+                std::thread::sleep(pause)
+            }
             result => return result.map(|()| connection),
         }
     }
@@ -79,46 +84,50 @@ fn prepared(mut connection: Connection, store: &str, options: &StoreOptions) -> 
 }
 
 /// Writes nothing if the file is up to date, so that opening it does not wait for another writer.
-fn create_or_migrate(connection: &mut Connection, store: &str, options: &StoreOptions) -> Result<(), Fault> {
+fn create_or_migrate(
+    connection: &mut Connection,
+    store: &str,
+    options: &StoreOptions,
+) -> Result<(), JobError> {
     let found = version(&connection.transaction()?, store)?;
-    if found == KNOWN {
+    if found == SCHEMA_VERSION {
         // A copy made by VACUUM INTO has the schema but no write-ahead log.
-        let untouched = options.existing_only || connection.is_readonly("main")?;
-        return if untouched { Ok(()) } else { write_ahead(connection, store) };
+        let read_only = options.existing_only || connection.is_readonly("main")?;
+        return if read_only { Ok(()) } else { enable_wal(connection, store) };
     }
-    options.permit_migration(store, found)?;
-    write_ahead(connection, store)?;
+    options.check_migration_allowed(store, found)?;
+    enable_wal(connection, store)?;
     let found = in_transaction(connection, |transaction| {
         // Another connection may have migrated the file meanwhile.
         let found = version(transaction, store)?;
         migrate(transaction, found).map(|()| found)
     })?;
-    upgrade::log_migration(store, found, KNOWN);
+    upgrade::log_migration(store, found, SCHEMA_VERSION);
     Ok(())
 }
 
-fn migrate(transaction: &Transaction<'_>, found: i64) -> Result<(), Fault> {
+fn migrate(transaction: &Transaction<'_>, found: i64) -> Result<(), JobError> {
     let done = usize::try_from(found).unwrap_or(0);
-    for step in STEPS.iter().skip(done) {
+    for step in MIGRATIONS.iter().skip(done) {
         transaction.execute_batch(step)?;
     }
     if found == 1 {
         let sql = "INSERT OR IGNORE INTO entry (key, value, version) VALUES (?1, CAST('1' AS BLOB), 1)";
         transaction.execute(sql, [upgrade_marker()])?;
     }
-    transaction.pragma_update(None, "application_id", APPLICATION)?;
-    transaction.pragma_update(None, "user_version", KNOWN)?;
+    transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
+    transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
     Ok(())
 }
 
 /// Returns the schema version, or 0 for an empty file. Fails for another program's database. The transaction
 /// keeps the reads consistent while another connection creates the schema.
-fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, Fault> {
+fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, JobError> {
     let number = |name| transaction.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
     let (application, found) = (number("application_id")?, number("user_version")?);
-    if application == APPLICATION {
-        let newer = StoreError::Schema { store: store.to_owned(), found, known: KNOWN };
-        return if found > KNOWN { Err(newer.into()) } else { Ok(found) };
+    if application == APPLICATION_ID {
+        let newer = StoreError::Schema { store: store.to_owned(), found, known: SCHEMA_VERSION };
+        return if found > SCHEMA_VERSION { Err(newer.into()) } else { Ok(found) };
     }
     let tables =
         transaction.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get::<_, i64>(0))?;
@@ -130,17 +139,17 @@ fn version(transaction: &Transaction<'_>, store: &str) -> Result<i64, Fault> {
 
 /// Enables the write-ahead log, so that readers and a writer do not block each other. The setting is
 /// persistent.
-fn write_ahead(connection: &Connection, store: &str) -> Result<(), Fault> {
+fn enable_wal(connection: &Connection, store: &str) -> Result<(), JobError> {
     let mode =
         connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get::<_, String>(0))?;
     match mode.as_str() {
         "wal" => Ok(()),
         "memory" if !is_in_a_file(connection)? => Ok(()),
-        "memory" => Err(no_file()),
+        "memory" => Err(not_a_file_error()),
         _ => Err(refused(store, "cannot enable the write-ahead log; is the file on a network file system?")),
     }
 }
 
-fn refused(store: &str, why: &str) -> Fault {
+fn refused(store: &str, why: &str) -> JobError {
     StoreError::Refused { store: store.to_owned(), source: why.into() }.into()
 }

@@ -5,8 +5,8 @@
 
 use rusqlite::{Row, Statement, params};
 
-use super::fault::Fault;
-use super::rows::{Rows, encode_embedding, unsigned};
+use super::fault::JobError;
+use super::rows::{SqliteTables, encode_embedding, unsigned};
 use crate::memory::entry::now;
 use crate::memory::key_range::KeyRange;
 use crate::memory::search::{Matcher, Pager};
@@ -14,7 +14,7 @@ use crate::memory::tables::{Tables, check_dimension};
 use crate::memory::{Entry, Page, Query, Read};
 
 /// The entries in the key range `?1..?2` that have a value at time `?3`.
-const LIVE: &str = "entry e INDEXED BY entry_live
+const LIVE_ROWS: &str = "entry e INDEXED BY entry_live
     WHERE key >= ?1 AND key < ?2 AND value IS NOT NULL AND (expires IS NULL OR expires > ?3)";
 
 pub(super) const UNEMBEDDED: &str = "AND NOT EXISTS (SELECT 1 FROM vector v WHERE v.id = e.id * 256)";
@@ -27,17 +27,17 @@ struct Candidate {
     score: Option<f64>,
 }
 
-pub(super) fn keys(rows: &Rows<'_>, range: &KeyRange, limit: usize) -> Result<Vec<String>, Fault> {
-    let sql = format!("SELECT key FROM {LIVE} ORDER BY key LIMIT ?4");
-    rows.all(&sql, params![range.from, range.to, now(), integer(limit)], |row| row.get(0))
+pub(super) fn keys(rows: &SqliteTables<'_>, range: &KeyRange, limit: usize) -> Result<Vec<String>, JobError> {
+    let sql = format!("SELECT key FROM {LIVE_ROWS} ORDER BY key LIMIT ?4");
+    rows.all(&sql, params![range.from, range.to, now(), sql_count(limit)], |row| row.get(0))
 }
 
-pub(super) fn count(rows: &Rows<'_>, range: &KeyRange, condition: &str) -> Result<u64, Fault> {
-    let sql = format!("SELECT count(*) FROM {LIVE} {condition}");
+pub(super) fn count(rows: &SqliteTables<'_>, range: &KeyRange, condition: &str) -> Result<u64, JobError> {
+    let sql = format!("SELECT count(*) FROM {LIVE_ROWS} {condition}");
     Ok(rows.first(&sql, params![range.from, range.to, now()], |row| unsigned(row, 0))?.unwrap_or(0))
 }
 
-pub(super) fn search(rows: &Rows<'_>, query: &Query) -> Result<Page, Fault> {
+pub(super) fn search(rows: &SqliteTables<'_>, query: &Query) -> Result<Page, JobError> {
     let (matcher, now) = (query.matcher()?, now());
     let needed = query.offset.saturating_add(query.limit).saturating_add(1);
     let mut hits =
@@ -58,7 +58,7 @@ pub(super) fn search(rows: &Rows<'_>, query: &Query) -> Result<Page, Fault> {
     for hit in hits.iter().skip(query.offset) {
         if let Some(key) =
             rows.first("SELECT key FROM entry WHERE id = ?1", &[&hit.id], |row| row.get::<_, String>(0))?
-            && let Read::Value { value, .. } = rows.look(&key, query.embeddings, now)?
+            && let Read::Value { value, .. } = rows.read_entry(&key, query.embeddings, now)?
             && !pager.push(Entry { score: hit.score, ..value })
         {
             break;
@@ -69,15 +69,16 @@ pub(super) fn search(rows: &Rows<'_>, query: &Query) -> Result<Page, Fault> {
 
 /// At least the first `needed` matching entries, found in growing batches.
 fn candidates(
-    rows: &Rows<'_>,
+    rows: &SqliteTables<'_>,
     query: &Query,
     matcher: &Matcher,
     now: i64,
     needed: usize,
-) -> Result<Vec<Candidate>, Fault> {
+) -> Result<Vec<Candidate>, JobError> {
     let order = if query.newest_first && query.near.is_none() { "updated DESC, key" } else { "key" };
-    let (range, limit) = (query.range(), if matcher.is_empty() { integer(needed) } else { -1 });
-    let mut index = rows.0.prepare_cached(&format!("SELECT id FROM {LIVE} ORDER BY {order} LIMIT ?4"))?;
+    let (range, limit) = (query.range(), if matcher.is_empty() { sql_count(needed) } else { -1 });
+    let mut index =
+        rows.0.prepare_cached(&format!("SELECT id FROM {LIVE_ROWS} ORDER BY {order} LIMIT ?4"))?;
     let mut ids = index.query_map(params![range.from, range.to, now, limit], |row| row.get(0))?.enumerate();
     let (mut hits, mut size) = (Vec::new(), needed);
     loop {
@@ -88,7 +89,7 @@ fn candidates(
         if !matcher.is_empty() {
             let mut values =
                 rows.0.prepare_cached("SELECT id, key, value FROM entry WHERE id BETWEEN ?1 AND ?2")?;
-            visit(&mut values, &mut batch, &|candidate, row| {
+            for_each_row(&mut values, &mut batch, &|candidate, row| {
                 candidate.matches = matcher.matches(row.get_ref(1)?.as_str()?, row.get_ref(2)?.as_bytes()?);
                 Ok(())
             })?;
@@ -102,7 +103,7 @@ fn candidates(
     }
 }
 
-fn score(rows: &Rows<'_>, candidates: &mut [Candidate], near: &[f32]) -> Result<(), Fault> {
+fn score(rows: &SqliteTables<'_>, candidates: &mut [Candidate], near: &[f32]) -> Result<(), JobError> {
     check_dimension(rows, near.len())?;
     // The distance of a zero vector is NaN, which SQLite turns into null.
     let mut scores = rows.0.prepare_cached(
@@ -110,18 +111,18 @@ fn score(rows: &Rows<'_>, candidates: &mut [Candidate], near: &[f32]) -> Result<
          FROM vector WHERE id BETWEEN ?1 * 256 AND ?2 * 256 + 255",
     )?;
     scores.raw_bind_parameter(3, encode_embedding(near))?;
-    visit(&mut scores, candidates, &|candidate, row| {
+    for_each_row(&mut scores, candidates, &|candidate, row| {
         candidate.score = Some(row.get::<_, f64>(1)?.clamp(candidate.score.unwrap_or(-1.0), 1.0));
         Ok(())
     })
 }
 
 /// Runs `statement` for each run `?1..=?2` of consecutive ids. Its first column is the id.
-fn visit(
+fn for_each_row(
     statement: &mut Statement<'_>,
     candidates: &mut [Candidate],
     examine: &dyn Fn(&mut Candidate, &Row<'_>) -> rusqlite::Result<()>,
-) -> Result<(), Fault> {
+) -> Result<(), JobError> {
     candidates.sort_unstable_by_key(|candidate| candidate.id);
     for run in candidates.chunk_by_mut(|a, b| a.id + 1 == b.id) {
         let first = run[0].id;
@@ -135,6 +136,6 @@ fn visit(
     Ok(())
 }
 
-fn integer(count: usize) -> i64 {
+fn sql_count(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }

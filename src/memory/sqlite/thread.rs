@@ -10,8 +10,8 @@ use std::time::Duration;
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 use tokio::sync::oneshot;
 
-use super::fault::Fault;
-use super::files::Files;
+use super::fault::JobError;
+use super::files::OpenFiles;
 use crate::lock::clock::{Clock, SystemClock};
 use crate::memory::StoreError;
 
@@ -24,24 +24,24 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest busy timeout that SQLite accepts.
 const MAX_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
-type Job = Box<dyn FnOnce(&mut Connection, &Files) + Send>;
+type Job = Box<dyn FnOnce(&mut Connection, &OpenFiles) + Send>;
 
 /// A handle to the thread that owns a connection.
 #[derive(Clone, Debug)]
-pub(super) struct Thread {
+pub(super) struct ConnectionThread {
     jobs: mpsc::Sender<Job>,
     store: Arc<str>,
     pub(super) timeout: Duration,
     /// Declared after `jobs`, whose drop ends the thread.
-    _closing: Option<Arc<Closing>>,
+    _close_guard: Option<Arc<CloseGuard>>,
 }
 
 /// Waits on drop until the connection is closed. The last connection to a file moves the write-ahead
 /// log into it, which the end of the process would otherwise prevent.
 #[derive(Debug)]
-struct Closing(Mutex<mpsc::Receiver<()>>);
+struct CloseGuard(Mutex<mpsc::Receiver<()>>);
 
-impl Drop for Closing {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         if let Ok(closed) = self.0.get_mut() {
             let _ = closed.recv_timeout(CLOSE_TIMEOUT);
@@ -49,19 +49,19 @@ impl Drop for Closing {
     }
 }
 
-impl Thread {
+impl ConnectionThread {
     /// Spawns the thread, and runs `open` on it.
     pub(super) async fn start(
         store: Arc<str>,
         timeout: Option<Duration>,
-        open: impl FnOnce() -> Result<Connection, Fault> + Send + 'static,
+        open: impl FnOnce() -> Result<Connection, JobError> + Send + 'static,
     ) -> Result<Self, StoreError> {
         let (jobs, inbox) = mpsc::channel::<Job>();
         let (opened, open_done) = oneshot::channel();
         let (running, closed) = mpsc::channel();
         let work = move || match open() {
             Ok(mut connection) => {
-                let files = Files::of(&connection);
+                let files = OpenFiles::of(&connection);
                 let _ = opened.send(Ok(()));
                 inbox.iter().for_each(|job| job(&mut connection, &files));
                 drop(connection);
@@ -70,15 +70,15 @@ impl Thread {
             Err(fault) => drop(opened.send(Err(fault))),
         };
         let timeout = timeout.unwrap_or(TIMEOUT).min(MAX_TIMEOUT);
-        let thread = Self { jobs, store, timeout, _closing: None };
+        let thread = Self { jobs, store, timeout, _close_guard: None };
         std::thread::Builder::new()
             .name("redfence sqlite".into())
             .spawn(work)
             .map_err(|error| StoreError::Unavailable { store: thread.name(), source: error.into() })?;
         match open_done.await {
-            Ok(Ok(())) => Ok(Self { _closing: Some(Arc::new(Closing(closed.into()))), ..thread }),
-            Ok(Err(fault)) => Err(fault.told(&thread.store)),
-            Err(_) => Err(thread.gone()),
+            Ok(Ok(())) => Ok(Self { _close_guard: Some(Arc::new(CloseGuard(closed.into()))), ..thread }),
+            Ok(Err(fault)) => Err(fault.into_store_error(&thread.store)),
+            Err(_) => Err(thread.exited_error()),
         }
     }
 
@@ -86,26 +86,26 @@ impl Thread {
     /// it starts.
     pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Connection) -> Result<T, Fault> + Send + 'static,
+        work: impl FnOnce(&mut Connection) -> Result<T, JobError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (answer, done) = oneshot::channel();
+        let (reply, output) = oneshot::channel();
         let store = Arc::clone(&self.store);
         let clock = SystemClock::default();
         let deadline = clock.now() + self.timeout;
-        let job = move |connection: &mut Connection, files: &Files| {
-            if !answer.is_closed() {
-                let run = || -> Result<T, Fault> {
+        let job = move |connection: &mut Connection, files: &OpenFiles| {
+            if !reply.is_closed() {
+                let run = || -> Result<T, JobError> {
                     files.verify(&store)?;
                     // A job whose timeout has passed in the queue still succeeds if the file is not locked.
                     connection.busy_timeout(deadline.since(clock.now()))?;
                     work(connection)
                 };
-                let _ = answer.send(run());
+                let _ = reply.send(run());
             }
         };
-        self.jobs.send(Box::new(job)).map_err(|_| self.gone())?;
-        match done.await {
-            Ok(result) => result.map_err(|fault| fault.told(&self.store)),
+        self.jobs.send(Box::new(job)).map_err(|_| self.exited_error())?;
+        match output.await {
+            Ok(result) => result.map_err(|fault| fault.into_store_error(&self.store)),
             Err(error) => Err(StoreError::Unknown { store: self.name(), source: error.into() }),
         }
     }
@@ -114,7 +114,7 @@ impl Thread {
     /// another connection wrote between its first read and its first write.
     pub(super) async fn transaction<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Transaction<'_>) -> Result<T, Fault> + Send + 'static,
+        work: impl FnOnce(&Transaction<'_>) -> Result<T, JobError> + Send + 'static,
     ) -> Result<T, StoreError> {
         self.run(|connection| in_transaction(connection, work)).await
     }
@@ -127,7 +127,7 @@ impl Thread {
         self.store.to_string()
     }
 
-    fn gone(&self) -> StoreError {
+    fn exited_error(&self) -> StoreError {
         // The thread is never restarted, so retrying cannot help.
         StoreError::Refused {
             store: self.name(),
@@ -139,10 +139,10 @@ impl Thread {
 /// Commits if `work` succeeds, and rolls back otherwise.
 pub(super) fn in_transaction<T>(
     connection: &mut Connection,
-    work: impl FnOnce(&Transaction<'_>) -> Result<T, Fault>,
-) -> Result<T, Fault> {
+    work: impl FnOnce(&Transaction<'_>) -> Result<T, JobError>,
+) -> Result<T, JobError> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let done = work(&transaction)?;
-    transaction.commit().map_err(Fault::Commit)?;
-    Ok(done)
+    let output = work(&transaction)?;
+    transaction.commit().map_err(JobError::Commit)?;
+    Ok(output)
 }

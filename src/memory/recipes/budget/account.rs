@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::json::{FormError, Format, parsed};
+use super::super::json::{FormError, FormatVersion, from_json};
 
 /// The state of a budget: its limit, its spending and its open reservations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -17,9 +17,10 @@ pub struct Account {
     pub spent: u64,
     reserved: BTreeMap<String, Held>,
     #[serde(default, skip_serializing)]
-    format: Format,
+    format: FormatVersion,
 }
 
+/// An open reservation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Held {
     amount: u64,
@@ -29,12 +30,12 @@ struct Held {
 impl Account {
     /// Parses the value at `key`.
     pub(super) fn parse(key: &str, value: Option<&[u8]>) -> Result<Option<Self>, FormError> {
-        value.map(parsed).transpose().map_err(|error| error.of_budget(key))
+        value.map(from_json).transpose().map_err(|error| error.of_budget(key))
     }
 
     /// The sum of the open reservations.
     pub fn reserved(&self) -> u64 {
-        self.reserved.values().map(|held| held.amount).fold(0, u64::saturating_add)
+        self.reserved.values().map(|reservation| reservation.amount).fold(0, u64::saturating_add)
     }
 
     /// The amount that can still be reserved.
@@ -77,7 +78,7 @@ pub(super) enum Request {
     SettleAbandoned(Duration),
 }
 
-pub(super) struct Call {
+pub(super) struct BudgetCall {
     pub(super) request: Request,
     /// Becomes the ID of a new reservation.
     pub(super) id: String,
@@ -94,6 +95,7 @@ pub(super) enum Outcome {
     NotOpen,
 }
 
+/// The result of a successful call.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Done {
     pub(super) id: String,
@@ -107,10 +109,10 @@ impl Outcome {
     }
 }
 
-impl Call {
+impl BudgetCall {
     pub(super) fn apply(&self, account: &mut Option<Account>) -> Outcome {
         if let (None, &Request::Open(limit)) = (&account, &self.request) {
-            *account = Some(Account { limit, spent: 0, reserved: BTreeMap::new(), format: Format });
+            *account = Some(Account { limit, spent: 0, reserved: BTreeMap::new(), format: FormatVersion });
         }
         let Some(account) = account else { return Outcome::NotOpen };
         let mut abandoned = 0;
@@ -124,10 +126,10 @@ impl Call {
                 account.reserved.insert(self.id.clone(), Held { amount, since_unix_ms: self.unix_ms });
             }
             Request::Settle { ref id, actual } => {
-                let Some(held) = account.reserved.remove(id) else { return Outcome::Settled };
-                account.spent = account.spent.saturating_add(actual.min(held.amount));
-                if actual > held.amount {
-                    return Outcome::AboveReservation { actual, reserved: held.amount };
+                let Some(reservation) = account.reserved.remove(id) else { return Outcome::Settled };
+                account.spent = account.spent.saturating_add(actual.min(reservation.amount));
+                if actual > reservation.amount {
+                    return Outcome::AboveReservation { actual, reserved: reservation.amount };
                 }
             }
             Request::SettleInFull { ref id, actual } => {
@@ -138,8 +140,9 @@ impl Call {
             }
             Request::SettleAbandoned(age) => {
                 let before = account.reserved();
-                let age_of = |held: &Held| u128::from(self.unix_ms.saturating_sub(held.since_unix_ms));
-                account.reserved.retain(|_, held| age_of(held) < age.as_millis());
+                let age_of =
+                    |reservation: &Held| u128::from(self.unix_ms.saturating_sub(reservation.since_unix_ms));
+                account.reserved.retain(|_, reservation| age_of(reservation) < age.as_millis());
                 abandoned = before - account.reserved();
                 account.spent = account.spent.saturating_add(abandoned);
             }

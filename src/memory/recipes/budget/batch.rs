@@ -8,31 +8,32 @@ use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-use super::super::json::written;
+use super::super::json::to_json;
 use super::super::receipt::Receipt;
 use super::super::transaction;
 use super::super::write::Write;
-use super::account::{Account, Call, Outcome};
+use super::account::{Account, BudgetCall, Outcome};
 use super::error::BudgetError;
-use super::pending::Waiter;
+use super::pending::PendingCall;
 use crate::memory::fault::in_full;
 use crate::memory::{SharedMemory, StoreError, UpdateError};
 
 pub(super) async fn submit(
     memory: &SharedMemory,
     key: &str,
-    call: Call,
+    call: BudgetCall,
     receipt: Option<Receipt>,
 ) -> Result<Outcome, BudgetError> {
     let span = crate::spans::update(memory.store().name(), key, transaction::STRATEGY);
-    let (reply, answer) = oneshot::channel();
-    let waiter = Waiter { call, receipt, arrived: memory.clock.now(), reply };
-    let driver = memory.recipes.batches.join(key, waiter, || drive(memory.clone(), key.to_owned()).boxed());
-    let answer = match select(answer, driver).instrument(span.clone()).await {
-        Either::Left((answer, _)) => answer,
-        Either::Right(((), answer)) => answer.await,
+    let (reply, received) = oneshot::channel();
+    let pending = PendingCall { call, receipt, arrived_at: memory.clock.now(), reply };
+    let driver =
+        memory.recipes.budget_calls.join(key, pending, || drive(memory.clone(), key.to_owned()).boxed());
+    let received = match select(received, driver).instrument(span.clone()).await {
+        Either::Left((received, _)) => received,
+        Either::Right(((), received)) => received.await,
     };
-    let result = answer.expect("the driver answers every caller that keeps it alive");
+    let result = received.expect("the driver answers every caller that keeps it alive");
     match &result {
         Err(BudgetError::Memory(error)) => transaction::report(memory, &span, key, Some(error)),
         Ok(outcome) if outcome.is_change() => transaction::report(memory, &span, key, None),
@@ -42,19 +43,19 @@ pub(super) async fn submit(
 }
 
 async fn drive(memory: SharedMemory, key: String) {
-    let batches = &memory.recipes.batches;
+    let budget_calls = &memory.recipes.budget_calls;
     loop {
-        let mut batch = batches.take(&key);
+        let mut batch = budget_calls.take(&key);
         if let Err(error) = commit(&memory, &key, &mut batch).await
             && let Some(last) = batch.pop()
         {
-            batches.fail_overdue(&key, &**memory.store(), &*memory.clock, &error);
-            for waiter in batch {
-                let _ = waiter.reply.send(Err(duplicate(&error)));
+            budget_calls.fail_overdue(&key, &**memory.store(), &*memory.clock, &error);
+            for pending in batch {
+                let _ = pending.reply.send(Err(duplicate(&error)));
             }
             let _ = last.reply.send(Err(error));
         }
-        if batches.close_if_idle(&key) {
+        if budget_calls.close_if_idle(&key) {
             return;
         }
         // Lets the caller that is polling the driver return with its result.
@@ -63,30 +64,31 @@ async fn drive(memory: SharedMemory, key: String) {
 }
 
 /// Commits a batch, and removes each call once it has its result. An error applies to all that remain.
-async fn commit(memory: &SharedMemory, key: &str, batch: &mut Vec<Waiter>) -> Result<(), BudgetError> {
+async fn commit(memory: &SharedMemory, key: &str, batch: &mut Vec<PendingCall>) -> Result<(), BudgetError> {
     let mut conflicts = 0;
     while !batch.is_empty() {
         let (value, version) = transaction::read(memory, key).await.map_err(BudgetError::memory)?;
         let mut account = Account::parse(key, value.as_deref())?;
-        let outcomes: Vec<_> = batch.iter().map(|waiter| waiter.call.apply(&mut account)).collect();
+        let outcomes: Vec<_> = batch.iter().map(|pending| pending.call.apply(&mut account)).collect();
         let mut writes = Vec::new();
-        for (waiter, outcome) in batch.iter().zip(&outcomes) {
-            if let Some(receipt) = &waiter.receipt {
+        for (pending, outcome) in batch.iter().zip(&outcomes) {
+            if let Some(receipt) = &pending.receipt {
                 writes.push(receipt.record(outcome, &[])?);
             }
         }
         if outcomes.iter().any(Outcome::is_change) {
-            writes.push(Write::set(key.to_owned(), written(&account)?).expecting(version));
+            writes.push(Write::set(key.to_owned(), to_json(&account)?).expecting(version));
         }
         let Some(conflict) = transaction::commit(memory, &writes).await.map_err(BudgetError::memory)? else {
-            for (waiter, outcome) in batch.drain(..).zip(outcomes) {
-                let _ = waiter.reply.send(Ok(outcome));
+            for (pending, outcome) in batch.drain(..).zip(outcomes) {
+                let _ = pending.reply.send(Ok(outcome));
             }
             break;
         };
-        let is_repeat = |waiter: &Waiter| waiter.receipt.as_ref().is_some_and(|own| own.key == conflict.key);
+        let is_repeat =
+            |pending: &PendingCall| pending.receipt.as_ref().is_some_and(|own| own.key == conflict.key);
         match batch.iter().position(is_repeat).map(|index| batch.remove(index)) {
-            Some(Waiter { receipt: Some(receipt), reply, .. }) => {
+            Some(PendingCall { receipt: Some(receipt), reply, .. }) => {
                 let _ = reply.send(replay(&receipt, &conflict.value.unwrap_or_default()));
             }
             _ => transaction::after_conflict(memory, &mut conflicts).await.map_err(BudgetError::memory)?,
@@ -107,16 +109,16 @@ fn duplicate(error: &BudgetError) -> BudgetError {
         _ => unreachable!("a refusal applies to one call"),
     };
     BudgetError::memory(match *error {
-        UpdateError::Unknown { operation, ref source } => {
-            UpdateError::Unknown { operation, source: duplicate_cause(source) }
+        UpdateError::Unknown { operation: operation_id, ref source } => {
+            UpdateError::Unknown { operation: operation_id, source: clone_store_error(source) }
         }
-        UpdateError::Store(ref error) => UpdateError::Store(duplicate_cause(error)),
+        UpdateError::Store(ref error) => UpdateError::Store(clone_store_error(error)),
         UpdateError::Conflicts { attempts } => UpdateError::Conflicts { attempts },
         _ => unreachable!("a batch takes no lock"),
     })
 }
 
-fn duplicate_cause(error: &StoreError) -> StoreError {
+fn clone_store_error(error: &StoreError) -> StoreError {
     let source = in_full(std::error::Error::source(error).unwrap_or(error)).into();
     match error {
         StoreError::Unknown { store, .. } => StoreError::Unknown { store: store.clone(), source },

@@ -16,15 +16,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::json::{FormError, written};
+use super::json::{FormError, to_json};
 use super::receipt::Receipt;
 use super::transaction;
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, checked_key, is_reserved};
 pub use account::{Account, Totals};
-use account::{Call, Done, Outcome, Request};
+use account::{BudgetCall, Done, Outcome, Request};
 pub use error::BudgetError;
 pub use names::budget_names;
-pub(super) use pending::Batches;
+pub(super) use pending::PendingCalls;
 
 /// A budget of tokens, requests or money in a shared memory. Amounts are whole units of the user's
 /// choice. Concurrent calls through clones of one [`SharedMemory`] share a write.
@@ -197,7 +197,7 @@ impl Budget {
         Box::pin(async move {
             self.check_key().map_err(BudgetError::memory)?;
             let id = format!("{:032x}", self.memory.new_operation().0);
-            let call = Call { request, id, unix_ms: self.memory.unix_millis() };
+            let call = BudgetCall { request, id, unix_ms: self.memory.unix_millis() };
             let outcome = match (&self.idempotency_key, self.strategy) {
                 (Some(key), _) => {
                     transaction::require_receipts(&self.memory).map_err(BudgetError::memory)?;
@@ -222,12 +222,12 @@ impl Budget {
     }
 
     /// Runs a call under a strategy that may take the lock.
-    async fn update(&self, call: &Call) -> Result<Outcome, BudgetError> {
+    async fn update(&self, call: &BudgetCall) -> Result<Outcome, BudgetError> {
         let mut outcome = Outcome::NotOpen;
         let mut edit = |value: Option<Vec<u8>>| -> Result<Edit, BudgetError> {
             let mut account = Account::parse(&self.key, value.as_deref())?;
             outcome = call.apply(&mut account);
-            Ok(if outcome.is_change() { Edit::Set(written(&account)?) } else { Edit::Keep })
+            Ok(if outcome.is_change() { Edit::Set(to_json(&account)?) } else { Edit::Keep })
         };
         self.memory.update(&self.key, self.strategy, |value| std::future::ready(edit(value))).await?;
         Ok(outcome)
@@ -244,18 +244,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_spenders_never_exceed_it_and_all_is_accounted_for() {
+    async fn concurrent_spenders_never_exceed_the_limit_and_all_spending_is_recorded() {
         let budget = budget();
         budget.open(1_000).await.unwrap();
         let mut spenders = tokio::task::JoinSet::new();
         for seed in 0..8 {
-            let (budget, mut dice) = (budget.clone(), fastrand::Rng::with_seed(seed));
+            let (budget, mut rng) = (budget.clone(), fastrand::Rng::with_seed(seed));
             spenders.spawn(async move {
                 let mut spent = 0;
                 for _ in 0..40 {
-                    let Ok(reservation) = budget.reserve(dice.u64(1..30)).await else { continue };
+                    let Ok(reservation) = budget.reserve(rng.u64(1..30)).await else { continue };
                     tokio::task::yield_now().await;
-                    let actual = dice.u64(0..=reservation.amount());
+                    let actual = rng.u64(0..=reservation.amount());
                     budget.settle(&reservation, actual).await.unwrap();
                     spent += actual;
                     assert!(budget.account().await.unwrap().spent <= 1_000);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_dead_have_reserved_counts_as_spent() {
+    async fn abandoned_reservations_count_as_spent() {
         let budget = budget();
         budget.open(10).await.unwrap();
         let slow = budget.reserve(4).await.unwrap();
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bad_ground_is_told_and_left_alone() {
+    async fn a_missing_or_malformed_budget_is_reported_and_left_unchanged() {
         let budget = budget();
         assert!(matches!(budget.reserve(1).await, Err(BudgetError::NotOpen)));
         let text = b"not a budget";

@@ -1,6 +1,6 @@
 //! Finds budgets, which are stored as ordinary values.
 
-use super::super::transaction::query;
+use super::super::transaction::with_retries;
 use super::account::Account;
 use crate::memory::{Filter, Query, SharedMemory, StoreError};
 
@@ -12,7 +12,7 @@ pub async fn budget_names(memory: &SharedMemory) -> Result<Vec<String>, StoreErr
     let filter = Filter::default().and(&["limit"], "$gte", 0.into())?.and(&["spent"], "$gte", 0.into())?;
     let (mut search, mut names) = (Query::prefix("").filter(filter).limit(1000), Vec::new());
     loop {
-        let page = query(memory, || memory.store().search(&search)).await?;
+        let page = with_retries(memory, || memory.store().search(&search)).await?;
         search.after = page.entries.last().map(|entry| entry.key.clone());
         let budgets =
             page.entries.into_iter().filter(|entry| Account::parse(&entry.key, Some(&entry.value)).is_ok());

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, Shared, WeakShared};
 use tokio::sync::oneshot;
 
 use super::super::receipt::Receipt;
-use super::account::{Call, Outcome};
+use super::account::{BudgetCall, Outcome};
 use super::error::BudgetError;
 use crate::lock::clock::Clock;
 use crate::memory::fault::in_full;
@@ -18,35 +18,40 @@ use crate::proto::Timestamp;
 /// The maximum number of calls in one transaction.
 const MAX_BATCH: usize = 128;
 
-type Driver = BoxFuture<'static, ()>;
+type CommitFuture = BoxFuture<'static, ()>;
 
 /// The waiting calls of each busy budget.
 #[derive(Default)]
-pub(in super::super) struct Batches(Mutex<HashMap<String, Queue>>);
+pub(in super::super) struct PendingCalls(Mutex<HashMap<String, CallQueue>>);
 
 #[derive(Default)]
-struct Queue {
-    waiters: VecDeque<Waiter>,
-    driver: Option<WeakShared<Driver>>,
+struct CallQueue {
+    calls: VecDeque<PendingCall>,
+    driver: Option<WeakShared<CommitFuture>>,
 }
 
-pub(super) struct Waiter {
-    pub(super) call: Call,
+pub(super) struct PendingCall {
+    pub(super) call: BudgetCall,
     pub(super) receipt: Option<Receipt>,
-    pub(super) arrived: Timestamp,
+    pub(super) arrived_at: Timestamp,
     pub(super) reply: oneshot::Sender<Result<Outcome, BudgetError>>,
 }
 
-impl Batches {
+impl PendingCalls {
     /// Queues a call, and returns the future that commits the budget's calls. `start` creates it if needed.
-    pub(super) fn join(&self, key: &str, waiter: Waiter, start: impl FnOnce() -> Driver) -> Shared<Driver> {
+    pub(super) fn join(
+        &self,
+        key: &str,
+        pending: PendingCall,
+        start: impl FnOnce() -> CommitFuture,
+    ) -> Shared<CommitFuture> {
         let mut queues = self.queues();
         if queues.len() == queues.capacity() {
             // Before the map grows, drop the queues whose callers were all cancelled.
             queues.retain(|_, queue| queue.driver().is_some());
         }
         let queue = queues.entry(key.to_owned()).or_default();
-        queue.waiters.push_back(waiter);
+        queue.calls.push_back(pending);
         queue.driver().unwrap_or_else(|| {
             let driver = start().shared();
             queue.driver = driver.downgrade();
@@ -55,15 +60,15 @@ impl Batches {
     }
 
     /// Takes the next batch. A repeated idempotency key waits for the batch after it.
-    pub(super) fn take(&self, key: &str) -> Vec<Waiter> {
+    pub(super) fn take(&self, key: &str) -> Vec<PendingCall> {
         let mut queues = self.queues();
-        let Some(Queue { waiters, .. }) = queues.get_mut(key) else { return Vec::new() };
-        waiters.retain(|waiter| !waiter.reply.is_closed());
+        let Some(CallQueue { calls, .. }) = queues.get_mut(key) else { return Vec::new() };
+        calls.retain(|pending| !pending.reply.is_closed());
         let mut keys = HashSet::new();
-        let receipts = waiters.iter().take(MAX_BATCH).map(|waiter| waiter.receipt.as_ref());
+        let receipts = calls.iter().take(MAX_BATCH).map(|pending| pending.receipt.as_ref());
         let size =
             receipts.take_while(|receipt| receipt.is_none_or(|receipt| keys.insert(&receipt.key))).count();
-        waiters.drain(..size).collect()
+        calls.drain(..size).collect()
     }
 
     /// After a batch failed to reach the store, also fails the calls that have queued for half of the store's
@@ -75,32 +80,32 @@ impl Batches {
         };
         let (now, limit) = (clock.now(), store.request_timeout() / 2);
         let mut queues = self.queues();
-        let Some(Queue { waiters, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
+        let Some(CallQueue { calls, .. }) = queues.get_mut(key).filter(|_| cause.is_retryable()) else {
             return;
         };
-        let overdue = waiters.iter().take_while(|waiter| now.since(waiter.arrived) >= limit).count();
-        for waiter in waiters.drain(..overdue) {
+        let overdue = calls.iter().take_while(|pending| now.since(pending.arrived_at) >= limit).count();
+        for pending in calls.drain(..overdue) {
             let (store, source) = (store.name().to_owned(), in_full(cause).into());
-            let _ = waiter.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
+            let _ = pending.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
         }
     }
 
     pub(super) fn close_if_idle(&self, key: &str) -> bool {
         let mut queues = self.queues();
-        let idle = queues.get(key).is_none_or(|queue| queue.waiters.is_empty());
+        let idle = queues.get(key).is_none_or(|queue| queue.calls.is_empty());
         if idle {
             queues.remove(key);
         }
         idle
     }
 
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Queue>> {
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, CallQueue>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Queue {
-    fn driver(&self) -> Option<Shared<Driver>> {
+impl CallQueue {
+    fn driver(&self) -> Option<Shared<CommitFuture>> {
         self.driver.as_ref()?.upgrade()
     }
 }

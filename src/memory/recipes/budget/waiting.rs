@@ -27,25 +27,27 @@ impl Budget {
         timeout: Duration,
         stop: &CancellationToken,
     ) -> Result<Reservation, BudgetError> {
-        let (clock, begun) = (&self.memory.clock, self.memory.clock.now());
+        let (clock, started) = (&self.memory.clock, self.memory.clock.now());
         loop {
-            let left = timeout.saturating_sub(clock.now().since(begun));
-            let is_last = left.is_zero() || stop.is_cancelled();
+            let remaining = timeout.saturating_sub(clock.now().since(started));
+            let is_last = remaining.is_zero() || stop.is_cancelled();
             if is_last || !self.must_wait(amount).await? {
                 match self.reserve(amount).await {
                     Err(BudgetError::Exceeded { .. }) if !is_last && self.idempotency_key.is_none() => {}
                     result => return result,
                 }
             }
-            clock.sleep(left.min(POLL_INTERVAL)).await;
+            clock.sleep(remaining.min(POLL_INTERVAL)).await;
         }
     }
 
     /// Whether too little is available. A repeated idempotent call never waits, because its result is stored.
     /// Errors in reading the account are left for `reserve` to report.
     async fn must_wait(&self, amount: u64) -> Result<bool, BudgetError> {
-        let is_short = self.account().await.is_ok_and(|account| account.available() < amount);
-        let Some(key) = self.idempotency_key.as_ref().filter(|_| is_short) else { return Ok(is_short) };
+        let is_insufficient = self.account().await.is_ok_and(|account| account.available() < amount);
+        let Some(key) = self.idempotency_key.as_ref().filter(|_| is_insufficient) else {
+            return Ok(is_insufficient);
+        };
         let receipt = self.receipt(key, &Request::Reserve(amount))?;
         Ok(transaction::read(&self.memory, &receipt.key).await.map_err(BudgetError::memory)?.0.is_none())
     }

@@ -38,7 +38,7 @@ impl TaskQueue {
     /// The store needs [transactions](Capabilities::transactions). Complete the task through this queue,
     /// not through one on the returned memory.
     pub fn fenced(&self, claim: &Claim) -> SharedMemory {
-        self.memory.with_store(Arc::new(Fenced {
+        self.memory.with_store(Arc::new(ClaimFencedStore {
             store: Arc::clone(self.memory.store()),
             record: self.record_key(&claim.task),
             task: claim.task.clone(),
@@ -49,7 +49,7 @@ impl TaskQueue {
 }
 
 #[derive(Debug)]
-struct Fenced {
+struct ClaimFencedStore {
     store: Arc<dyn Store>,
     /// The key of the task's record.
     record: String,
@@ -59,7 +59,7 @@ struct Fenced {
     version: AtomicU64,
 }
 
-impl Fenced {
+impl ClaimFencedStore {
     /// Remembers this version of the record if it shows the claim, and fails otherwise.
     fn accept(&self, record: Option<&[u8]>, version: u64) -> Result<(), StoreError> {
         let record = record
@@ -82,8 +82,8 @@ impl Fenced {
 }
 
 #[async_trait]
-impl Store for Fenced {
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
+impl Store for ClaimFencedStore {
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         if !self.capabilities().transactions {
             return Err(unsupported(self.name(), "a write under a claim needs a store with transactions"));
         }
@@ -91,7 +91,7 @@ impl Store for Fenced {
         let mut all = [&[Put::check(checked_key(&self.record)?)], puts].concat();
         loop {
             all[0].expected = Some(self.version.load(Ordering::Relaxed));
-            return Ok(match self.store.commit(&all, operation).await? {
+            return Ok(match self.store.commit(&all, operation_id).await? {
                 Committed::Conflict { index: 0, version, value } => {
                     self.accept(value.as_deref(), version)?;
                     continue;
@@ -151,8 +151,8 @@ impl Store for Fenced {
         self.store.keys(prefix, after, limit).await
     }
 
-    async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        self.store.search(query).await
+    async fn search(&self, with_retries: &Query) -> Result<Page, StoreError> {
+        self.store.search(with_retries).await
     }
 
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {

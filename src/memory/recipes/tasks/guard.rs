@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::record::Step;
+use super::record::ClaimAction;
 use super::renewal::Renewal;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::Lease;
@@ -20,8 +20,9 @@ use crate::proto::{Drift, Timestamp, Ttl};
 /// the claim is lost or a later guard [holds](TaskQueue::hold) it.
 ///
 /// The guard dereferences to a [`Lease`], which reports the loss of the claim. The reason is
-/// [`QuorumGone`](LostReason::QuorumGone) if the store says that the claim is no longer the latest. The lease's
-/// token is the claim's number. It has no [`fence`](Lease::fence); write through [`memory`](Self::memory).
+/// [`QuorumGone`](LostReason::QuorumGone) if the store says that the claim is no longer the latest. The
+/// lease's token is the claim's number. It has no [`fence`](Lease::fence); write through
+/// [`memory`](Self::memory).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -68,14 +69,14 @@ impl TaskQueue {
     /// [`TaskError::Memory`] if the store fails, or if `ttl` is not between 4 ms and 24 days.
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
     pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
-        let (ttl, asked) = (checked_ttl(ttl)?, self.memory.clock.now());
+        let (ttl, sent_at) = (checked_ttl(ttl)?, self.memory.clock.now());
         let Some((claim, waited)) = self.claim_timed(holder, ttl.as_duration()).await? else {
             return Ok(None);
         };
         match self.idempotency_key {
             // The claim may be the recorded result of a much earlier call.
             Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
-            None => self.without_key().guard(claim, None, ttl, asked + waited).await.map(Some),
+            None => self.without_idempotency_key().guard(claim, None, ttl, sent_at + waited).await.map(Some),
         }
     }
 
@@ -85,13 +86,14 @@ impl TaskQueue {
     /// # Errors
     /// As [`acquire`](Self::acquire).
     pub async fn hold(&self, claim: Claim, ttl: Duration) -> Result<ClaimGuard, TaskError> {
-        let (queue, ttl, asked) = (self.without_key(), checked_ttl(ttl)?, self.memory.clock.now());
+        let (queue, ttl, sent_at) =
+            (self.without_idempotency_key(), checked_ttl(ttl)?, self.memory.clock.now());
         let id = self.memory.new_operation().0 as u64;
-        queue.under(&claim, Step::Resume { lease: ttl.as_duration(), guard: id }).await?;
-        queue.guard(claim, Some(id), ttl, asked).await
+        queue.apply_action(&claim, ClaimAction::Resume { lease: ttl.as_duration(), guard: id }).await?;
+        queue.guard(claim, Some(id), ttl, sent_at).await
     }
 
-    fn without_key(&self) -> Self {
+    fn without_idempotency_key(&self) -> Self {
         Self { idempotency_key: None, ..self.clone() }
     }
 
@@ -100,9 +102,9 @@ impl TaskQueue {
         claim: Claim,
         id: Option<u64>,
         ttl: Ttl,
-        asked: Timestamp,
+        sent_at: Timestamp,
     ) -> Result<ClaimGuard, TaskError> {
-        let (lease, renewal) = Renewal::start(self.clone(), &claim, id, ttl, asked).await?;
+        let (lease, renewal) = Renewal::start(self.clone(), &claim, id, ttl, sent_at).await?;
         Ok(ClaimGuard { memory: self.fenced(&claim), queue: self, claim, lease, id, renewal: Some(renewal) })
     }
 }
@@ -153,8 +155,8 @@ impl ClaimGuard {
         self.queue.complete(&self.claim).await
     }
 
-    /// Writes the results and completes the task in one transaction. This also succeeds after a loss, if no other
-    /// worker has claimed the task since.
+    /// Writes the results and completes the task in one transaction. This also succeeds after a loss, if no
+    /// other worker has claimed the task since.
     ///
     /// # Errors
     /// As [`TaskQueue::complete_with`]. The claim is still renewed, so the call can be repeated.
@@ -189,7 +191,7 @@ impl ClaimGuard {
     /// [`complete`](Self::complete).
     pub async fn abandon(mut self) -> Result<(), TaskError> {
         self.stop();
-        self.queue.under(&self.claim, Step::Abandon { guard: self.id }).await
+        self.queue.apply_action(&self.claim, ClaimAction::Abandon { guard: self.id }).await
     }
 
     /// Stops the renewal and returns the claim, which lasts until its TTL ends. The lease counts as released.

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::json::{FormError, framed, unframed};
-use super::super::transaction::{has_transactions, query, read};
+use super::super::json::{FormError, decode_with_payload, encode_with_payload};
+use super::super::transaction::{has_transactions, read, with_retries};
 use super::super::write::Write;
 use super::record::{Index, Record, Timing, micros};
 use super::{DeadTask, DeadTasks, TaskCounts, TaskError, TaskQueue};
@@ -22,28 +22,36 @@ const GRACE_MICROS: u64 = 60_000_000;
 
 const COUNT_PAGE: usize = 1000;
 
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub(super) id: String,
     pub(super) task: String,
     pub(super) time: u64,
     pub(super) timing: Timing,
     /// The version of the record that the entry's writer replaces.
-    pub(super) base: u64,
+    pub(super) base_version: u64,
 }
 
-impl Entry {
+impl IndexEntry {
     pub(super) fn parse(key: &str) -> Option<Self> {
         let (id, task) = key.split_once('/')?;
         let mut numbers = id.split('.').skip(1).map(|field| u64::from_str_radix(field, 16).ok());
-        let (time, timing, base) = (numbers.next()??, numbers.next()??, numbers.next()??);
-        Some(Self { id: id.to_owned(), task: task.to_owned(), time, timing: Timing::decode(timing), base })
+        let (time, timing, base_version) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        Some(Self {
+            id: id.to_owned(),
+            task: task.to_owned(),
+            time,
+            timing: Timing::decode(timing),
+            base_version,
+        })
     }
 
     /// A waiting task is free even if its producer's clock is ahead of this one.
     pub(super) fn is_free(&self, now: u64, respects_backoff: bool) -> bool {
         match self.timing {
             Timing::Held => self.time <= now,
-            Timing::Backoff(span) if respects_backoff => self.time.saturating_add(micros(span)) <= now,
+            Timing::Backoff(duration) if respects_backoff => {
+                self.time.saturating_add(micros(duration)) <= now
+            }
             _ => true,
         }
     }
@@ -71,23 +79,31 @@ impl TaskQueue {
         Ok((value.as_deref().map(decode).transpose()?, version))
     }
 
-    /// The writes that replace version `base` of a record.
-    pub(super) fn save(&self, task: &str, record: &mut Record, base: u64) -> Result<Vec<Write>, FormError> {
+    /// The writes that replace version `base_version` of a record.
+    pub(super) fn writes_to_save(
+        &self,
+        task: &str,
+        record: &mut Record,
+        base_version: u64,
+    ) -> Result<Vec<Write>, FormError> {
         let (index, time) = (record.index.prefix(), record.time);
         let timing = if record.holder.is_some() { Timing::Held } else { record.timing }.encode();
         let nonce = self.memory.new_operation().0 as u64;
-        let old =
-            std::mem::replace(&mut record.entry, format!("{index}{time:016x}.{timing:x}.{base:x}.{nonce:x}"));
+        let old = std::mem::replace(
+            &mut record.entry,
+            format!("{index}{time:016x}.{timing:x}.{base_version:x}.{nonce:x}"),
+        );
         let mut writes = vec![
             Write::set(self.entry_key(&record.entry, task), Vec::new()),
-            Write::set(self.record_key(task), framed(record, &record.payload)?).expecting(base),
+            Write::set(self.record_key(task), encode_with_payload(record, &record.payload)?)
+                .expecting(base_version),
         ];
         writes.extend((!old.is_empty()).then(|| Write::forget(self.entry_key(&old, task))));
         Ok(writes)
     }
 
     /// The writes that delete a task.
-    pub(super) fn delete(&self, Entry { id, task, .. }: &Entry, version: u64) -> [Write; 2] {
+    pub(super) fn delete(&self, IndexEntry { id, task, .. }: &IndexEntry, version: u64) -> [Write; 2] {
         [Write::forget(self.record_key(task)).expecting(version), Write::forget(self.entry_key(id, task))]
     }
 
@@ -96,15 +112,19 @@ impl TaskQueue {
         index: Index,
         after: Option<&str>,
         limit: usize,
-    ) -> Result<Vec<Entry>, StoreError> {
+    ) -> Result<Vec<IndexEntry>, StoreError> {
         let prefix = self.index_key(index);
         let after = after.map(|cursor| format!("{}{cursor}", self.prefix));
-        let keys = query(&self.memory, || self.memory.store().keys(&prefix, after.as_deref(), limit)).await?;
-        Ok(keys.iter().filter_map(|key| Entry::parse(key.strip_prefix(&self.prefix)?)).collect())
+        let keys =
+            with_retries(&self.memory, || self.memory.store().keys(&prefix, after.as_deref(), limit)).await?;
+        Ok(keys.iter().filter_map(|key| IndexEntry::parse(key.strip_prefix(&self.prefix)?)).collect())
     }
 
     /// Reads the record of an entry, unless the entry is obsolete or the record is lost or unreadable.
-    pub(super) async fn resolve(&self, entry: &Entry) -> Result<Option<(Record, u64)>, StoreError> {
+    pub(super) async fn load_current_record(
+        &self,
+        entry: &IndexEntry,
+    ) -> Result<Option<(Record, u64)>, StoreError> {
         let (store, key) = (self.memory.store(), self.record_key(&entry.task));
         let (value, version) = match read(&self.memory, &key).await {
             Err(StoreError::KeyLost { .. }) => {
@@ -122,16 +142,17 @@ impl TaskQueue {
             Some(Err(error)) => {
                 tracing::warn!(queue = self.name, task = entry.task, ?error, "skipping an unreadable task");
             }
-            _ if version != entry.base => {
+            _ if version != entry.base_version => {
                 let key = self.entry_key(&entry.id, &entry.task);
-                query(&self.memory, || store.forget(&key)).await?;
+                with_retries(&self.memory, || store.forget(&key)).await?;
             }
             // The entry's writer could still succeed. Raising the version prevents that, which lets
             // the next reader delete the entry.
             _ if self.now().saturating_sub(entry.time) > GRACE_MICROS => {
-                let (expected, operation) = (Some(version), self.memory.new_operation());
-                let change = Change { value: value.as_deref(), fence: None, expected, operation };
-                query(&self.memory, || store.write(&key, change)).await?;
+                let (expected, operation_id) = (Some(version), self.memory.new_operation());
+                let change =
+                    Change { value: value.as_deref(), fence: None, expected, operation: operation_id };
+                with_retries(&self.memory, || store.write(&key, change)).await?;
             }
             _ => {}
         }
@@ -143,13 +164,13 @@ impl TaskQueue {
             return self.count_records().await;
         }
         let due = self.count(Index::Due).await?;
-        let last_attempts = self.names(Index::Dead, Some(self.future(Index::Dead))).await?.len();
+        let last_attempts = self.names(Index::Dead, Some(self.cursor_after_now(Index::Dead))).await?.len();
         let dead = self.count(Index::Dead).await?.saturating_sub(last_attempts);
         Ok(TaskCounts { open: due + last_attempts, dead })
     }
 
     /// The cursor before the first entry whose time is in the future.
-    pub(super) fn future(&self, index: Index) -> String {
+    pub(super) fn cursor_after_now(&self, index: Index) -> String {
         format!("{}{:016x}", index.prefix(), self.now().saturating_add(1))
     }
 
@@ -170,7 +191,7 @@ impl TaskQueue {
 
     async fn count(&self, index: Index) -> Result<usize, StoreError> {
         let prefix = self.index_key(index);
-        let count = query(&self.memory, || self.memory.store().count(&prefix)).await?;
+        let count = with_retries(&self.memory, || self.memory.store().count(&prefix)).await?;
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
     }
 
@@ -178,7 +199,7 @@ impl TaskQueue {
         let mut names = BTreeSet::new();
         loop {
             let page = self.entries(index, after.as_deref(), COUNT_PAGE).await?;
-            after = page.get(COUNT_PAGE - 1).map(Entry::cursor);
+            after = page.get(COUNT_PAGE - 1).map(IndexEntry::cursor);
             names.extend(page.into_iter().map(|entry| entry.task));
             if after.is_none() {
                 return Ok(names);
@@ -187,7 +208,7 @@ impl TaskQueue {
     }
 
     pub(super) async fn list_dead(&self, after: Option<&str>, limit: usize) -> Result<DeadTasks, TaskError> {
-        if after.is_some_and(|cursor| cursor.contains('\0') || Entry::parse(cursor).is_none()) {
+        if after.is_some_and(|cursor| cursor.contains('\0') || IndexEntry::parse(cursor).is_none()) {
             let problem = "after: pass the `next` cursor of the previous page".to_owned();
             return Err(StoreError::Invalid { problem }.into());
         }
@@ -196,7 +217,7 @@ impl TaskQueue {
         entries.retain(|entry| entry.time <= now);
         let (mut page, mut bytes) = (DeadTasks::default(), 0);
         for (seen, entry) in (1..=limit).zip(&entries) {
-            if let Some((Record { payload, claims, .. }, _)) = self.resolve(entry).await? {
+            if let Some((Record { payload, claims, .. }, _)) = self.load_current_record(entry).await? {
                 bytes += payload.len();
                 page.tasks.push(DeadTask { task: entry.task.clone(), payload, attempts: claims });
             }
@@ -229,7 +250,7 @@ pub(super) fn split_queue(key: &str) -> Option<(&str, &str)> {
 }
 
 pub(super) fn decode(value: &[u8]) -> Result<Record, FormError> {
-    let (mut record, payload): (Record, _) = unframed(value)?;
+    let (mut record, payload): (Record, _) = decode_with_payload(value)?;
     record.payload = payload;
     Ok(record)
 }

@@ -1,6 +1,6 @@
 //! Finds queues, claimed tasks and payloads without reading every record.
 
-use super::super::transaction::{query, read};
+use super::super::transaction::{read, with_retries};
 use super::index::split_queue;
 use super::record::{Index, Timing};
 use super::{OpenTask, TaskError, TaskQueue};
@@ -12,7 +12,9 @@ use crate::memory::{RESERVED, SharedMemory, StoreError};
 /// [`TaskError::Memory`] if the store fails.
 pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError> {
     let (prefix, mut after, mut names) = (format!("{RESERVED}tasks/"), None::<String>, Vec::new());
-    while let Some(key) = query(memory, || memory.store().keys(&prefix, after.as_deref(), 1)).await?.pop() {
+    while let Some(key) =
+        with_retries(memory, || memory.store().keys(&prefix, after.as_deref(), 1)).await?.pop()
+    {
         let name = split_queue(&key[prefix.len()..]).map(|(name, _)| name.to_owned());
         // Within a queue, every key starts with a lowercase letter, which sorts before the tilde.
         let end = name.as_ref().map(|name| TaskQueue::new(memory.clone(), name).prefix + "~");
@@ -24,8 +26,8 @@ pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError
 }
 
 impl TaskQueue {
-    /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss claims that end after the
-    /// delays of 1,000 tasks that were given back, or of 10,000 new ones.
+    /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss claims that end after
+    /// the delays of 1,000 tasks that were given back, or of 10,000 new ones.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
@@ -35,9 +37,10 @@ impl TaskQueue {
         self.prepare().await?;
         let mut claimed = Vec::new();
         for index in [Index::Due, Index::Dead] {
-            let mut entries = self.entries(index, Some(&self.future(index)), limit.max(MAX_ENTRIES)).await?;
+            let mut entries =
+                self.entries(index, Some(&self.cursor_after_now(index)), limit.max(MAX_ENTRIES)).await?;
             // An entry with base version 0 belongs to a task that was added with a delay, not to a claim.
-            entries.retain(|entry| entry.timing == Timing::Held && entry.base > 0);
+            entries.retain(|entry| entry.timing == Timing::Held && entry.base_version > 0);
             entries.truncate(limit.saturating_add(MAX_DELAYED));
             for entry in entries {
                 if claimed.len() == limit {

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::super::transaction::query;
-use super::index::{self, decode};
+use super::super::transaction::with_retries;
+use super::index::{IndexEntry, decode};
 use super::record::{Index, Record, Timing};
 use super::{TaskError, TaskQueue};
 use crate::memory::limits::MAX_TIME;
@@ -16,7 +16,7 @@ use crate::memory::{Entry, Query, StoreError};
 const MAX_EXAMINED: usize = 10_000;
 
 /// The maximum number of records in one reply from the store.
-const CHUNK: usize = 1000;
+const CHUNK_SIZE: usize = 1000;
 
 /// The total size of the payloads on a page. The first task is returned whatever its size.
 const PAGE_BYTES: usize = 4 << 20;
@@ -68,10 +68,10 @@ impl TaskQueue {
         self.prepare().await?;
         let mut listing = Query::prefix(self.record_key("")).max_bytes(PAGE_BYTES);
         listing.after = after.map(|task| self.record_key(task));
-        listing.limit = limit.saturating_add(1).min(CHUNK);
+        listing.limit = limit.saturating_add(1).min(CHUNK_SIZE);
         let (mut page, mut examined, mut bytes) = (OpenTasks::default(), 0, 0);
         loop {
-            let found = query(&self.memory, || self.memory.store().search(&listing)).await?;
+            let found = with_retries(&self.memory, || self.memory.store().search(&listing)).await?;
             for Entry { key, value, .. } in &found.entries {
                 let name = &key[listing.prefix.len()..];
                 if let Some(task) = self.open_task(name, value) {
@@ -91,7 +91,7 @@ impl TaskQueue {
                 return Ok(page);
             }
             listing.after = found.entries.last().map(|entry| entry.key.clone());
-            listing.limit = CHUNK.min(MAX_EXAMINED - examined);
+            listing.limit = CHUNK_SIZE.min(MAX_EXAMINED - examined);
         }
     }
 
@@ -102,8 +102,7 @@ impl TaskQueue {
             return None;
         }
         let Record { payload, claims, holder, time, entry, .. } = record;
-        let held =
-            index::Entry::parse(&format!("{entry}/")).is_some_and(|entry| entry.timing == Timing::Held);
+        let held = IndexEntry::parse(&format!("{entry}/")).is_some_and(|entry| entry.timing == Timing::Held);
         let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
         Some(OpenTask {
             task: task.to_owned(),

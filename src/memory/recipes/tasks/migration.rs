@@ -13,24 +13,24 @@ use std::sync::{MutexGuard, PoisonError};
 
 use futures_util::future::BoxFuture;
 
-use super::super::transaction::{has_transactions, query, read};
+use super::super::transaction::{has_transactions, read, with_retries};
 use super::super::write::Write;
-use super::migration_progress::Ambiguous;
+use super::migration_progress::AmbiguousTasks;
 use super::{TaskError, TaskQueue};
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION};
 use crate::memory::{Committed, Entry, Put, Query, StoreError, checked_key, is_reserved};
 
 /// The maximum number of queues whose migration progress a process caches.
-const MAX_REMEMBERED: usize = 10_000;
+const MAX_CACHED_QUEUES: usize = 10_000;
 
 /// Counts moved tasks, and logs them even if the migration fails or is cancelled.
-struct Moved<'a> {
+struct MigrationLog<'a> {
     queue: &'a TaskQueue,
     tasks: usize,
 }
 
-impl Drop for Moved<'_> {
+impl Drop for MigrationLog<'_> {
     fn drop(&mut self) {
         if self.tasks > 0 {
             tracing::warn!(
@@ -56,7 +56,8 @@ impl TaskQueue {
     /// [`TaskError::Memory`] if the store fails. The call can be repeated.
     pub async fn migrate_old_tasks(&self, prefix: &str) -> Result<usize, TaskError> {
         self.check_name()?;
-        let (mut moved, mut listing) = (Moved { queue: self, tasks: 0 }, Query::prefix(self.old_key(prefix)));
+        let (mut moved, mut listing) =
+            (MigrationLog { queue: self, tasks: 0 }, Query::prefix(self.old_key(prefix)));
         while let Some(page) = self.next_page(&mut listing).await? {
             self.move_page(&page, &mut moved).await?;
         }
@@ -74,25 +75,25 @@ impl TaskQueue {
                 return Ok(ambiguous.is_some());
             }
             let ambiguous = self.migrate().await?;
-            self.remember(ambiguous.then(Ambiguous::default));
+            self.cache_progress(ambiguous.then(AmbiguousTasks::default));
             Ok(ambiguous)
         })
     }
 
     /// Moves the ambiguous task of this name, if there is one, and returns whether it did.
-    pub(super) async fn adopt(&self, task: &str) -> Result<bool, TaskError> {
+    pub(super) async fn migrate_ambiguous(&self, task: &str) -> Result<bool, TaskError> {
         if !self.move_task(task).await? {
             return Ok(false);
         }
-        let log = |ambiguous: &mut Ambiguous| !std::mem::replace(&mut ambiguous.logged, true);
+        let log = |ambiguous: &mut AmbiguousTasks| !std::mem::replace(&mut ambiguous.logged, true);
         if self.queues().get_mut(&self.name).and_then(Option::as_mut).is_none_or(log) {
-            drop(Moved { queue: self, tasks: 1 });
+            drop(MigrationLog { queue: self, tasks: 1 });
         }
         Ok(true)
     }
 
     /// Moves the first ambiguous task that can be claimed now. Returns false if there is none.
-    pub(super) async fn adopt_next(&self) -> Result<bool, TaskError> {
+    pub(super) async fn migrate_next_ambiguous(&self) -> Result<bool, TaskError> {
         let mut listing = Query::prefix(self.old_key(""));
         listing.after = self.queues().get(&self.name).and_then(|known| known.as_ref()?.after.clone());
         let mut passed_a_claim = false;
@@ -100,7 +101,7 @@ impl TaskQueue {
             for Entry { key, value, .. } in &page {
                 let old = self.old_task(value);
                 let claimed = old.as_ref().is_some_and(|old| old.is_claimed(self.now()));
-                if old.is_some() && !claimed && self.adopt(self.task_at(key)).await? {
+                if old.is_some() && !claimed && self.migrate_ambiguous(self.task_at(key)).await? {
                     return Ok(true);
                 }
                 passed_a_claim |= claimed;
@@ -110,7 +111,7 @@ impl TaskQueue {
             }
         }
         if !passed_a_claim {
-            self.remember(None);
+            self.cache_progress(None);
         }
         Ok(false)
     }
@@ -129,22 +130,23 @@ impl TaskQueue {
         if version < COMPLETED_VERSION {
             return Ok(false);
         }
-        let recorded = &self.memory.recipes.migrations.recorded;
-        if !recorded.load(Ordering::Relaxed) {
-            if !has_transactions(&self.memory) || !self.is_recorded(&upgrade_marker()).await? {
+        let has_recorded_removals = &self.memory.recipes.migrations.has_recorded_removals;
+        if !has_recorded_removals.load(Ordering::Relaxed) {
+            if !has_transactions(&self.memory) || !self.remembers_upgrade_id(&upgrade_marker()).await? {
                 // The time of the removal is unknown, and a completed task must not run again.
                 return Ok(value.is_none());
             }
-            recorded.store(true, Ordering::Relaxed);
+            has_recorded_removals.store(true, Ordering::Relaxed);
         }
-        Ok(self.is_recorded(&key).await?)
+        Ok(self.remembers_upgrade_id(&key).await?)
     }
 
     /// Whether the key remembers [`BEFORE_UPGRADE`]. If so, the store reports a commit with that ID as a
     /// replay.
-    async fn is_recorded(&self, key: &str) -> Result<bool, StoreError> {
+    async fn remembers_upgrade_id(&self, key: &str) -> Result<bool, StoreError> {
         let check = [Put::check(key)];
-        let committed = query(&self.memory, || self.memory.store().commit(&check, BEFORE_UPGRADE)).await?;
+        let committed =
+            with_retries(&self.memory, || self.memory.store().commit(&check, BEFORE_UPGRADE)).await?;
         Ok(matches!(committed, Committed::Applied { replayed: true, .. }))
     }
 
@@ -166,7 +168,7 @@ impl TaskQueue {
         if read(&self.memory, &marker).await?.0.is_some() {
             return Ok(false);
         }
-        let (mut moved, mut ambiguous) = (Moved { queue: self, tasks: 0 }, 0_usize);
+        let (mut moved, mut ambiguous) = (MigrationLog { queue: self, tasks: 0 }, 0_usize);
         let mut listing = Query::prefix(self.old_key(""));
         while let Some(mut page) = self.next_page(&mut listing).await? {
             let is_ambiguous = |entry: &mut Entry| {
@@ -194,13 +196,13 @@ impl TaskQueue {
     }
 
     async fn next_page(&self, listing: &mut Query) -> Result<Option<Vec<Entry>>, StoreError> {
-        let page = query(&self.memory, || self.memory.store().search(listing)).await?;
+        let page = with_retries(&self.memory, || self.memory.store().search(listing)).await?;
         let Some(last) = page.entries.last() else { return Ok(None) };
         listing.after = Some(last.key.clone());
         Ok(Some(page.entries))
     }
 
-    async fn move_page(&self, entries: &[Entry], moved: &mut Moved<'_>) -> Result<(), TaskError> {
+    async fn move_page(&self, entries: &[Entry], moved: &mut MigrationLog<'_>) -> Result<(), TaskError> {
         let (mut tasks, mut writes) = (Vec::new(), Vec::new());
         for Entry { key, value, version, .. } in entries {
             let Some(old) = self.old_task(value) else { continue };
@@ -230,15 +232,15 @@ impl TaskQueue {
         &old_key[self.name.len() + 1..]
     }
 
-    fn remember(&self, ambiguous: Option<Ambiguous>) {
+    fn cache_progress(&self, ambiguous: Option<AmbiguousTasks>) {
         let mut queues = self.queues();
-        if queues.len() >= MAX_REMEMBERED {
+        if queues.len() >= MAX_CACHED_QUEUES {
             queues.clear();
         }
         queues.insert(self.name.clone(), ambiguous);
     }
 
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Option<Ambiguous>>> {
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, Option<AmbiguousTasks>>> {
         self.memory.recipes.migrations.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,17 +5,17 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, OnceLock};
 
 #[derive(Default)]
-pub(in super::super) struct Migrations {
+pub(in super::super) struct MigrationProgress {
     pub(super) upgraded: OnceLock<bool>,
     /// Whether the store is known to have recorded the keys that were removed before its upgrade.
-    pub(super) recorded: AtomicBool,
+    pub(super) has_recorded_removals: AtomicBool,
     /// The queues that this process has used. `Some` if tasks of 0.2.0 with a slash in their names may
     /// remain.
-    pub(super) queues: Mutex<HashMap<String, Option<Ambiguous>>>,
+    pub(super) queues: Mutex<HashMap<String, Option<AmbiguousTasks>>>,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Ambiguous {
+pub(super) struct AmbiguousTasks {
     /// No task that this queue could take remains at or before this key.
     pub(super) after: Option<String>,
     /// Whether the migration of such a task has been logged.

@@ -32,8 +32,8 @@ use crate::proto::session::LostReason;
 pub use guard::ClaimGuard;
 pub use inspection::queue_names;
 pub use listing::{OpenTask, OpenTasks};
-pub(super) use migration_progress::Migrations;
-use record::{Index, Step};
+pub(super) use migration_progress::MigrationProgress;
+use record::{ClaimAction, Index};
 pub use repair::repair_queues;
 use request::{Outcome, Request};
 pub(super) use waiters::Waiters;
@@ -65,7 +65,7 @@ pub struct TaskQueue {
     max_attempts: Option<NonZeroU32>,
     max_hold: Duration,
     idempotency_key: Option<Vec<u8>>,
-    wait: Option<waiters::Wait>,
+    wait: Option<waiters::WaitOptions>,
 }
 
 /// A worker's right to work on one task, until the claim expires.
@@ -267,25 +267,27 @@ impl TaskQueue {
     /// # Errors
     /// [`TaskError::Stale`] if the task has been claimed again. Discard the work in that case.
     pub async fn complete(&self, claim: &Claim) -> Result<(), TaskError> {
-        self.under(claim, Step::Complete).await
+        self.apply_action(claim, ClaimAction::Complete).await
     }
 
-    /// Writes a task's results and completes it in one transaction, so that the task has exactly one set of results.
+    /// Writes a task's results and completes it in one transaction, so that the task has exactly one set of
+    /// results.
     ///
     /// # Errors
-    /// [`TaskError::Stale`] as for [`complete`](Self::complete). After [`TaskError::Conflict`], read that key again and
-    /// repeat the call. The store needs [transactions](crate::memory::Capabilities::transactions).
+    /// [`TaskError::Stale`] as for [`complete`](Self::complete). After [`TaskError::Conflict`], read that key
+    /// again and repeat the call. The store needs [transactions](crate::memory::Capabilities::transactions).
     pub async fn complete_with(&self, claim: &Claim, results: &[Put<'_>]) -> Result<(), TaskError> {
-        self.step(claim, Step::Complete, results).await
+        self.apply_with_results(claim, ClaimAction::Complete, results).await
     }
 
-    /// Gives back a task whose work has failed. Claims that [wait](Self::wait) pass it over for 1 s after its first
-    /// attempt, and twice as long after each further one, up to a minute. Other claims ignore the backoff.
+    /// Gives back a task whose work has failed. Claims that [wait](Self::wait) pass it over for 1 s after its
+    /// first attempt, and twice as long after each further one, up to a minute. Other claims ignore the
+    /// backoff.
     ///
     /// # Errors
     /// As [`complete`](Self::complete).
     pub async fn back_off(&self, claim: &Claim) -> Result<(), TaskError> {
-        self.under(claim, Step::BackOff).await
+        self.apply_action(claim, ClaimAction::BackOff).await
     }
 
     /// Gives a task back. It goes to the end of the queue, or is dead if it has no attempt left.
@@ -293,7 +295,7 @@ impl TaskQueue {
     /// # Errors
     /// As [`complete`](Self::complete).
     pub async fn give_back(&self, claim: &Claim) -> Result<(), TaskError> {
-        self.under(claim, Step::GiveBack).await
+        self.apply_action(claim, ClaimAction::GiveBack).await
     }
 
     /// Like [`give_back`](Self::give_back), but the task can be claimed again only after `delay`.
@@ -301,7 +303,11 @@ impl TaskQueue {
     /// # Errors
     /// As [`complete`](Self::complete).
     pub async fn give_back_after(&self, claim: &Claim, delay: Duration) -> Result<(), TaskError> {
-        self.under(claim, if delay.is_zero() { Step::GiveBack } else { Step::GiveBackAfter(delay) }).await
+        self.apply_action(
+            claim,
+            if delay.is_zero() { ClaimAction::GiveBack } else { ClaimAction::GiveBackAfter(delay) },
+        )
+        .await
     }
 
     /// Sets a claim to expire after `lease`, counted from now.
@@ -309,7 +315,7 @@ impl TaskQueue {
     /// # Errors
     /// As [`complete`](Self::complete).
     pub async fn extend(&self, claim: &Claim, lease: Duration) -> Result<(), TaskError> {
-        self.under(claim, Step::Extend(lease)).await
+        self.apply_action(claim, ClaimAction::Extend(lease)).await
     }
 
     /// Counts the tasks that are waiting or claimed.
@@ -385,7 +391,7 @@ mod tests {
     use super::super::super::InProcessStore;
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(3600);
+    const LONG_TTL: Duration = Duration::from_secs(3600);
 
     fn queue() -> TaskQueue {
         TaskQueue::new(SharedMemory::new(InProcessStore::default()), "q")
@@ -402,7 +408,7 @@ mod tests {
             let queue = queue.clone();
             workers.spawn(async move {
                 let mut done = Vec::new();
-                while let Some(claim) = queue.claim(&worker.to_string(), LONG).await.unwrap() {
+                while let Some(claim) = queue.claim(&worker.to_string(), LONG_TTL).await.unwrap() {
                     tokio::task::yield_now().await;
                     queue.complete(&claim).await.unwrap();
                     done.push(claim.task);
@@ -420,15 +426,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_too_late_with_its_work_is_refused() {
+    async fn a_superseded_claim_is_refused() {
         let queue = queue();
         queue.add("one", b"work").await.unwrap();
         // This claim expires at once, like that of a paused or slow worker.
         let slow = queue.claim("slow", Duration::ZERO).await.unwrap().unwrap();
-        let other = queue.claim("other", LONG).await.unwrap().unwrap();
+        let other = queue.claim("other", LONG_TTL).await.unwrap().unwrap();
         assert_eq!((slow.number, other.number, &other.task), (1, 2, &slow.task));
         for refused in
-            [queue.complete(&slow).await, queue.extend(&slow, LONG).await, queue.give_back(&slow).await]
+            [queue.complete(&slow).await, queue.extend(&slow, LONG_TTL).await, queue.give_back(&slow).await]
         {
             assert!(matches!(refused, Err(TaskError::Stale { number: 1, .. })), "{refused:?}");
         }
@@ -438,14 +444,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_claim_that_nobody_followed_is_still_good() {
+    async fn an_expired_claim_is_valid_until_the_task_is_claimed_again() {
         let queue = queue();
         queue.add("one", b"work").await.unwrap();
         let slow = queue.claim("slow", Duration::ZERO).await.unwrap().unwrap();
-        queue.extend(&slow, LONG).await.unwrap();
-        assert!(queue.claim("other", LONG).await.unwrap().is_none());
+        queue.extend(&slow, LONG_TTL).await.unwrap();
+        assert!(queue.claim("other", LONG_TTL).await.unwrap().is_none());
         queue.give_back(&slow).await.unwrap();
         assert!(matches!(queue.complete(&slow).await, Err(TaskError::Stale { .. })), "it was given back");
-        assert_eq!(queue.claim("other", LONG).await.unwrap().unwrap().number, 2);
+        assert_eq!(queue.claim("other", LONG_TTL).await.unwrap().unwrap().number, 2);
     }
 }

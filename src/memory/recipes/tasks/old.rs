@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::json::{FormError, parsed, written};
-use super::super::transaction::{after_conflict, commit, has_transactions, query, read};
+use super::super::json::{FormError, from_json, to_json};
+use super::super::transaction::{after_conflict, commit, has_transactions, read, with_retries};
 use super::super::write::Write;
 use super::record::Record;
 use super::{TaskError, TaskQueue};
@@ -32,14 +32,14 @@ fn is_shared(old_key: &str) -> bool {
     old_key.matches('/').count() > 1
 }
 
-fn note_key(old_key: &str) -> String {
+fn move_marker_key(old_key: &str) -> String {
     format!("{RESERVED}moved/{old_key}")
 }
 
 impl OldTask {
     fn parse(value: &[u8]) -> Option<Self> {
         // serde would also accept the fields as an array.
-        value.starts_with(b"{").then(|| parsed(value).ok())?
+        value.starts_with(b"{").then(|| from_json(value).ok())?
     }
 
     pub(super) fn is_claimed(&self, now_micros: u64) -> bool {
@@ -66,8 +66,10 @@ impl TaskQueue {
         if let Some(queue) = value.and_then(OldTask::parse).and_then(|old| old.moving_to) {
             return Ok(queue != self.name);
         }
-        let (Some(note), _) = read(&self.memory, &note_key(key)).await? else { return Ok(false) };
-        let other = Self::new(self.memory.clone(), &String::from_utf8_lossy(&note));
+        let (Some(move_marker), _) = read(&self.memory, &move_marker_key(key)).await? else {
+            return Ok(false);
+        };
+        let other = Self::new(self.memory.clone(), &String::from_utf8_lossy(&move_marker));
         match key.strip_prefix(&other.old_key("")) {
             Some(task) if other.name != self.name => Ok(other.load(task).await?.0.is_some()),
             _ => Ok(false),
@@ -77,31 +79,31 @@ impl TaskQueue {
     /// Moves one old task, and returns whether this call did so.
     pub(super) async fn move_task(&self, task: &str) -> Result<bool, TaskError> {
         let (key, mut conflicts) = (self.old_key(task), 0);
-        let stepwise = !has_transactions(&self.memory);
+        let lacks_transactions = !has_transactions(&self.memory);
         loop {
-            let (existing, base) = self.load(task).await?;
+            let (existing, base_version) = self.load(task).await?;
             let (value, version) = read(&self.memory, &key).await?;
             let Some(mut old) = value.and_then(|value| self.old_task(&value)) else { return Ok(false) };
             // Without a transaction, two queues could each copy a shared task before one has deleted it.
             // So the first writes its name into the old value.
-            let must_reserve = stepwise && is_shared(&key) && old.moving_to.is_none();
+            let must_reserve = lacks_transactions && is_shared(&key) && old.moving_to.is_none();
             if existing.is_some() {
-                if stepwise && !must_reserve {
+                if lacks_transactions && !must_reserve {
                     // An interrupted move has left the old value behind.
-                    query(&self.memory, || self.memory.store().forget(&key)).await?;
+                    with_retries(&self.memory, || self.memory.store().forget(&key)).await?;
                 }
                 return Ok(false);
             }
             if must_reserve {
                 old.moving_to = Some(self.name.clone());
-                if self.try_commit(&[Write::set(key.clone(), written(&old)?).expecting(version)]).await? {
+                if self.try_commit(&[Write::set(key.clone(), to_json(&old)?).expecting(version)]).await? {
                     continue;
                 }
             } else {
-                if stepwise {
-                    self.try_commit(self.note(&key).as_slice()).await?;
+                if lacks_transactions {
+                    self.try_commit(self.move_marker(&key).as_slice()).await?;
                 }
-                if self.try_commit(&self.convert(task, old, version, base)?).await? {
+                if self.try_commit(&self.convert(task, old, version, base_version)?).await? {
                     return Ok(true);
                 }
             }
@@ -109,28 +111,28 @@ impl TaskQueue {
         }
     }
 
-    /// The writes that replace `version` of an old task with a record, whose key has version `base`.
+    /// The writes that replace `version` of an old task with a record, whose key has version `base_version`.
     pub(super) fn convert(
         &self,
         task: &str,
         old: OldTask,
         version: u64,
-        base: u64,
+        base_version: u64,
     ) -> Result<Vec<Write>, FormError> {
         let mut record = Record::new(old.payload, None, self.now());
         record.claims = old.claims;
         if let Some(OldHolder { name, until_unix_ms }) = old.holder {
             (record.holder, record.time) = (Some(name), until_unix_ms.saturating_mul(1000));
         }
-        let mut writes = self.save(task, &mut record, base)?;
+        let mut writes = self.writes_to_save(task, &mut record, base_version)?;
         let key = self.old_key(task);
-        writes.extend(self.note(&key).filter(|_| has_transactions(&self.memory)));
+        writes.extend(self.move_marker(&key).filter(|_| has_transactions(&self.memory)));
         writes.push(Write::forget(key).expecting(version));
         Ok(writes)
     }
 
-    fn note(&self, old_key: &str) -> Option<Write> {
-        is_shared(old_key).then(|| Write::set(note_key(old_key), self.name.clone().into_bytes()))
+    fn move_marker(&self, old_key: &str) -> Option<Write> {
+        is_shared(old_key).then(|| Write::set(move_marker_key(old_key), self.name.clone().into_bytes()))
     }
 
     pub(super) async fn try_commit(&self, writes: &[Write]) -> Result<bool, TaskError> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::super::transaction::has_transactions;
 use super::super::write::Write;
-use super::index::Entry;
+use super::index::IndexEntry;
 use super::record::{Index, Record, micros};
 use super::request::{Outcome, Request};
 use super::{TaskError, TaskQueue};
@@ -16,11 +16,11 @@ use crate::memory::{MAX_VALUE_BYTES, StoreError};
 const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 
 /// How many index entries a claim lists. After a conflict it lists more, and picks one at random.
-const WINDOW: usize = 8;
-const CONTENDED_WINDOW: usize = 128;
+const CLAIM_PAGE_SIZE: usize = 8;
+const CONTENDED_PAGE_SIZE: usize = 128;
 
 /// Entries listed at a time to get past tasks that are backing off.
-const BACKOFF_WINDOW: usize = 1000;
+const BACKOFF_PAGE_SIZE: usize = 1000;
 
 const MAX_PURGED: usize = 100;
 
@@ -49,9 +49,11 @@ impl TaskQueue {
             Request::Add { task, max_attempts, delay } => {
                 self.plan_add(task, payload, max_attempts, delay).await
             }
-            Request::Claim { holder, lease, waits } => self.plan_claim(holder, lease, waits, contended).await,
+            Request::Claim { holder, lease, respects_backoff } => {
+                self.plan_claim(holder, lease, respects_backoff, contended).await
+            }
             Request::Step { task, number, step } => {
-                self.plan_change(task, |record| record.step(number, step, self.now())).await
+                self.plan_change(task, |record| record.apply(number, step, self.now())).await
             }
             Request::Retry { task } => self.plan_change(task, |record| record.retry(self.now())).await,
             Request::Purge { index, age } => self.plan_purge(index, age).await,
@@ -75,37 +77,39 @@ impl TaskQueue {
         }
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now());
         record.delay(delay);
-        Ok(Plan::done(self.save(task, &mut record, version)?))
+        Ok(Plan::done(self.writes_to_save(task, &mut record, version)?))
     }
 
     async fn plan_claim(
         &self,
         holder: &str,
         lease: Duration,
-        waits: bool,
+        respects_backoff: bool,
         mut contended: bool,
     ) -> Result<Plan, TaskError> {
         let (mut skipped, mut after) = (BTreeSet::new(), None::<String>);
         loop {
-            let window = skipped.len()
+            let page_size = skipped.len()
                 + match (&after, contended) {
-                    (Some(_), _) => BACKOFF_WINDOW,
-                    (None, true) => CONTENDED_WINDOW,
-                    (None, false) => WINDOW,
+                    (Some(_), _) => BACKOFF_PAGE_SIZE,
+                    (None, true) => CONTENDED_PAGE_SIZE,
+                    (None, false) => CLAIM_PAGE_SIZE,
                 };
-            let mut free = self.entries(Index::Due, after.as_deref(), window).await?;
+            let mut free = self.entries(Index::Due, after.as_deref(), page_size).await?;
             let now = self.now();
-            let next = free.get(window - 1).filter(|last| last.is_free(now, false)).map(Entry::cursor);
-            free.retain(|entry| entry.is_free(now, waits) && !skipped.contains(&entry.id));
+            let next =
+                free.get(page_size - 1).filter(|last| last.is_free(now, false)).map(IndexEntry::cursor);
+            free.retain(|entry| entry.is_free(now, respects_backoff) && !skipped.contains(&entry.id));
             if free.is_empty() && next.is_some() {
                 after = next;
                 continue;
             }
-            let choice = if contended { (self.memory.chance() * free.len() as f64) as usize } else { 0 };
+            let choice =
+                if contended { (self.memory.random_fraction() * free.len() as f64) as usize } else { 0 };
             let Some(entry) = free.get(choice).or(free.first()) else { return Ok(Plan::default()) };
-            if let Some((mut record, version)) = self.resolve(entry).await? {
+            if let Some((mut record, version)) = self.load_current_record(entry).await? {
                 record.claim(holder, lease, self.now());
-                let writes = self.save(&entry.task, &mut record, version)?;
+                let writes = self.writes_to_save(&entry.task, &mut record, version)?;
                 let outcome = Outcome::Claimed { task: entry.task.clone(), number: record.claims };
                 return Ok(Plan { outcome, payload: record.payload, writes });
             }
@@ -121,7 +125,7 @@ impl TaskQueue {
     ) -> Result<Plan, TaskError> {
         let (Some(mut record), version) = self.load(task).await? else { return Ok(Plan::default()) };
         Ok(match change(&mut record) {
-            true => Plan::done(self.save(task, &mut record, version)?),
+            true => Plan::done(self.writes_to_save(task, &mut record, version)?),
             false => Plan::default(),
         })
     }
@@ -136,7 +140,7 @@ impl TaskQueue {
                 if entry.time > cutoff || purged == limit {
                     break 'pages entry.time <= cutoff;
                 }
-                if let Some((_, version)) = self.resolve(entry).await? {
+                if let Some((_, version)) = self.load_current_record(entry).await? {
                     writes.extend(self.delete(entry, version));
                     purged += 1;
                 }

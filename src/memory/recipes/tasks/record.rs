@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::json::Format;
+use super::super::json::FormatVersion;
 
 /// A holder's name is only informative. It is truncated so that a claim always fits the record.
 const MAX_HOLDER_CHARS: usize = 256;
@@ -31,7 +31,7 @@ impl Timing {
         match self {
             Self::Free => 0,
             Self::Held => 1,
-            Self::Backoff(span) => 1 + span.as_secs(),
+            Self::Backoff(duration) => 1 + duration.as_secs(),
         }
     }
 
@@ -59,7 +59,7 @@ pub(super) enum Index {
 
 /// What the holder of a claim can do.
 #[derive(Clone, Copy, Serialize)]
-pub(super) enum Step {
+pub(super) enum ClaimAction {
     Complete,
     GiveBack,
     GiveBackAfter(Duration),
@@ -78,7 +78,7 @@ pub(super) enum Step {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
-    format: Format,
+    format: FormatVersion,
     pub(super) index: Index,
     /// The position in the index.
     pub(super) time: u64,
@@ -102,7 +102,7 @@ impl Record {
     pub(super) fn new(payload: Vec<u8>, max_attempts: Option<NonZeroU32>, now: u64) -> Self {
         let (index, entry, timing) = (Index::Due, String::new(), Timing::Free);
         Self {
-            format: Format,
+            format: FormatVersion,
             index,
             time: now,
             claims: 0,
@@ -140,27 +140,27 @@ impl Record {
     }
 
     /// Returns false if claim `number` is stale, or if a guard abandons a claim that another has taken over.
-    pub(super) fn step(&mut self, number: u32, step: Step, now: u64) -> bool {
+    pub(super) fn apply(&mut self, number: u32, action: ClaimAction, now: u64) -> bool {
         if !self.is_claimed_by(number) {
             return false;
         }
-        match step {
-            Step::Extend(lease) => self.time = self.time.max(now.saturating_add(micros(lease))),
-            Step::Resume { lease, guard } => {
+        match action {
+            ClaimAction::Extend(lease) => self.time = self.time.max(now.saturating_add(micros(lease))),
+            ClaimAction::Resume { lease, guard } => {
                 self.resumed_by = Some(guard);
-                return self.step(number, Step::Extend(lease), now);
+                return self.apply(number, ClaimAction::Extend(lease), now);
             }
-            Step::Abandon { guard } if guard != self.resumed_by => return false,
-            Step::GiveBack => self.release(self.index, now),
-            Step::BackOff | Step::Abandon { .. } => {
+            ClaimAction::Abandon { guard } if guard != self.resumed_by => return false,
+            ClaimAction::GiveBack => self.release(self.index, now),
+            ClaimAction::BackOff | ClaimAction::Abandon { .. } => {
                 self.release(self.index, now);
                 self.timing = Timing::Backoff(self.backoff());
             }
-            Step::GiveBackAfter(delay) => {
+            ClaimAction::GiveBackAfter(delay) => {
                 self.release(self.index, now);
                 self.delay(delay);
             }
-            Step::Complete => {
+            ClaimAction::Complete => {
                 self.release(Index::Done, now);
                 self.payload.clear();
             }
@@ -192,6 +192,6 @@ impl Record {
     }
 }
 
-pub(super) fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+pub(super) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use super::record::Step;
+use super::record::ClaimAction;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::clock::until;
 use crate::lease::{Attended, Lease};
@@ -27,7 +27,7 @@ pub(super) struct Renewal {
     claim: Claim,
     ttl: Duration,
     config: Config,
-    campaign: Campaign,
+    acquisition: Campaign,
     outputs: Vec<Output>,
     /// The extension in flight, and when it was sent.
     request: Option<(Timestamp, BoxFuture<'static, Result<(), TaskError>>)>,
@@ -38,13 +38,13 @@ impl Renewal {
     /// Renews `claim` until the returned sender is used. Dropping the sender gives the task back, unless
     /// another guard than `guard` has taken the claim over.
     ///
-    /// The claim must last for `ttl` from `asked`.
+    /// The claim must last for `ttl` from `sent_at`.
     pub(super) async fn start(
         queue: TaskQueue,
         claim: &Claim,
         guard: Option<u64>,
         ttl: Ttl,
-        asked: Timestamp,
+        sent_at: Timestamp,
     ) -> Result<(Lease, oneshot::Sender<()>), TaskError> {
         let ttl = ttl.as_duration();
         let config = Config {
@@ -59,11 +59,11 @@ impl Renewal {
             mutants: Mutants::default(),
         };
         let mut outputs = Vec::new();
-        let campaign = Campaign::new(&config, asked, &mut outputs);
+        let acquisition = Campaign::new(&config, sent_at, &mut outputs);
         let token = FencingToken::from_wire(claim.number.into());
         let claim = Claim { task: claim.task.clone(), payload: Vec::new(), number: claim.number };
         let mut renewal =
-            Self { queue, claim, ttl, config, campaign, outputs, request: None, last_error: None };
+            Self { queue, claim, ttl, config, acquisition, outputs, request: None, last_error: None };
         renewal.handle(Input::Entered(Ok(Some(Enqueued { token, granted: ttl, first: true }))));
         let (valid_until, cap) = match renewal.next().await {
             Event::Acquired { valid_until, cap, .. } => (valid_until, cap),
@@ -76,9 +76,9 @@ impl Renewal {
             }
         };
         let Self { queue, claim, .. } = &renewal;
-        let (resource, clock) = (format!("{}/{}", queue.name, claim.task), queue.memory.clock.clone());
+        let (lock_name, clock) = (format!("{}/{}", queue.name, claim.task), queue.memory.clock.clone());
         let owner = Owner::from_bits(queue.memory.new_operation().0);
-        let lease = Lease::new(resource, owner, Some(token), valid_until, cap, clock);
+        let lease = Lease::new(lock_name, owner, Some(token), valid_until, cap, clock);
         let (stop, stopped) = oneshot::channel();
         tokio::spawn(renewal.run(Attended::new(lease.clone()), guard, stopped));
         Ok((lease, stop))
@@ -111,7 +111,7 @@ impl Renewal {
         self.request = None;
         if dropped
             && let Err(TaskError::Memory(error)) =
-                self.queue.under(&self.claim, Step::Abandon { guard }).await
+                self.queue.apply_action(&self.claim, ClaimAction::Abandon { guard }).await
         {
             let (queue, task, error) = (&self.queue.name, &self.claim.task, in_full(&*error));
             tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
@@ -124,42 +124,42 @@ impl Renewal {
             while !self.outputs.is_empty() {
                 match self.outputs.remove(0) {
                     Output::Event(event) => return event,
-                    Output::Renew { asked } => {
+                    Output::Renew { asked: sent_at } => {
                         let (queue, claim, ttl) = (self.queue.clone(), self.claim.clone(), self.ttl);
                         self.request =
-                            Some((asked, Box::pin(async move { queue.extend(&claim, ttl).await })));
+                            Some((sent_at, Box::pin(async move { queue.extend(&claim, ttl).await })));
                     }
                     _ => {}
                 }
             }
-            let answered = async {
+            let replied = async {
                 match &mut self.request {
-                    Some((asked, request)) => (*asked, request.await),
+                    Some((sent_at, request)) => (*sent_at, request.await),
                     None => pending().await,
                 }
             };
-            let wake = self.campaign.poll_timeout(&self.config);
+            let wake = self.acquisition.poll_timeout(&self.config);
             let answer = tokio::select! {
                 biased;
-                answer = answered => Some(answer),
+                answer = replied => Some(answer),
                 () = until(&*self.queue.memory.clock, wake) => None,
             };
-            let input = answer.map_or(Input::Wake, |(asked, answer)| self.answered(asked, answer));
+            let input = answer.map_or(Input::Wake, |(sent_at, answer)| self.on_reply(sent_at, answer));
             self.handle(input);
         }
     }
 
-    fn answered(&mut self, asked: Timestamp, answer: Result<(), TaskError>) -> Input {
+    fn on_reply(&mut self, sent_at: Timestamp, answer: Result<(), TaskError>) -> Input {
         (self.request, self.last_error) = (None, answer.err());
         let answer = match self.last_error {
             None => Ok(()),
             Some(TaskError::Stale { .. }) => Err(Fault::Gone),
             Some(_) => Err(Fault::Failed),
         };
-        Input::Renewed { asked, answer }
+        Input::Renewed { asked: sent_at, answer }
     }
 
     fn handle(&mut self, input: Input) {
-        self.campaign.handle(&self.config, self.queue.memory.clock.now(), input, &mut self.outputs);
+        self.acquisition.handle(&self.config, self.queue.memory.clock.now(), input, &mut self.outputs);
     }
 }

@@ -1,11 +1,11 @@
 //! Brings the indexes of all queues back in line with their records.
 
-use super::super::transaction::{query, read};
-use super::index::{Entry, split_queue};
+use super::super::transaction::{read, with_retries};
+use super::index::{IndexEntry, split_queue};
 use super::{TaskError, TaskQueue};
 use crate::memory::{RESERVED, SharedMemory, StoreError};
 
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// Repairs every queue of a store after an eviction, or after an import over existing tasks.
 ///
@@ -19,17 +19,17 @@ pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)
     let (store, prefix) = (memory.store(), format!("{RESERVED}tasks/"));
     let (mut lost, mut after) = (Vec::new(), None::<String>);
     loop {
-        let mut keys = query(memory, || store.keys(&prefix, after.as_deref(), PAGE)).await?;
+        let mut keys = with_retries(memory, || store.keys(&prefix, after.as_deref(), PAGE_SIZE)).await?;
         for (name, entry) in keys.iter().filter_map(|key| parse(key.strip_prefix(&prefix)?)) {
             let queue = TaskQueue::new(memory.clone(), name);
-            if queue.resolve(&entry).await?.is_some() {
+            if queue.load_current_record(&entry).await?.is_some() {
                 continue;
             }
             let record = queue.record_key(&entry.task);
             match read(memory, &record).await {
                 Err(StoreError::KeyLost { .. }) => {
                     for key in [record, queue.entry_key(&entry.id, &entry.task)] {
-                        query(memory, || store.forget(&key)).await?;
+                        with_retries(memory, || store.forget(&key)).await?;
                     }
                     lost.push((name.to_owned(), entry.task));
                 }
@@ -44,7 +44,7 @@ pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)
 }
 
 /// Splits `LENGTH:QUEUE/ENTRY`. Returns `None` for keys that are not index entries.
-fn parse(key: &str) -> Option<(&str, Entry)> {
+fn parse(key: &str) -> Option<(&str, IndexEntry)> {
     let (name, entry) = split_queue(key)?;
-    Some((name, Entry::parse(entry)?))
+    Some((name, IndexEntry::parse(entry)?))
 }

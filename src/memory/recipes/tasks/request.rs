@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Index, Step};
+use super::record::{ClaimAction, Index};
 
 /// The arguments of a call. Receipts store a digest of this JSON.
 #[derive(Serialize)]
@@ -21,12 +21,12 @@ pub(super) enum Request<'a> {
         holder: &'a str,
         lease: Duration,
         #[serde(skip)]
-        waits: bool,
+        respects_backoff: bool,
     },
     Step {
         task: &'a str,
         number: u32,
-        step: Step,
+        step: ClaimAction,
     },
     Retry {
         task: &'a str,

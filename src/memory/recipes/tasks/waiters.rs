@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How a queue handle waits for a task.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wait {
+pub(super) struct WaitOptions {
     pub(super) timeout: Duration,
     pub(super) respects_backoff: bool,
     pub(super) cancelled: CancellationToken,
@@ -17,20 +17,20 @@ pub(super) struct Wait {
 
 /// The queues that have waiters, by name.
 #[derive(Default)]
-pub(in super::super) struct Waiters(Mutex<HashMap<String, Weak<Poll>>>);
+pub(in super::super) struct Waiters(Mutex<HashMap<String, Weak<SharedPoll>>>);
 
 #[derive(Default)]
-pub(super) struct Poll {
-    pub(super) first: tokio::sync::Mutex<()>,
+pub(super) struct SharedPoll {
+    pub(super) poller: tokio::sync::Mutex<()>,
     pub(super) changed: Notify,
 }
 
 impl Waiters {
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Weak<Poll>>> {
+    fn queues(&self) -> MutexGuard<'_, HashMap<String, Weak<SharedPoll>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn join(&self, queue: &str) -> Arc<Poll> {
+    pub(super) fn join(&self, queue: &str) -> Arc<SharedPoll> {
         let mut queues = self.queues();
         queues.get(queue).and_then(Weak::upgrade).unwrap_or_else(|| {
             queues.retain(|_, poll| poll.strong_count() > 0);

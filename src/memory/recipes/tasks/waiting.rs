@@ -1,7 +1,7 @@
 //! Claims that wait for a task.
 //!
-//! Stores send no notifications, so a waiter polls. Only the first waiter of a queue in each process does, and a
-//! change that this process makes wakes it at once.
+//! Stores send no notifications, so a waiter polls. Only the first waiter of a queue in each process does,
+//! and a change that this process makes wakes it at once.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::POLL_INTERVAL;
 use super::request::{Outcome, Request};
-use super::waiters::Wait;
+use super::waiters::WaitOptions;
 use super::{Claim, TaskError, TaskQueue};
 
 impl TaskQueue {
@@ -28,8 +28,8 @@ impl TaskQueue {
         self
     }
 
-    /// Ends a [wait](Self::wait) without a task when `token` is cancelled. Unlike dropping the future, this never
-    /// leaves a claim that nobody has received.
+    /// Ends a [wait](Self::wait) without a task when `token` is cancelled. Unlike dropping the future, this
+    /// never leaves a claim that nobody has received.
     pub fn stop_waiting_on(mut self, token: CancellationToken) -> Self {
         self.wait.get_or_insert_default().cancelled = token;
         self
@@ -44,25 +44,26 @@ impl TaskQueue {
         holder: &str,
         lease: Duration,
     ) -> Result<Option<(Claim, Duration)>, TaskError> {
-        let Wait { timeout, respects_backoff, cancelled } = self.wait.clone().unwrap_or_default();
+        let WaitOptions { timeout, respects_backoff, cancelled } = self.wait.clone().unwrap_or_default();
+        let respects_backoff = respects_backoff || !timeout.is_zero();
         let (clock, poll) = (&self.memory.clock, self.memory.recipes.waiters.join(&self.name));
-        let (begun, mut first) = (clock.now(), None);
+        let (started, mut poller) = (clock.now(), None);
         while !cancelled.is_cancelled() {
-            let waited = clock.now().since(begun);
-            let request = Request::Claim { holder, lease, waits: respects_backoff || !timeout.is_zero() };
+            let waited = clock.now().since(started);
+            let request = Request::Claim { holder, lease, respects_backoff };
             if let (Outcome::Claimed { task, number }, payload) = self.call(request, &[]).await? {
                 return Ok(Some((Claim { task, payload, number }, waited)));
             }
             if waited >= timeout {
                 break;
             }
-            let pause = if first.is_some() { POLL_INTERVAL } else { Duration::from_hours(1) };
+            let pause = if poller.is_some() { POLL_INTERVAL } else { Duration::from_hours(1) };
             tokio::select! {
                 biased;
                 () = cancelled.cancelled() => {}
-                guard = poll.first.lock(), if first.is_none() => first = Some(guard),
-                () = poll.changed.notified(), if first.is_some() => {}
-                () = clock.sleep(pause.min(timeout.saturating_sub(clock.now().since(begun)))) => {}
+                guard = poll.poller.lock(), if poller.is_none() => poller = Some(guard),
+                () = poll.changed.notified(), if poller.is_some() => {}
+                () = clock.sleep(pause.min(timeout.saturating_sub(clock.now().since(started)))) => {}
             }
         }
         Ok(None)

@@ -12,10 +12,10 @@ use crate::proto::session::LostReason;
 const TTL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-struct Virtual(Instant);
+struct VirtualClock(Instant);
 
 #[expect(clippy::disallowed_methods, reason = "virtual time")]
-impl Virtual {
+impl VirtualClock {
     fn start() -> Arc<Self> {
         Arc::new(Self(Instant::now()))
     }
@@ -25,7 +25,7 @@ impl Virtual {
     }
 }
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> Timestamp {
         Timestamp::from_micros(self.micros())
     }
@@ -36,12 +36,12 @@ impl Clock for Virtual {
 }
 
 /// A queue with the task `t`.
-async fn stage() -> (Arc<Probe>, SharedMemory, TaskQueue) {
-    let probe = Probe::new();
-    let memory = probe.memory(true).clock(Virtual::start());
+async fn setup() -> (Arc<FaultyStore>, SharedMemory, TaskQueue) {
+    let store = FaultyStore::new();
+    let memory = store.memory(true).clock(VirtualClock::start());
     let queue = TaskQueue::new(memory.clone(), "q");
     queue.add("t", b"work").await.unwrap();
-    (probe, memory, queue)
+    (store, memory, queue)
 }
 
 async fn append(memory: &SharedMemory, text: &str) -> Result<Updated, UpdateError> {
@@ -57,7 +57,7 @@ fn is_stale<T>(result: Result<T, UpdateError>) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_outlasts_its_claim_runs_once() {
-    let (_, memory, queue) = stage().await;
+    let (_, memory, queue) = setup().await;
     let guard = queue.acquire("slow", TTL).await.unwrap().unwrap();
     assert_eq!((&guard.claim().payload[..], guard.token().unwrap().get()), (&b"work"[..], 1));
     let work = async {
@@ -77,7 +77,7 @@ async fn a_task_that_outlasts_its_claim_runs_once() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_guard_renews_and_dropping_it_gives_the_task_back() {
-    let (_, _, queue) = stage().await;
+    let (_, _, queue) = setup().await;
     queue.claim("plain", TTL).await.unwrap().unwrap();
     sleep(TTL).await;
     let kept = queue.acquire("kept", TTL).await.unwrap().unwrap().keep();
@@ -93,24 +93,24 @@ async fn only_a_guard_renews_and_dropping_it_gives_the_task_back() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_stops_the_work_before_the_task_is_free() {
-    let (probe, _, queue) = stage().await;
+    let (store, _, queue) = setup().await;
     let guard = queue.acquire("w", TTL).await.unwrap().unwrap();
-    probe.inject(Some(Fault::CrashAt(0)));
+    store.inject(Some(Fault::CrashAt(0)));
     guard.run(sleep(TTL / 2)).await.unwrap();
-    probe.inject(None);
+    store.inject(None);
     guard.run(sleep(TTL * 2)).await.unwrap();
 
-    probe.inject(Some(Fault::CrashAt(0)));
+    store.inject(Some(Fault::CrashAt(0)));
     let (stop, lost) = (guard.cancellation_token(), guard.run(pending::<()>()).await);
     assert!(matches!(lost, Err(TaskError::Lost { reason: LostReason::Expired, .. })), "{lost:?}");
-    probe.inject(None);
+    store.inject(None);
     assert!(stop.is_cancelled() && queue.claim("other", TTL).await.unwrap().is_none());
     guard.complete().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_takeover_and_the_maximum_hold_are_signalled() {
-    let (_, _, queue) = stage().await;
+    let (_, _, queue) = setup().await;
     let first = queue.acquire("w", TTL).await.unwrap().unwrap();
     queue.give_back(first.claim()).await.unwrap();
     let second = queue.clone().max_hold(HOUR).acquire("stuck", TTL).await.unwrap().unwrap();
@@ -125,7 +125,7 @@ async fn a_takeover_and_the_maximum_hold_are_signalled() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_acquire_confirms_its_claim_and_a_bad_ttl_claims_nothing() {
-    let (_, _, queue) = stage().await;
+    let (_, _, queue) = setup().await;
     for ttl in [Duration::ZERO, Duration::from_millis(3), Duration::MAX] {
         let error = queue.acquire("w", ttl).await.unwrap_err();
         assert!(crate::memory::fault::in_full(&error).contains("4ms to 24 days"), "{error:?}");
@@ -141,7 +141,7 @@ async fn a_repeated_acquire_confirms_its_claim_and_a_bad_ttl_claims_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_successor_fences_keys_that_it_never_touches() {
-    let (_, memory, queue) = stage().await;
+    let (_, memory, queue) = setup().await;
     let slow = queue.fenced(&queue.claim("slow", Duration::ZERO).await.unwrap().unwrap());
     let (keyed, put) = (Idempotency::new("write-1", "draft"), Put::set("document", b"draft"));
     assert_eq!(keyed.commit(&**slow.store(), put).await.unwrap(), KeyedWrite::Applied { version: 1 });
@@ -165,7 +165,7 @@ async fn a_successor_fences_keys_that_it_never_touches() {
 
 #[tokio::test(start_paused = true)]
 async fn claims_of_different_tasks_and_a_lock_share_a_key() {
-    let (_, memory, queue) = stage().await;
+    let (_, memory, queue) = setup().await;
     queue.add("u", b"").await.unwrap();
     let [one, two] =
         [queue.claim("1", TTL).await, queue.claim("2", TTL).await].map(|claim| claim.unwrap().unwrap());
@@ -186,7 +186,7 @@ async fn claims_of_different_tasks_and_a_lock_share_a_key() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_without_transactions_refuses_writes_under_a_claim() {
-    let queue = TaskQueue::new(Probe::new().memory(false), "q");
+    let queue = TaskQueue::new(FaultyStore::new().memory(false), "q");
     queue.add("t", b"").await.unwrap();
     let refused = append(&queue.fenced(&queue.claim("w", TTL).await.unwrap().unwrap()), "x").await;
     assert!(matches!(refused, Err(UpdateError::Store(StoreError::Unsupported { .. }))), "{refused:?}");
@@ -195,8 +195,8 @@ async fn a_store_without_transactions_refuses_writes_under_a_claim() {
 #[tokio::test(start_paused = true)]
 async fn a_delayed_task_is_open_but_not_free() {
     for transactions in [true, false] {
-        let queue =
-            TaskQueue::new(Probe::new().memory(transactions).clock(Virtual::start()), "q").max_attempts(2);
+        let queue = TaskQueue::new(FaultyStore::new().memory(transactions).clock(VirtualClock::start()), "q")
+            .max_attempts(2);
         for number in 0..20 {
             assert!(queue.add_after(&format!("never-{number}"), b"", Duration::MAX).await.unwrap());
         }
@@ -222,7 +222,7 @@ async fn a_delayed_task_is_open_but_not_free() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_update_returns_its_first_result_after_its_claim_has_ended() {
-    let (_, memory, queue) = stage().await;
+    let (_, memory, queue) = setup().await;
     let claim = queue.claim("w", TTL).await.unwrap().unwrap();
     let fenced = queue.fenced(&claim);
     let update = |name: &str, value: &'static str| {
@@ -238,7 +238,7 @@ async fn a_repeated_update_returns_its_first_result_after_its_claim_has_ended() 
 
 #[tokio::test(start_paused = true)]
 async fn only_the_latest_guard_of_a_claim_gives_it_back_by_ending() {
-    let (_, _, queue) = stage().await;
+    let (_, _, queue) = setup().await;
     let first = queue.acquire("w", TTL).await.unwrap().unwrap();
     let second = queue.hold(first.claim().clone(), TTL).await.unwrap();
     let third = queue.hold(first.claim().clone(), TTL).await.unwrap();

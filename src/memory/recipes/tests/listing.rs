@@ -18,8 +18,8 @@ async fn pages(queue: &TaskQueue, limit: usize) -> Vec<Vec<String>> {
 #[tokio::test(start_paused = true)]
 async fn waiting_and_claimed_tasks_are_listed_with_their_claims() {
     for transactions in [true, false] {
-        let probe = Probe::new();
-        let queue = TaskQueue::new(probe.memory(transactions), "q");
+        let store = FaultyStore::new();
+        let queue = TaskQueue::new(store.memory(transactions), "q");
         let take = async |queue: &TaskQueue, task: &str, lease| {
             queue.add(task, task.as_bytes()).await.unwrap();
             queue.claim("w", lease).await.unwrap().unwrap()
@@ -30,8 +30,8 @@ async fn waiting_and_claimed_tasks_are_listed_with_their_claims() {
         take(&queue, "expired", HOUR).await;
         queue.give_back(&take(&queue, "a/returned", HOUR).await).await.unwrap();
         queue.add("waiting", b"waiting").await.unwrap();
-        TaskQueue::new(probe.memory(transactions), "q/a").add("other", b"").await.unwrap();
-        probe.advance(2 * HOUR);
+        TaskQueue::new(store.memory(transactions), "q/a").add("other", b"").await.unwrap();
+        store.advance(2 * HOUR);
 
         let tasks = queue.list_open(None, 10).await.unwrap().tasks;
         let states: Vec<_> = tasks
@@ -46,7 +46,7 @@ async fn waiting_and_claimed_tasks_are_listed_with_their_claims() {
         ];
         assert_eq!(states, expected);
         assert!(tasks.iter().all(|open| open.payload == open.task.as_bytes()));
-        let now = UNIX_EPOCH + Duration::from_micros(probe.unix_micros());
+        let now = UNIX_EPOCH + Duration::from_micros(store.unix_micros());
         let in_force: Vec<_> = tasks.iter().map(|open| open.claimed_until.map(|until| until > now)).collect();
         assert_eq!(in_force, [None, Some(false), Some(true), None]);
         assert_eq!(queue.open_tasks().await.unwrap(), tasks.len());
@@ -57,14 +57,14 @@ async fn waiting_and_claimed_tasks_are_listed_with_their_claims() {
 
 #[tokio::test(start_paused = true)]
 async fn a_page_of_open_tasks_is_bounded_in_size_and_in_work() {
-    let probe = Probe::new();
-    let queue = TaskQueue::new(probe.memory(true), "q");
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(store.memory(true), "q");
     queue.add("done", b"").await.unwrap();
     queue.complete(&queue.claim("w", HOUR).await.unwrap().unwrap()).await.unwrap();
     let key = format!("{RESERVED}tasks/1:q/task/done");
-    let Ok(Read::Value { value, .. }) = probe.read(&key, None).await else { panic!("no record") };
+    let Ok(Read::Value { value, .. }) = store.read(&key, None).await else { panic!("no record") };
     for copy in 0..10_000 {
-        probe.inner.write(&format!("{key}{copy}"), Change::set(&value)).await.unwrap();
+        store.inner.write(&format!("{key}{copy}"), Change::set(&value)).await.unwrap();
     }
     for (task, mebibytes) in [("x", 5), ("y", 3), ("z", 1)] {
         queue.add(task, &vec![0; mebibytes << 20]).await.unwrap();

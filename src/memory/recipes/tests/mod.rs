@@ -27,7 +27,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// A store that counts requests and injects faults. It is also a clock, whose wall time advances by a
 /// microsecond whenever it is read.
 #[derive(Debug, Default)]
-struct Probe {
+struct FaultyStore {
     inner: InProcessStore,
     requests: AtomicUsize,
     micros: AtomicU64,
@@ -39,10 +39,10 @@ enum Fault {
     /// The request with this index is executed, but its reply is lost. All later requests fail.
     CrashAt(usize),
     /// The reply to the next commit is lost, and its last key is then rewritten this many times.
-    Overtaken(usize),
+    LoseReplyThenRewrite(usize),
 }
 
-impl Probe {
+impl FaultyStore {
     fn new() -> Arc<Self> {
         Arc::new(Self { micros: AtomicU64::new(1 << 50), ..Self::default() })
     }
@@ -51,7 +51,7 @@ impl Probe {
     fn memory(self: &Arc<Self>, transactions: bool) -> SharedMemory {
         match transactions {
             true => SharedMemory::shared(self.clone()),
-            false => SharedMemory::new(RequiredMethods(self.clone())),
+            false => SharedMemory::new(MinimalStore(self.clone())),
         }
         .clock(self.clone())
     }
@@ -62,28 +62,28 @@ impl Probe {
         *self.fault.lock().unwrap() = fault;
     }
 
-    fn advance(&self, span: Duration) {
-        self.micros.fetch_add(span.as_micros() as u64, Relaxed);
+    fn advance(&self, duration: Duration) {
+        self.micros.fetch_add(duration.as_micros() as u64, Relaxed);
     }
 
     async fn request<T>(&self, send: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let (number, fault) = (self.requests.fetch_add(1, Relaxed), *self.fault.lock().unwrap());
         match fault {
-            Some(Fault::CrashAt(at)) if number > at => {
+            Some(Fault::CrashAt(crash_at)) if number > crash_at => {
                 Err(StoreError::Unavailable { store: "probe".to_owned(), source: "down".into() })
             }
-            Some(Fault::CrashAt(at)) if number == at => send.await.and(Err(unanswered())),
+            Some(Fault::CrashAt(crash_at)) if number == crash_at => send.await.and(Err(lost_reply_error())),
             _ => send.await,
         }
     }
 }
 
-fn unanswered() -> StoreError {
+fn lost_reply_error() -> StoreError {
     StoreError::Unknown { store: "probe".to_owned(), source: "lost".into() }
 }
 
-impl Clock for Probe {
+impl Clock for FaultyStore {
     fn now(&self) -> Timestamp {
         Timestamp::ORIGIN
     }
@@ -94,20 +94,21 @@ impl Clock for Probe {
 }
 
 #[async_trait]
-impl Store for Probe {
+impl Store for FaultyStore {
     fn capabilities(&self) -> Capabilities {
         self.inner.capabilities()
     }
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
-        let committed = self.request(self.inner.commit(puts, operation)).await;
-        let fault = self.fault.lock().unwrap().take_if(|fault| matches!(fault, Fault::Overtaken(_)));
-        let Some(Fault::Overtaken(writes)) = fault else { return committed };
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let committed = self.request(self.inner.commit(puts, operation_id)).await;
+        let fault =
+            self.fault.lock().unwrap().take_if(|fault| matches!(fault, Fault::LoseReplyThenRewrite(_)));
+        let Some(Fault::LoseReplyThenRewrite(writes)) = fault else { return committed };
         let key = puts.last().unwrap().key;
         let Read::Value { value, .. } = self.inner.read(key, None).await? else { panic!("no value") };
         for _ in 0..writes {
             self.inner.write(key, Change::set(&value)).await?;
         }
-        Err(unanswered())
+        Err(lost_reply_error())
     }
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
         self.request(self.inner.read(key, fence)).await
@@ -131,10 +132,10 @@ impl Store for Probe {
 
 /// A store that implements only the required methods, and so has no transactions.
 #[derive(Debug)]
-struct RequiredMethods(Arc<Probe>);
+struct MinimalStore(Arc<FaultyStore>);
 
 #[async_trait]
-impl Store for RequiredMethods {
+impl Store for MinimalStore {
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
         self.0.read(key, fence).await
     }

@@ -2,10 +2,10 @@ use futures_util::future::join_all;
 
 use super::*;
 
-async fn budget(probe: &Arc<Probe>, limit: u64) -> Budget {
-    let budget = Budget::new(probe.memory(true), "b");
+async fn budget(store: &Arc<FaultyStore>, limit: u64) -> Budget {
+    let budget = Budget::new(store.memory(true), "b");
     budget.open(limit).await.unwrap();
-    probe.inject(None);
+    store.inject(None);
     budget
 }
 
@@ -18,9 +18,9 @@ async fn a_lost_reply_never_reserves_twice() {
     for (writes, keyed, unknown) in
         [(REMEMBERED - 1, false, false), (REMEMBERED, false, true), (REMEMBERED, true, false)]
     {
-        let probe = Probe::new();
-        let budget = budget(&probe, 100).await;
-        probe.inject(Some(Fault::Overtaken(writes)));
+        let store = FaultyStore::new();
+        let budget = budget(&store, 100).await;
+        store.inject(Some(Fault::LoseReplyThenRewrite(writes)));
         let result = if keyed { budget.idempotent("k").reserve(60).await } else { budget.reserve(60).await };
         assert_eq!((result.is_ok(), is_unknown(&result)), (!unknown, unknown), "{writes}: {result:?}");
         assert_eq!(budget.account().await.unwrap().reserved(), 60);
@@ -29,14 +29,14 @@ async fn a_lost_reply_never_reserves_twice() {
 
 #[tokio::test(start_paused = true)]
 async fn every_member_of_an_unanswered_batch_can_recover_its_result() {
-    let probe = Probe::new();
-    let budget = budget(&probe, 100).await;
+    let store = FaultyStore::new();
+    let budget = budget(&store, 100).await;
     let calls: Vec<_> = (0..5).map(|key| budget.idempotent([key])).collect();
     // The first caller reads and writes alone. The other four share requests 2 and 3.
-    probe.inject(Some(Fault::CrashAt(3)));
+    store.inject(Some(Fault::CrashAt(3)));
     let results = join_all(calls.iter().map(|call| call.reserve(20))).await;
     assert!(results[0].is_ok() && results[1..].iter().all(is_unknown), "{results:?}");
-    probe.inject(None);
+    store.inject(None);
     assert_eq!(budget.account().await.unwrap().reserved(), 100);
     for reservation in join_all(calls.iter().map(|call| call.reserve(20))).await {
         budget.settle(&reservation.unwrap(), 1).await.unwrap();
@@ -46,8 +46,8 @@ async fn every_member_of_an_unanswered_batch_can_recover_its_result() {
 
 #[tokio::test(start_paused = true)]
 async fn simultaneous_repetitions_and_refusals_keep_their_first_result() {
-    let probe = Probe::new();
-    let budgets = [budget(&probe, 100).await, budget(&probe, 100).await];
+    let store = FaultyStore::new();
+    let budgets = [budget(&store, 100).await, budget(&store, 100).await];
     let calls: Vec<_> = (0..12).map(|n| budgets[n % 2].idempotent([(n / 6) as u8])).collect();
     let results = join_all(calls.iter().map(|call| call.reserve(30))).await;
     let results: Vec<_> = results.into_iter().map(Result::unwrap).collect();
@@ -61,23 +61,23 @@ async fn simultaneous_repetitions_and_refusals_keep_their_first_result() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_shares_writes_and_outlives_its_first_caller() {
-    let probe = Probe::new();
-    let budget = budget(&probe, 150).await;
+async fn concurrent_calls_share_writes_and_survive_cancellation_of_the_first() {
+    let store = FaultyStore::new();
+    let budget = budget(&store, 150).await;
     let mut first = Box::pin(budget.reserve(0));
-    let mut crowd: Vec<_> = (0..200).map(|_| Box::pin(budget.reserve(1))).collect();
-    for call in [&mut first, &mut crowd[0]] {
+    let mut calls: Vec<_> = (0..200).map(|_| Box::pin(budget.reserve(1))).collect();
+    for call in [&mut first, &mut calls[0]] {
         assert!(futures_util::FutureExt::now_or_never(call).is_none());
     }
     drop(first);
-    assert_eq!(join_all(crowd).await.iter().flatten().count(), 150);
+    assert_eq!(join_all(calls).await.iter().flatten().count(), 150);
     assert_eq!(budget.account().await.unwrap().reserved(), 150);
-    assert!(probe.requests.load(Relaxed) < 10, "{:?}", probe.requests);
+    assert!(store.requests.load(Relaxed) < 10, "{:?}", store.requests);
 }
 
 #[tokio::test(start_paused = true)]
-async fn overspending_is_judged_by_the_stored_reservation() {
-    let budget = budget(&Probe::new(), 100).await;
+async fn overspending_is_checked_against_the_stored_reservation() {
+    let budget = budget(&FaultyStore::new(), 100).await;
     let inflated = Reservation::known(budget.reserve(10).await.unwrap().id(), 90);
     let result = budget.settle(&inflated, 90).await;
     assert!(matches!(result, Err(BudgetError::AboveReservation { actual: 90, reserved: 10 })), "{result:?}");
@@ -85,12 +85,12 @@ async fn overspending_is_judged_by_the_stored_reservation() {
 
 #[tokio::test(start_paused = true)]
 async fn newer_formats_reserved_names_and_keys_without_transactions_are_refused() {
-    let probe = Probe::new();
-    probe.write("new", Change::set(br#"{"format":2,"limit":1,"spent":0,"reserved":{}}"#)).await.unwrap();
-    assert!(matches!(Budget::new(probe.memory(true), "new").open(5).await, Err(BudgetError::Form(_))));
-    assert!(Budget::new(probe.memory(true), format!("{RESERVED}x")).open(5).await.is_err());
-    assert!(TaskQueue::new(probe.memory(true), RESERVED).add("t", b"").await.is_err());
-    let budget = Budget::new(probe.memory(false), "b");
+    let store = FaultyStore::new();
+    store.write("new", Change::set(br#"{"format":2,"limit":1,"spent":0,"reserved":{}}"#)).await.unwrap();
+    assert!(matches!(Budget::new(store.memory(true), "new").open(5).await, Err(BudgetError::Form(_))));
+    assert!(Budget::new(store.memory(true), format!("{RESERVED}x")).open(5).await.is_err());
+    assert!(TaskQueue::new(store.memory(true), RESERVED).add("t", b"").await.is_err());
+    let budget = Budget::new(store.memory(false), "b");
     budget.open(5).await.unwrap();
     assert!(format!("{:?}", budget.idempotent("k").reserve(1).await).contains("Unsupported"));
     assert_eq!(budget.reserve(5).await.unwrap().amount(), 5);
@@ -114,22 +114,25 @@ async fn a_crash_at_any_request_loses_no_task_and_misreports_nothing() {
     // The expected number of the next claim, indexed by the number of stages that were applied.
     let expected = [None, Some(1), Some(2), Some(2), Some(3), None];
     for transactions in [true, false] {
-        for at in 0..30 {
-            let probe = Probe::new();
-            let (queue, mut stages) = (TaskQueue::new(probe.memory(transactions), "q"), 0);
-            probe.inject(Some(Fault::CrashAt(at)));
+        for crash_at in 0..30 {
+            let store = FaultyStore::new();
+            let (queue, mut stages) = (TaskQueue::new(store.memory(transactions), "q"), 0);
+            store.inject(Some(Fault::CrashAt(crash_at)));
             let result = life_cycle(&queue, &mut stages).await;
-            assert!(at < 29 || result.is_ok(), "every request is covered");
+            assert!(crash_at < 29 || result.is_ok(), "every request is covered");
             let unknown = matches!(result, Err(TaskError::Memory(error)) if matches!(*error, UpdateError::Unknown { .. }));
-            probe.inject(None);
-            probe.advance(2 * HOUR);
+            store.inject(None);
+            store.advance(2 * HOUR);
             let open = queue.open_tasks().await.unwrap();
             let number = queue.claim("w", HOUR).await.unwrap().map(|claim| claim.number);
-            assert!(expected[stages..=stages + usize::from(unknown)].contains(&number), "{at}: {number:?}");
+            assert!(
+                expected[stages..=stages + usize::from(unknown)].contains(&number),
+                "{crash_at}: {number:?}"
+            );
             assert_eq!(open, usize::from(number.is_some()));
             assert_eq!(queue.claim("w", HOUR).await.unwrap(), None);
-            let entries = probe.count(&format!("{RESERVED}tasks/1:q/due.")).await.unwrap();
-            assert_eq!(entries, open as u64, "obsolete entries remain after request {at}");
+            let entries = store.count(&format!("{RESERVED}tasks/1:q/due.")).await.unwrap();
+            assert_eq!(entries, open as u64, "obsolete entries remain after request {crash_at}");
         }
     }
 }

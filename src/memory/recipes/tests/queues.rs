@@ -12,8 +12,8 @@ async fn drain(queue: &TaskQueue) -> Vec<(String, u32)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_claim_takes_three_requests_beside_500_tasks_in_progress() {
-    let probe = Probe::new();
-    let queue = TaskQueue::new(probe.memory(true), "q");
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(store.memory(true), "q");
     for task in 0..500 {
         queue.add(&task.to_string(), b"").await.unwrap();
     }
@@ -22,16 +22,16 @@ async fn a_claim_takes_three_requests_beside_500_tasks_in_progress() {
     for (queue, expected) in
         [(queue.idempotent("a"), (true, 3)), (queue.idempotent("b"), (false, 2)), (queue, (false, 1))]
     {
-        probe.inject(None);
+        store.inject(None);
         let claimed = queue.claim("w", HOUR).await.unwrap().is_some();
-        assert_eq!((claimed, probe.requests.load(Relaxed)), expected);
+        assert_eq!((claimed, store.requests.load(Relaxed)), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn workers_with_and_without_transactions_share_a_queue() {
-    let probe = Probe::new();
-    let queues: Vec<_> = (0..8).map(|n| TaskQueue::new(probe.memory(n % 2 == 0), "q")).collect();
+    let store = FaultyStore::new();
+    let queues: Vec<_> = (0..8).map(|n| TaskQueue::new(store.memory(n % 2 == 0), "q")).collect();
     let names: Vec<_> = (10..60).map(|task| task.to_string()).collect();
     for task in &names {
         let added = join_all(queues.iter().map(|queue| queue.add(task, b""))).await;
@@ -44,26 +44,26 @@ async fn workers_with_and_without_transactions_share_a_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn queues_collide_neither_with_each_other_nor_with_values() {
-    let probe = Probe::new();
+    let store = FaultyStore::new();
     for change in [Change::set(b"1"), Change::set(b"2"), Change::remove()] {
-        probe.write("mail/failed/t", change).await.unwrap();
+        store.write("mail/failed/t", change).await.unwrap();
     }
-    probe.write("mail/config", Change::set(b"{}")).await.unwrap();
+    store.write("mail/config", Change::set(b"{}")).await.unwrap();
     let long = "x".repeat(510);
     let tasks = [("mail", "failed/t"), ("mail/failed", "t"), ("mail/task", "t"), ("m", &long)];
     for (name, task) in tasks {
-        assert!(TaskQueue::new(probe.memory(true), name).add(task, b"").await.unwrap());
+        assert!(TaskQueue::new(store.memory(true), name).add(task, b"").await.unwrap());
     }
     for (name, task) in tasks {
-        assert_eq!(drain(&TaskQueue::new(probe.memory(true), name)).await, [(task.to_owned(), 1)]);
+        assert_eq!(drain(&TaskQueue::new(store.memory(true), name)).await, [(task.to_owned(), 1)]);
     }
-    assert_eq!(probe.keys("", None, 10).await.unwrap(), ["mail/config"]);
+    assert_eq!(store.keys("", None, 10).await.unwrap(), ["mail/config"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn failing_and_unreadable_tasks_starve_no_others() {
-    let probe = Probe::new();
-    let queue = TaskQueue::new(probe.memory(true), "q");
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(store.memory(true), "q");
     for task in 0..70 {
         queue.add(&task.to_string(), b"").await.unwrap();
     }
@@ -72,29 +72,29 @@ async fn failing_and_unreadable_tasks_starve_no_others() {
         assert_eq!(claim.task, task.to_string());
         queue.give_back(&claim).await.unwrap();
     }
-    probe.write(&format!("{RESERVED}tasks/1:q/task/0"), Change::set(b"?")).await.unwrap();
+    store.write(&format!("{RESERVED}tasks/1:q/task/0"), Change::set(b"?")).await.unwrap();
     // A worker whose clock is behind finds waiting tasks too.
-    probe.micros.store(0, Relaxed);
+    store.micros.store(0, Relaxed);
     assert!(queue.claim("w", Duration::MAX).await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn tasks_die_and_are_retried_or_purged() {
     for transactions in [true, false] {
-        let probe = Probe::new();
-        let queue = TaskQueue::new(probe.memory(transactions), "q").max_attempts(2);
+        let store = FaultyStore::new();
+        let queue = TaskQueue::new(store.memory(transactions), "q").max_attempts(2);
         let counts = async || queue.counts().await.map(|counts| (counts.open, counts.dead)).unwrap();
         let claim = |task: &str, number| Claim { task: task.to_owned(), payload: Vec::new(), number };
         for task in ["a", "b"] {
             queue.add(task, b"\n\xff").await.unwrap();
         }
         for _ in 0..2 {
-            probe.advance(HOUR);
+            store.advance(HOUR);
             assert_eq!(drain(&queue).await.len(), 2);
         }
         queue.give_back(&claim("b", 2)).await.unwrap();
         assert_eq!((counts().await, queue.retry("a").await.unwrap()), ((1, 1), false));
-        probe.advance(HOUR);
+        store.advance(HOUR);
         assert_eq!((counts().await, drain(&queue).await), ((0, 2), vec![]));
         let first = queue.dead_tasks(None, 1).await.unwrap();
         let second = queue.dead_tasks(first.next.as_deref(), 1).await.unwrap();
@@ -108,14 +108,14 @@ async fn tasks_die_and_are_retried_or_purged() {
         assert!(!queue.add("a", b"").await.unwrap());
         assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 1);
         assert_eq!(queue.purge_dead(HOUR).await.unwrap().purged, 1);
-        assert_eq!(probe.count(RESERVED).await.unwrap(), 0);
+        assert_eq!(store.count(RESERVED).await.unwrap(), 0);
         assert!(queue.add("a", b"").await.unwrap());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purge_says_whether_more_remain() {
-    let queue = TaskQueue::new(Probe::new().memory(true), "q");
+async fn a_purge_reports_whether_more_remain() {
+    let queue = TaskQueue::new(FaultyStore::new().memory(true), "q");
     for task in 0..101 {
         queue.add(&task.to_string(), b"").await.unwrap();
         queue.complete(&queue.claim("w", HOUR).await.unwrap().unwrap()).await.unwrap();
@@ -136,19 +136,19 @@ async fn an_interrupted_migration_is_finished_by_concurrent_workers() {
         ("q/config", r#"{"payload":[],"claims":0,"other":true}"#),
     ];
     for transactions in [true, false] {
-        for at in 0..30 {
-            let probe = Probe::new();
+        for crash_at in 0..30 {
+            let store = FaultyStore::new();
             for (key, value) in old {
-                probe.write(key, Change::set(value.as_bytes())).await.unwrap();
+                store.write(key, Change::set(value.as_bytes())).await.unwrap();
             }
-            let [crashed, one, two] = [(); 3].map(|()| TaskQueue::new(probe.memory(transactions), "q"));
-            probe.inject(Some(Fault::CrashAt(at)));
-            assert!(crashed.open_tasks().await.map_or(at < 29, |open| open == 2));
-            probe.inject(None);
+            let [crashed, one, two] = [(); 3].map(|()| TaskQueue::new(store.memory(transactions), "q"));
+            store.inject(Some(Fault::CrashAt(crash_at)));
+            assert!(crashed.open_tasks().await.map_or(crash_at < 29, |open| open == 2));
+            store.inject(None);
             let mut claimed = join_all([drain(&one), drain(&two)]).await.concat();
             claimed.sort();
-            assert_eq!(claimed, [("a".to_owned(), 1), ("b".to_owned(), 5)], "request {at}");
-            assert!(matches!(probe.read("q/config", None).await, Ok(Read::Value { version: 1, .. })));
+            assert_eq!(claimed, [("a".to_owned(), 1), ("b".to_owned(), 5)], "request {crash_at}");
+            assert!(matches!(store.read("q/config", None).await, Ok(Read::Value { version: 1, .. })));
         }
     }
 }

@@ -11,26 +11,26 @@ async fn claimed(memory: SharedMemory) -> (TaskQueue, Claim) {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_leaves_all_results_and_the_completion_or_none() {
-    for at in 0..3 {
-        let probe = Probe::new();
-        let (queue, claim) = claimed(probe.memory(true)).await;
+    for crash_at in 0..3 {
+        let store = FaultyStore::new();
+        let (queue, claim) = claimed(store.memory(true)).await;
         let (call, results) =
             (queue.idempotent("call"), [Put::set("a", b"1").expecting(0), Put::set("b", b"2")]);
-        probe.inject(Some(Fault::CrashAt(at)));
+        store.inject(Some(Fault::CrashAt(crash_at)));
         let _ = call.complete_with(&claim, &results).await;
-        probe.inject(None);
-        let state = (probe.count("").await.unwrap(), queue.open_tasks().await.unwrap());
-        assert_eq!(state, if at == 0 { (0, 1) } else { (2, 0) });
+        store.inject(None);
+        let state = (store.count("").await.unwrap(), queue.open_tasks().await.unwrap());
+        assert_eq!(state, if crash_at == 0 { (0, 1) } else { (2, 0) });
         call.complete_with(&claim, &results).await.unwrap();
-        assert_eq!(probe.read("b", None).await.unwrap(), Read::Value { value: b"2".to_vec(), version: 1 });
+        assert_eq!(store.read("b", None).await.unwrap(), Read::Value { value: b"2".to_vec(), version: 1 });
         assert!(matches!(call.complete_with(&claim, &results[..1]).await, Err(TaskError::KeyReused)));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refusal_writes_nothing() {
-    let probe = Probe::new();
-    let (queue, slow) = claimed(probe.memory(true)).await;
+    let store = FaultyStore::new();
+    let (queue, slow) = claimed(store.memory(true)).await;
     let claim = queue.claim("w", HOUR).await.unwrap().unwrap();
     let results = [Put::set("a", b"1"), Put::set("b", b"2").expecting(7)];
     for call in [queue.clone(), queue.idempotent("call")] {
@@ -38,8 +38,8 @@ async fn a_refusal_writes_nothing() {
         assert!(matches!(conflict, Err(TaskError::Conflict { key, version: 0 }) if key == "b"));
         assert!(matches!(call.complete_with(&slow, &results[..1]).await, Err(TaskError::Stale { .. })));
     }
-    let plain = TaskQueue::new(probe.memory(false), "q");
+    let plain = TaskQueue::new(store.memory(false), "q");
     assert!(matches!(plain.complete_with(&claim, &results[..1]).await, Err(TaskError::Memory(_))));
-    assert_eq!(probe.count("").await.unwrap(), 0);
+    assert_eq!(store.count("").await.unwrap(), 0);
     queue.complete_with(&claim, &results[..1]).await.unwrap();
 }

@@ -8,9 +8,9 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Virtual(Instant);
+struct VirtualClock(Instant);
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> Timestamp {
         Timestamp::ORIGIN + self.0.elapsed()
     }
@@ -21,26 +21,26 @@ impl Clock for Virtual {
 }
 
 #[expect(clippy::disallowed_methods, reason = "virtual time")]
-fn memory(probe: &Arc<Probe>) -> SharedMemory {
-    probe.memory(true).clock(Arc::new(Virtual(Instant::now())))
+fn memory(store: &Arc<FaultyStore>) -> SharedMemory {
+    store.memory(true).clock(Arc::new(VirtualClock(Instant::now())))
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_waiters_share_a_poll_and_write_nothing() {
-    let probe = Probe::new();
-    let queue = TaskQueue::new(memory(&probe), "q").wait(SECOND * 60);
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(memory(&store), "q").wait(SECOND * 60);
     let calls: Vec<_> = (0..50_u8).map(|number| queue.idempotent([number])).collect();
     let claims = join_all(calls.iter().map(|call| call.claim("w", HOUR))).await;
     assert!(claims.iter().all(|claim| matches!(claim, Ok(None))));
-    assert!(probe.requests.load(Relaxed) < 900, "{:?}", probe.requests);
-    assert_eq!(probe.count(RESERVED).await.unwrap(), 0);
+    assert!(store.requests.load(Relaxed) < 900, "{:?}", store.requests);
+    assert_eq!(store.count(RESERVED).await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_wait_finds_the_task_of_another_process_and_can_be_repeated() {
-    let probe = Probe::new();
+    let store = FaultyStore::new();
     let (queue, other) =
-        (TaskQueue::new(memory(&probe), "q").wait(Duration::MAX), TaskQueue::new(memory(&probe), "q"));
+        (TaskQueue::new(memory(&store), "q").wait(Duration::MAX), TaskQueue::new(memory(&store), "q"));
     let add = async {
         sleep(SECOND * 100).await;
         other.add("t", b"").await.unwrap()
@@ -55,7 +55,7 @@ async fn a_wait_finds_the_task_of_another_process_and_can_be_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn a_backoff_doubles_and_only_delays_claims_that_wait() {
-    let queue = TaskQueue::new(memory(&Probe::new()), "q");
+    let queue = TaskQueue::new(memory(&FaultyStore::new()), "q");
     queue.add("t", b"").await.unwrap();
     let seconds = async |queue: TaskQueue| {
         let (claim, waited) = queue.claim_timed("w", HOUR).await.unwrap().unwrap();
@@ -66,14 +66,14 @@ async fn a_backoff_doubles_and_only_delays_claims_that_wait() {
         assert_eq!(seconds(queue.clone().wait(HOUR)).await, expected);
     }
     assert_eq!(seconds(queue.clone()).await, 0);
-    for patient in [queue.clone().wait(SECOND * 3), queue.respect_backoff()] {
-        assert_eq!(patient.claim("w", HOUR).await.unwrap(), None);
+    for waiting in [queue.clone().wait(SECOND * 3), queue.respect_backoff()] {
+        assert_eq!(waiting.claim("w", HOUR).await.unwrap(), None);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn backoffs_and_delays_hide_neither_a_free_task_nor_a_claim() {
-    let queue = TaskQueue::new(memory(&Probe::new()), "q").respect_backoff();
+    let queue = TaskQueue::new(memory(&FaultyStore::new()), "q").respect_backoff();
     for number in 0..20 {
         queue.add_after(&format!("later-{number}"), b"", SECOND * 30).await.unwrap();
         queue.add(&number.to_string(), b"").await.unwrap();
@@ -85,7 +85,7 @@ async fn backoffs_and_delays_hide_neither_a_free_task_nor_a_claim() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reservation_waits_for_the_budget() {
-    let budget = Budget::new(memory(&Probe::new()), "b");
+    let budget = Budget::new(memory(&FaultyStore::new()), "b");
     budget.open(0).await.unwrap();
     assert!(matches!(budget.reserve_within(5, SECOND).await, Err(BudgetError::Exceeded { .. })));
     let raise = async {

@@ -1,8 +1,8 @@
 -- Deletes expired operation IDs. Follows write.lua, after a line that sets REMEMBERED_FOR.
 --
--- Operations carry no time, so that clients of 0.3.0 can share them. Instead, the field `aging` of a value's hash holds
--- a time and a version: at that time, all operations up to that version have expired. `histories` orders the keys by
--- that time. An operation is therefore kept for one to two times REMEMBERED_FOR.
+-- Operations carry no time, so that clients of 0.3.0 can share them. Instead, the field `aging` of a value's
+-- hash holds a time and a version: at that time, all operations up to that version have expired. `histories`
+-- orders the keys by that time. An operation is therefore kept for one to two times REMEMBERED_FOR.
 
 local WINDOW = 1024
 local function slot(version) return string.format('s:%d', version % WINDOW) end

@@ -1,5 +1,6 @@
--- Examines up to `limit` keys in from..to. With a byte budget it returns entries, and stops after the one that exceeds it.
--- The reply has the key to continue after, if the range may hold more, and one evicted key, if any.
+-- Examines up to `limit` keys in from..to. With a byte budget it returns entries, and stops after the one
+-- that exceeds it. The reply has the key to continue after, if the range may hold more, and one evicted key,
+-- if any.
 local from, to, limit, room, embeddings = unpack(ARGV, 5)
 room = tonumber(room)
 local keys = call('ZRANGEBYLEX', index, from == '' and '(' or '[' .. from, '(' .. to, 'LIMIT', 0, limit)

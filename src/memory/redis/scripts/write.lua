@@ -6,8 +6,9 @@ local RESERVED = '\244\143\191\191\244\143\191\191'
 local function text(number) return string.format(number < 2 ^ 31 and '%d' or '%.0f', number) end
 local function count_write() writes = text(call('HINCRBY', record, 'writes', '1')) end
 
--- Redis does not undo a failed script. These commands change nothing, but fail as the real writes would on a replica,
--- a full server or a missing permission. Redis checks its memory limit only at the first write of a script.
+-- Redis does not undo a failed script. These commands change nothing, but fail as the real writes would on a
+-- replica, a full server or a missing permission. Redis checks its memory limit only at the first write of a
+-- script.
 local function preflight(grows)
   if grows then call('ZADD', index, '0', '') end
   call('DEL', values)

@@ -11,46 +11,46 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Error, Row};
 
-use super::encoding::Keys;
-use super::fault::{Effect, misdirected, no_answer, told};
+use super::encoding::KeyEncoding;
+use super::fault::{SideEffect, convert_error, misdirected, no_reply_error};
 use crate::backend::postgres::client::{
     self, ConnectError, Connector, InUse, Pool, Session, is_rollback, to_the_end,
 };
 use crate::memory::fault::Verdict;
-use crate::memory::timeouts::{connecting, patience};
+use crate::memory::timeouts::{reconnect_after, with_connect_timeout};
 use crate::memory::{StoreError, StoreOptions};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many keys of one statement count towards the limit of connections per key.
-const GATED_KEYS: usize = 8;
+const MAX_LIMITED_KEYS: usize = 8;
 
 /// A statement's parameters with their types, which saves the round trip that would prepare it.
 pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
 
-pub(super) struct Link {
+pub(super) struct Transport {
     pool: Pool,
     pub(super) timeout: Duration,
     /// The server stops waiting for a lock before the client gives up, so that the outcome is known.
     pub(super) lock_timeout_ms: String,
     /// Keeps the writers of one blocked key from occupying the whole pool.
-    gates: Mutex<BTreeMap<String, Weak<Semaphore>>>,
-    per_key: usize,
+    key_semaphores: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    connections_per_key: usize,
     /// Whether the application has set the timeout.
-    is_strict: bool,
-    background: Arc<Semaphore>,
-    pub(super) keys: Keys,
+    has_explicit_timeout: bool,
+    background_connect: Arc<Semaphore>,
+    pub(super) key_encoding: KeyEncoding,
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Link({})", self.store())
+        write!(f, "Transport({})", self.store())
     }
 }
 
-impl Link {
+impl Transport {
     pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
-        let timeout = options.timeout.unwrap_or(TIMEOUT);
+        let timeout = options.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let pool = client::pool(url, options.pool_size, options.credentials.clone(), &options.tls, timeout)
             .map_err(|problem| StoreError::Address { problem })?;
         let size = pool.status().max_size;
@@ -58,11 +58,11 @@ impl Link {
             pool,
             timeout,
             lock_timeout_ms: (timeout.as_millis() * 3 / 4).clamp(1, i32::MAX as u128).to_string(),
-            gates: Mutex::default(),
-            is_strict: options.timeout.is_some(),
-            background: Arc::new(Semaphore::new(1)),
-            keys: Keys::Verbatim,
-            per_key: if size > 2 { 2 } else { 1 },
+            key_semaphores: Mutex::default(),
+            has_explicit_timeout: options.timeout.is_some(),
+            background_connect: Arc::new(Semaphore::new(1)),
+            key_encoding: KeyEncoding::Verbatim,
+            connections_per_key: if size > 2 { 2 } else { 1 },
         })
     }
 
@@ -77,35 +77,35 @@ impl Link {
 
     /// Runs a statement that changes nothing.
     pub(super) async fn query(&self, statement: &str, params: Params<'_>) -> Result<Vec<Row>, StoreError> {
-        self.run(Effect::None, &[], Duration::ZERO, statement, params).await
+        self.run(SideEffect::None, &[], Duration::ZERO, statement, params).await
     }
 
     /// Runs one statement, which locks `keys`, as a transaction of its own.
     pub(super) async fn run(
         &self,
-        effect: Effect,
+        effect: SideEffect,
         keys: &[&str],
-        extra: Duration,
+        extra_timeout: Duration,
         statement: &str,
         params: Params<'_>,
     ) -> Result<Vec<Row>, StoreError> {
         let (session, _permits) = self.checkout(keys).await?;
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
-        let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra));
-        let answer = tokio::select! {
+        let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra_timeout));
+        let reply = tokio::select! {
             biased;
-            answer = self.execute(session, effect, statement, params) => answer,
+            reply = self.execute(session, effect, statement, params) => reply,
             why = connector.give_up(session, limit) => {
                 // Cancelling a write could release a commit that no synchronous standby has yet.
-                if effect == Effect::None {
+                if effect == SideEffect::None {
                     connector.cancel(session, self.timeout);
                 }
                 self.close_idle();
-                return Err(no_answer(self.store(), effect, why));
+                return Err(no_reply_error(self.store(), effect, why));
             }
         };
-        match &answer {
+        match &reply {
             Err(error)
                 if !is_rollback(error) || error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) =>
             {
@@ -114,17 +114,17 @@ impl Link {
             Err(_) => {}
             Ok(_) => drop(in_use.0.take()),
         }
-        answer.map_err(|error| told(self.store(), effect, error))
+        reply.map_err(|error| convert_error(self.store(), effect, error))
     }
 
     async fn execute(
         &self,
         session: &Session,
-        effect: Effect,
+        effect: SideEffect,
         statement: &str,
         params: Params<'_>,
     ) -> Result<Vec<Row>, Error> {
-        if self.schema().is_none() && (session.read_committed || effect == Effect::None) {
+        if self.schema().is_none() && (session.read_committed || effect == SideEffect::None) {
             return session.client.query_typed(statement, params).await;
         }
         // Awaited, because without the transaction the statement would run in another schema.
@@ -151,7 +151,7 @@ impl Link {
     }
 
     /// A connection that does not return to the pool.
-    pub(super) async fn dedicated(&self) -> Result<Session, StoreError> {
+    pub(super) async fn dedicated_session(&self) -> Result<Session, StoreError> {
         Ok(Object::take(self.checkout(&[]).await?.0))
     }
 
@@ -159,8 +159,12 @@ impl Link {
         self.pool.retain(|_, _| false);
     }
 
-    pub(super) fn strange(&self, effect: Effect) -> StoreError {
-        no_answer(self.store(), effect, "unexpected reply; were the redfence tables or functions changed?")
+    pub(super) fn unexpected_reply(&self, effect: SideEffect) -> StoreError {
+        no_reply_error(
+            self.store(),
+            effect,
+            "unexpected reply; were the redfence tables or functions changed?",
+        )
     }
 
     async fn checkout(
@@ -169,56 +173,61 @@ impl Link {
     ) -> Result<(Object<Connector>, Vec<OwnedSemaphorePermit>), StoreError> {
         let waiting = async {
             let mut permits = Vec::new();
-            for gate in self.gates(keys) {
-                permits.extend(gate.acquire_owned().await);
+            for semaphore in self.key_semaphores(keys) {
+                permits.extend(semaphore.acquire_owned().await);
             }
             match self.connection().await {
                 Ok(session) => match &session.misdirected {
                     None => Ok((session, permits)),
-                    Some(instead) => Err(misdirected(self.store(), instead)),
+                    Some(actual) => Err(misdirected(self.store(), actual)),
                 },
-                Err(error) => Err(error.verdict.told(self.store(), error.source)),
+                Err(error) => Err(error.verdict.into_store_error(self.store(), error.source)),
             }
         };
-        let late = |_| {
+        let timed_out = |_| {
             let problem = format!("no connection within {:?}", self.timeout);
-            Verdict::Later.told(self.store(), self.pool.manager().explain(problem))
+            Verdict::Later.into_store_error(self.store(), self.pool.manager().explain(problem))
         };
-        connecting(&self.pool.manager().network, self.timeout, self.is_strict, waiting).await.map_err(late)?
+        with_connect_timeout(&self.pool.manager().network, self.timeout, self.has_explicit_timeout, waiting)
+            .await
+            .map_err(timed_out)?
     }
 
     /// One caller's attempt continues after its timeout, so that a slow login still ends in a connection.
     async fn connection(&self) -> Result<Object<Connector>, ConnectError> {
-        let (pool, suspicion) = (self.pool.clone(), Some(patience(self.timeout)));
-        let Ok(permit) = Arc::clone(&self.background).try_acquire_owned() else {
-            return client::checkout(&pool, suspicion).await;
+        let (pool, idle_check_timeout) = (self.pool.clone(), Some(reconnect_after(self.timeout)));
+        let Ok(permit) = Arc::clone(&self.background_connect).try_acquire_owned() else {
+            return client::checkout(&pool, idle_check_timeout).await;
         };
         to_the_end(async move {
             let (_permit, setup) = (permit, &pool.manager().network.setup);
-            let late = |_| {
+            let timed_out = |_| {
                 ConnectError::transient(
                     pool.manager().explain(format!("no connection within {:?}", setup.limit)),
                 )
             };
-            setup.timeout(setup.limit, client::checkout(&pool, suspicion)).await.map_err(late)?
+            setup
+                .timeout(setup.limit, client::checkout(&pool, idle_check_timeout))
+                .await
+                .map_err(timed_out)?
         })
         .await
     }
 
     /// Returns the keys' semaphores in key order, so that callers cannot deadlock.
-    fn gates(&self, keys: &[&str]) -> Vec<Arc<Semaphore>> {
-        let mut keys = keys[..keys.len().min(GATED_KEYS)].to_vec();
+    fn key_semaphores(&self, keys: &[&str]) -> Vec<Arc<Semaphore>> {
+        let mut keys = keys[..keys.len().min(MAX_LIMITED_KEYS)].to_vec();
         keys.sort_unstable();
         keys.dedup();
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
-        gates.retain(|_, gate| gate.strong_count() > 0);
-        let gate = |key: &str| {
-            gates.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let gate = Arc::new(Semaphore::new(self.per_key));
-                gates.insert(key.to_owned(), Arc::downgrade(&gate));
-                gate
+        let mut key_semaphores = self.key_semaphores.lock().unwrap_or_else(PoisonError::into_inner);
+        key_semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
+        let semaphore = |key: &str| {
+            key_semaphores.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let semaphore = Arc::new(Semaphore::new(self.connections_per_key));
+                key_semaphores.insert(key.to_owned(), Arc::downgrade(&semaphore));
+                semaphore
             })
         };
-        keys.into_iter().map(gate).collect()
+        keys.into_iter().map(semaphore).collect()
     }
 }

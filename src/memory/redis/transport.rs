@@ -10,9 +10,9 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use redis::{ConnectionAddr, ErrorKind, RedisError, ScriptInvocation};
 
-use super::answer::Answer;
-use super::durability::Settings;
-use super::errors::verdict;
+use super::durability::ServerSettings;
+use super::errors::classify;
+use super::reply::ScriptReply;
 use super::session::{self, Dialer};
 use crate::backend::connect::{Dial, Network, Open, Slot};
 use crate::backend::redis_error::Fault;
@@ -23,38 +23,38 @@ use crate::lease::Topology;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::lease::report::NodeError;
 use crate::memory::fault::Verdict;
-use crate::memory::timeouts::{connecting, patience};
+use crate::memory::timeouts::{reconnect_after, with_connect_timeout};
 use crate::memory::{Finding, StoreError, StoreOptions};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause between attempts while Sentinel or Cluster has no primary.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a request can change the store. If it can, a missing reply leaves its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Effect {
+pub(super) enum SideEffect {
     None,
     Change,
 }
 
-pub(super) struct Link {
+pub(super) struct Transport {
     slot: Arc<Slot<Dialer>>,
     pub(super) timeout: Duration,
     /// Whether the application has set the timeout.
-    is_strict: bool,
+    has_explicit_timeout: bool,
     clock: Arc<dyn Clock>,
 }
 
 type Session = Open<session::Session>;
 
-impl fmt::Debug for Link {
+impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Link({})", self.store())
+        write!(f, "Transport({})", self.store())
     }
 }
 
-impl Link {
+impl Transport {
     /// Every key begins with `prefix`.
     pub(super) fn new(target: Target, prefix: &str, options: &StoreOptions) -> Result<Self, StoreError> {
         let invalid = |problem| StoreError::Address { problem };
@@ -64,7 +64,7 @@ impl Link {
         #[cfg(feature = "tls-no-provider")]
         let tls =
             target.encrypts().and_then(|encrypts| encrypts.then(|| Client::new(&options.tls)).transpose());
-        let timeout = options.timeout.unwrap_or(TIMEOUT);
+        let timeout = options.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let clock: Arc<dyn Clock> = Arc::<SystemClock>::default();
         let network = Network::new(timeout, Arc::default(), Arc::clone(&clock));
         let access = Access {
@@ -77,25 +77,25 @@ impl Link {
             // A server does not read its sockets during a long script, which must not close the connection.
             tcp_user_timeout: None,
         };
-        let slot = Slot::new(Dialer::new(target, prefix, access), network, patience(timeout));
-        Ok(Self { slot, timeout, is_strict: options.timeout.is_some(), clock })
+        let slot = Slot::new(Dialer::new(target, prefix, access), network, reconnect_after(timeout));
+        Ok(Self { slot, timeout, has_explicit_timeout: options.timeout.is_some(), clock })
     }
 
     pub(super) fn store(&self) -> &str {
         &self.slot.dialer.store
     }
 
-    /// Runs a script. Also returns the session that carried it, for `replicated`. Under Sentinel and Cluster,
-    /// a call that had no effect is repeated until the timeout, to outlast a short failover.
+    /// Runs a script. Also returns the session that carried it, for `confirm_replication`. Under Sentinel and
+    /// Cluster, a call that had no effect is repeated until the timeout, to outlast a short failover.
     pub(super) async fn invoke(
         &self,
-        effect: Effect,
-        extra: Duration,
+        effect: SideEffect,
+        extra_timeout: Duration,
         call: &ScriptInvocation<'_>,
-    ) -> Result<(Answer, Arc<Session>), StoreError> {
+    ) -> Result<(ScriptReply, Arc<Session>), StoreError> {
         let deadline = self.slot.dialer.group.as_ref().map(|_| self.clock.now() + self.timeout);
         loop {
-            match self.invoke_once(effect, extra, call).await {
+            match self.invoke_once(effect, extra_timeout, call).await {
                 Err(StoreError::Unavailable { .. })
                     if deadline.is_some_and(|deadline| self.clock.now() < deadline) =>
                 {
@@ -108,10 +108,10 @@ impl Link {
 
     async fn invoke_once(
         &self,
-        effect: Effect,
-        extra: Duration,
+        effect: SideEffect,
+        extra_timeout: Duration,
         call: &ScriptInvocation<'_>,
-    ) -> Result<(Answer, Arc<Session>), StoreError> {
+    ) -> Result<(ScriptReply, Arc<Session>), StoreError> {
         let (script, mut is_loaded) = (&redis::Cmd::invoke_script(call), false);
         loop {
             let session = self.session().await?;
@@ -121,23 +121,26 @@ impl Link {
                     reply => reply.map(Some),
                 }
             };
-            if let Some(reply) = self.ask_on(&session, effect, extra, run).await? {
-                return Ok((Answer::parse(reply).ok_or_else(|| self.strange(effect))?, session));
+            if let Some(reply) = self.request_on(&session, effect, extra_timeout, run).await? {
+                return Ok((
+                    ScriptReply::parse(reply).ok_or_else(|| self.unexpected_reply(effect))?,
+                    session,
+                ));
             }
             // The script has not run, so a failure to load it leaves no doubt about the outcome.
             let load =
                 |mut connection: MultiplexedConnection| async move { call.load_async(&mut connection).await };
-            self.ask(Effect::None, Duration::ZERO, load).await?;
+            self.request(SideEffect::None, Duration::ZERO, load).await?;
             is_loaded = true;
         }
     }
 
     /// Succeeds if the last reply would survive a failover (`R19`). `unconfirmed` is the key of the store's
     /// record if that reply showed writes that no replica is known to have.
-    pub(super) async fn replicated(
+    pub(super) async fn confirm_replication(
         &self,
         session: &Arc<Session>,
-        effect: Effect,
+        effect: SideEffect,
         unconfirmed: Option<&str>,
     ) -> Result<(), StoreError> {
         if session.replicas.is_none() {
@@ -146,10 +149,10 @@ impl Link {
         let (checked, unconfirmed) = (Arc::clone(session), unconfirmed.map(str::to_owned));
         let check = move |mut connection: MultiplexedConnection| async move {
             let Some(replicas) = &checked.replicas else { return Ok(Ok(())) };
-            if !replicas.waits() || (effect == Effect::None && unconfirmed.is_none()) {
+            if !replicas.waits() || (effect == SideEffect::None && unconfirmed.is_none()) {
                 return Ok(replicas.follow(&mut connection).await);
             }
-            if let (Effect::None, Some(record)) = (effect, unconfirmed) {
+            if let (SideEffect::None, Some(record)) = (effect, unconfirmed) {
                 // WAIT covers only what precedes this connection's last write, so make one that changes
                 // nothing. For a read-only user it fails, which is ignored.
                 let _ =
@@ -158,103 +161,111 @@ impl Link {
             Ok(replicas.acknowledge(&mut connection).await)
         };
         let check = |connection| self.slot.network.executor.run(Box::pin(check(connection)));
-        match self.ask_on(session, effect, Duration::ZERO, check).await? {
+        match self.request_on(session, effect, Duration::ZERO, check).await? {
             Ok(()) if session.disconnected.load(Ordering::Acquire) => {
-                Err(self.no_answer(effect, "the connection ended before the replicas had answered"))
+                Err(self.no_reply_error(effect, "the connection ended before the replicas had answered"))
             }
             Ok(()) => Ok(()),
             Err(error) => {
                 self.slot.close(session.generation);
-                Err(if effect == Effect::None { self.refusal(error) } else { self.no_answer(effect, error) })
+                Err(if effect == SideEffect::None {
+                    self.convert_node_error(error)
+                } else {
+                    self.no_reply_error(effect, error)
+                })
             }
         }
     }
 
-    /// Runs `work` on the current connection, with `extra` added to the timeout.
-    pub(super) async fn ask<T, F>(
+    /// Runs `work` on the current connection, with `extra_timeout` added to the timeout.
+    pub(super) async fn request<T, F>(
         &self,
-        effect: Effect,
-        extra: Duration,
+        effect: SideEffect,
+        extra_timeout: Duration,
         work: impl FnOnce(MultiplexedConnection) -> F,
     ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, RedisError>>,
     {
-        self.ask_on(&*self.session().await?, effect, extra, work).await
+        self.request_on(&*self.session().await?, effect, extra_timeout, work).await
     }
 
-    async fn ask_on<T, F>(
+    async fn request_on<T, F>(
         &self,
         session: &Session,
-        effect: Effect,
-        extra: Duration,
+        effect: SideEffect,
+        extra_timeout: Duration,
         work: impl FnOnce(MultiplexedConnection) -> F,
     ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, RedisError>>,
     {
-        let limit = self.timeout.saturating_add(extra);
+        let limit = self.timeout.saturating_add(extra_timeout);
         let give_up = async {
             let dialer = &self.slot.dialer;
             dialer.primary.give_up(session.primary_id.as_deref(), limit, &|| dialer.dial()).await
         };
         tokio::select! {
             biased;
-            answer = work(session.server.connection.clone()) => {
+            reply = work(session.server.connection.clone()) => {
                 session.activity.note(self.clock.now());
-                answer.map_err(|error| self.failed(session, effect, error))
+                reply.map_err(|error| self.handle_error(session, effect, error))
             }
             why = give_up => {
                 self.slot.close(session.generation);
-                Err(self.no_answer(effect, why))
+                Err(self.no_reply_error(effect, why))
             }
         }
     }
 
-    fn failed(&self, session: &Session, effect: Effect, error: RedisError) -> StoreError {
+    fn handle_error(&self, session: &Session, effect: SideEffect, error: RedisError) -> StoreError {
         let (code, text) = (error.code(), error.to_string());
         if matches!(code, None | Some("NOAUTH" | "WRONGPASS" | "MASTERDOWN" | "MOVED"))
             || text.contains("read only")
         {
             self.slot.close(session.generation);
         }
-        match (code, verdict(&error)) {
+        match (code, classify(&error)) {
             (Some("MOVED" | "ASK"), _) if self.slot.dialer.target.topology == Topology::Cluster => {
-                Verdict::Later
-                    .told(self.store(), format!("a failover or a slot migration is under way: {text}"))
+                Verdict::Later.into_store_error(
+                    self.store(),
+                    format!("a failover or a slot migration is under way: {text}"),
+                )
             }
-            (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.told(
+            (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.into_store_error(
                 self.store(),
                 format!("the server is in a Redis Cluster; write redis+cluster://HOST:PORT: {text}"),
             ),
-            (Some("ERR"), _) if session.settings.is_sentinel() => Verdict::Never
-                .told(self.store(), "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME"),
+            (Some("ERR"), _) if session.settings.is_sentinel() => Verdict::Never.into_store_error(
+                self.store(),
+                "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME",
+            ),
             // A script that fails unexpectedly may already have written.
             (Some("ERR"), Some(Verdict::Never))
-                if effect == Effect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
+                if effect == SideEffect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
             {
-                self.no_answer(effect, error)
+                self.no_reply_error(effect, error)
             }
-            (Some(_), Some(verdict)) => verdict.told(self.store(), error),
-            _ => self.no_answer(effect, error),
+            (Some(_), Some(verdict)) => verdict.into_store_error(self.store(), error),
+            _ => self.no_reply_error(effect, error),
         }
     }
 
     /// The error for a reply that does not have the script's format.
-    pub(super) fn strange(&self, effect: Effect) -> StoreError {
-        self.no_answer(effect, "unexpected reply to a script")
+    pub(super) fn unexpected_reply(&self, effect: SideEffect) -> StoreError {
+        self.no_reply_error(effect, "unexpected reply to a script")
     }
 
-    /// A connection that has answered recently. An idle one is tested first, because a write that is lost on it
-    /// would have an unknown outcome.
+    /// A connection that has answered recently. An idle one is tested first, because a write that is lost on
+    /// it would have an unknown outcome.
     pub(super) async fn session(&self) -> Result<Arc<Session>, StoreError> {
         match self.slot.current().filter(|session| !session.activity.is_idle(self.clock.now())) {
             Some(session) => Ok(session),
-            None => Box::pin(self.tested()).await,
+            None => Box::pin(self.tested_session()).await,
         }
     }
 
-    async fn tested(&self) -> Result<Arc<Session>, StoreError> {
+    async fn tested_session(&self) -> Result<Arc<Session>, StoreError> {
         let test = |session: Arc<Session>| async move {
             if session.activity.is_idle(self.clock.now()) {
                 // No ACL can deny this command, and any reply will do.
@@ -262,38 +273,45 @@ impl Link {
             }
             Ok(session)
         };
-        let testing = self.slot.request(patience(self.timeout), |_| true, test);
-        let session = connecting(&self.slot.network, self.timeout, self.is_strict, testing).await;
+        let testing = self.slot.request(reconnect_after(self.timeout), |_| true, test);
+        let session =
+            with_connect_timeout(&self.slot.network, self.timeout, self.has_explicit_timeout, testing).await;
         session.unwrap_or_else(|_| Err(self.slot.timed_out(self.timeout))).map_err(|fault| match fault {
-            Fault::Node(error) => self.refusal(error),
+            Fault::Node(error) => self.convert_node_error(error),
             Fault::Redis(error) => {
                 // A reply that is not RESP comes from another kind of server, so retrying cannot help.
-                let unsaid = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
-                verdict(&error).unwrap_or(unsaid).told(self.store(), error)
+                let fallback = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
+                classify(&error).unwrap_or(fallback).into_store_error(self.store(), error)
             }
         })
     }
 
     /// Converts a failure to find or to reach the primary.
-    fn refusal(&self, error: NodeError) -> StoreError {
+    fn convert_node_error(&self, error: NodeError) -> StoreError {
         let verdict = match error {
             NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
             // Pass only the cause, because `StoreError::Tls` adds its own advice.
-            NodeError::Tls(cause) => return Verdict::Tls.told(self.store(), cause),
+            NodeError::Tls(cause) => return Verdict::Tls.into_store_error(self.store(), cause),
             _ if error.is_permanent() => Verdict::Never,
             _ => Verdict::Later,
         };
-        verdict.told(self.store(), error)
+        verdict.into_store_error(self.store(), error)
     }
 
-    pub(super) fn findings(&self, settings: &Settings) -> Vec<Finding> {
+    pub(super) fn findings(&self, settings: &ServerSettings) -> Vec<Finding> {
         self.slot.dialer.findings(settings)
     }
 
-    fn no_answer(&self, effect: Effect, source: impl Into<Box<dyn Error + Send + Sync>>) -> StoreError {
+    fn no_reply_error(
+        &self,
+        effect: SideEffect,
+        source: impl Into<Box<dyn Error + Send + Sync>>,
+    ) -> StoreError {
         match effect {
-            Effect::None => Verdict::Later.told(self.store(), source),
-            Effect::Change => StoreError::Unknown { store: self.store().to_owned(), source: source.into() },
+            SideEffect::None => Verdict::Later.into_store_error(self.store(), source),
+            SideEffect::Change => {
+                StoreError::Unknown { store: self.store().to_owned(), source: source.into() }
+            }
         }
     }
 }

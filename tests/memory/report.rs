@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use redfence::memory::{Change, Written};
 
 use crate::case::{Case, fence, has_passed};
-use crate::subject::{Kind, Subject};
+use crate::fixture::{Fixture, StoreKind};
 use crate::support::Stopwatch;
 
 const WRITES: u64 = 1000;
@@ -15,25 +15,25 @@ pub(crate) fn print(cases: &[Case]) {
     if std::env::var_os("REDFENCE_MEMORY_TABLE").is_none_or(|value| value != "1") {
         return;
     }
-    println!("\n{}\n{}", by_case(cases), by_speed());
+    println!("\n{}\n{}", results_table(cases), speed_table());
 }
 
 fn heading(first: &str) -> String {
-    let names: String = Kind::ALL.iter().map(|kind| format!(" {} |", kind.name())).collect();
-    format!("| {first} |{names}\n|---|{}\n", "---|".repeat(Kind::ALL.len()))
+    let names: String = StoreKind::ALL.iter().map(|kind| format!(" {} |", kind.name())).collect();
+    format!("| {first} |{names}\n|---|{}\n", "---|".repeat(StoreKind::ALL.len()))
 }
 
-fn by_case(cases: &[Case]) -> String {
+fn results_table(cases: &[Case]) -> String {
     let mut table = heading("case");
     for case in cases {
         let _ = write!(table, "| {} |", case.name.replace('_', " "));
-        for kind in Kind::ALL {
-            let mark = match (case.kinds.contains(kind), has_passed(case, *kind)) {
+        for kind in StoreKind::ALL {
+            let cell = match (case.kinds.contains(kind), has_passed(case, *kind)) {
                 (false, _) => "-",
                 (true, true) => "yes",
                 (true, false) => "no",
             };
-            let _ = write!(table, " {mark} |");
+            let _ = write!(table, " {cell} |");
         }
         table.push('\n');
     }
@@ -42,8 +42,8 @@ fn by_case(cases: &[Case]) -> String {
 
 /// Measures sequential fenced writes. The data is on a memory file system, so the disk's speed does not
 /// count.
-fn by_speed() -> String {
-    let rates: Vec<Option<f64>> = Kind::ALL.iter().map(|kind| rate(*kind)).collect();
+fn speed_table() -> String {
+    let rates: Vec<Option<f64>> = StoreKind::ALL.iter().map(|kind| rate(*kind)).collect();
     let mut table = heading("one writer");
     let slowest = rates.iter().flatten().copied().fold(f64::INFINITY, f64::min);
     for (row, show) in [
@@ -57,18 +57,18 @@ fn by_speed() -> String {
     table
 }
 
-fn rate(kind: Kind) -> Option<f64> {
-    kind.needs()().ok()?;
+fn rate(kind: StoreKind) -> Option<f64> {
+    kind.prerequisite()().ok()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let subject = Subject::start(kind).await;
-        let (store, fence) = (subject.open().await, fence(1));
-        let watch = Stopwatch::start();
+        let fixture = Fixture::start(kind).await;
+        let (store, fence) = (fixture.open().await, fence(1));
+        let stopwatch = Stopwatch::start();
         for version in 0..WRITES {
             let change = Change::set(b"a value of some length").under(&fence).expecting(version);
             let done = store.write("k", change).await;
             assert!(matches!(done, Ok(Written::Applied { .. })), "{done:?}");
         }
-        Some(WRITES as f64 / watch.elapsed().as_secs_f64())
+        Some(WRITES as f64 / stopwatch.elapsed().as_secs_f64())
     })
 }

@@ -10,21 +10,21 @@ use crate::memory::Store;
 /// The time that one request has left. Stores wait and retry by themselves, so a limit on the number of
 /// resends alone would multiply their timeout.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::memory) struct Patience {
-    left: Duration,
+pub(in crate::memory) struct ResendBudget {
+    remaining: Duration,
     in_doubt: bool,
 }
 
-impl Patience {
+impl ResendBudget {
     pub(in crate::memory) fn new(store: &dyn Store) -> Self {
-        Self { left: store.request_timeout(), in_doubt: false }
+        Self { remaining: store.request_timeout(), in_doubt: false }
     }
 
     /// Subtracts the duration of a failed request, and returns whether there is time to resend it. The first
     /// write that goes unanswered is always resent, because only that can reveal its outcome.
     pub(in crate::memory) fn allows_resend(&mut self, elapsed: Duration, unanswered_write: bool) -> bool {
-        self.left = self.left.saturating_sub(elapsed);
+        self.remaining = self.remaining.saturating_sub(elapsed);
         let is_first = unanswered_write && !std::mem::replace(&mut self.in_doubt, true);
-        is_first || !self.left.is_zero()
+        is_first || !self.remaining.is_zero()
     }
 }

@@ -12,7 +12,7 @@ use redfence_proto::memory::fencing::{LockToken, Reading, Refusal, successor};
 use redfence_proto::memory::{self as spec, Edit};
 
 use crate::case::{Case, cases};
-use crate::subject::{Kind, Subject};
+use crate::fixture::{Fixture, StoreKind};
 use crate::support::soak;
 
 const ACCESSES: usize = 300;
@@ -21,11 +21,12 @@ const KEYS: [&str; 3] = ["a", "b", "b/c"];
 const LOCKS: [&str; 3] = ["x", "y", "x:\0é"];
 /// The first token of a history. The later ones do not fit into a Lua number or an SQL `bigint`.
 const FIRST_TOKENS: [u64; 4] = [1, (1 << 53) - 2, (1 << 63) - 3, u64::MAX - 8];
-/// A reservation of an hour, in microseconds. It outlasts the test, so the specification's clock can stand still.
+/// A reservation of an hour, in microseconds. It outlasts the test, so the specification's clock can stand
+/// still.
 const HOUR: i64 = 3_600_000_000;
 
 /// The coverage marks: each must be reached by at least one history.
-const SITUATIONS: [&str; 9] = [
+const COVERAGE_MARKS: [&str; 9] = [
     "applied",
     "replayed",
     "conflict",
@@ -38,37 +39,40 @@ const SITUATIONS: [&str; 9] = [
 ];
 
 pub(crate) fn cases() -> Vec<Case> {
-    cases![Kind::ALL => any_history_is_answered_as_guarded_does]
+    cases![StoreKind::ALL => any_history_is_answered_as_specified]
 }
 
-async fn any_history_is_answered_as_guarded_does(kind: Kind) {
-    let mut met = BTreeSet::new();
+async fn any_history_is_answered_as_specified(kind: StoreKind) {
+    let mut covered = BTreeSet::new();
     for seed in 0..soak(4, 100) {
-        let subject = Subject::start(kind).await;
+        let fixture = Fixture::start(kind).await;
         // Accesses alternate between two connections, which must see each other's writes.
-        let stores = [subject.open().await, subject.open().await];
-        let (mut clients, mut reference) = (Clients::new(seed), Reference::default());
-        for number in 0..ACCESSES {
-            let access = clients.draw(&reference, number);
-            let (is, should_be) = (access.make(&*stores[number % 2]).await, access.imagine(&mut reference));
-            assert_eq!(is, should_be, "seed {seed}, access {number}: {access:?}");
+        let stores = [fixture.open().await, fixture.open().await];
+        let (mut generator, mut specification) = (AccessGenerator::new(seed), Specification::default());
+        for index in 0..ACCESSES {
+            let access = generator.draw(&specification, index);
+            let (actual, expected) = (
+                access.run_on_store(&*stores[index % 2]).await,
+                access.run_on_specification(&mut specification),
+            );
+            assert_eq!(actual, expected, "seed {seed}, access {index}: {access:?}");
         }
-        met.append(&mut reference.met);
+        covered.append(&mut specification.covered);
     }
-    assert_eq!(met, SITUATIONS.into());
+    assert_eq!(covered, COVERAGE_MARKS.into());
 }
 
 #[derive(Clone, Debug)]
 enum Access {
     Read { key: &'static str, fence: Option<Fence>, reading: Reading },
-    Commit { parts: Vec<Part>, operation: Operation },
-    Move { from: BackendId, to: BackendId },
-    Look { prefix: &'static str, after: Option<&'static str>, most: usize },
+    Commit { parts: Vec<CommitPart>, operation_id: Operation },
+    ChangeBackend { from: BackendId, to: BackendId },
+    List { prefix: &'static str, after: Option<&'static str>, limit: usize },
 }
 
 /// One key of a commit.
 #[derive(Clone, Debug)]
-struct Part {
+struct CommitPart {
     key: &'static str,
     edit: Edit<Vec<u8>>,
     fence: Option<Fence>,
@@ -78,33 +82,33 @@ struct Part {
 
 /// The result of an access, in a form that can be compared.
 #[derive(PartialEq, Debug)]
-enum Told {
+enum AccessResult {
     Read(Read<Vec<u8>>),
     Written(Written<Vec<u8>>),
     Committed(Committed),
     Done,
     OtherBackend { stored: BackendId, shown: BackendId },
-    Seen(Vec<String>, Option<BackendId>),
+    Listed(Vec<String>, Option<BackendId>),
 }
 
 /// Draws accesses. Most use a lock's latest token and a key's current version, so that a history is
 /// not only refusals.
-struct Clients {
-    dice: fastrand::Rng,
+struct AccessGenerator {
+    rng: fastrand::Rng,
     /// The latest token of each lock. The locks' tokens stay close to each other, and often coincide.
     tokens: [u64; LOCKS.len()],
 }
 
-impl Clients {
+impl AccessGenerator {
     fn new(seed: usize) -> Self {
         let first = FIRST_TOKENS[seed % FIRST_TOKENS.len()];
-        Self { dice: fastrand::Rng::with_seed(seed as u64), tokens: [first; LOCKS.len()] }
+        Self { rng: fastrand::Rng::with_seed(seed as u64), tokens: [first; LOCKS.len()] }
     }
 
-    fn draw(&mut self, reference: &Reference, number: usize) -> Access {
-        let (mut keys, backend) = (KEYS, self.backend(reference));
-        self.dice.shuffle(&mut keys);
-        match self.dice.u32(..100) {
+    fn draw(&mut self, specification: &Specification, index: usize) -> Access {
+        let (mut keys, backend) = (KEYS, self.backend(specification));
+        self.rng.shuffle(&mut keys);
+        match self.rng.u32(..100) {
             0..35 => {
                 let span = if self.one_in(4) { 0 } else { HOUR };
                 let reading = self.pick([Reading::Plain, Reading::Reserving(span), Reading::Renewing(span)]);
@@ -112,28 +116,36 @@ impl Clients {
             }
             35..93 => {
                 let keys = &keys[..self.pick([1, 1, 1, 1, 2, 3])];
-                let parts = keys.iter().map(|key| self.part(key, &backend, reference, number)).collect();
-                let operation = if self.one_in(6) { self.dice.usize(..=number) } else { number };
-                Access::Commit { parts, operation: Operation(operation as u128) }
+                let parts = keys.iter().map(|key| self.part(key, &backend, specification, index)).collect();
+                let operation_id = if self.one_in(6) { self.rng.usize(..=index) } else { index };
+                Access::Commit { parts, operation_id: Operation(operation_id as u128) }
             }
-            93..96 => Access::Move { from: backend, to: BackendId::new(self.pick(["redlock", "etcd"])) },
+            93..96 => {
+                Access::ChangeBackend { from: backend, to: BackendId::new(self.pick(["redlock", "etcd"])) }
+            }
             _ => {
                 let (prefix, after) = (self.pick(["", "b", "b/"]), self.pick([None, Some("a"), Some("b")]));
-                Access::Look { prefix, after, most: self.dice.usize(..4) }
+                Access::List { prefix, after, limit: self.rng.usize(..4) }
             }
         }
     }
 
-    fn part(&mut self, key: &'static str, backend: &BackendId, reference: &Reference, number: usize) -> Part {
-        let edit = match self.dice.u32(..20) {
-            0..13 => Edit::Set(number.to_string().into_bytes()),
+    fn part(
+        &mut self,
+        key: &'static str,
+        backend: &BackendId,
+        specification: &Specification,
+        index: usize,
+    ) -> CommitPart {
+        let edit = match self.rng.u32(..20) {
+            0..13 => Edit::Set(index.to_string().into_bytes()),
             13..16 => Edit::Remove,
             16..19 => Edit::Check,
             _ => Edit::Forget,
         };
-        let version = reference.values.get(key).map_or(0, Guarded::version);
+        let version = specification.values.get(key).map_or(0, Guarded::version);
         let expected = self.pick([None, None, None, Some(version), Some(version), Some(version ^ 1)]);
-        Part { key, edit, fence: self.fence(backend), expected, yields: self.one_in(3) }
+        CommitPart { key, edit, fence: self.fence(backend), expected, yields: self.one_in(3) }
     }
 
     fn fence(&mut self, backend: &BackendId) -> Option<Fence> {
@@ -144,7 +156,7 @@ impl Clients {
         }
         let token = self.tokens[lock] - u64::from(self.one_in(8));
         let fence = Fence::new(backend.clone(), FencingToken::from_wire(token));
-        match self.dice.u32(..10) {
+        match self.rng.u32(..10) {
             0..2 => None,
             2 => Some(fence),
             _ => Some(fence.for_lock(LOCKS[lock])),
@@ -152,21 +164,21 @@ impl Clients {
     }
 
     /// Draws a back end, usually the one that the store accepts.
-    fn backend(&mut self, reference: &Reference) -> BackendId {
+    fn backend(&mut self, specification: &Specification) -> BackendId {
         let any = BackendId::new(self.pick(["redlock", "etcd"]));
-        reference.backend.clone().filter(|_| !self.one_in(10)).unwrap_or(any)
+        specification.backend.clone().filter(|_| !self.one_in(10)).unwrap_or(any)
     }
 
     fn one_in(&mut self, count: u32) -> bool {
-        self.dice.u32(..count) == 0
+        self.rng.u32(..count) == 0
     }
 
     fn pick<T: Copy, const N: usize>(&mut self, options: [T; N]) -> T {
-        options[self.dice.usize(..N)]
+        options[self.rng.usize(..N)]
     }
 }
 
-impl Part {
+impl CommitPart {
     fn put(&self) -> Put<'_> {
         let mut put = match &self.edit {
             Edit::Set(value) => Put::set(self.key, value),
@@ -180,21 +192,21 @@ impl Part {
 }
 
 /// The commit as an argument of `Store::write`, if it can be expressed as one.
-fn as_change(parts: &[Part], operation: Operation) -> Option<Change<'_>> {
-    let [Part { edit, fence, expected, yields: false, .. }] = parts else { return None };
+fn as_change(parts: &[CommitPart], operation_id: Operation) -> Option<Change<'_>> {
+    let [CommitPart { edit, fence, expected, yields: false, .. }] = parts else { return None };
     let value = match edit {
         Edit::Set(value) => Some(value.as_slice()),
         Edit::Remove => None,
         Edit::Check | Edit::Forget => return None,
     };
-    Some(Change { value, fence: fence.as_ref(), expected: *expected, operation })
+    Some(Change { value, fence: fence.as_ref(), expected: *expected, operation: operation_id })
 }
 
 impl Access {
-    async fn make(&self, store: &dyn Store) -> Told {
-        let answer = match self {
+    async fn run_on_store(&self, store: &dyn Store) -> AccessResult {
+        let result = match self {
             Self::Read { key, fence, reading: Reading::Plain } => {
-                store.read(key, fence.as_ref()).await.map(Told::Read)
+                store.read(key, fence.as_ref()).await.map(AccessResult::Read)
             }
             Self::Read {
                 key,
@@ -205,54 +217,64 @@ impl Access {
                 (options.fence, options.renew) = (fence.as_ref(), matches!(reading, Reading::Renewing(_)));
                 store.fetch(key, options).await.map(|read| match read {
                     Read::Value { value: entry, version } => {
-                        Told::Read(Read::Value { value: entry.value, version })
+                        AccessResult::Read(Read::Value { value: entry.value, version })
                     }
-                    Read::Missing { version } => Told::Read(Read::Missing { version }),
-                    Read::Fenced { seen } => Told::Read(Read::Fenced { seen }),
+                    Read::Missing { version } => AccessResult::Read(Read::Missing { version }),
+                    Read::Fenced { seen } => AccessResult::Read(Read::Fenced { seen }),
                 })
             }
-            Self::Commit { parts, operation } => match as_change(parts, *operation) {
-                Some(change) => store.write(parts[0].key, change).await.map(Told::Written),
+            Self::Commit { parts, operation_id } => match as_change(parts, *operation_id) {
+                Some(change) => store.write(parts[0].key, change).await.map(AccessResult::Written),
                 None => {
-                    let puts: Vec<_> = parts.iter().map(Part::put).collect();
-                    store.commit(&puts, *operation).await.map(Told::Committed)
+                    let puts: Vec<_> = parts.iter().map(CommitPart::put).collect();
+                    store.commit(&puts, *operation_id).await.map(AccessResult::Committed)
                 }
             },
-            Self::Move { from, to } => store.change_backend(from, to).await.map(|()| Told::Done),
-            Self::Look { prefix, after, most } => {
-                let keys = store.keys(prefix, *after, *most).await.expect("keys");
-                store.backend().await.map(|backend| Told::Seen(keys, backend))
+            Self::ChangeBackend { from, to } => {
+                store.change_backend(from, to).await.map(|()| AccessResult::Done)
+            }
+            Self::List { prefix, after, limit } => {
+                let keys = store.keys(prefix, *after, *limit).await.expect("keys");
+                store.backend().await.map(|backend| AccessResult::Listed(keys, backend))
             }
         };
-        match answer {
-            Ok(told) => told,
-            Err(StoreError::OtherBackend { stored, shown }) => Told::OtherBackend { stored, shown },
+        match result {
+            Ok(result) => result,
+            Err(StoreError::OtherBackend { stored, shown }) => AccessResult::OtherBackend { stored, shown },
             Err(error) => panic!("{self:?}: {error:?}"),
         }
     }
 
-    fn imagine(&self, reference: &mut Reference) -> Told {
+    fn run_on_specification(&self, specification: &mut Specification) -> AccessResult {
         match self {
-            Self::Read { key, fence, reading } => reference
-                .admit(fence.as_ref())
-                .unwrap_or_else(|| Told::Read(reference.read(key, fence.as_ref(), *reading))),
-            Self::Commit { parts, operation } => {
-                if let Some(refusal) = reference.admit(parts.iter().find_map(|part| part.fence.as_ref())) {
+            Self::Read { key, fence, reading } => specification
+                .check_backend(fence.as_ref())
+                .unwrap_or_else(|| AccessResult::Read(specification.read(key, fence.as_ref(), *reading))),
+            Self::Commit { parts, operation_id } => {
+                if let Some(refusal) =
+                    specification.check_backend(parts.iter().find_map(|part| part.fence.as_ref()))
+                {
                     return refusal;
                 }
-                let committed = reference.commit(parts, *operation);
-                match as_change(parts, *operation) {
-                    Some(_) => Told::Written(committed.written().expect("a write does not yield")),
-                    None => Told::Committed(committed),
+                let committed = specification.commit(parts, *operation_id);
+                match as_change(parts, *operation_id) {
+                    Some(_) => AccessResult::Written(committed.written().expect("a write does not yield")),
+                    None => AccessResult::Committed(committed),
                 }
             }
-            Self::Move { from, to } => reference.change_backend(from, to),
-            Self::Look { prefix, after, most } => {
-                let keys =
-                    reference.values.iter().filter(|(_, value)| value.value().is_some()).map(|(key, _)| *key);
+            Self::ChangeBackend { from, to } => specification.change_backend(from, to),
+            Self::List { prefix, after, limit } => {
+                let keys = specification
+                    .values
+                    .iter()
+                    .filter(|(_, value)| value.value().is_some())
+                    .map(|(key, _)| *key);
                 let keys =
                     keys.filter(|key| key.starts_with(prefix) && after.is_none_or(|after| *key > after));
-                Told::Seen(keys.take(*most).map(str::to_owned).collect(), reference.backend.clone())
+                AccessResult::Listed(
+                    keys.take(*limit).map(str::to_owned).collect(),
+                    specification.backend.clone(),
+                )
             }
         }
     }
@@ -260,32 +282,33 @@ impl Access {
 
 /// The executable specification of a whole store.
 #[derive(Default)]
-struct Reference {
+struct Specification {
     backend: Option<BackendId>,
     values: BTreeMap<&'static str, Guarded<Vec<u8>>>,
-    /// Which of [`SITUATIONS`] have occurred.
-    met: BTreeSet<&'static str>,
+    /// Which of [`COVERAGE_MARKS`] have occurred.
+    covered: BTreeSet<&'static str>,
 }
 
-impl Reference {
+impl Specification {
     /// Returns the refusal of a fence from another back end.
-    fn admit(&mut self, fence: Option<&Fence>) -> Option<Told> {
+    fn check_backend(&mut self, fence: Option<&Fence>) -> Option<AccessResult> {
         let shown = fence?.backend.clone();
         let stored = self.backend.get_or_insert_with(|| shown.clone()).clone();
-        (stored != shown).then_some(Told::OtherBackend { stored, shown })
+        (stored != shown).then_some(AccessResult::OtherBackend { stored, shown })
     }
 
     fn read(&mut self, key: &'static str, fence: Option<&Fence>, reading: Reading) -> Read<Vec<u8>> {
         if matches!(reading, Reading::Renewing(_)) && fence.is_some_and(|fence| self.is_stale(key, fence)) {
-            self.met.insert("stale renewal");
+            self.covered.insert("stale renewal");
         }
         let read = spec::fetch(self.values.entry(key).or_default(), fence.map(LockToken::from), reading, 0);
-        self.met.extend(matches!(read, Read::Fenced { .. }).then_some("late read"));
+        self.covered.extend(matches!(read, Read::Fenced { .. }).then_some("late read"));
         read
     }
 
-    fn commit(&mut self, parts: &[Part], operation: Operation) -> Committed {
-        let is_stale = |part: &Part| part.fence.as_ref().is_some_and(|fence| self.is_stale(part.key, fence));
+    fn commit(&mut self, parts: &[CommitPart], operation_id: Operation) -> Committed {
+        let is_stale =
+            |part: &CommitPart| part.fence.as_ref().is_some_and(|fence| self.is_stale(part.key, fence));
         let stale: Vec<_> = parts.iter().map(is_stale).collect();
         let mut keys: Vec<_> =
             parts.iter().map(|part| self.values.remove(part.key).unwrap_or_default()).collect();
@@ -296,9 +319,9 @@ impl Reference {
             expected: part.expected,
             yields: part.yields,
         });
-        let outcome = spec::commit(puts.collect(), operation, 0);
-        self.met.extend(matches!(outcome, Err((1.., _))).then_some("later key refuses"));
-        let (situation, committed) = match outcome {
+        let outcome = spec::commit(puts.collect(), operation_id, 0);
+        self.covered.extend(matches!(outcome, Err((1.., _))).then_some("later key refuses"));
+        let (coverage_mark, committed) = match outcome {
             Ok(spec::Commit { versions, replayed }) => (
                 if replayed { "replayed" } else { "applied" },
                 Committed::Applied { versions, replayed, receipt: Vec::new() },
@@ -312,7 +335,7 @@ impl Reference {
             }
             Err((index, Refusal::Reserved)) => ("reserved", Committed::Reserved { index }),
         };
-        self.met.insert(situation);
+        self.covered.insert(coverage_mark);
         self.values.extend(parts.iter().map(|part| part.key).zip(keys));
         committed
     }
@@ -328,16 +351,16 @@ impl Reference {
             && attempt(Edit::Remove) == Err((0, Refusal::Fenced(successor(fence.token))))
     }
 
-    fn change_backend(&mut self, from: &BackendId, to: &BackendId) -> Told {
+    fn change_backend(&mut self, from: &BackendId, to: &BackendId) -> AccessResult {
         match &self.backend {
-            Some(stored) if stored == to => return Told::Done,
+            Some(stored) if stored == to => return AccessResult::Done,
             Some(stored) if stored != from => {
-                return Told::OtherBackend { stored: stored.clone(), shown: from.clone() };
+                return AccessResult::OtherBackend { stored: stored.clone(), shown: from.clone() };
             }
             _ => {}
         }
         self.backend = Some(to.clone());
         self.values.values_mut().for_each(Guarded::forget_tokens);
-        Told::Done
+        AccessResult::Done
     }
 }

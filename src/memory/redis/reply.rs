@@ -4,15 +4,15 @@ use std::str::FromStr;
 
 use redis::Value;
 
-use crate::memory::entry::Head;
+use crate::memory::entry::Metadata;
 use crate::memory::{Committed, Entry, Read};
 use crate::proto::FencingToken;
 
 /// The unread fields of a reply. Each accessor consumes one, and returns `None` for a null or
 /// malformed field.
-pub(super) struct Answer(std::vec::IntoIter<Value>);
+pub(super) struct ScriptReply(std::vec::IntoIter<Value>);
 
-impl Answer {
+impl ScriptReply {
     pub(super) fn parse(value: Value) -> Option<Self> {
         let Value::Array(fields) = value else { return None };
         let valid = fields.iter().all(|field| matches!(field, Value::BulkString(_) | Value::Nil));
@@ -36,17 +36,17 @@ impl Answer {
 
     /// Consumes the fields of an entry in a reply of `fetch.lua` or `list.lua`.
     pub(super) fn entry(&mut self, key: &str, now: i64) -> Option<Read<Entry>> {
-        let head = Head {
+        let metadata = Metadata {
             version: self.number()?,
             created: self.number(),
             updated: self.number(),
             expires: self.number(),
             ttl: self.number(),
         };
-        Some(head.read(key, self.bytes(), unpack(&self.bytes().unwrap_or_default()), now))
+        Some(metadata.read(key, self.bytes(), unpack_embeddings(&self.bytes().unwrap_or_default()), now))
     }
 
-    pub(super) fn fetched(mut self, tag: &str, key: &str) -> Option<Read<Entry>> {
+    pub(super) fn into_read(mut self, tag: &str, key: &str) -> Option<Read<Entry>> {
         match tag {
             "ok" => self.number().and_then(|now| self.entry(key, now)),
             "fenced" => Some(Read::Fenced { seen: FencingToken::from_wire(self.number()?) }),
@@ -54,7 +54,7 @@ impl Answer {
         }
     }
 
-    pub(super) fn committed(mut self, tag: &str, steps: usize) -> Option<Committed> {
+    pub(super) fn into_committed(mut self, tag: &str, steps: usize) -> Option<Committed> {
         Some(match tag {
             "ok" | "replayed" => Committed::Applied {
                 receipt: self.bytes()?,
@@ -75,21 +75,21 @@ impl Answer {
 
 /// Pads a token to 20 digits, so that Lua can compare tokens as strings. Its numbers are exact only up to
 /// 2^53.
-pub(super) fn token(token: FencingToken) -> String {
+pub(super) fn encode_token(token: FencingToken) -> String {
     format!("{:020}", token.get())
 }
 
-pub(super) fn optional(argument: Option<impl ToString>) -> String {
+pub(super) fn optional_arg(argument: Option<impl ToString>) -> String {
     argument.map(|argument| argument.to_string()).unwrap_or_default()
 }
 
 /// The dimension in two bytes, then all components, little-endian. Empty without embeddings.
-pub(super) fn pack(embeddings: &[Vec<f32>]) -> Vec<u8> {
+pub(super) fn pack_embeddings(embeddings: &[Vec<f32>]) -> Vec<u8> {
     let dimension = embeddings.first().into_iter().flat_map(|first| (first.len() as u16).to_le_bytes());
     dimension.chain(embeddings.iter().flatten().flat_map(|number| number.to_le_bytes())).collect()
 }
 
-fn unpack(packed: &[u8]) -> Vec<Vec<f32>> {
+fn unpack_embeddings(packed: &[u8]) -> Vec<Vec<f32>> {
     let Some((dimension, numbers)) = packed.split_first_chunk() else { return Vec::new() };
     let vectors = numbers.as_chunks().0.chunks(usize::from(u16::from_le_bytes(*dimension)).max(1));
     vectors.map(|vector| vector.iter().copied().map(f32::from_le_bytes).collect()).collect()
@@ -100,23 +100,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_ordered_as_their_texts() {
+    fn encoded_tokens_sort_in_numeric_order() {
         let tokens =
             [0, 1, 9, 10, 99, 1 << 53, (1 << 53) + 1, u64::MAX - 1, u64::MAX].map(FencingToken::from_wire);
-        assert!(tokens.map(token).is_sorted());
-        assert_eq!(token(tokens[8]).parse(), Ok(u64::MAX));
+        assert!(tokens.map(encode_token).is_sorted());
+        assert_eq!(encode_token(tokens[8]).parse(), Ok(u64::MAX));
     }
 
     #[test]
-    fn what_is_no_answer_is_not_taken_for_one() {
+    fn malformed_replies_are_rejected() {
         let bulk = |text: &str| Value::BulkString(text.into());
-        let parse = |tag, parts| Answer::parse(Value::Array(parts))?.committed(tag, 1);
+        let parse = |tag, parts| ScriptReply::parse(Value::Array(parts))?.into_committed(tag, 1);
         let at = Committed::Conflict { index: 0, version: 3, value: None };
         assert_eq!(parse("conflict", vec![bulk("0"), bulk("3"), Value::Nil]), Some(at.clone()));
         assert_eq!(parse("conflict", vec![bulk("0"), bulk("3")]), Some(at));
         assert_eq!(parse("conflict", vec![bulk("0"), bulk("3"), Value::Int(1)]), None);
         assert_eq!(parse("ok", vec![bulk(""), bulk("-1")]), None);
         assert_eq!((parse("granted", vec![bulk("1")]), parse("ok", vec![])), (None, None));
-        assert!(Answer::parse(Value::Nil).is_none());
+        assert!(ScriptReply::parse(Value::Nil).is_none());
     }
 }

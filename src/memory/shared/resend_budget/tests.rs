@@ -22,30 +22,35 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A store whose first requests time out. It also serves as the virtual clock.
 #[derive(Debug)]
-struct Away {
+struct TimingOutStore {
     store: InProcessStore,
     origin: Instant,
     /// How many more reads fail.
-    reads: AtomicU32,
+    failing_reads: AtomicU32,
     /// How many more writes are applied but not answered.
-    writes: AtomicU32,
+    unanswered_writes: AtomicU32,
 }
 
-fn memory(reads: u32, writes: u32) -> SharedMemory {
+fn memory(failing_reads: u32, unanswered_writes: u32) -> SharedMemory {
     let (store, origin) = (InProcessStore::default(), Instant::now());
-    let away = Arc::new(Away { store, origin, reads: reads.into(), writes: writes.into() });
-    SharedMemory::shared(away.clone()).clock(away)
+    let timing_out = Arc::new(TimingOutStore {
+        store,
+        origin,
+        failing_reads: failing_reads.into(),
+        unanswered_writes: unanswered_writes.into(),
+    });
+    SharedMemory::shared(timing_out.clone()).clock(timing_out)
 }
 
-async fn times_out(left: &AtomicU32) -> bool {
-    let fails = left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+async fn times_out(remaining: &AtomicU32) -> bool {
+    let fails = remaining.fetch_update(Relaxed, Relaxed, |remaining| remaining.checked_sub(1)).is_ok();
     if fails {
         sleep(TIMEOUT).await;
     }
     fails
 }
 
-impl Clock for Away {
+impl Clock for TimingOutStore {
     fn now(&self) -> Timestamp {
         Timestamp::ORIGIN + self.origin.elapsed()
     }
@@ -56,19 +61,19 @@ impl Clock for Away {
 }
 
 #[async_trait]
-impl Store for Away {
+impl Store for TimingOutStore {
     fn request_timeout(&self) -> Duration {
         TIMEOUT
     }
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        match times_out(&self.reads).await {
+        match times_out(&self.failing_reads).await {
             true => Err(StoreError::Unavailable { store: "away".to_owned(), source: "timed out".into() }),
             false => self.store.read(key, fence).await,
         }
     }
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
         let written = self.store.write(key, change).await;
-        match times_out(&self.writes).await {
+        match times_out(&self.unanswered_writes).await {
             true => Err(StoreError::Unknown { store: "away".to_owned(), source: "timed out".into() }),
             false => written,
         }
@@ -89,8 +94,8 @@ impl Store for Away {
 
 /// The result, and the number of whole timeouts that it took.
 async fn timed<T>(call: impl Future<Output = T>) -> (T, u64) {
-    let begun = Instant::now();
-    (call.await, begun.elapsed().as_secs() / TIMEOUT.as_secs())
+    let started = Instant::now();
+    (call.await, started.elapsed().as_secs() / TIMEOUT.as_secs())
 }
 
 async fn update(memory: SharedMemory) -> (Result<u64, UpdateError>, u64) {

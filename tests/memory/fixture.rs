@@ -10,12 +10,12 @@ use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use tempfile::TempDir;
 
 use crate::support::{
-    Options, Port, PostgresServer, RedisServer, Restart, Stopwatch, memory_folder, require_postgres,
-    require_redis,
+    DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, eventually_async, memory_folder,
+    require_postgres, require_redis,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum StoreKind {
     InProcess,
     Sqlite,
     Redis,
@@ -24,11 +24,11 @@ pub(crate) enum Kind {
     Postgres,
 }
 
-impl Kind {
+impl StoreKind {
     pub(crate) const ALL: &[Self] =
         &[Self::InProcess, Self::Sqlite, Self::Redis, Self::Embedded, Self::Postgres];
     /// The stores whose data outlives the process that wrote it.
-    pub(crate) const LASTING: &[Self] = &[Self::Sqlite, Self::Redis, Self::Embedded, Self::Postgres];
+    pub(crate) const PERSISTENT: &[Self] = &[Self::Sqlite, Self::Redis, Self::Embedded, Self::Postgres];
     /// The stores that are reached over a network connection.
     pub(crate) const REMOTE: &[Self] = &[Self::Redis, Self::Embedded, Self::Postgres];
     pub(crate) const SQLITE: &[Self] = &[Self::Sqlite];
@@ -46,7 +46,7 @@ impl Kind {
     }
 
     /// Returns a check for the Cargo feature and the server that this store needs.
-    pub(crate) fn needs(self) -> fn() -> Result<(), String> {
+    pub(crate) fn prerequisite(self) -> fn() -> Result<(), String> {
         match self {
             Self::InProcess | Self::Embedded => || Ok(()),
             Self::Sqlite => || built_with("sqlite", cfg!(feature = "sqlite")),
@@ -58,16 +58,16 @@ impl Kind {
     }
 }
 
-fn built_with(feature: &str, has: bool) -> Result<(), String> {
-    if has { Ok(()) } else { Err(format!("this build lacks the feature {feature}")) }
+fn built_with(feature: &str, is_enabled: bool) -> Result<(), String> {
+    if is_enabled { Ok(()) } else { Err(format!("this build lacks the feature {feature}")) }
 }
 
 /// A store's data and its server, for the duration of one test.
-pub(crate) struct Subject {
-    home: Home,
+pub(crate) struct Fixture {
+    storage: Storage,
 }
 
-enum Home {
+enum Storage {
     Process(InProcessStore),
     File(TempDir),
     Redis(RedisServer),
@@ -75,38 +75,40 @@ enum Home {
     Postgres { server: Arc<PostgresServer>, database: String },
 }
 
-impl Subject {
-    pub(crate) async fn start(kind: Kind) -> Self {
-        let home = match kind {
-            Kind::InProcess => Home::Process(InProcessStore::default()),
-            Kind::Sqlite => Home::File(folder()),
-            Kind::Redis => Home::Redis(Options::new().in_memory().start()),
-            Kind::Embedded => {
+impl Fixture {
+    pub(crate) async fn start(kind: StoreKind) -> Self {
+        let storage = match kind {
+            StoreKind::InProcess => Storage::Process(InProcessStore::default()),
+            StoreKind::Sqlite => Storage::File(folder()),
+            StoreKind::Redis => Storage::Redis(Options::new().in_memory().start()),
+            StoreKind::Embedded => {
                 let folder = folder();
                 let log = folder.path().join("log.aof");
                 let port = Port::reserve();
                 let node = Some(embedded(&log, &port).await);
-                Home::Embedded { log, node, port, _folder: folder }
+                Storage::Embedded { log, node, port, _folder: folder }
             }
-            Kind::Postgres => Home::in_postgres(shared_postgres()).await,
+            StoreKind::Postgres => Storage::in_postgres(shared_postgres()).await,
         };
-        Self { home }
+        Self { storage }
     }
 
     /// Like `start`, but never shares a server, so that the test can crash it.
-    pub(crate) async fn start_alone(kind: Kind) -> Self {
+    pub(crate) async fn start_dedicated(kind: StoreKind) -> Self {
         match kind {
-            Kind::Postgres => Self { home: Home::in_postgres(Arc::new(PostgresServer::start())).await },
+            StoreKind::Postgres => {
+                Self { storage: Storage::in_postgres(Arc::new(PostgresServer::start())).await }
+            }
             _ => Self::start(kind).await,
         }
     }
 
     /// Another connection to the same data.
     pub(crate) async fn open(&self) -> Arc<dyn Store> {
-        match &self.home {
-            Home::Process(store) => Arc::new(store.clone()),
-            Home::File(_) => Arc::new(self.sqlite().await),
-            _ => self.open_at(self.addr(), LONG).await.expect("the store opens"),
+        match &self.storage {
+            Storage::Process(store) => Arc::new(store.clone()),
+            Storage::File(_) => Arc::new(self.sqlite().await),
+            _ => self.open_at(self.addr(), STORE_TIMEOUT).await.expect("the store opens"),
         }
     }
 
@@ -121,17 +123,17 @@ impl Subject {
     }
 
     pub(crate) fn file(&self) -> PathBuf {
-        match &self.home {
-            Home::File(folder) => folder.path().join("memory.sqlite"),
+        match &self.storage {
+            Storage::File(folder) => folder.path().join("memory.sqlite"),
             _ => panic!("not in a file"),
         }
     }
 
-    /// The store's kind and address, for [`open_place`] in a child process.
-    pub(crate) fn place(&self, kind: Kind) -> String {
-        match &self.home {
-            Home::File(_) => format!("{} {}", kind.name(), self.file().display()),
-            Home::Postgres { server, database } => {
+    /// The store's kind and address, for [`open_location`] in a child process.
+    pub(crate) fn location(&self, kind: StoreKind) -> String {
+        match &self.storage {
+            Storage::File(_) => format!("{} {}", kind.name(), self.file().display()),
+            Storage::Postgres { server, database } => {
                 format!("{} {}", kind.name(), PostgresServer::url_at(server.addr(), database))
             }
             _ => format!("{} redis://{}", kind.name(), self.addr()),
@@ -139,18 +141,18 @@ impl Subject {
     }
 
     /// The store's URL.
-    pub(crate) fn url(&self, kind: Kind) -> String {
-        let scheme = if kind == Kind::Sqlite { "sqlite:" } else { "" };
-        self.place(kind).replacen(&format!("{} ", kind.name()), scheme, 1)
+    pub(crate) fn url(&self, kind: StoreKind) -> String {
+        let scheme = if kind == StoreKind::Sqlite { "sqlite:" } else { "" };
+        self.location(kind).replacen(&format!("{} ", kind.name()), scheme, 1)
     }
 
     /// The server's address.
     pub(crate) fn addr(&self) -> SocketAddr {
-        match &self.home {
-            Home::Redis(server) => server.addr(),
-            Home::Embedded { node, .. } => node.as_ref().expect("it runs").address(),
-            Home::Postgres { server, .. } => server.addr(),
-            Home::Process(_) | Home::File(_) => panic!("no server"),
+        match &self.storage {
+            Storage::Redis(server) => server.addr(),
+            Storage::Embedded { node, .. } => node.as_ref().expect("it runs").address(),
+            Storage::Postgres { server, .. } => server.addr(),
+            Storage::Process(_) | Storage::File(_) => panic!("no server"),
         }
     }
 
@@ -158,27 +160,27 @@ impl Subject {
     pub(crate) async fn open_at(
         &self,
         addr: SocketAddr,
-        node_timeout: Duration,
+        timeout: Duration,
     ) -> Result<Arc<dyn Store>, StoreError> {
-        match &self.home {
-            Home::Postgres { database, .. } => {
-                postgres(&PostgresServer::url_at(addr, database), node_timeout).await
+        match &self.storage {
+            Storage::Postgres { database, .. } => {
+                postgres(&PostgresServer::url_at(addr, database), timeout).await
             }
             _ => {
                 let url = format!("redis://{addr}");
-                Ok(Arc::new(RedisStore::open_within(&url, PREFIX, node_timeout).await?))
+                Ok(Arc::new(RedisStore::open_within(&url, PREFIX, timeout).await?))
             }
         }
     }
 
     /// Crashes and restarts the server. An SQLite file has no server; the test drops its connections instead.
     pub(crate) async fn crash_and_restart(&mut self) {
-        match &mut self.home {
-            Home::Process(_) => panic!("what is in a process ends with it"),
-            Home::File(_) => {}
-            Home::Redis(server) => server.restart(Restart::KeepData),
-            Home::Postgres { server, .. } => server.crash_and_restart(),
-            Home::Embedded { log, node, port, .. } => {
+        match &mut self.storage {
+            Storage::Process(_) => panic!("what is in a process ends with it"),
+            Storage::File(_) => {}
+            Storage::Redis(server) => server.restart(Restart::KeepData),
+            Storage::Postgres { server, .. } => server.crash_and_restart(),
+            Storage::Embedded { log, node, port, .. } => {
                 node.take().expect("it runs").shutdown().await;
                 *node = Some(embedded(log, port).await);
             }
@@ -186,13 +188,15 @@ impl Subject {
     }
 }
 
-/// Opens the store that [`Subject::place`] describes.
-pub(crate) async fn open_place(place: &str) -> Arc<dyn Store> {
-    let (kind, place) = place.split_once(' ').expect("a kind and a place");
+/// Opens the store that [`Fixture::location`] describes.
+pub(crate) async fn open_location(location: &str) -> Arc<dyn Store> {
+    let (kind, location) = location.split_once(' ').expect("a kind and a place");
     match kind {
-        "sqlite" => open_file(place).await,
-        "postgres" => postgres(place, LONG).await.expect("the store opens"),
-        _ => Arc::new(RedisStore::open_within(place, PREFIX, LONG).await.expect("the store opens")),
+        "sqlite" => open_file(location).await,
+        "postgres" => postgres(location, STORE_TIMEOUT).await.expect("the store opens"),
+        _ => {
+            Arc::new(RedisStore::open_within(location, PREFIX, STORE_TIMEOUT).await.expect("the store opens"))
+        }
     }
 }
 
@@ -210,7 +214,7 @@ async fn open_file(_: &str) -> Arc<dyn Store> {
 pub(crate) const PREFIX: &str = "memory:";
 
 /// A request timeout that only a broken store reaches.
-pub(crate) const LONG: Duration = Duration::from_secs(30);
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn folder() -> TempDir {
     let folder = tempfile::Builder::new().prefix("redfence-memory-").tempdir_in(memory_folder());
@@ -222,20 +226,16 @@ fn folder() -> TempDir {
 /// Retries, because a child that another test has forked holds the previous node's socket and file lock until
 /// its `exec`.
 async fn embedded(log: &PathBuf, port: &Port) -> NodeHandle {
-    let (watch, at) = (Stopwatch::start(), port.addr().to_string());
-    let start = async || EmbeddedNode::new(&NodeOptions::new().aof(log))?.listen(&at).await;
-    loop {
-        match start().await {
-            Ok(node) => return node,
-            Err(error) => assert!(watch.elapsed() < LONG, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let address = port.addr().to_string();
+    eventually_async(DEADLINE, || async {
+        EmbeddedNode::new(&NodeOptions::new().aof(log))?.listen(&address).await
+    })
+    .await
 }
 
 #[cfg(feature = "postgres")]
-async fn postgres(url: &str, node_timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
-    Ok(Arc::new(redfence::memory::PostgresStore::open_within(url, node_timeout).await?))
+async fn postgres(url: &str, timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
+    Ok(Arc::new(redfence::memory::PostgresStore::open_within(url, timeout).await?))
 }
 
 #[cfg(not(feature = "postgres"))]
@@ -243,7 +243,7 @@ async fn postgres(_: &str, _: Duration) -> Result<Arc<dyn Store>, StoreError> {
     unreachable!("what it needs is not there")
 }
 
-impl Home {
+impl Storage {
     /// Creates a new database on `server`.
     async fn in_postgres(server: Arc<PostgresServer>) -> Self {
         static COUNT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
