@@ -1,9 +1,9 @@
-//! The log: what was changed, as commands, so that a node's data outlive its process.
+//! The append-only log, which preserves a node's data across restarts.
 //!
-//! The format is that of Redis' append-only file, so `redis-server` and `redis-check-aof` read it.
-//! Several changes made by one request stand between MULTI and EXEC: after a crash there are all of
-//! them or none. Nothing is told to anybody before the log has reached the disk, so a torn end
-//! holds only what nobody was promised, and is cut off at the start.
+//! It has the format of Redis's append-only file, so `redis-server` and `redis-check-aof` read it. The
+//! changes of one request are enclosed in MULTI and EXEC, so a crash keeps all or none. No reply is sent
+//! before the log is synced. An incomplete last record was therefore never acknowledged, and is truncated on
+//! opening.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -29,8 +29,7 @@ pub(crate) struct Log {
     rewrite_at: AtomicU64,
     /// Bytes written so far.
     written: AtomicU64,
-    /// Bytes known to be on the disk. The lock is held while the disk works: those who come
-    /// meanwhile find it done.
+    /// Bytes known to be on the disk. The mutex is held during a sync, so that concurrent callers share it.
     synced: Mutex<u64>,
     /// Why a write or a sync has failed. A later record would follow a torn one, and a later sync can report
     /// success for data that the kernel has discarded, so neither is attempted.
@@ -40,8 +39,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Opens the log at `path`, or begins one, and hands every whole command in it to `redo`, which
-    /// answers what was wrong with it.
+    /// Opens or creates the log at `path`, and passes every complete command to `redo`. An error from `redo`
+    /// means that the log is damaged.
     pub(crate) fn open(path: &Path, redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<Self> {
         let mut file = lock(path, false)?;
         let mut bytes = Vec::new();
@@ -85,7 +84,7 @@ impl Log {
         self.check()
     }
 
-    /// Writes the changes of one request. They count only after [`Log::sync`].
+    /// Writes the changes of one request. They are durable only after [`Log::sync`].
     pub(crate) fn append(&self, effects: Vec<Effect>) -> io::Result<()> {
         let out = encode(effects)?;
         self.unless_failed(|mut file| file.write_all(&out))?;
@@ -111,7 +110,7 @@ impl Log {
     fn rewrite(&self, contents: Vec<Effect>) -> io::Result<u64> {
         let (out, temporary) = (encode(contents)?, self.path.with_added_extension("rewrite"));
         let mut current = self.file.write().unwrap_or_else(PoisonError::into_inner);
-        // Another user may have put a link there.
+        // Another user may have put a symbolic link at the temporary path.
         let _ = std::fs::remove_file(&temporary);
         let (mut file, old) = (lock(&temporary, true)?, current.metadata()?);
         file.set_permissions(old.permissions())?;
@@ -135,7 +134,7 @@ impl Log {
 
     /// Whether everything written is on the disk already.
     pub(crate) fn is_synced(&self) -> bool {
-        // If someone else is at it now, wait for them.
+        // A sync in progress counts as not synced, so that the caller waits for it.
         self.synced.try_lock().is_ok_and(|synced| *synced >= self.written.load(Ordering::Acquire))
     }
 
@@ -165,7 +164,7 @@ impl Drop for Log {
     }
 }
 
-/// Opens or creates a file for this node alone.
+/// Opens or creates a file, and locks it exclusively.
 fn lock(path: &Path, is_new: bool) -> io::Result<File> {
     let busy = || io::Error::new(io::ErrorKind::ResourceBusy, "another node uses this log");
     let mut options = OpenOptions::new();
@@ -177,7 +176,7 @@ fn lock(path: &Path, is_new: bool) -> io::Result<File> {
         std::fs::TryLockError::WouldBlock => busy(),
         std::fs::TryLockError::Error(error) => error,
     })?;
-    // Its owner may have replaced the file between these two calls.
+    // Another node's rewrite may have replaced the file between opening and locking.
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
         return Err(busy());
@@ -211,7 +210,7 @@ fn corrupt(at: usize, why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("log damaged at byte {at}: {why}"))
 }
 
-/// Redoes every whole command or transaction; where the last one ends.
+/// Replays every complete command or transaction. Returns the offset at which the last one ends.
 fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<usize> {
     let (mut requests, mut input) = (Requests::default(), BytesMut::from(bytes));
     let mut whole = 0;

@@ -1,4 +1,4 @@
-//! Publish and subscribe: who listens where.
+//! Delivers published messages to the subscribers of a channel.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,8 @@ use tokio::sync::mpsc;
 
 use super::reply::Reply;
 
-/// Messages that wait for one connection. One that falls this far behind is closed, as Redis closes
-/// a subscriber whose buffer is full: it must not cost the node its memory, and it must not assume
-/// that it hears everything.
+/// The maximum number of queued messages per connection. As in Redis, a subscriber that falls further behind
+/// is disconnected, which bounds memory without dropping messages silently.
 pub(crate) const BACKLOG: usize = 8192;
 
 /// A message on its way to one connection.
@@ -25,7 +24,7 @@ impl Message {
     }
 }
 
-/// What one connection hears by: its end of the way, and how to tell it that it has lost messages.
+/// A subscribed connection: its message queue, and the token that closes it if the queue overflows.
 #[derive(Clone, Debug)]
 pub(crate) struct Ear {
     pub(crate) client: u64,
@@ -33,7 +32,7 @@ pub(crate) struct Ear {
     pub(crate) kill: tokio_util::sync::CancellationToken,
 }
 
-/// All subscriptions of a node: who listens to each channel.
+/// The subscribers of each channel, by client ID.
 #[derive(Default, Debug)]
 pub(crate) struct Bus(BTreeMap<Bytes, BTreeMap<u64, Ear>>);
 
@@ -51,7 +50,7 @@ impl Bus {
         }
     }
 
-    /// Sends to everyone who listens; to how many.
+    /// Sends a message to the channel's subscribers. Returns how many received it.
     pub(crate) fn publish(&self, channel: &Bytes, payload: &Bytes) -> usize {
         let mut heard = 0;
         for ear in self.0.get(channel).into_iter().flat_map(BTreeMap::values) {
@@ -64,7 +63,7 @@ impl Bus {
         heard
     }
 
-    /// Channels that somebody listens to.
+    /// The channels that have subscribers.
     pub(crate) fn channels(&self) -> impl Iterator<Item = &Bytes> {
         self.0.keys()
     }

@@ -1,13 +1,13 @@
-//! The clock of a node that was given none: the only place in this room that reads one.
+//! The embedded node's default clock. No other module of the node reads the system's time.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Milliseconds since the Unix epoch.
 pub(crate) type Clock = dyn Fn() -> u64 + Send + Sync;
 
-/// The wall clock as it was when the node started, moved on by the monotonic clock (tokio's, so a
-/// paused runtime pauses the node). It does not jump when the wall clock is set, and it stops while
-/// the machine sleeps: then keys outlive the leases of their holders, which is safe.
+/// The wall-clock time at the node's start, advanced by tokio's monotonic clock, so a paused runtime pauses
+/// the node. It does not jump when the wall clock is set. It stops during a suspend, so keys then outlive
+/// their holders' leases, which is safe.
 pub(crate) fn steady() -> impl Fn() -> u64 + Send + Sync {
     #[expect(
         clippy::disallowed_methods,

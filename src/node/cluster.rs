@@ -1,5 +1,4 @@
-//! Embedded nodes on loopback, for experiments without servers; and what an experiment may do to
-//! them.
+//! A cluster of embedded nodes on loopback, with fault injection, for experiments without servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -23,17 +22,17 @@ struct Ours {
     node: EmbeddedNode,
     url: String,
     address: String,
-    /// How far its clock is off, in ms.
+    /// The offset of the node's clock, in milliseconds.
     offset: Arc<AtomicI64>,
-    /// `None` while it is away.
+    /// `None` between `take_away` and `bring_back`.
     listening: Mutex<Option<NodeHandle>>,
 }
 
 impl EmbeddedCluster {
-    /// Starts `number` new nodes.
+    /// Starts `count` new nodes.
     ///
     /// # Errors
-    /// If `number` is zero or too large, or if no loopback port can be opened.
+    /// If `count` is zero or too large, or if no loopback port can be opened.
     pub async fn start(number: usize) -> Result<Self, std::io::Error> {
         if !(1..=MAX_NODES).contains(&number) {
             let message = format!("{number} nodes: a cluster has 1 to {MAX_NODES}");
@@ -46,7 +45,7 @@ impl EmbeddedCluster {
         Ok(Self { nodes: nodes.into() })
     }
 
-    /// Their URLs.
+    /// The URLs of the nodes.
     pub fn urls(&self) -> Vec<String> {
         self.nodes.iter().map(|ours| ours.url.clone()).collect()
     }
@@ -85,7 +84,8 @@ impl EmbeddedCluster {
 }
 
 impl Ours {
-    /// On the same port, which a stranger's outgoing connection may have for a moment.
+    /// Listens on the previous port. It retries, because an unrelated outgoing connection may briefly use
+    /// that port.
     async fn listen_again(&self) -> std::io::Result<NodeHandle> {
         let mut tries = 100;
         loop {

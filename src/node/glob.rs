@@ -4,7 +4,7 @@
 /// pattern.
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut rest, mut at) = (pattern, text);
-    // Where to go on when a match fails: behind the last star, which then takes in one byte more.
+    // Where to resume after a mismatch: after the last star, which then consumes one more byte.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', after @ ..] = rest {
@@ -28,7 +28,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// The pattern behind its first element, if that element matches `byte`.
+/// The rest of the pattern after its first element, if that element matches `byte`.
 fn single(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [b'?', after @ ..] => Some(after),

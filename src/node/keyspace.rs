@@ -1,8 +1,7 @@
-//! Keys and what they hold, with lives in milliseconds.
+//! Keys, their values, and their expiry times in milliseconds.
 //!
-//! Time stands still while a command runs: [`Keyspace::begin`] is told the time, and everything
-//! until the next call happens then. A key dies when the time has passed its end, as in Redis, and
-//! is removed when it is next touched or swept.
+//! Time is frozen while a command runs: [`Keyspace::begin`] sets it until the next call. As in Redis, a key
+//! expires once the time is past its expiry. It is removed when it is next written or swept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,8 @@ use super::reply::Fault;
 use super::sorted_set::SortedSet;
 use crate::proto::mutant::Mutants;
 
-/// Dead keys removed at the start of one command, so that a mass death does not stall one client.
+/// The maximum number of expired keys that one command removes, so that a mass expiry does not stall a
+/// client.
 const SWEEP: usize = 64;
 
 /// What a key holds.
@@ -44,11 +44,11 @@ impl Value {
 #[derive(Clone, Debug)]
 struct Entry {
     value: Value,
-    /// The last millisecond of its life.
+    /// The last millisecond in which the key exists.
     ends: Option<u64>,
 }
 
-/// One thing that was changed, as the command that does it again.
+/// One change, as the command that replays it.
 pub(crate) type Effect = Vec<Bytes>;
 
 /// All keys of a node.
@@ -57,14 +57,14 @@ pub(crate) struct Keyspace {
     entries: BTreeMap<Bytes, Entry>,
     ends: BTreeSet<(u64, Bytes)>,
     now: u64,
-    /// What was changed since it was last taken; `None` if nobody asks.
+    /// The changes since the last `take_effects`; `None` unless they are recorded.
     effects: Option<Vec<Effect>>,
-    /// What the lock's scripts have in them: nothing, as shipped.
+    /// Deliberate defects in the lock's scripts, for tests. Empty in a release.
     pub(crate) mutants: Mutants,
 }
 
 impl Keyspace {
-    /// Sets the time, and sweeps a few dead keys.
+    /// Sets the time, and removes a few expired keys.
     pub(crate) fn begin(&mut self, now: u64) {
         self.now = now;
         for _ in 0..SWEEP {
@@ -78,12 +78,12 @@ impl Keyspace {
         }
     }
 
-    /// Milliseconds since the Unix epoch, as [`Keyspace::begin`] was told.
+    /// Milliseconds since the Unix epoch, as set by [`Keyspace::begin`].
     pub(crate) const fn now(&self) -> u64 {
         self.now
     }
 
-    /// Starts to note what is changed.
+    /// Starts recording changes for the log.
     pub(crate) fn note_effects(&mut self) {
         self.effects.get_or_insert_default();
     }
@@ -104,12 +104,12 @@ impl Keyspace {
         self.entry(key).is_some()
     }
 
-    /// When the key's life ends: `None` if there is no key, `Some(None)` if it lives on.
+    /// When the key expires: `None` if there is no key, `Some(None)` if it has no TTL.
     pub(crate) fn end(&self, key: &[u8]) -> Option<Option<u64>> {
         self.entry(key).map(|entry| entry.ends)
     }
 
-    /// Remaining life in milliseconds, -1 without end, -2 without key: as PTTL tells it.
+    /// The remaining TTL in milliseconds, as `PTTL` reports it: -1 without a TTL, and -2 without a key.
     pub(crate) fn left(&self, key: &[u8]) -> i64 {
         match self.end(key) {
             None => -2,
@@ -118,7 +118,7 @@ impl Keyspace {
         }
     }
 
-    /// All living keys, in order.
+    /// All unexpired keys, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let alive = |(_, entry): &(&Bytes, &Entry)| entry.ends.is_none_or(|end| end >= self.now);
         self.entries.iter().filter(alive).map(|(key, _)| key)
@@ -155,7 +155,7 @@ impl Keyspace {
         self.replace(key, Entry { value: Value::String(data), ends });
     }
 
-    /// Removes the key. Whether it was alive.
+    /// Removes the key. Returns whether it existed and had not expired.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         let alive = self.contains(key);
         let Some((key, entry)) = self.entries.remove_entry(key) else {
@@ -168,7 +168,7 @@ impl Keyspace {
         alive
     }
 
-    /// Lets a living key end at `end`. Whether there was one.
+    /// Sets the expiry time of a key. Returns whether the key exists.
     pub(crate) fn end_at(&mut self, key: &[u8], end: u64) -> bool {
         if !self.contains(key) {
             return false;
@@ -185,7 +185,7 @@ impl Keyspace {
         true
     }
 
-    /// Sets a field of a hash. Whether the field is new.
+    /// Sets a field of a hash. Returns whether the field is new.
     pub(crate) fn put_field(&mut self, key: &[u8], field: &[u8], data: &[u8]) -> Result<bool, Fault> {
         let (field, data) = (Bytes::copy_from_slice(field), Bytes::copy_from_slice(data));
         self.note_checked(key, b"HSET", &[&field, &data], |value| matches!(value, Value::Hash(_)))?;
@@ -196,7 +196,7 @@ impl Keyspace {
         Ok(fields.insert(field, data).is_none())
     }
 
-    /// Removes a field of a hash. Whether it was there.
+    /// Removes a field of a hash. Returns whether it existed.
     pub(crate) fn remove_field(&mut self, key: &[u8], field: &[u8]) -> Result<bool, Fault> {
         if !self.hash(key)?.is_some_and(|fields| fields.contains_key(field)) {
             return Ok(false);
@@ -246,7 +246,7 @@ impl Keyspace {
         self.note(|| vec![Bytes::from_static(b"FLUSHALL")]);
     }
 
-    /// Has the keys of another time, and no others.
+    /// Replaces all keys with those of a snapshot.
     pub(crate) fn restore(&mut self, older: &Self) {
         self.clear();
         for (key, entry) in &older.entries {
@@ -288,7 +288,7 @@ impl Keyspace {
         }
     }
 
-    /// Notes a change of a part of a value, unless the key holds a value that is not `fitting`.
+    /// Records a change to a hash or a sorted set. Fails if the key holds a value of another type.
     fn note_checked(
         &mut self,
         key: &[u8],
@@ -351,7 +351,7 @@ mod tests {
         space
     }
 
-    /// What was changed, a command a line.
+    /// The recorded changes, one string per command.
     fn changes(space: &mut Keyspace) -> Vec<String> {
         let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
         space

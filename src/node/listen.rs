@@ -82,8 +82,7 @@ async fn accept(node: EmbeddedNode, listener: TcpListener, stop: CancellationTok
                 tasks.spawn(attend(node.clone(), stream, peer, stop.clone()));
             }
             Err(error) => {
-                // Most likely no file descriptor is left: ask again when some connection may have
-                // ended.
+                // The usual cause is a lack of file descriptors, so retry when a connection may have closed.
                 tracing::warn!(%error, "node: a connection could not be accepted");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -92,8 +91,7 @@ async fn accept(node: EmbeddedNode, listener: TcpListener, stop: CancellationTok
 }
 
 async fn attend(node: EmbeddedNode, stream: TcpStream, peer: SocketAddr, stop: CancellationToken) {
-    // A reply that waits for more bytes to send would cost the lock its speed; without this option
-    // it is only slower.
+    // Nagle's algorithm would delay replies. Failing to disable it costs only speed.
     let _ = stream.set_nodelay(true);
     if let Err(error) = super::serve::serve(&node, stream, &stop).await {
         tracing::debug!(%peer, %error, "node: connection ended");

@@ -1,18 +1,16 @@
-//! Other clients' scripts: Lua 5.1, as in Redis.
+//! Runs scripts in Lua 5.1, as Redis does.
 //!
-//! How far it goes. A script gets `KEYS`, `ARGV`, `redis.call`, `redis.pcall`, `redis.error_reply`
-//! and `redis.status_reply`, and the libraries `string`, `table` and `math` with Lua's base
-//! functions. Values are converted by the rules of Redis, and errors are worded as Redis 7.0 words
-//! them. A script runs alone: nobody sees half of what it does.
+//! A script gets `KEYS`, `ARGV`, `redis.call`, `redis.pcall`, `redis.error_reply`, `redis.status_reply`,
+//! Lua's base functions, and the libraries `string`, `table` and `math`. Conversions and error messages
+//! follow Redis 7.0. A script runs atomically.
 //!
-//! There is nothing else of the module `redis`, no `math.random`, no `cjson`, `cmsgpack`, `bit` and
-//! `struct`, no coroutine and no `loadstring`. `pairs` finds nothing in a library or in `_G` (they
-//! are shields around the real tables). Iteration over `pairs` is in the interpreter's order, not
-//! Redis'.
+//! The rest of `redis` is missing, as are `math.random`, `cjson`, `cmsgpack`, `bit`, `struct`, coroutines and
+//! `loadstring`. The libraries and `_G` are read-only proxies, in which `pairs` finds nothing. The order of
+//! `pairs` can differ from that in Redis.
 //!
-//! A script that uses up its instructions or its memory is ended, whatever it has done by then
-//! stays done. One call into the string library is not counted, so a pattern made to backtrack can
-//! still take long: this node is for tests, and for people who trust their scripts.
+//! A script that exceeds its instruction or memory limit is killed, and its changes remain. Work inside a
+//! call of the string library is not counted, so a backtracking pattern can still take long. Run only trusted
+//! scripts.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -30,13 +28,13 @@ use super::state::State;
 
 /// Instructions that one script may take: about a second.
 const BUDGET: u32 = 50_000_000;
-/// Instructions between two looks at the budget.
+/// The number of instructions between two checks of the limit.
 const STRIDE: u32 = 10_000;
 /// Memory of one interpreter, in bytes.
 const MEMORY: usize = 64 * 1024 * 1024;
 /// Compiled scripts kept by one interpreter.
 const MAX_COMPILED: usize = 256;
-/// Elements, and levels, of one script's answer. A table may contain itself.
+/// Limits on the size and nesting of a script's reply. A table may contain itself.
 const MAX_ELEMENTS: usize = 1024 * 1024;
 const MAX_DEPTH: usize = 64;
 
@@ -53,14 +51,14 @@ pub(crate) fn run(state: &mut State, session: &mut Session, job: &Job<'_>) -> Re
     with_engine(|engine| engine.run(state, session, job))
 }
 
-/// Whether this is a script at all.
+/// Checks that the script compiles.
 pub(crate) fn check(text: &[u8]) -> Result<(), Fault> {
     with_engine(|engine| engine.compile(text).map(drop))
 }
 
 thread_local! {
-    // One interpreter for each thread, for all nodes: interpreters stay on their thread, and
-    // scripts leave no trace.
+    // An interpreter cannot move between threads. Scripts leave no state in it, so all nodes share the
+    // thread's one.
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
 }
 
@@ -84,7 +82,7 @@ fn broken(error: mlua::Error) -> Fault {
     format!("ERR the script interpreter failed: {error}").into()
 }
 
-/// An error of a command, on its way through Lua.
+/// A command's error, wrapped as a Lua error.
 #[derive(Debug)]
 struct Raised(Fault);
 
@@ -96,7 +94,7 @@ impl fmt::Display for Raised {
 
 impl std::error::Error for Raised {}
 
-/// What an error value says to a script, or to the client.
+/// The message of a Lua error value.
 fn text_of(problem: &Value) -> String {
     match problem {
         Value::Table(table) => {
@@ -121,7 +119,7 @@ struct Engine {
     lua: Lua,
     runner: Function,
     compiled: HashMap<String, Function>,
-    /// Whether a script was ended by force: then the interpreter ends with it.
+    /// Set if a script was killed or used much memory. The interpreter is then replaced.
     spent: Rc<Cell<bool>>,
 }
 
@@ -165,14 +163,14 @@ impl Engine {
         if self.spent.get() {
             return Err(Fault::new("ERR Script killed: it took more instructions than this node allows"));
         }
-        // Lua 5.1 does not collect when it runs out of memory: better a new interpreter than a full
-        // one.
+        // Lua 5.1 does not collect garbage when an allocation fails, so replace the interpreter before it is
+        // full.
         self.spent.set(self.lua.used_memory() > MEMORY / 2);
         outcome
     }
 
-    /// Ends the script when its instructions are used up. From then on at each instruction, so that
-    /// no `pcall` of the script can catch them all.
+    /// Kills the script at the instruction limit. The error is then raised at every instruction, so that
+    /// `pcall` cannot suppress it.
     fn limit(&self) -> mlua::Result<()> {
         let (taken, spent) = (Cell::new(0_u32), Rc::clone(&self.spent));
         let over = || mlua::Error::runtime("Script killed");
@@ -238,7 +236,7 @@ fn strings(lua: &Lua, words: &[Bytes]) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// What the prelude cannot do in Lua.
+/// The Rust functions that `prelude.lua` calls.
 fn natives(lua: &Lua) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("told", lua.create_function(|lua, problem: Value| error_table(lua, &text_of(&problem)))?)?;
@@ -250,8 +248,7 @@ fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
     lua.create_table_from([("err", text)])
 }
 
-/// Called where an error was raised, with the stack as it was: notes what it says and the line of
-/// the script.
+/// The `xpcall` handler. It runs before the stack unwinds, and returns the message and the script's line.
 fn blame(lua: &Lua, problem: Value) -> mlua::Result<Table> {
     let line = (0..16).find_map(|level| {
         let found = lua.inspect_stack(level, |frame| {
@@ -298,7 +295,7 @@ fn seventeen_digits(lua: &Lua, number: f64) -> Result<Bytes, Fault> {
     Ok(Bytes::copy_from_slice(&text.as_bytes()))
 }
 
-/// A command's answer as a script sees it.
+/// Converts a command's reply to a Lua value.
 fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     let array = |items: Vec<Reply>| -> mlua::Result<Value> {
         let table = lua.create_table_with_capacity(items.len(), 0)?;
@@ -319,20 +316,20 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     }
 }
 
-/// How large an answer has become.
+/// The size of the reply so far.
 #[derive(Default)]
 struct Size {
     elements: usize,
     depth: usize,
 }
 
-/// A script's answer as the client sees it.
+/// Converts a script's result to a reply.
 fn to_reply(value: &Value, size: &mut Size) -> Reply {
     size.elements += 1;
     match value {
         Value::Boolean(true) => Reply::Int(1),
         Value::Integer(number) => Reply::Int(*number),
-        // Towards zero: scripts that mean a fraction send text.
+        // Truncated towards zero, as in Redis.
         Value::Number(number) => Reply::Int(*number as i64),
         Value::String(text) => Reply::bulk(text.as_bytes()),
         Value::Table(table) => table_to_reply(table, size),

@@ -160,7 +160,7 @@ pub struct EmbeddedNode {
     clock: Arc<Clock>,
     log: Option<Arc<Log>>,
     next_client: Arc<AtomicU64>,
-    /// Cancelled when the log has failed: a node that cannot keep a promise makes none.
+    /// Cancelled when the log has failed, so that the node acknowledges no write that it cannot persist.
     stop: CancellationToken,
 }
 
@@ -274,7 +274,7 @@ impl EmbeddedNode {
         (self.clock)()
     }
 
-    /// Receives a connection.
+    /// Registers a new connection.
     fn welcome(&self, messages: mpsc::Sender<Message>, kill: CancellationToken) -> Session {
         let id = self.next_client.fetch_add(1, Ordering::Relaxed);
         let mut state = self.state();
@@ -305,8 +305,7 @@ impl EmbeddedNode {
         self.stop.cancel();
     }
 
-    /// Does a command from the log. Time stands at its beginning, so that nothing expires before
-    /// all is read.
+    /// Replays a command from the log. The time is zero, so that no key expires before the whole log is read.
     fn redo(&self, words: &[bytes::Bytes]) -> Result<(), String> {
         let (sender, _) = mpsc::channel(1);
         let mut session = Session::new(0, true, sender, CancellationToken::new());

@@ -1,9 +1,9 @@
--- The world a script sees, made afresh for each run so that nothing of one script is left for the next.
--- Called once per interpreter with what is written in Rust; answers the function that runs a script.
+-- Builds a new sandbox for each run of a script, so that no state passes from one script to the next. Called
+-- once per interpreter with the native functions. Returns the function that runs a script.
 local native = ...
 
--- Pure functions of the base library. Left out, beside what reaches the outside: loadstring, load, getfenv, setfenv
--- (they lead to the real globals), collectgarbage, coroutine, newproxy.
+-- The pure functions of the base library. Omitted are those that do I/O; loadstring, load, getfenv and
+-- setfenv, which expose the real globals; and collectgarbage, coroutine and newproxy.
 local base = {
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
   rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
@@ -37,8 +37,8 @@ local function shield(fields, missing)
   return setmetatable({}, {__index = index, __newindex = readonly, __metatable = false})
 end
 
--- Errors of commands are values made in Rust. As in Redis, `pcall` gives their text, and that of a table with `err`;
--- a handler of `xpcall` gets such a table.
+-- A command's error is a Rust userdata value. As in Redis, `pcall` returns its text, and likewise the text of
+-- a table with `err`. A handler of `xpcall` receives such a table.
 local function told(ok, problem, ...)
   if ok then return ok, problem, ... end
   if type(problem) == 'userdata' then problem = native.told(problem) end

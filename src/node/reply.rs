@@ -1,4 +1,4 @@
-//! What a command answers, and how either version of the protocol writes it.
+//! Replies, and their encoding in RESP2 and RESP3.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::BytesFrame as Frame2;
 use redis_protocol::resp3::encode::complete as resp3;
 use redis_protocol::resp3::types::{BytesFrame as Frame3, FrameMap, VerbatimStringFormat};
 
-/// An answer that says no: its first word is the code that clients tell errors apart by.
+/// An error reply. Its first word is the error code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fault(pub(crate) Cow<'static, str>);
 
@@ -37,7 +37,7 @@ pub(crate) enum Resp {
     V3,
 }
 
-/// What a command answers.
+/// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     Status(Cow<'static, str>),
@@ -47,11 +47,11 @@ pub(crate) enum Reply {
     Null,
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
-    /// Out of band where the protocol can say so, else an array.
+    /// A push message in RESP3, and an array in RESP2.
     Push(Vec<Reply>),
-    /// Text for people.
+    /// A verbatim string in RESP3, and a bulk string in RESP2.
     Verbatim(String),
-    /// Several answers to one command, one after the other.
+    /// Several consecutive replies to one command, as for `SUBSCRIBE`.
     Sequence(Vec<Reply>),
 }
 
@@ -62,7 +62,6 @@ impl Reply {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref()))
     }
 
-    /// A count, which always fits.
     pub(crate) fn count(number: usize) -> Self {
         Self::Int(i64::try_from(number).unwrap_or(i64::MAX))
     }

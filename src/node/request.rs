@@ -1,8 +1,7 @@
-//! Requests as they come off the wire: arrays of bulk strings.
+//! Parses requests, which are arrays of bulk strings.
 //!
-//! The elements are decoded by `redis-protocol`. The array is unrolled here, one element at a time:
-//! a request is flat by definition, so a nested one is refused before it can cost a stack, and a
-//! long one is never parsed twice.
+//! `redis-protocol` decodes only the elements. The array is read here, one element at a time, so that a
+//! nested request cannot overflow the stack, and a long one is never parsed twice.
 
 use bytes::{Buf, Bytes, BytesMut};
 use redis_protocol::resp2::decode::decode_bytes_mut;
@@ -11,7 +10,7 @@ use redis_protocol::resp2::types::BytesFrame;
 /// Elements of one request, and bytes of one element: what Redis accepts by default.
 const MAX_ELEMENTS: i64 = 1024 * 1024;
 const MAX_ELEMENT: i64 = 512 * 1024 * 1024;
-/// Longest line that is not an element.
+/// The maximum length of an array's header line.
 const MAX_LINE: usize = 64 * 1024;
 
 /// The bytes are not a request. The connection cannot go on.
@@ -22,7 +21,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, ProtocolError> {
     Err(ProtocolError(text.into()))
 }
 
-/// The request being read.
+/// Keeps the elements of a partly received request.
 #[derive(Default, Debug)]
 pub(crate) struct Requests {
     done: Vec<Bytes>,
@@ -84,7 +83,7 @@ fn number(digits: &[u8]) -> Option<i64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// Takes the number of elements off the input, without its star and its line break.
+/// Consumes an array's header, and returns the text of its length.
 fn count(input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
     let Some(&first) = input.first() else {
         return Ok(None);
@@ -107,7 +106,7 @@ fn count(input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
 mod tests {
     use super::*;
 
-    /// All requests in `bytes`, then what stopped the reading, if anything.
+    /// Parses `bytes` in chunks of `step`. Returns the requests, and the protocol error if there is one.
     fn read(bytes: &[u8], step: usize) -> (Vec<Vec<String>>, Option<String>) {
         let (mut requests, mut input, mut found) = (Requests::default(), BytesMut::new(), Vec::new());
         for piece in bytes.chunks(step) {

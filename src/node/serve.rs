@@ -13,13 +13,13 @@ use super::request::{ProtocolError, Requests};
 use super::session::Session;
 use super::{EmbeddedNode, commands};
 
-/// Answers waiting to be sent, in bytes. Above this nothing more is read from the connection.
+/// Reading from a connection pauses while this many bytes of replies are unsent.
 const MAX_WAITING: usize = 16 * 1024 * 1024;
 
-/// Bytes asked of the stream at once.
+/// The buffer space that is reserved for each read.
 const READ: usize = 16 * 1024;
 
-/// Removes a connection's traces when its future ends or is dropped.
+/// Unregisters a connection and its subscriptions when its future ends or is dropped.
 struct Guest<'a> {
     node: &'a EmbeddedNode,
     session: Session,
@@ -31,7 +31,7 @@ impl Drop for Guest<'_> {
     }
 }
 
-/// Bytes under way in either direction.
+/// A connection's unparsed input and unsent output.
 #[derive(Default)]
 struct Buffers {
     input: BytesMut,
@@ -39,7 +39,7 @@ struct Buffers {
     output: BytesMut,
 }
 
-/// Answers requests until the stream ends, the client quits, the node is wiped, or `stop`.
+/// Serves requests until the stream ends, the client quits, the node restarts, or `stop` is cancelled.
 pub(crate) async fn serve<S>(node: &EmbeddedNode, stream: S, stop: &CancellationToken) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -99,7 +99,7 @@ fn deliver(
     Ok(())
 }
 
-/// Answers every whole request that has come in, under one lock.
+/// Executes every complete request in the input, holding the node's mutex throughout.
 fn answer(node: &EmbeddedNode, session: &mut Session, buffers: &mut Buffers) -> io::Result<()> {
     let mut state = node.state();
     while !session.closing {

@@ -1,4 +1,4 @@
-//! What a node remembers of one connection.
+//! The state of one client connection.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::reply::Resp;
 #[derive(Default, Debug)]
 pub(crate) struct Transaction {
     pub(crate) commands: Vec<Vec<Bytes>>,
-    /// One of them was refused when it came: EXEC will refuse all.
+    /// A command was rejected while queuing, so EXEC will fail.
     pub(crate) broken: bool,
 }
 
@@ -23,12 +23,12 @@ pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) resp: Resp,
     pub(crate) trusted: bool,
-    /// Channels that it listens to.
+    /// The subscribed channels.
     pub(crate) channels: BTreeSet<Bytes>,
     pub(crate) transaction: Option<Transaction>,
-    /// Close once everything said so far is sent.
+    /// Close the connection once all queued replies are sent.
     pub(crate) closing: bool,
-    /// Where published messages for this connection go in.
+    /// The queue of published messages for this connection.
     messages: mpsc::Sender<Message>,
     /// Ends the connection at once.
     pub(crate) kill: CancellationToken,

@@ -36,18 +36,18 @@ impl SortedSet {
         }
     }
 
-    /// By score, then by member.
+    /// Iterates in the order of scores, then of members.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &(u64, Bytes)> {
         self.order.iter()
     }
 
-    /// Counts from the back, where a wait list grows.
+    /// The member's position. It is computed from the end, because new waiters are there.
     pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
         let (member, score) = self.scores.get_key_value(member)?;
         Some(self.len() - self.order.range((*score, member.clone())..).count())
     }
 
-    /// By member. As in Redis, this is meaningful only if all scores are equal.
+    /// Iterates in the order of members. As in Redis, this is meaningful only if all scores are equal.
     pub(crate) fn by_member<R: RangeBounds<Bytes>>(
         &self,
         range: R,

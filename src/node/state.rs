@@ -14,7 +14,7 @@ use super::session::Session;
 /// The version of Redis whose answers this node gives; `tests/conformance` compares them.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
-/// Scripts kept for EVALSHA. Redis keeps them without bound; here the oldest make room.
+/// The number of scripts kept for EVALSHA. Redis has no limit; this node evicts the oldest.
 const MAX_SCRIPTS: usize = 4096;
 
 /// Scripts by their digest.
@@ -25,7 +25,7 @@ pub(crate) struct Scripts {
 }
 
 impl Scripts {
-    /// Keeps a script if `check` has nothing against it; its digest.
+    /// Stores a script if `check` accepts it, and returns its digest.
     pub(crate) fn keep(
         &mut self,
         text: &Bytes,
@@ -56,7 +56,7 @@ impl Scripts {
     }
 }
 
-/// Names of 40 hexadecimal digits that nobody else has.
+/// Generates unique run IDs and replication IDs of 40 hexadecimal digits.
 #[derive(Debug)]
 pub(crate) struct Names {
     seed: u64,
@@ -78,12 +78,12 @@ impl Names {
     }
 }
 
-/// What does not change while a node runs.
+/// The IDs and settings of a node, which are constant between restarts.
 #[derive(Debug)]
 pub(crate) struct Identity {
     /// 40 hexadecimal digits, new at each start.
     pub(crate) run_id: String,
-    /// Names the history of its data, as a replica would follow it.
+    /// The replication ID, which identifies the history of the data.
     pub(crate) replid: String,
     pub(crate) names: Names,
     pub(crate) password: Option<String>,
@@ -96,13 +96,13 @@ pub(crate) struct State {
     pub(crate) space: Keyspace,
     pub(crate) scripts: Scripts,
     pub(crate) bus: Bus,
-    /// Ends each connection that is open.
+    /// The token that closes each open connection, by client ID.
     pub(crate) clients: BTreeMap<u64, CancellationToken>,
     pub(crate) identity: Identity,
 }
 
 impl Identity {
-    /// The server has been started again.
+    /// Generates new IDs, as a restart does.
     pub(crate) fn begin_life(&mut self) {
         (self.run_id, self.replid) = (self.names.next(), self.names.next());
     }
@@ -119,7 +119,7 @@ impl State {
         }
     }
 
-    /// Ends everything that a connection has left behind.
+    /// Removes a connection and its subscriptions.
     pub(crate) fn forget(&mut self, session: &mut Session) {
         self.clients.remove(&session.id);
         for name in std::mem::take(&mut session.channels) {

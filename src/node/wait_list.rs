@@ -16,7 +16,7 @@ pub(super) struct WaitList<'a> {
     lock: &'a [u8],
     list: Vec<u8>,
     turn: Vec<u8>,
-    /// What the release tells the waiter that it calls.
+    /// The release's payload, which is passed on to the notified waiter.
     pub(super) detail: &'a [u8],
 }
 
@@ -37,7 +37,7 @@ fn int(number: impl TryInto<i64>) -> Reply {
 }
 
 impl<'a> WaitList<'a> {
-    /// `None` if its keys hold data that only the Lua text can judge.
+    /// `None` if the list's keys hold data that only the Lua script can handle.
     pub(super) fn of(state: &'a mut State, lock: &'a [u8]) -> Option<Self> {
         let [list, turn] = [LIST_PREFIX, TURN_PREFIX].map(|prefix| [prefix.as_bytes(), lock].concat());
         let this = Self { state, lock, list, turn, detail: b"" };

@@ -1,4 +1,8 @@
-//! Becomes a reader or a writer (`R24`): hosts an [`Entry`].
+//! Acquires a read or write lock (`R24`), by running the [`Entry`] state machine.
+//!
+//! The lock `NAME` is the *gate*, and each reader holds a further lock, its *slot*. A reader takes its slot
+//! while it holds the gate. A writer keeps the gate and acquires every slot once, because a read cannot prove
+//! that a slot is free.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +18,10 @@ use crate::lock::{LockGuard, SharedGuard};
 use crate::proto::memory::Fence;
 use crate::proto::rwlock::{Access, Entry, Input, MAX_READERS, Step, Valid, reader_name};
 
-/// The caller's lease, and the fence that it had or has at the gate.
+/// The caller's guard, and the fence of its lease on the gate.
 type Entered = Result<(LockGuard, Option<Fence>), AcquireError>;
 
-/// Acquires a read or write lock. `writer` is the gate, for a downgrade.
+/// Acquires a read or write lock. For a downgrade, `writer` is the guard of the write lock.
 pub(super) fn enter<'a>(
     settings: &'a Settings,
     name: &'a str,
@@ -98,7 +102,8 @@ impl Host<'_> {
                     match gate.during(clearing.next()).await.flatten() {
                         Some(Ok(index)) => Input::Cleared(index),
                         Some(Err(error)) => {
-                            // All have the same deadline. The caller's next attempt must not meet their keys.
+                            // Let the other slots' attempts end, so that their keys cannot block the caller's
+                            // next attempt. All have the same deadline.
                             while error.is_retryable() && clearing.next().await.is_some() {}
                             return Err(error);
                         }
@@ -147,7 +152,8 @@ impl Host<'_> {
 
     async fn confirm(&self, mut gate: Held) -> Input {
         let is_extended = gate.extend(self.passing.ttl).await;
-        // Waiting costs a round trip, and is needed only where the caller's next request could overtake it.
+        // Awaiting the release costs a round trip, and is needed only if the caller's next request could
+        // overtake it.
         if !is_extended || !self.settings.locks.keeps_order() {
             gate.release().await;
         }

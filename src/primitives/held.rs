@@ -11,12 +11,12 @@ use crate::lease::error::AcquireError;
 use crate::lock::{LockGuard, LostReason, SharedGuard};
 use crate::proto::several::Renewal;
 
-/// Dropping it releases the locks and ends their renewal.
+/// Dropping this releases the locks and ends their renewal.
 #[derive(Default)]
 pub(super) struct Held {
-    /// One for each lease. It renews the lease if necessary, and ends with it.
+    /// One future per lease, which renews it if necessary and completes when the lease ends.
     keepers: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// A lease without a renewal is extended automatically.
+    /// The `Renewal` is `None` for a lease that is extended automatically.
     guards: Vec<(Arc<SharedGuard>, Option<Renewal>)>,
 }
 
@@ -26,7 +26,7 @@ impl Held {
         self.push_shared(SharedGuard::new(guard), settings);
     }
 
-    /// The same for a lock that other acquisitions hold too. The last of them releases it.
+    /// Adds a lock that other acquisitions hold too. The last of them releases it.
     pub(super) fn push_shared(&mut self, guard: Arc<SharedGuard>, settings: &Settings) {
         let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
         self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.clone())));
@@ -42,7 +42,7 @@ impl Held {
         }
     }
 
-    /// Extends the leases that have aged.
+    /// Extends the leases that have used up a significant part of their TTL.
     pub(super) async fn refresh(&mut self) {
         let aged = |(guard, renewal): &(Arc<SharedGuard>, Option<Renewal>)| {
             renewal
@@ -62,13 +62,13 @@ impl Held {
         self.keepers.clear();
     }
 
-    /// The keepers must run meanwhile, because an extension waits for theirs.
+    /// Keeps polling `renewers`, because an extension waits for one that they have started.
     async fn renew(&mut self, leases: Vec<(Arc<SharedGuard>, Duration)>) -> bool {
         let renewing = join_all(leases.iter().map(|(guard, ttl)| guard.renew(*ttl)));
         self.during(renewing).await.is_some_and(|extended| !extended.contains(&false))
     }
 
-    /// Returns whether no other reader under this gate has chosen the slot.
+    /// Reserves a slot. Returns `false` if another reader that shares the gate's lease has chosen it.
     pub(super) fn choose(&self, slot: u32) -> bool {
         self.guards.iter().all(|(gate, _)| gate.choose(slot))
     }
@@ -83,7 +83,7 @@ impl Held {
     }
 
     pub(super) fn into_guards(self) -> Vec<LockGuard> {
-        // They have references too.
+        // These futures hold references to the guards, which would prevent unwrapping them.
         drop(self.keepers);
         self.guards.into_iter().filter_map(|(guard, _)| guard.into_guard()).collect()
     }
@@ -94,7 +94,8 @@ impl Held {
     }
 }
 
-/// The error for a lease that has ended during an acquisition. Without a guard, only an extension has shown that.
+/// The error for a lease that has ended during an acquisition. `guard` is `None` if only a failed extension
+/// revealed the loss.
 pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
     let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(LostReason::QuorumGone);
     AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }

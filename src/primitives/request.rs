@@ -96,7 +96,8 @@ impl Settings {
         request
     }
 
-    /// The settings for a lock that is held only in passing, and should not outlive a crash for long.
+    /// The settings for a lock that is held only during the acquisition. Its TTL is short, so that a crash
+    /// blocks others only briefly.
     pub(super) fn passing(&self) -> Self {
         Self { ttl: self.ttl.min(self.locks.passing_ttl()), auto_extend: false, ..self.clone() }
     }

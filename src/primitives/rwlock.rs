@@ -12,7 +12,7 @@ use crate::lock::{DistributedLock, Lease, LockGuard, ReleaseReport, RunError};
 use crate::proto::memory::Fence;
 use crate::proto::rwlock::Access;
 
-/// The most readers that hold one read-write lock at once. Further readers wait.
+/// The maximum number of readers that hold one read-write lock at once. Further readers wait.
 pub const MAX_READERS: u32 = crate::proto::rwlock::MAX_READERS;
 
 /// The type parameter of a [`ReadRequest`], which holds the lock's name.

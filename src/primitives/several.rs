@@ -1,4 +1,4 @@
-//! Several locks at once (`R23`): hosts a [`Chain`].
+//! Acquires several locks at once (`R23`), by running the [`Chain`] state machine.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::proto::FencingToken;
 use crate::proto::memory::Fence;
 use crate::proto::several::{Chain, Step, ended, is_long_wait, order};
 
-/// The most locks that are tried at once, which limits the work that one refusal wastes.
+/// The maximum number of locks to try at once, which limits the work that one refusal wastes.
 const MAX_TRIED: usize = 256;
 
 /// The type parameter of a [`LockAllRequest`], which holds the locks' names.
@@ -70,13 +70,14 @@ impl Request<All> {
                     let request = deadline.limit(settings.lock(&names[position]));
                     match held.during(Box::pin(request.acquire())).await {
                         Some(Ok(guard)) => held.push(guard, settings),
-                        // An attempt that the deadline has cut short says less than the refusal before it.
+                        // If the deadline interrupted this attempt, the earlier refusal is the more useful
+                        // error.
                         Some(Err(error)) => break refusal.filter(|_| error.is_cut_short()).unwrap_or(error),
                         None => {}
                     }
                     has_waited |= position > 0 && is_long_wait(deadline.elapsed().saturating_sub(begun));
                 }
-                // A loss shows in the leases.
+                // The result is not needed, because `held.valid()` below reveals a loss.
                 Step::Refresh if has_waited => _ = held.extend(settings.ttl).await,
                 Step::Refresh => held.refresh().await,
                 Step::Grant => return Ok(MultiGuard::new(held.into_guards())),

@@ -31,16 +31,16 @@ const OWNERS: [&str; 3] = [
 const COMMANDS_0_2_0: &str =
     "-@all +info +eval +evalsha +get +set +del +pttl +pexpire +hmget +hset +hdel +publish";
 
-/// What release 0.3.0 added.
+/// The commands that release 0.3.0 added to that user.
 const SORTED_SETS: &str = "+zadd +zrem +zrange +zrank";
 
-/// A node that votes in epoch 1, with counters at 4.
+/// The calls that make a node vote in epoch 1, with counters at 4.
 fn voter() -> Vec<Call> {
     let join = |step| Call::script(Script::Join, &format!("1 {NODE_RECORD} upgrade {step}"));
     vec![join("claim 1"), join("admit 1 4 1 3 600000 checked _")]
 }
 
-/// A voter, then batches between changes to its keys.
+/// A random sequence that sets up a voting node, and then mixes batches with changes to its keys.
 pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
     let (mut calls, locks) = (voter(), pick(rng, &[2, 3, 3, 12]));
     for _ in 0..rng.usize(3..14) {
@@ -49,7 +49,7 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
     calls
 }
 
-/// The name and the slot of a lock, and an owner, mostly the same one.
+/// A random lock's name and slot, and an owner. A lock usually gets the same owner.
 fn draw_lock(rng: &mut Rng, locks: usize) -> (String, String, &'static str) {
     let number = rng.usize(..locks);
     let owner = OWNERS[if rng.u8(..5) == 0 { rng.usize(..3) } else { number % 3 }];
@@ -58,7 +58,7 @@ fn draw_lock(rng: &mut Rng, locks: usize) -> (String, String, &'static str) {
 
 fn draw_change(rng: &mut Rng, locks: usize) -> Call {
     let (lock, slot, owner) = draw_lock(rng, locks);
-    // No TTL equals one of these, so that real time decides no comparison.
+    // No requested TTL equals one of these, so that no comparison depends on elapsed real time.
     let life = pick(rng, &["570000", "1170000"]);
     let number =
         pick(rng, &["5", "7", "abc", "-1", "-7", "0", "1.5", "9007199254740990", "9007199254740991"]);

@@ -1,4 +1,4 @@
-//! Calls of the lock's scripts, and their answers and effects without what differs between two servers.
+//! Calls the lock's scripts, and normalizes their replies and effects so that two servers can be compared.
 
 use redfence_proto::lua::Script;
 use redfence_proto::scripts::{NODE_RECORD, info_prelude};
@@ -6,7 +6,7 @@ use redfence_proto::scripts::{NODE_RECORD, info_prelude};
 use crate::pair::{Pair, SLACK};
 use crate::wire::{Answer, Wire};
 
-/// Lives are multiples of this, plus the margin of a tombstone.
+/// TTLs are multiples of this many milliseconds, plus the margin of a tombstone.
 pub(crate) const UNIT: u64 = 600_000;
 
 /// How a script is sent.
@@ -23,7 +23,8 @@ pub(crate) enum By {
     Replica,
 }
 
-/// Also gives both servers the incarnation `a.b`, and a `SCAN` whose cursor is a position among the sorted keys.
+/// The script prelude for [`SendMode::Prefixed`]. It also gives both servers the incarnation `a.b`, and a
+/// `SCAN` whose cursor is a position among the sorted keys.
 const PREFIXED: &str = "
 local function pcall(name, first, ...)
   if name == DENIED or first == 'other' then return {err = 'NOPERM'} end
@@ -62,7 +63,7 @@ impl Call {
         Self::Command(["EVAL", text, "0", NODE_RECORD].map(str::to_owned).into())
     }
 
-    /// Lets [`UNIT`] pass.
+    /// Shortens every TTL by [`TTL_UNIT`], as if that time had passed.
     pub(crate) fn age() -> Self {
         Self::lua(&format!(
             "for _, key in ipairs(redis.call('KEYS', '*')) do local left = redis.call('PTTL', key) \
@@ -70,7 +71,8 @@ impl Call {
         ))
     }
 
-    /// Makes the node record that of an earlier process, or of earlier data of this process.
+    /// Simulates a new incarnation by changing the run ID in the node record, or the replication ID if
+    /// `is_same_process`.
     pub(crate) fn restart(is_same_process: bool) -> Self {
         let pattern = if is_same_process { "%w$" } else { "^%w" };
         Self::lua(&format!(
@@ -120,7 +122,7 @@ impl Call {
         [name.to_owned(), body].into_iter().chain(rest.iter().cloned()).collect()
     }
 
-    /// An answer with rounded lives, and without the time, the incarnation or the place of an error.
+    /// Rounds the TTLs in a reply, and masks the time, the incarnation and the source location of an error.
     pub(crate) fn comparable(&self, mut answer: Answer) -> Answer {
         let script = if let Self::Script(script, ..) = self { Some(*script) } else { None };
         match (script, &mut answer) {

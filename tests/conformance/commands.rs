@@ -1,4 +1,4 @@
-//! Commands that are no scripts, in both versions of the protocol.
+//! Compares the plain data commands, in RESP2 and RESP3.
 
 use fastrand::Rng;
 
@@ -32,8 +32,7 @@ const SPANS: [&str; 12] = [
     "300000",
 ];
 
-/// One word of a command as the table below writes it: a letter in capitals behind `@` stands for
-/// something drawn.
+/// Expands one word of [`PATTERNS`]. A word that starts with `@` stands for a random value.
 fn word(rng: &mut Rng, pattern: &str) -> String {
     match pattern {
         "@key" => pick(rng, &KEYS),
@@ -108,7 +107,7 @@ fn draw_words(rng: &mut Rng) -> Words {
     words
 }
 
-/// The order of keys and fields is the server's own business.
+/// Sorts keys and fields, whose order Redis does not specify.
 fn arrange(name: &str, answer: Answer) -> Answer {
     match (name, answer) {
         ("KEYS" | "HKEYS", answer) => answer.sorted(),

@@ -1,5 +1,5 @@
-//! Are the sequences strong enough? A real Redis runs a script with one careless edit, and the
-//! embedded node the shipped one: the sequences must tell them apart.
+//! Mutation tests for the random sequences. Redis runs a script with one line edited, and the embedded node
+//! runs the original. Some sequence must detect the difference.
 
 use std::time::Duration;
 
@@ -27,10 +27,10 @@ pub(crate) fn tests() -> Vec<Live> {
     tests.into_iter().map(|test| test.long().within(Duration::from_secs(900))).collect()
 }
 
-/// Sequences for each edit, at most.
+/// The maximum number of sequences for each edit.
 const SEQUENCES: u64 = 6_000;
 
-/// What a slip of the hand does.
+/// Replacements that imitate typical mistakes.
 const SLIPS: [(&str, &str); 17] = [
     (" == ", " ~= "),
     (" ~= ", " == "),
@@ -51,17 +51,18 @@ const SLIPS: [(&str, &str); 17] = [
     (" 0", " 1"),
 ];
 
-/// Edits that the sequences cannot see, under comments that say why.
+/// The list of edits that no sequence can detect, with the reasons.
 const UNSEEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/conformance/unseen-edits.txt");
 
-/// A file of Lua by its name, and its text.
+/// The name and the text of a Lua file.
 macro_rules! lua {
     ($name:literal) => {
         ($name, include_str!(concat!("../../crates/redfence-proto/src/lua/", $name, ".lua")))
     };
 }
 
-/// The file with one slip, or without one of its lines. Comments stay.
+/// Every variant of the file with one replacement or one line removed, and its description. Comments are not
+/// edited.
 fn edits(name: &str, text: &str) -> Vec<(String, String)> {
     let lines: Vec<&str> = text.split('\n').collect();
     let mut edits = Vec::new();
@@ -125,7 +126,7 @@ fn corners() -> Vec<Vec<Call>> {
         |name: char| [set(&name.to_string(), LEGACY), Call::command(&format!("ZADD {INDEX} 0 {name}"))];
     let sweep = |by| Call::Script(Script::Sweep, by, words(&format!("1 {NODE_RECORD} 9")));
     vec![
-        // The long member that converts the index stays only where it cannot be removed.
+        // The sweep adds a long member to convert the index's encoding. It remains only if `ZREM` is denied.
         ('a'..='h').flat_map(lease).chain([By::Text, By::Denied("ZREM")].map(sweep)).collect(),
         vec![
             claim(),
@@ -236,9 +237,9 @@ fn without_an_edit_nothing_is_found() {
     check(SEQUENCES, batches::draw, |steps| run(&mut pair, steps));
 }
 
-/// The seed of a sequence that tells the nodes apart, or 0 for one of the [`corners`].
-/// Seeds that exposed earlier edits come first, the latest one foremost, because neighbouring edits
-/// often need the same rare state.
+/// The seed of a sequence on which the servers differ, or 0 for a fixed one such as the [`corner_cases`].
+/// Seeds that exposed earlier edits are tried first, the latest foremost, because neighboring edits often
+/// need the same rare state.
 fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) -> Option<u64> {
     let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
     let mut compare = |calls: &[Call]| {
@@ -282,7 +283,7 @@ fn find_edits(draw: Draw, files: &[(&str, &'static str)]) {
                 unseen.remove(known);
                 continue;
             }
-            // The edit may be no program.
+            // Skip an edit that does not compile.
             if matches!(
                 pair.real.ask(&["SCRIPT", "LOAD", &scripts[0].text().replace(shipped, &text)]),
                 Answer::Error(_)

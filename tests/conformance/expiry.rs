@@ -1,4 +1,4 @@
-//! Keys that end in real time, and the log that outlives the process.
+//! Compares key expiry in real time, and the format of the append-only log.
 
 use std::time::Duration;
 
@@ -42,8 +42,7 @@ fn keys_end_in_real_time_at_both() {
     }
 }
 
-/// What the embedded node writes is what Redis would write: a server started on the file has the
-/// same data.
+/// A Redis server that starts on the embedded node's log has the same data.
 fn redis_reads_the_log_of_the_embedded_node() {
     use crate::support::{Options, Restart};
 
@@ -72,7 +71,7 @@ fn redis_reads_the_log_of_the_embedded_node() {
     let mut wire = Wire::connect(again.address());
     assert_eq!(content(&mut wire), before, "embedded, started again");
 
-    // A server that finds such a file takes it for the one of an older version, and adopts it.
+    // Redis 7 treats a single file as the log of an older version, and loads it.
     let server = Options::new().append_only(true).start();
     server.kill();
     let data = server.data_folder();
@@ -87,8 +86,7 @@ fn redis_reads_the_log_of_the_embedded_node() {
     assert_eq!(content(&mut real), before, "Redis, on the same log");
 }
 
-/// What a node holds after the commands above. How long a key still lives is no part of the
-/// answers, which are compared.
+/// Reads the data that the test has written. TTLs vary, so they are only checked for their range.
 fn content(wire: &mut Wire) -> Vec<Answer> {
     for key in ["lock", "number"] {
         let left = wire.ask(&["PTTL", key]);

@@ -1,4 +1,4 @@
-//! What the reference lacks: an index of many keys, its sweep, and the leases of release 0.3.0.
+//! Tests what the specification omits: an index of many keys, its sweep, and the leases of release 0.3.0.
 
 use std::collections::BTreeSet;
 
@@ -144,7 +144,7 @@ fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
     assert_eq!(both.page(9, "_").2, ["job"], "an extension lists it when it can");
 }
 
-/// The mutant is the script without its scan.
+/// The last step checks that the script behaves differently without its scan.
 fn a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists() {
     let mut both = Both::voting();
     let read = Call::Script(

@@ -26,7 +26,8 @@ const B: &str = "0000000000000000000000000000000b";
 pub(crate) const LEGACY: &str = "1111111172668e601111111111111111";
 const CONFLICT: &str = "0000000072668e600000000000000000";
 
-/// Lives of keys that no grant has set. They equal no TTL, so that real time decides no comparison.
+/// TTLs for keys that are set directly. They differ from every requested TTL, so that no comparison depends
+/// on elapsed real time.
 const LIVES: [&str; 2] = ["570000", "1170000"];
 
 const GARBAGE: [&str; 13] = [
@@ -49,7 +50,7 @@ const NUMBERS: [&str; 16] = [
     "0",
     "1",
     "3",
-    // The floor, and the promise after the first grant above it.
+    // The counters' floor, and their recorded upper bound after the first grant.
     "4",
     "4101",
     "7",
@@ -65,7 +66,7 @@ const NUMBERS: [&str; 16] = [
     "_",
 ];
 
-/// A node record of some release, then anything.
+/// A random sequence that writes a node record of some release, and then makes arbitrary calls.
 pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
     let join = |step: &str| Call::script(Script::Join, &format!("1 {NODE_RECORD} upgrade {step}"));
     let record = |fields: &str| Call::command(&format!("HSET {NODE_RECORD} {fields}"));
@@ -135,7 +136,7 @@ fn draw_command(rng: &mut Rng) -> Call {
     let life = pick(rng, &LIVES);
     let field =
         pick(rng, &["vote", "claim", "floor", "high", "version", "restarts", "incarnation", "scan", SLOT]);
-    // These two become the life of a key, which must not be so short that it ends during the test.
+    // These fields become the TTL of a key, which must not expire during the test.
     let ttl = pick(rng, &["ttl", "ttl", "longest"]);
     Call::command(&match rng.u8(0..24) {
         0 => format!("HSET {any} f {garbage}"),
@@ -257,8 +258,7 @@ fn a_release_is_published_by_both() {
         pair.ask(&["SET", &lock, &owner.to_string(), "PX", "600000"]);
         let answers = calls.map(|call| agree(&mut pair, &call).expect("one answer").0);
         assert_eq!(answers, [missed.clone(), done, missed]);
-        // One message for the one release that did something: what follows is the answer to the next
-        // question.
+        // Only the effective release is published: after one message comes the reply to PING.
         for ear in [&mut embedded, &mut real] {
             assert_eq!(ear.read(), Answer::Array(vec![bulk("message"), bulk(&channel), bulk("7")]));
             assert_eq!(ear.ask(&["PING"]), Answer::Array(vec![bulk("pong"), bulk("")]));

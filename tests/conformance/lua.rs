@@ -1,4 +1,4 @@
-//! Other clients' scripts, and the corners of the dialect.
+//! Compares other clients' scripts, and the corner cases of Redis's Lua.
 
 use crate::pair::Pair;
 use crate::support::{Live, live_tests};
@@ -18,7 +18,7 @@ pub(crate) fn tests() -> Vec<Live> {
     tests
 }
 
-/// Asks both and compares, the place of an error included.
+/// Asserts that both servers give the same reply, including the source location of an error.
 #[track_caller]
 fn same(pair: &mut Pair, words: &[&str]) -> Answer {
     let (embedded, real) = pair.ask(words);
@@ -26,14 +26,14 @@ fn same(pair: &mut Pair, words: &[&str]) -> Answer {
     embedded
 }
 
-/// redlock-py, and the pages of Redis.
+/// The release script of redlock-py and of the Redis documentation.
 const UNLOCK: &str = r#"if redis.call("get",KEYS[1]) == ARGV[1] then
         return redis.call("del",KEYS[1])
     else
         return 0
     end"#;
 
-/// node-redlock 4 and 5: any number of resources at once.
+/// The scripts of node-redlock 4 and 5, which lock several keys at once.
 const NODE_ACQUIRE: &str = r#"
   -- Return 0 if an entry already exists.
   for i, key in ipairs(KEYS) do
@@ -97,7 +97,7 @@ fn scripts_of_other_redlock_clients_agree() {
         (REENTRANT_UNLOCK, &["h", "chan"], &["0", "600000", "one"]),
         (REENTRANT_UNLOCK, &["h", "chan"], &["0", "600000", "one"]),
         (REENTRANT_UNLOCK, &["h", "chan"], &["0", "600000", "one"]),
-        // The same scripts on keys that hold something else.
+        // An invalid TTL. The calls after this loop use a key of another type.
         (NODE_ACQUIRE, &["l"], &["me", "0"]),
     ] {
         let count = keys.len().to_string();
@@ -246,7 +246,7 @@ fn digests_agree() {
     same(pair, &["SCRIPT", "NOPE"]);
 }
 
-/// Not compared: Redis would let them run, and answer BUSY to everyone else.
+/// Tests only the embedded node. Redis would keep running these scripts, and reply BUSY to other clients.
 fn scripts_that_do_not_end_are_ended() {
     let mut pair = Pair::start(Resp::V2);
     let node = &mut pair.embedded;
@@ -271,7 +271,7 @@ fn scripts_that_do_not_end_are_ended() {
         let answer = node.ask(&["EVAL", script, "0"]);
         assert!(matches!(&answer, Answer::Error(_)), "{script}: {answer:?}");
     }
-    // A table that contains itself: cut at some depth, and answered.
+    // A table that contains itself is truncated at the depth limit.
     let answer = node.ask(&["EVAL", "local t = {}; t[1] = t; return t", "0"]);
     assert!(matches!(answer, Answer::Array(_)), "{answer:?}");
     assert_eq!(node.ask(&["EVAL", "return 1", "0"]), Answer::Int(1), "and the node goes on");

@@ -1,10 +1,10 @@
-//! The embedded node, the reference behind it, and a real Redis must answer the same.
+//! The embedded node, the node specification and a real Redis must give the same replies.
 //!
-//! Each test asks an embedded node and a `redis-server` the same things and compares the answers,
-//! bytes and all; where the reference can express the question, `proto::rejoin::node::Node`
-//! is asked as well. Sequences are drawn from a seed. `REDFENCE_CONFORMANCE_RUNS` sets
-//! how many (a few seconds' worth by default), `REDFENCE_CONFORMANCE_SEED` where to begin; a
-//! failure names its own seed and is cut down to the steps that it needs.
+//! Each test sends the same requests to an embedded node and a `redis-server`, and compares the replies.
+//! Where the specification (`proto::rejoin::Server`) can express a request, it is compared too. Sequences are
+//! generated from a seed. `REDFENCE_CONFORMANCE_RUNS` sets their number (a few seconds' worth by default),
+//! and `REDFENCE_CONFORMANCE_SEED` the first seed. A failure prints its seed, and only the steps that it
+//! needs.
 
 use redfence_testing as support;
 

@@ -9,13 +9,12 @@ use crate::support::{Options, RedisServer};
 use crate::version::reworded;
 use crate::wire::{Answer, Resp, Wire, encode};
 
-/// A clock difference between two answers to one question, in milliseconds: two busy cores, and the
-/// time of a debugger.
+/// How far the two servers' TTLs for one key may differ, in milliseconds. It allows for a busy machine.
 pub(crate) const SLACK: i64 = 15_000;
 
 /// An embedded node with a runtime of its own.
 pub(crate) struct Embedded {
-    // Before the runtime: it stops the node.
+    // Declared first, so that the node stops before its runtime is dropped.
     handle: NodeHandle,
     _runtime: Runtime,
 }
@@ -37,11 +36,11 @@ impl Embedded {
     }
 }
 
-/// Both, with a connection to each.
+/// An embedded node and a Redis server, with a connection to each.
 pub(crate) struct Pair {
     pub(crate) embedded: Wire,
     pub(crate) real: Wire,
-    /// What Redis is asked instead of this part of a script.
+    /// A part of a script, and the text that replaces it in the requests to Redis.
     pub(crate) edit: Option<(&'static str, String)>,
     node: Embedded,
     server: RedisServer,
@@ -60,12 +59,12 @@ impl Pair {
         (Wire::connect(self.node.address()), Wire::connect(self.server.addr()))
     }
 
-    /// Both answers to one question.
+    /// Sends one request to both servers. Returns the embedded node's reply, then that of Redis.
     pub(crate) fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> (Answer, Answer) {
         self.ask_all(&[words]).remove(0)
     }
 
-    /// Both answers to each question, in one round trip.
+    /// Sends the requests to both servers as one pipeline.
     pub(crate) fn ask_all<W: AsRef<[u8]>>(&mut self, requests: &[&[W]]) -> Vec<(Answer, Answer)> {
         for (wire, edit) in [(&mut self.embedded, None), (&mut self.real, self.edit.as_ref())] {
             let mut bytes = Vec::new();
@@ -89,7 +88,7 @@ impl Pair {
         requests.iter().map(both).collect()
     }
 
-    /// Both empty, without scripts.
+    /// Deletes all keys and scripts on both servers.
     pub(crate) fn reset(&mut self) {
         for words in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"]] {
             let (embedded, real) = self.ask(words);
@@ -98,7 +97,7 @@ impl Pair {
     }
 }
 
-/// Whether two lives of one key are the same but for the time between the questions.
+/// Whether two `PTTL` replies are equal, apart from the time between the requests.
 pub(crate) fn same_life(one: i64, other: i64) -> bool {
     one == other || (one > 0 && other > 0 && (one - other).abs() < SLACK)
 }

@@ -1,4 +1,4 @@
-//! The protocol itself: bytes in, bytes out.
+//! Compares the wire protocol, authentication and subscriptions.
 
 use crate::pair::Pair;
 use crate::support::{Live, live_tests};
@@ -15,7 +15,7 @@ pub(crate) fn tests() -> Vec<Live> {
     tests
 }
 
-/// Inputs whose answers are the same bytes.
+/// Raw inputs to which both servers must reply with the same bytes.
 const RAW: &[&str] = &[
     "*1\r\n$4\r\nPING\r\n*2\r\n$4\r\nPING\r\n$2\r\nhi\r\n",
     "*1\r\n*1\r\n$4\r\nping\r\n",
@@ -28,7 +28,7 @@ const RAW: &[&str] = &[
     "*3\r\n$3\r\nset\r\n$3\r\na b\r\n$4\r\n\r\n'\"\r\n*2\r\n$3\r\nget\r\n$3\r\na b\r\n",
 ];
 
-/// The same for requests: one a line, its words between spaces.
+/// Like [`RAW`], but with one request per line, and spaces between its words.
 const CONVERSATIONS: &[&str] = &[
     "PING",
     "foo a b\nFOO\nget\nset a",
@@ -55,7 +55,7 @@ fn requests(conversation: &str) -> String {
     conversation.lines().map(request).collect()
 }
 
-/// The number of the connection is each server's own.
+/// Masks the connection ID, which differs between servers.
 fn without_id(text: &str) -> String {
     let mut parts = text.split("\r\n$2\r\nid\r\n");
     let first = parts.next().unwrap_or_default().to_owned();
@@ -171,7 +171,7 @@ fn greetings_agree() {
     };
     let (embedded, real) = pair.ask(&["HELLO"]);
     let (embedded, real) = (fields(embedded), fields(real));
-    // The version of the server that happens to be here may be another than the one imitated.
+    // The installed server's version may differ from the imitated one.
     let same = |told: &[String]| {
         told.iter().filter(|pair| !pair.contains("\"version\"")).cloned().collect::<Vec<_>>()
     };

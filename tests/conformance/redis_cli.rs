@@ -45,7 +45,7 @@ fn redis_cli_works() {
     check(&node, &["EVAL", unlock, "1", "a", "b"], "1");
     check(&node, &["KEYS", "*"], "n");
     check(&node, &["NOPE"], "ERR unknown command 'NOPE', with args beginning with:");
-    // As a person uses it: it asks for COMMAND DOCS first, and does without.
+    // With commands on its input, redis-cli first sends COMMAND DOCS, and tolerates the error.
     let mut child =
         redis_cli(&node, &[]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("redis-cli runs");
     child.stdin.take().expect("an input").write_all(b"SET typed 1\nGET typed\nINFO server\n").expect("words");
@@ -54,7 +54,7 @@ fn redis_cli_works() {
     assert!(told.contains("OK\n1\n") && told.contains("redis_mode:standalone"), "{told}");
 }
 
-/// Ends the child also when the test fails.
+/// Kills the child process even if the test fails.
 struct Ended(Child);
 
 impl Drop for Ended {

@@ -1,4 +1,4 @@
-//! The scripts, on Redis and on the embedded node, answer as the reference that the model checks.
+//! The scripts, on Redis and on the embedded node, reply like the specification that the model checks.
 
 use fastrand::Rng;
 use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
@@ -25,11 +25,11 @@ const OWNERS: [u128; 5] = [0xA, 0xA, 0xA, 0xB, u128::MAX];
 const ENDINGS: [Ending; 2] = [Ending::Released, Ending::Broken];
 const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts: false };
 
-/// One step that the reference can express.
+/// One step that the specification can express.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Perform(Operation, By),
-    /// With the size of a page.
+    /// A rejoin command, and the page size for a read.
     Execute(Command, usize, By),
     /// The key expires, and its name stays in the index.
     Expire,
@@ -39,7 +39,7 @@ pub(crate) enum Step {
     ForgetScripts,
 }
 
-/// Mostly names the epoch that the node is in, or is claimed for.
+/// A random sequence. Most steps use the epoch in which the node votes, or for which it is claimed.
 pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
     let floor = pick(rng, &[0, 5, 1_000_000_000_000_000, MAX_NUMBER - 3]);
     let terms = Terms { trusts_restarts: rng.u8(0..4) == 0, ..TERMS };
@@ -159,16 +159,16 @@ const fn restarts(terms: Terms) -> &'static str {
 }
 
 impl Step {
-    /// What a server is sent. The last call has the answer.
+    /// The calls that perform this step on a server. The last one's reply is the step's result.
     pub(crate) fn calls(&self) -> Vec<Call> {
         match self {
-            // The reference lists every lock key.
+            // The specification has every lock key in its index.
             Self::Perform(Operation::Request(Request::AcquireClassic { owner, ttl }), _) => vec![
                 Call::command(&format!("ZADD {INDEX} 0 {NAME}")),
                 Call::command(&format!("SET {NAME} {owner} NX PX {}", ttl.as_millis())),
             ],
             Self::Perform(operation, by) => vec![operation_call(*operation, *by)],
-            // The reference has no names of expired keys, which would count towards a page.
+            // Sweep first: the specification's index has no expired names, which would count towards a page.
             Self::Execute(command @ Command::Read { .. }, page, by) => {
                 vec![
                     Call::script(Script::Sweep, &format!("1 {NODE_RECORD} 9")),
@@ -256,13 +256,13 @@ fn bulk(text: Option<impl ToString>) -> Answer {
     text.map_or(Answer::Null, |text| Answer::Bulk(text.to_string().into_bytes()))
 }
 
-/// Applies a step to the reference. Returns what its script answers, if it has one.
+/// Applies a step to the specification. Returns the reply that its script should give, if it has one.
 fn apply(node: &mut Server, step: &Step) -> Option<Answer> {
     let before = node.state;
     match step {
         Step::Perform(operation, _) => {
             let outcome = node.perform(*operation, Mutants::NONE);
-            // A server writes the bound of its numbers further ahead than the model.
+            // A server records the upper bound of its counters further ahead than the model does.
             let high = &mut node.state.record.high;
             if *high > before.record.high {
                 *high = high.map(|high| (high + HIGH_LEAD).min(MAX_NUMBER));
@@ -324,7 +324,7 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
                 bulk(terms.map(|terms| terms.nodes)),
                 bulk(terms.map(|terms| terms.longest)),
                 bulk(terms.map(restarts)),
-                // The incarnation: two names of a server.
+                // The incarnation: a run ID, a dot and a replication ID.
                 bulk(Some("x".repeat(81))),
                 bulk(seating),
                 Answer::Null,
@@ -346,7 +346,8 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
     }
 }
 
-/// The servers' strings are the reference's entries, and the index lists each lease and tombstone.
+/// Checks that the servers' string keys equal the specification's entries, and that the index lists each
+/// lease and tombstone.
 fn compare_entries(node: &Server, contents: &Contents) -> Result<(), String> {
     let row = |key: String, value: String, life: u64| Row {
         key,
@@ -381,7 +382,7 @@ fn compare(pair: &mut Pair, node: &mut Server, step: &Step) -> Result<(), String
     let (last, first) = calls.split_last().expect("a call");
     first.iter().try_for_each(|call| agree(pair, call).map(drop))?;
     let (mut answer, contents) = agree(pair, last)?;
-    // The reference does not count a run's progress.
+    // The specification does not track a rejoin's progress.
     if let (Call::Script(Script::Join, ..), Answer::Array(told)) = (last, &mut answer) {
         told[9] = Answer::Null;
     }

@@ -1,4 +1,4 @@
-//! Random sequences: drawn from a seed, and cut down when one of them fails.
+//! Generates random sequences from seeds, and shrinks one that fails.
 
 use std::fmt::Debug;
 
@@ -8,8 +8,8 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
-/// Draws sequences of steps and runs each; `run` answers what was wrong. `normal` is the number of
-/// sequences that a few seconds allow.
+/// Generates sequences with `draw`, and panics if `run` fails for one. `default_runs` should take a few
+/// seconds.
 pub(crate) fn check<S: Clone + Debug>(
     normal: u64,
     mut draw: impl FnMut(&mut Rng) -> Vec<S>,
@@ -37,7 +37,7 @@ pub(crate) fn first_difference<S>(
         .find(|seed| run(&draw(&mut Rng::with_seed(*seed))).is_err())
 }
 
-/// Leaves out steps, the last first, as long as what is left still fails.
+/// Removes each step, from last to first, if the sequence still fails without it.
 fn cut_down<S: Clone>(
     mut steps: Vec<S>,
     run: &mut impl FnMut(&[S]) -> Result<(), String>,
@@ -56,7 +56,7 @@ fn cut_down<S: Clone>(
     (steps, problem)
 }
 
-/// One of these, each as likely as the other.
+/// Picks an element uniformly at random.
 pub(crate) fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
     *rng.choice(from).expect("something to choose from")
 }

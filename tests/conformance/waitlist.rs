@@ -15,13 +15,13 @@ pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: the_wait_list_scripts_agree_with_their_specification]
 }
 
-/// Lives are multiples of this, and are compared after rounding.
+/// TTLs are multiples of this many milliseconds, and are compared after rounding.
 const UNIT: i64 = 600_000;
 
 const LOCK: &str = "lock";
 const OWNERS: [&str; 2] = ["0000000000000000000000000000000a", "0000000000000000000000000000000b"];
 
-/// Only client `a` listens.
+/// Wait list entries. Only client `a` is subscribed to notifications.
 const MEMBERS: [&str; 4] = ["a 1 1200000 0 x", "a 2 1200000 0 ", "a 3 1800000 0 y z", "b 1 1200000 0 "];
 
 /// A script or a command, and its arguments.
@@ -64,7 +64,7 @@ fn rounded(answer: Answer) -> Answer {
     }
 }
 
-/// The answer, the keys afterwards, and what the listener has heard.
+/// Runs a step. Returns its reply, the keys afterwards, and the messages that the listener received.
 fn observe(wire: &mut Wire, listener: &mut Wire, step: &Step) -> Vec<Answer> {
     let (list, turn) = (format!("{LIST_PREFIX}{LOCK}"), format!("{TURN_PREFIX}{LOCK}"));
     let mut answer = wire.ask(step);

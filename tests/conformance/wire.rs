@@ -1,4 +1,4 @@
-//! A connection that hides nothing: words out, the answer in as it was sent.
+//! A minimal Redis client that preserves the exact type of each reply.
 
 use std::fmt;
 use std::io::{Read, Write};
@@ -11,14 +11,14 @@ use redis_protocol::resp3::types::OwnedFrame as Frame3;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An answer, in either version of the protocol.
+/// A reply in RESP2 or RESP3.
 #[derive(Clone, PartialEq)]
 pub(crate) enum Answer {
     Status(String),
     Error(String),
     Int(i64),
     Bulk(Vec<u8>),
-    /// Text for people (RESP3).
+    /// A verbatim string of RESP3.
     Text(String),
     Null,
     Array(Vec<Answer>),
@@ -47,7 +47,7 @@ impl fmt::Debug for Answer {
 }
 
 impl Answer {
-    /// The order of sets, maps and key lists is the server's own business.
+    /// Sorts sets, maps and key lists, whose order Redis does not specify.
     pub(crate) fn sorted(mut self) -> Self {
         let key = |answer: &Self| format!("{answer:?}");
         match &mut self {
@@ -125,7 +125,7 @@ impl Wire {
         Self { stream, buffer: Vec::new(), resp: Resp::V2 }
     }
 
-    /// Says HELLO for RESP3.
+    /// Switches the connection to RESP3 if `resp` asks for it.
     pub(crate) fn upgrade(mut self, resp: Resp) -> Self {
         if resp == Resp::V3 {
             self.send(&["HELLO", "3"]);
@@ -145,7 +145,7 @@ impl Wire {
         self.send_bytes(&bytes);
     }
 
-    /// The next answer.
+    /// Reads the next reply.
     pub(crate) fn read(&mut self) -> Answer {
         loop {
             if let Some((answer, used)) = self.decode() {

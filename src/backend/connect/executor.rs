@@ -17,18 +17,19 @@ use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
-    /// The only runtime so far, apart from those that have shut down.
+    /// The only runtime that has used the client so far, apart from those that have shut down.
     user: Mutex<Option<Handle>>,
     background: OnceLock<Handle>,
 }
 
 impl Executor {
-    /// Whether connections belong on the background thread. The caller's runtime counts as a user.
+    /// Whether connections belong on the background thread. Records that the caller's runtime uses the
+    /// client.
     pub(crate) fn is_shared(&self) -> bool {
         self.background().is_some()
     }
 
-    /// Whether the caller runs on that thread.
+    /// Whether the caller runs on the background thread.
     pub(crate) fn is_background(&self) -> bool {
         self.background.get().is_some_and(|background| background.id() == Handle::current().id())
     }
@@ -40,16 +41,17 @@ impl Executor {
         self.background().cloned().unwrap_or_else(Handle::current).spawn(work)
     }
 
-    /// For work that other callers may wait for. It ends when the result is dropped.
+    /// Runs work that other callers may wait for, on the background thread if that is in use. Dropping the
+    /// returned future cancels the work.
     pub(crate) fn run<T: Send + 'static>(&self, work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
         let Some(background) = self.background() else { return work };
         let task = AbortOnDropHandle::new(background.spawn(work));
-        // That runtime never shuts down, so only a panic ends the task early.
+        // The background runtime never shuts down, so only a panic ends the task early.
         task.map(|output| output.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())))
             .boxed()
     }
 
-    /// For the application's code, which must not block the background thread.
+    /// Runs the application's code so that it cannot block the background thread.
     pub(crate) async fn isolate<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
@@ -77,7 +79,7 @@ impl Executor {
     }
 }
 
-/// Such a runtime cancels a new task at once.
+/// A runtime that has shut down cancels a new task at once.
 fn has_shut_down(runtime: &Handle) -> bool {
     matches!(runtime.spawn(async {}).now_or_never(), Some(Err(_)))
 }

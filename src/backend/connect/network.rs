@@ -18,14 +18,14 @@ use crate::credentials::{Credentials, CredentialsProvider};
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
 
-/// A stream for a diagnostic tool.
+/// Opens a plain stream to a server, for a diagnostic tool.
 pub(crate) type Connecting<'a> = BoxFuture<'a, Result<Box<dyn ByteStream>, NodeError>>;
 
 /// What the connections to one node, member or store share.
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) setup: Setup,
-    /// That of the whole client.
+    /// Shared by all connections of the client.
     pub(crate) executor: Arc<Executor>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) resolver: Resolver,
@@ -49,7 +49,8 @@ impl Network {
         self.setup.step(Step::Lookup, host, self.resolver.resolve(host, port, &self.clock)).await
     }
 
-    /// `connect` receives the host's addresses, and tells which one it has used.
+    /// Resolves the host and passes its addresses to `connect`, which returns the one that it used. If cached
+    /// addresses fail, tries once more after a new lookup.
     pub(crate) async fn connect<T, E: From<io::Error>, F: Future<Output = Result<(T, SocketAddr), E>>>(
         &self,
         (host, port): (&str, u16),
@@ -65,7 +66,7 @@ impl Network {
         }
     }
 
-    /// The first of the host's addresses that answers.
+    /// Connects to all of the host's addresses at once, and keeps the first connection.
     pub(crate) async fn tcp(&self, host: &str, port: u16) -> io::Result<(TcpStream, Peer)> {
         let one = |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
         let any = |all: Vec<SocketAddr>| select_ok(all.into_iter().map(one)).map_ok(|(first, _)| first);
@@ -91,7 +92,7 @@ impl Network {
         self.setup.step(Step::Tls, &format!("{host}:{port}"), Box::pin(handshake)).await
     }
 
-    /// The error is a complete message.
+    /// Calls the credentials provider. The error is a complete message.
     pub(crate) async fn credentials(
         &self,
         provider: &Arc<dyn CredentialsProvider>,

@@ -24,7 +24,7 @@ pub(crate) trait MovePolicy: Debug + Send + Sync {
     fn follows(&self) -> BoxFuture<'_, bool>;
 }
 
-/// The server of one connection. The default is one that was not found by a name.
+/// The server of one connection. The default value, for a server without a host name, never moves.
 #[derive(Debug, Default)]
 pub(crate) struct Peer(Option<(Arc<Watch>, AbortOnDropHandle<()>)>);
 
@@ -67,7 +67,8 @@ impl Addresses {
     }
 }
 
-/// A failed lookup says nothing: a connection outlasts an outage of the name service.
+/// Returns once the name has moved. Failed lookups are ignored, so that a connection survives an outage of
+/// the name service.
 async fn until_moved<F: Future<Output = Answer>, G: Future<Output = bool>>(
     ip: IpAddr,
     is_cached: bool,

@@ -22,7 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(30);
 const HUNG: Duration = Duration::from_secs(3);
 const MAX_LOOKUPS: usize = 8;
 
-/// Never empty. The ports are zero.
+/// The addresses of a name. The list is never empty, and the ports are zero.
 pub(super) type Answer = Result<Vec<SocketAddr>, String>;
 
 type Lookup = Shared<BoxFuture<'static, Answer>>;
@@ -34,14 +34,14 @@ pub(crate) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
 pub(super) struct Name {
     pub(super) host: String,
     clock: Arc<dyn Clock>,
-    /// Oldest first, with their starts.
+    /// The unfinished lookups with their start times, oldest first.
     running: Mutex<Vec<(Timestamp, Lookup)>>,
     latest: Mutex<Option<(Answer, Timestamp)>>,
-    /// How long that lookup took.
+    /// How long the latest lookup took.
     duration: Mutex<Duration>,
 }
 
-/// Where a host is.
+/// The resolved addresses of a host.
 #[derive(Debug)]
 pub(crate) struct Addresses {
     /// Never empty.
@@ -98,7 +98,8 @@ impl Addresses {
         self.name.as_ref().map_or(Duration::ZERO, |name| *name.duration.lock())
     }
 
-    /// None of them has worked. Returns whether they were cached, so that a lookup may give others.
+    /// Discards these addresses from the cache after all have failed. Returns whether they came from the
+    /// cache, in which case a new lookup may give others.
     pub(crate) fn forget(&self) -> bool {
         self.name.as_ref().filter(|_| self.is_cached).map(|name| name.forget()).is_some()
     }
@@ -148,7 +149,8 @@ impl Name {
         select_all(running.iter().map(|(_, lookup)| lookup.clone())).map(|(answer, ..)| answer).boxed()
     }
 
-    /// On a thread of its own, because Tokio's blocking pool can be full, and delays the runtime's shutdown.
+    /// Starts a lookup on its own thread. Tokio's blocking pool can be full, and would delay the runtime's
+    /// shutdown.
     fn start(self: &Arc<Self>, started: Timestamp) -> io::Result<Lookup> {
         let (name, (done, answer)) = (Arc::clone(self), oneshot::channel());
         std::thread::Builder::new().name("redfence-lookup".to_owned()).spawn(move || {

@@ -3,8 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-/// Sends `first`, and then `second` if the connection breaks or `is_silent` after `suspicion`.
-/// Both may take effect. Also returns whether `second` was started.
+/// Sends `first`, and then `second` if the connection breaks or `is_silent` after `silence_timeout`. Both may
+/// take effect. Also returns whether `second` was started.
 pub(crate) async fn repeat_once<T, E>(
     first: impl Future<Output = Result<T, E>>,
     suspicion: Duration,

@@ -1,6 +1,7 @@
 //! The steps of connecting that can be slow although the server is healthy.
 //!
-//! Each has its own time limit, and does not count towards the limits of those who wait for the connection.
+//! Under the request timeout, a slow name service would make a healthy server unreachable. Each step
+//! therefore has its own time limit, and pauses the timeouts of the callers that wait for the connection.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,13 +16,13 @@ use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
 use crate::sync::Mutex;
 
-/// The least limit for each step, and for the rest of one attempt to connect.
+/// The minimum timeout for each step, and for the rest of one attempt to connect.
 pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most that steps add to a wait.
+/// The maximum time that steps add to a caller's timeout.
 const MAX_EXTENSION: Duration = Duration::from_secs(30);
 
-/// A step that is shorter than this explains no timeout.
+/// A step that is shorter than this is not reported as the cause of a timeout.
 const SLOW: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,12 +44,12 @@ pub(crate) struct Setup {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Oldest first, with their starts.
+    /// The unfinished steps with their start times, oldest first.
     running: Vec<(Task, Timestamp)>,
-    /// These extend no wait. They failed slowly last time, or they are handshakes with a server that is known to be
-    /// quick, and that is therefore down if it takes long.
+    /// Steps that do not extend a timeout. They failed slowly last time, or they are handshakes with a server
+    /// that is known to be quick, and that is therefore down if it takes long.
     suspect: BTreeSet<Task>,
-    /// For how long any other step has been running, as of `counted`.
+    /// The total time during which a step that is not suspect was running, as of `updated_at`.
     extension: Duration,
     counted: Option<Timestamp>,
 }
@@ -104,7 +105,7 @@ impl Setup {
         result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, late())))
     }
 
-    /// A timeout that stands still during the steps.
+    /// A timeout that is paused while a step runs.
     pub(crate) async fn timeout<T>(
         &self,
         limit: Duration,
@@ -123,7 +124,7 @@ impl Setup {
         }
     }
 
-    /// Whether such a timeout stands still now.
+    /// Whether [`timeout`](Self::timeout) is paused now.
     pub(crate) fn extends(&self) -> bool {
         self.state.lock().extends()
     }
@@ -139,7 +140,7 @@ impl Setup {
         Some(format!("{} has not finished", describe(task)))
     }
 
-    /// Names the step that is running for this host, however young.
+    /// Names the step that is running for this host, even if it has only just started.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn pending_for(&self, host: &str) -> Option<String> {
         let state = self.state.lock();
@@ -147,7 +148,7 @@ impl Setup {
         Some(format!("{} has not finished", describe(task)))
     }
 
-    /// Completes the message of a timeout with it.
+    /// Appends the slow step, if there is one, to the message of a timeout.
     pub(crate) fn explain(&self, timeout: String) -> String {
         self.slow_step().map(|step| format!("{timeout}: {step}")).unwrap_or(timeout)
     }
@@ -170,7 +171,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A step within a timeout of one second.
+    /// Runs a step that takes `seconds`, under a timeout of one second.
     async fn take(setup: &Setup, step: Step, seconds: u32) -> Result<io::Result<()>, Elapsed> {
         setup.timeout(SECOND, setup.step(step, "host", tokio::time::sleep(SECOND * seconds).map(Ok))).await
     }

@@ -1,7 +1,9 @@
-//! One connection that callers share. It is opened on demand, by a task that no caller can cancel.
+//! One connection that callers share.
 //!
-//! An attempt that outlasts the slot's patience fails for those who wait, but continues. Meanwhile callers start
-//! short attempts beside it, because its packets may have been lost for good.
+//! If callers connected by themselves, a connection that takes longer than their timeout would never open. It
+//! is therefore opened by a task that no caller can cancel. An attempt that exceeds the attempt timeout fails
+//! for the waiting callers, but continues. Meanwhile callers start short attempts beside it, because its
+//! packets may have been lost for good.
 
 use std::ops::Deref;
 use std::sync::{Arc, MutexGuard, Weak};
@@ -25,7 +27,7 @@ pub(crate) trait Dial: Send + Sync + 'static {
 
     fn dial(&self) -> BoxFuture<'_, Result<Self::Connection, Self::Error>>;
 
-    /// Whether new requests may use it.
+    /// Whether new requests may use the connection.
     fn is_usable(&self, open: &Open<Self::Connection>) -> bool;
 
     /// The error for an attempt that has not finished.
@@ -39,7 +41,7 @@ pub(crate) trait Dial: Send + Sync + 'static {
 
 pub(crate) struct Open<T> {
     connection: T,
-    /// Greater than that of every earlier connection of the slot.
+    /// Greater than the generation of every earlier connection of the slot.
     pub(crate) generation: u64,
     pub(crate) since: Timestamp,
     pub(crate) activity: Activity,
@@ -59,9 +61,9 @@ pub(crate) struct Failure<E> {
     pub(crate) error: E,
     pub(crate) at: Timestamp,
     pub(crate) in_a_row: u32,
-    /// The attempt outlasted the patience.
+    /// The attempt exceeded the attempt timeout.
     pub(crate) is_slow: bool,
-    /// It had no result yet.
+    /// The attempt was still unfinished.
     pub(crate) is_timeout: bool,
 }
 
@@ -75,15 +77,16 @@ pub(crate) struct Slot<D: Dial> {
     /// The shortest time that a request has taken. A distant server must not be taken for a silent one.
     round_trip: Mutex<Option<Duration>>,
     state: Mutex<State<D>>,
-    /// Wakes in the order of waiting, as a repeatable simulation needs.
+    /// Signals a change of `state`. It wakes callers in the order of waiting, which keeps simulations
+    /// deterministic.
     news: Notify,
 }
 
 struct State<D: Dial> {
     latest: Option<Outcome<D>>,
-    /// Counts the outcomes.
+    /// How many outcomes have been published in `latest`.
     outcomes: u64,
-    /// The attempt that callers wait for, and the one that has outlasted the patience.
+    /// The attempt that callers wait for, and the one that continues after the attempt timeout.
     awaited: Option<Attempt>,
     slow: Option<Attempt>,
     attempts: u64,
@@ -93,7 +96,6 @@ struct State<D: Dial> {
 
 struct Attempt {
     number: u64,
-    /// Dropping it ends the task.
     _wanted: oneshot::Receiver<()>,
 }
 
@@ -127,13 +129,13 @@ impl<D: Dial> Slot<D> {
         self.state().awaited.is_some()
     }
 
-    /// Gives this connection up, unless it has been replaced. Returns whether it did.
+    /// Drops the connection of this generation, unless it has been replaced. Returns whether it was dropped.
     pub(crate) fn close(&self, generation: u64) -> bool {
         let is_it = |latest: &mut Outcome<D>| latest.as_ref().is_ok_and(|open| open.generation == generation);
         self.state.lock().latest.take_if(is_it).is_some()
     }
 
-    /// The connection, or the outcome of one attempt. It takes at most the patience.
+    /// Returns the open connection, or the outcome of one attempt. Takes at most the attempt timeout.
     pub(crate) async fn attempt(self: &Arc<Self>) -> Outcome<D> {
         let seen = self.state().outcomes;
         loop {
@@ -141,7 +143,8 @@ impl<D: Dial> Slot<D> {
             let task = {
                 let mut state = self.state();
                 match &state.latest {
-                    // A new connection serves those who have waited for it, even if it takes no others.
+                    // Callers that waited for a new connection get it even if it is already unusable for
+                    // others.
                     Some(outcome) if state.outcomes != seen => return outcome.clone(),
                     Some(Ok(open)) if self.dialer.is_usable(open) => return Ok(Arc::clone(open)),
                     Some(Ok(_)) => state.latest = None,
@@ -158,7 +161,7 @@ impl<D: Dial> Slot<D> {
         }
     }
 
-    /// Waits for a connection or a refusal for `limit`, not counting the steps that have their own.
+    /// Waits up to `limit` for a connection or an error. Steps with their own time limit do not count.
     pub(crate) fn connect(self: &Arc<Self>, limit: Duration) -> BoxFuture<'_, Result<Opened<D>, D::Error>> {
         let attempts = async {
             loop {
@@ -173,8 +176,8 @@ impl<D: Dial> Slot<D> {
         })
     }
 
-    /// Sends a request, and repeats it on a new connection if a reused one `is_broken`, or has been idle and is
-    /// silent for `suspicion`. The caller bounds the wait.
+    /// Sends a request, and repeats it on a new connection if a reused one `is_broken`, or has been idle and
+    /// does not reply within `silence_timeout`. The caller bounds the wait.
     pub(crate) async fn request<T, F: Future<Output = Result<T, D::Error>>>(
         self: &Arc<Self>,
         suspicion: Duration,
@@ -259,7 +262,7 @@ impl<D: Dial> Task<D> {
         take(&mut state.awaited).zip(Some(false)).or_else(|| take(&mut state.slow).zip(Some(true)))
     }
 
-    /// Publishes a result, or the lack of one. Returns whether the attempt continues.
+    /// Publishes a result, or a timeout for `None`. Returns whether the attempt continues.
     fn report(&self, result: Option<Result<D::Connection, D::Error>>, may_continue: bool) -> bool {
         let Some(slot) = self.slot.upgrade() else { return false };
         let (now, is_timeout, mut state) = (slot.network.clock.now(), result.is_none(), slot.state());

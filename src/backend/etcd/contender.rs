@@ -1,11 +1,11 @@
-//! One acquisition on etcd: one lease, one key.
+//! One acquisition on etcd: one lease and one key.
 //!
-//! The key is created in a transaction that also looks who is before it, so an acquisition that need
-//! not wait takes two requests. Its create revision is the token: unique, in queue order, and
-//! something a later transaction can compare.
+//! The transaction that creates the key also reads its predecessor, so an uncontended acquisition takes two
+//! requests. The key's create revision is the token: it is unique, follows the queue order, and can be
+//! compared in a later transaction.
 //!
-//! Nobody reads the whole queue: a contender asks for its own key and for the one before it, and
-//! watches these two. So what a hand-over costs does not depend on how many wait.
+//! A contender reads and watches only its own key and its predecessor, so the cost of a hand-over does not
+//! depend on the number of waiters.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -25,7 +25,7 @@ use crate::lease::report::NodeError;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
-/// Watches may die without a word: a queue is looked at again after this long, whatever they say.
+/// A watch can fail silently, so the queue is also read at this interval.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -37,18 +37,18 @@ pub(crate) struct EtcdContender {
     /// Chosen by the client, so that a grant whose reply was lost can be revoked.
     lease: i64,
     ttl: Ttl,
-    /// The key may be there: it has been asked for.
+    /// The request to create the key has been sent, so the key may exist.
     lined_up: AtomicBool,
     /// The key's create revision; 0 until it is known.
     revision: AtomicI64,
-    /// What was seen when lining up, until the wait begins with it.
+    /// The result of enqueuing, which saves `wait_until_first` its first read.
     seen: Mutex<Option<Look>>,
 }
 
-/// The queue at one moment, as far as it concerns us.
+/// This contender's key and its predecessor, read in one transaction.
 #[derive(Debug)]
 struct Look {
-    /// The moment.
+    /// The store's revision at the time of the read.
     revision: i64,
     mine: Option<KeyValue>,
     /// The last key that was created before ours, or the first key if ours was not created.
@@ -62,7 +62,7 @@ impl EtcdContender {
         Self { members, folder, key, owner, lease, ttl, lined_up, revision, seen: Mutex::default() }
     }
 
-    /// The TTL granted.
+    /// Creates the lease, and returns the TTL that etcd granted.
     async fn grant(&self, end: Timestamp) -> Result<Duration, Failed> {
         let (lease, seconds) = (self.lease, self.ttl.as_millis().div_ceil(1000));
         let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
@@ -74,7 +74,7 @@ impl EtcdContender {
                 async move {
                     match etcd.lease_grant(seconds, Some(options)).await {
                         Ok(granted) => Ok(granted.ttl()),
-                        // The first of two tries was done, and only its answer is missing.
+                        // An earlier copy of the request succeeded, but its reply has not arrived.
                         Err(error) if is_there_already(&error) => {
                             Ok(etcd.lease_time_to_live(lease, None).await?.granted_ttl())
                         }
@@ -86,7 +86,7 @@ impl EtcdContender {
         Ok(Duration::from_secs(u64::try_from(granted).unwrap_or(0)))
     }
 
-    /// Creates the key, if it is not there, and looks at the queue at that very moment.
+    /// Creates the key unless it exists, and reads the queue in the same transaction.
     async fn line_up(&self, mode: WaitMode, end: Timestamp) -> Result<Look, Failed> {
         let absent = Compare::create_revision(self.key.as_str(), CompareOp::Equal, 0);
         let free = Compare::create_revision(self.folder.as_str(), CompareOp::Equal, 0).with_prefix();
@@ -96,7 +96,7 @@ impl EtcdContender {
         };
         let options = PutOptions::new().with_lease(self.lease);
         let put = TxnOp::put(self.key.as_str(), self.owner.as_str(), Some(options));
-        // Ours is the newest key then.
+        // After the put, the two newest keys are ours and its predecessor.
         let newest = TxnOp::get(self.folder.as_str(), Some(newest(2)));
         let (mine, first) =
             (TxnOp::get(self.key.as_str(), None), TxnOp::get(self.folder.as_str(), Some(oldest())));
@@ -110,13 +110,13 @@ impl EtcdContender {
         let look = self.read(&done);
         self.revision.store(look.mine.as_ref().map_or(0, KeyValue::create_revision), Ordering::Release);
         match look.mine {
-            // The first of two tries was done, and only its answer is missing.
+            // An earlier copy of the request created the key, so the predecessor has not been read yet.
             Some(_) if !done.succeeded() => self.look(end).await,
             _ => Ok(look),
         }
     }
 
-    /// Asks for the key, whose create revision is known, and for the one before it.
+    /// Reads our key and its predecessor. The key's create revision must be known.
     async fn look(&self, end: Timestamp) -> Result<Look, Failed> {
         let revision = self.revision.load(Ordering::Acquire);
         let before = newest(1).with_max_create_revision(revision - 1);
@@ -156,7 +156,7 @@ impl EtcdContender {
         }
     }
 
-    /// Watches both keys from the moment after a look, so that nothing in between is missed.
+    /// Watches our key and `other` for changes since the revision `after`, so that none is missed.
     async fn watch(&self, after: i64, other: Option<&[u8]>) -> Result<WatchStream, etcd_client::Error> {
         let options = || Some(WatchOptions::new().with_start_revision(after + 1));
         let mut etcd = self.members.client().await?;
@@ -167,7 +167,7 @@ impl EtcdContender {
         Ok(stream)
     }
 
-    /// Waits until one of the keys has changed, or nothing can be said about them.
+    /// Waits until one of the keys has changed, or the watch has failed.
     async fn change(&self, after: i64, other: Option<&[u8]>) {
         let Ok(Ok(mut stream)) =
             tokio::time::timeout(self.members.node_timeout(), self.watch(after, other)).await
@@ -179,12 +179,10 @@ impl EtcdContender {
                 return;
             }
         }
-        // The stream is broken: a member that breaks each one at once must not be asked without a
-        // pause.
+        // The stream is broken. The pause prevents a busy loop if the member breaks every stream at once.
         tokio::time::sleep(self.pause() / 10).await;
     }
 
-    /// After something that failed.
     fn pause(&self) -> Duration {
         self.members.node_timeout().min(LOOK_AGAIN)
     }
@@ -197,7 +195,7 @@ impl Contender for EtcdContender {
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         let mut end = self.members.end(limit);
         let granted = match self.grant(end).await {
-            // A caller with a time limit tries again by itself.
+            // A caller with a time limit retries by itself.
             Err(_) if limit == Duration::MAX && self.members.reconnect().await => {
                 end = self.members.end(limit);
                 self.grant(end).await
@@ -209,7 +207,7 @@ impl Contender for EtcdContender {
         let Some(mine) = &look.mine else {
             return match mode {
                 WaitMode::OnlyIfFree => {
-                    // The lease has no key, and is in nobody's way: if this fails, its TTL ends it.
+                    // A lease without a key blocks no waiter. If revoking fails, it expires.
                     let _ = self.revoke(end).await;
                     self.check_predecessor(&look).map(|()| None)
                 }
@@ -278,7 +276,7 @@ impl Contender for EtcdContender {
                     // A watch on a partitioned member stays open and silent.
                     let _ = tokio::time::timeout(LOOK_AGAIN, self.change(look.revision, None)).await;
                 }
-                // Silence proves nothing.
+                // A failed read does not show that the key is gone.
                 Err(_) => tokio::time::sleep(self.pause()).await,
             }
         }
@@ -286,12 +284,11 @@ impl Contender for EtcdContender {
 
     async fn leave(&self) -> Result<bool, QueueError> {
         if !self.lined_up.load(Ordering::Acquire) {
-            // There is a lease at most, which is in nobody's way: `tidy` sees to it.
+            // At most a lease exists. It blocks no waiter, and `clean_up` revokes it.
             return Ok(false);
         }
-        // Only this key and only this life of it, however often it is asked and however late. 0 if
-        // our key's revision never reached us: then there is nothing to compare, and revoking the
-        // lease removes what there is.
+        // Comparing the create revision keeps a repeated or late request from deleting a newer key. If the
+        // revision never reached us (0), revoking the lease removes the key instead.
         let revision = self.revision.load(Ordering::Acquire);
         let mine = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
         let txn = Txn::new().when([mine]).and_then([TxnOp::delete(self.key.as_str(), None)]);
@@ -323,28 +320,28 @@ impl EtcdContender {
     }
 }
 
-/// One sign of life, confirmed.
+/// Sends one keep-alive, and waits for its confirmation.
 pub(super) async fn keep_alive(members: &Members, lease: i64, end: Timestamp) -> Result<(), Failed> {
-    // The stream is dropped after its first answer: that one came for this question.
+    // Each call uses a new stream, so the reply cannot belong to an earlier keep-alive.
     members.ask_until(end, move |mut etcd| async move { etcd.lease_keep_alive(lease).await }).await.map(drop)
 }
 
-/// The last keys of a queue that were created, the newest first.
+/// Selects the `count` newest keys of a queue, newest first.
 fn newest(count: i64) -> GetOptions {
     GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Descend).with_limit(count)
 }
 
-/// The first key of a queue.
+/// Selects the first key of a queue.
 pub(super) fn oldest() -> GetOptions {
     GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend).with_limit(1)
 }
 
-/// The moment that a transaction saw.
+/// The store's revision when the transaction ran.
 fn revision(done: &TxnResponse) -> i64 {
     done.header().map_or(0, |header| header.revision())
 }
 
-/// All keys that a transaction read, in the order of its questions.
+/// All keys that a transaction read, in the order of its operations.
 fn keys(done: &TxnResponse) -> Vec<KeyValue> {
     let read = done.op_responses().into_iter().filter_map(|response| match response {
         TxnOpResponse::Get(mut list) => Some(list.take_kvs()),
@@ -361,7 +358,7 @@ fn failed(failed: Failed) -> QueueError {
     QueueError::Failed(failed.report())
 }
 
-/// "Not found" is about the lease.
+/// "Not found" means that the lease has ended, and the key with it.
 fn gone_or_failed(failed: Failed) -> QueueError {
     if failed.is_not_found() { QueueError::Gone } else { QueueError::Failed(failed.report()) }
 }

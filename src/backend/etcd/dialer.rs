@@ -24,8 +24,8 @@ const FORM: Form = Form {
     expected: "http://[user:password@]host:port, or https://..; write a comma in a password as %2C",
 };
 
-/// Pings on connections that wait for something. Members close a connection that pings more often
-/// than every 5 s.
+/// The interval of pings while a request is open. Members close a connection that pings more often than every
+/// 5 s.
 const PING: Duration = Duration::from_secs(10);
 
 pub(super) struct Dialer {
@@ -34,7 +34,7 @@ pub(super) struct Dialer {
     /// `host:port`.
     server: String,
     pub(super) network: Arc<Network>,
-    /// For the reply to a ping, and until a second attempt to connect begins.
+    /// How long to wait for the reply to a ping, and before starting a second attempt to connect.
     pub(super) patience: Duration,
     /// The user in the URL.
     user: Option<String>,

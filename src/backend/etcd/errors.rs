@@ -1,5 +1,5 @@
-//! What an error of etcd or of its client means: whether another member may do better, and whether
-//! somebody has to change something first.
+//! Classifies the errors of etcd and its client: whether another member may succeed, and whether the error is
+//! permanent.
 
 use std::error::Error as _;
 use std::io;
@@ -8,14 +8,14 @@ use etcd_client::Error;
 
 use crate::lease::report::NodeError;
 
-/// An error, told apart by what to do about it.
+/// An error from one member, classified by whether to try the others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Trouble {
-    /// The lease in question is not there. Every member would say so.
+    /// The lease does not exist. Every member would report the same.
     NotFound(NodeError),
     /// Every member would refuse as well.
     Refusal(NodeError),
-    /// Of this member, or of the way to it: another may be better off.
+    /// A failure of this member or of the network path to it. Another member may succeed.
     Local(NodeError),
 }
 
@@ -35,8 +35,8 @@ mod code {
     pub(super) const UNAUTHENTICATED: i32 = 16;
 }
 
-/// What rustls says when a handshake fails, on either side. Some of it comes as text alone: h2 and
-/// hyper do not pass the error itself on.
+/// The messages of rustls for a failed handshake, on either side. They are matched as text, because h2 and
+/// hyper do not always preserve the error value.
 const TLS: [&str; 5] = [
     "invalid peer certificate",
     "received fatal alert",
@@ -58,7 +58,7 @@ impl Trouble {
                 let text = with_causes(status.message(), status.source());
                 Self::of_status(i32::from(status.code()), text)
             }
-            // How the client says that a lease to be kept alive is not there.
+            // The client reports a keep-alive for a missing lease in this way.
             Error::LeaseKeepAliveError(why) => Self::NotFound(NodeError::Other(why.clone())),
             Error::TransportError(error) => {
                 Self::of_status(code::UNAVAILABLE, with_causes(&error.to_string(), error.source()))
@@ -72,18 +72,18 @@ impl Trouble {
     }
 
     fn of_status(status: i32, text: String) -> Self {
-        // Only etcd itself begins so; the way to it has other words.
+        // Errors of the transport or of a proxy lack this prefix.
         let by_etcd = text.starts_with("etcdserver: ");
         let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
         match status {
-            // Whatever stands before a member that is down does the same, so another try may help.
+            // A proxy in front of a stopped member also closes the connection, so a retry may help.
             _ if !by_etcd && says(&["tls handshake eof"]) => {
                 let text = "connection closed during the TLS handshake: the server is starting, or does \
                             not use TLS";
                 Self::Local(NodeError::Unreachable(text.to_owned()))
             }
             _ if !by_etcd && says(&TLS) => Self::Local(NodeError::Tls(text)),
-            // Somebody has changed a user just now: the next connection asks for a new token.
+            // A user has just been modified. The next connection requests a new authentication token.
             code::INVALID_ARGUMENT if says(&["auth store is old"]) => Self::Local(NodeError::Other(text)),
             code::INVALID_ARGUMENT if says(&["authentication failed", "user name"]) => {
                 Self::Refusal(NodeError::Authentication(text))
@@ -95,20 +95,20 @@ impl Trouble {
             code::PERMISSION_DENIED => Self::Refusal(NodeError::Denied(text)),
             code::NOT_FOUND => Self::NotFound(NodeError::Other(text)),
             code::DATA_LOSS => Self::Refusal(NodeError::Damaged(text)),
-            // Until somebody makes room, and says so.
+            // Lasts until an operator frees space and clears the alarm.
             code::RESOURCE_EXHAUSTED if says(&["space exceeded"]) => {
                 Self::Refusal(NodeError::Unsupported(text))
             }
             code::INVALID_ARGUMENT | code::OUT_OF_RANGE | code::UNIMPLEMENTED => {
                 Self::Refusal(NodeError::Unsupported(text))
             }
-            // No leader, too busy, stopping, still learning: the member itself says that it cannot.
+            // The member cannot serve now: it has no leader, is overloaded or stopping, or is a learner.
             code::ALREADY_EXISTS | code::FAILED_PRECONDITION | code::RESOURCE_EXHAUSTED => {
                 Self::Local(NodeError::Other(text))
             }
             code::UNAVAILABLE | code::DEADLINE_EXCEEDED if by_etcd => Self::Local(NodeError::Other(text)),
             code::UNAVAILABLE => Self::Local(NodeError::Unreachable(text)),
-            // Cancelled, unknown, aborted, internal: the member may have done it.
+            // Cancelled, unknown, aborted or internal: the request may have been executed.
             _ => Self::Local(NodeError::NoAnswer(text)),
         }
     }
@@ -122,7 +122,7 @@ fn with_causes(message: &str, mut cause: Option<&(dyn std::error::Error + 'stati
         if !text.contains(&more) {
             text = format!("{text}: {more}");
         }
-        // An error within an I/O error is no cause of it, but what it is.
+        // `io::Error::source` skips the wrapped error.
         let within = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         cause = within.map_or_else(|| error.source(), |within| Some(within as _));
     }
@@ -133,7 +133,7 @@ fn with_causes(message: &str, mut cause: Option<&(dyn std::error::Error + 'stati
 mod tests {
     use super::*;
 
-    /// Whether waiting can help, and whether every member would say the same.
+    /// Whether a retry can help, and whether every member would report the same error.
     fn verdict(status: i32, text: &str) -> (&'static str, bool) {
         let (everywhere, error) = match Trouble::of_status(status, text.to_owned()) {
             Trouble::NotFound(error) | Trouble::Refusal(error) => (true, error),

@@ -1,9 +1,8 @@
-//! The members of one etcd cluster, each with a connection of its own.
+//! The members of one etcd cluster, each with its own connection.
 //!
-//! A question goes to the member that answered last. One that is slow, frozen or gone costs a share
-//! of the timeout once: then the next is asked as well, and who answers first is asked first from
-//! then on. So every question must be one that may be done twice. (The client's own balancing picks
-//! a member at random: with one of three frozen, every third request hangs.)
+//! The client library picks a member at random, so with one of three frozen, every third request would hang.
+//! Here a request goes to the member that replied last. After a share of the timeout it also goes to the
+//! next, and the first to reply is preferred from then on. Every request must therefore be safe to repeat.
 
 use std::fmt;
 use std::future::Future;
@@ -29,7 +28,7 @@ use crate::proto::{NodeId, Timestamp};
 #[derive(Debug)]
 pub(super) struct Members {
     all: Vec<Member>,
-    /// Who answered last.
+    /// The index of the member that replied last.
     preferred: AtomicUsize,
     node_timeout: Duration,
     /// Whether connecting involves a name lookup, TLS or a credentials provider.
@@ -39,15 +38,15 @@ pub(super) struct Members {
 
 struct Member(Arc<Slot<Dialer>>);
 
-/// A member that was asked something. Those that were not have no part in a report.
+/// A request that was sent to one member. A report lists only these members.
 struct Asked {
     index: usize,
     since: Timestamp,
-    /// Why it did not do it, once it has said so.
+    /// `None` while the member has not replied.
     said: Option<NodeError>,
 }
 
-/// No member gave an answer that counts.
+/// The request succeeded on no member.
 #[derive(Debug)]
 pub(super) struct Failed {
     report: Report,
@@ -107,18 +106,18 @@ impl Members {
         self.node_timeout
     }
 
-    /// When something that begins now has to be over: after the node timeout, or sooner.
+    /// The deadline of a request that starts now: after `limit`, but at most the node timeout.
     pub(super) fn end(&self, limit: Duration) -> Timestamp {
         self.clock.now() + limit.min(self.node_timeout)
     }
 
-    /// After a failure, waits for new connections that a slow step delays. Returns whether to ask again.
+    /// After a failure, waits for new connections that a slow step delays. Returns whether to retry.
     pub(super) async fn reconnect(&self) -> bool {
         self.all.iter().any(|member| member.0.network.setup.extends())
             && self.connect(Duration::MAX).await.is_ok()
     }
 
-    /// Asks for at most the node timeout.
+    /// Sends a request, and waits for at most the node timeout.
     pub(super) async fn ask<T, F>(&self, question: impl Fn(Client) -> F) -> Result<T, Failed>
     where
         F: Future<Output = Result<T, Error>>,
@@ -126,8 +125,8 @@ impl Members {
         self.ask_until(self.end(Duration::MAX), question).await
     }
 
-    /// The same for a removal, which tells whether anything was there. That is unknown if an unanswered copy may
-    /// have removed it.
+    /// Sends a removal, and returns whether the entry existed. Fails if that is unknown, because an
+    /// unanswered copy of the request may have removed it.
     pub(super) async fn remove<F>(&self, question: impl Fn(Client) -> F) -> Result<bool, Failed>
     where
         F: Future<Output = Result<bool, Error>>,
@@ -147,7 +146,8 @@ impl Members {
         Err(Failed { report: self.unanimous(lost), not_found: false })
     }
 
-    /// Asks until a member has answered. Dropping the future takes back what is under way.
+    /// Tries the members until one replies or the deadline passes. Dropping the future cancels the open
+    /// requests.
     pub(super) async fn ask_until<T, F>(
         &self,
         end: Timestamp,
@@ -160,7 +160,8 @@ impl Members {
         let order = (0..self.all.len()).map(|step| (first + step) % self.all.len());
         let mut asked: Vec<Asked> = Vec::new();
         let mut open = FuturesUnordered::new();
-        // Each member is given its share before the next is asked too; the last has what is left.
+        // Each member gets an equal share of the time before the next is tried too. The last gets the
+        // remainder.
         let time = end.since(self.clock.now());
         let share = time / u32::try_from(self.all.len()).unwrap_or(1);
         for index in order {
@@ -193,8 +194,8 @@ impl Members {
         Err(Failed { report: self.report(asked, time), not_found: false })
     }
 
-    /// What each member that was asked has said, in the configured order. Whose question was cut short
-    /// by the end of the caller's time cannot be called mute.
+    /// The outcome at each member that was tried, in the configured order. A missing reply counts as a
+    /// failure only if the request had at least half of the node timeout.
     fn report(&self, mut asked: Vec<Asked>, time: Duration) -> Report {
         let now = self.clock.now();
         asked.sort_by_key(|asked| asked.index);
@@ -213,7 +214,7 @@ impl Members {
         asked.into_iter().map(line).collect()
     }
 
-    /// What comes before this moment, if anything does.
+    /// Awaits `next`, or returns `None` at `until`.
     async fn before<T>(&self, until: Timestamp, next: impl Future<Output = Option<T>>) -> Option<T> {
         tokio::select! {
             biased;
@@ -222,7 +223,7 @@ impl Members {
         }
     }
 
-    /// A connection to the member that answered last, for what takes its time.
+    /// A connection to the member that replied last, for long-lived calls such as watches.
     pub(super) async fn client(&self) -> Result<Client, Error> {
         let index = self.preferred.load(Ordering::Relaxed);
         let open = self.all[index].0.connect(self.node_timeout).await;
@@ -230,7 +231,7 @@ impl Members {
             .map_err(|trouble| Error::Internal(NodeError::from(trouble).to_string()))
     }
 
-    /// Reports something about the stored data, which is the same on every member.
+    /// Reports an error in the stored data, which is the same on every member.
     pub(super) fn unanimous(&self, error: NodeError) -> Report {
         let (address, answer) = (self.addresses().join(","), NodeAnswer::Failed(error));
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
@@ -267,7 +268,7 @@ impl Member {
         self.0.request(suspicion, is_broken, send).await
     }
 
-    /// The next question opens a new connection.
+    /// Closes the connection, so that the next request opens a new one.
     fn hang_up(&self) {
         self.0.current().map(|open| self.0.close(open.generation));
     }
@@ -288,7 +289,6 @@ impl Failed {
         self.report
     }
 
-    /// What the first member that said something said.
     pub(super) fn into_first(self) -> NodeError {
         first_error(self.report)
     }

@@ -1,8 +1,9 @@
 //! Locks on etcd: a lease and a key for each acquisition, in order of their create revisions.
 //!
-//! `members` asks the members, `errors` tells what they say apart, `contender` is one acquisition. Not etcd's own Lock service: its
-//! waiters are given the lock although their lease has ended (field report B82), and its Unlock,
-//! repeated, removes a newer lock of the same lease.
+//! etcd's own Lock service is not used. It grants the lock to waiters whose lease has ended (field report
+//! B82), and a repeated Unlock removes a newer lock of the same lease.
+//!
+//! `contender` is one acquisition, `members` sends its requests, and `errors` classifies failures.
 
 mod contender;
 mod dialer;
@@ -29,7 +30,7 @@ use crate::proto::{Drift, Owner, Ttl};
 /// Keys per response. With the longest names they take under 2 MiB, and gRPC accepts 4 MiB.
 const PAGE: i64 = 500;
 
-/// The lock on the members of this configuration. Connects to nothing.
+/// Creates the etcd back end, without connecting.
 pub(super) fn queue(
     config: BackendConfig,
     clock: Arc<dyn Clock>,
@@ -44,7 +45,7 @@ pub(super) fn queue(
     Ok(Queue::new(etcd, Settings { drift, prefix, clock, entropy, capabilities, recorder, mutants }))
 }
 
-/// etcd, as its members are given.
+/// One etcd cluster.
 #[derive(Debug)]
 pub(crate) struct Etcd {
     members: Arc<Members>,
@@ -112,8 +113,8 @@ impl Service for Etcd {
     type Contender = EtcdContender;
 
     fn contender(&self, queue: &str, owner: Owner, ttl: Ttl) -> EtcdContender {
-        // Chosen here, so that a lease can be revoked although the answer to its grant was lost.
-        // Positive, and not zero, which would ask etcd to choose.
+        // The client chooses the lease ID, so that it can revoke a lease whose grant got no reply. The ID
+        // must be positive: zero would ask etcd to choose.
         #[expect(clippy::cast_possible_truncation, reason = "as many random bits as a lease id has")]
         let lease = (self.entropy.owner().to_bits() as i64 & i64::MAX).max(1);
         EtcdContender::new(Arc::clone(&self.members), folder(queue), owner, lease, ttl)
@@ -187,7 +188,7 @@ impl Service for Etcd {
     }
 }
 
-/// What the key at the head of a queue says.
+/// Describes the holder, from the first key of a queue.
 fn holder(first: &KeyValue) -> Inspection {
     names::holder(
         &String::from_utf8_lossy(first.key()),

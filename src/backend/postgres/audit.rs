@@ -11,7 +11,7 @@ use crate::lease::risk::Risk;
 
 pub(super) struct Audit {
     address: String,
-    /// The settings were read, or denied.
+    /// The settings have been read, or the server refused to show them.
     done: AtomicBool,
 }
 

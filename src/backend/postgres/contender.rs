@@ -21,7 +21,7 @@ pub(crate) struct PostgresContender {
     queue: Encoded,
     owner: Owner,
     ttl: Ttl,
-    /// The entry may exist, or may still come to exist.
+    /// The request that adds the entry has been sent, and may have taken effect or still do so.
     sent: AtomicBool,
     /// Set once the server has confirmed the entry.
     entry: OnceLock<EntryId>,
@@ -45,7 +45,8 @@ impl PostgresContender {
         Ok(flag(&self.link.query(terms, &query).await.map_err(|error| self.failed(error))?))
     }
 
-    /// Waiting for a busy connection must not cost the entry much of its TTL.
+    /// The limits for a poll or a renewal. Waiting for a busy connection must not use much of the entry's
+    /// TTL.
     fn upkeep(&self, limit: Duration) -> Terms {
         let terms = self.link.upkeep();
         Terms { limit, sharing: terms.sharing.min(self.ttl.as_duration() / 8), ..terms }
@@ -81,7 +82,7 @@ impl Contender for PostgresContender {
     }
 
     async fn turn(&self) -> Result<(), QueueError> {
-        // Registered before the first look, so that no notification falls between them.
+        // Registered before the first read, so that no notification is missed.
         let watch = self.watches.watch(self.entry()?, &self.queue, Interest::Turn);
         while !self.ask("look", self.upkeep(Duration::MAX)).await?.ok_or(QueueError::Gone)? {
             watch.woken().await;
@@ -129,6 +130,6 @@ impl Contender for PostgresContender {
         Ok(flag(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
     }
 
-    /// Leaving deletes the only row.
+    /// `leave` has deleted the only row, so nothing remains.
     async fn tidy(&self) {}
 }

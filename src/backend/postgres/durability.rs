@@ -40,7 +40,7 @@ impl Durability {
         Ok(Self { fsync: settings.is_true(1), standbys, replication })
     }
 
-    /// The most severe first.
+    /// The risks of these settings, most severe first.
     pub(super) fn risks(&self) -> Vec<Risk> {
         let lacks_standby = self.replication == PostgresReplication::Synchronous && self.standbys == 0;
         let standby = lacks_standby.then(|| Risk {

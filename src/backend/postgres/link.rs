@@ -22,20 +22,20 @@ use crate::proto::NodeId;
 /// The longest wait for a busy connection, before a second one is opened.
 const MAX_SHARING: Duration = Duration::from_millis(500);
 
-/// How long a request may wait for what.
+/// The time limits of one request.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
-    /// The caller's limit for everything.
+    /// The caller's overall timeout.
     pub(super) limit: Duration,
     /// Whether connecting has the setup timeout, instead of counting towards the node timeout. If so, an idle
     /// connection is tested first.
     pub(super) may_connect: bool,
-    /// How long it waits for the pool's only connection, so that a waiter needs no second one.
+    /// How long to wait for the pool's only connection before opening a second one.
     pub(super) sharing: Duration,
 }
 
 impl Terms {
-    /// For a change that may be the first request of its process.
+    /// The limits for a write that may be the first request of its process.
     pub(super) const FIRST: Self = Self { limit: Duration::MAX, may_connect: true, sharing: Duration::ZERO };
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Link {
     timeout: Duration,
     /// One permit for each connection. It bounds the work that continues in the background.
     connections: Arc<Semaphore>,
-    /// New entries get half of the connections, so that a crowd of them does not delay renewals.
+    /// Limits enqueuing to half of the connections, so that many new waiters do not delay renewals.
     entrances: Semaphore,
     /// One permit, held by the request that uses the pool's only connection.
     only_connection: Arc<Semaphore>,
@@ -93,17 +93,17 @@ impl Link {
         self.connector().network.setup.limit
     }
 
-    /// For a read, which may be the first request of its process, or run beside a wait.
+    /// The limits for a read, which may be the first request of its process, or share a waiter's connection.
     pub(super) fn reading(&self) -> Terms {
         Terms { sharing: self.timeout.max(MAX_SHARING).min(SETUP_TIMEOUT / 2), ..Terms::FIRST }
     }
 
-    /// For the polls and renewals of an entry, which are repeated if they fail.
+    /// The limits for the polls and renewals of an entry, which are repeated if they fail.
     pub(super) fn upkeep(&self) -> Terms {
         Terms { sharing: (self.timeout / 2).min(MAX_SHARING), ..self.leaving() }
     }
 
-    /// For the removal of an entry, which is repeated if it fails.
+    /// The limits for the removal of an entry, which is repeated if it fails.
     pub(super) fn leaving(&self) -> Terms {
         Terms { may_connect: false, ..Terms::FIRST }
     }
@@ -112,11 +112,13 @@ impl Link {
     pub(super) async fn query(self: &Arc<Self>, terms: Terms, query: &str) -> Result<Vec<Row>, NodeError> {
         let (link, query) = (Arc::clone(self), query.to_owned());
         let request = async move { link.run(&query, terms, Missing::Skip, &AtomicBool::new(false)).await };
-        // Otherwise the renewals of a blocked runtime could occupy the whole pool. Entries get only half of it.
+        // On the caller's runtime, the renewals of a blocked runtime could occupy the whole pool. `enter` can
+        // occupy only half of it.
         self.within(terms, self.connector().network.executor.run(Box::pin(request))).await
     }
 
-    /// Opens the pool's first connection within the caller's deadline, which a single attempt does not know.
+    /// Opens the pool's first connection within the caller's deadline. An attempt that does not queue has no
+    /// deadline of its own.
     pub(super) async fn open_within(self: &Arc<Self>, limit: Duration) -> Result<(), NodeError> {
         if limit == Duration::MAX || self.pool.status().size > 0 {
             return Ok(());

@@ -51,7 +51,7 @@ impl Listener {
         timeout(limit, opening).await.map_err(late)?
     }
 
-    /// The next entry whose turn has come, or `None` if the connection has ended.
+    /// The next entry that has reached the head of its queue, or `None` if the connection has ended.
     pub(super) async fn next(&mut self) -> Option<EntryId> {
         loop {
             if let Some(entry) = parse(self.inbox.recv().await?.payload()) {

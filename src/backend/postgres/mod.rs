@@ -38,7 +38,7 @@ use crate::proto::{Owner, Ttl};
 
 const BACKEND: &str = "postgres";
 
-/// The lock in the database of this configuration. Connects to nothing.
+/// Creates the PostgreSQL back end, without connecting.
 pub(super) fn queue(
     config: BackendConfig,
     clock: Arc<dyn Clock>,
@@ -63,7 +63,7 @@ pub(super) fn queue(
 }
 
 fn bad_url(problem: String) -> ConfigError {
-    // The error states the expected form itself.
+    // `BadEndpoint` prints the expected form, so remove it from the reason.
     let reason = match problem.split_once("expected postgres://") {
         Some(("", _)) => "not a valid URL".to_owned(),
         Some((reason, _)) => reason.trim_end_matches([';', ' ']).to_owned(),

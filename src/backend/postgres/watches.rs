@@ -23,13 +23,14 @@ use crate::lease::report::NodeError;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(50);
 
-/// The pause with notifications. An expiry sends none.
+/// The pause between polls while notifications work. Polling is still needed, because an expiry sends no
+/// notification.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// How often all entries are polled. The polls in between cover the first waiter of each queue.
 const FULL_POLL: Duration = Duration::from_secs(1);
 
-/// The most entries in one query.
+/// The maximum number of entries in one query.
 const BATCH: usize = 1000;
 
 /// The pause before the listener reconnects doubles from the first to the second of these.
@@ -58,7 +59,7 @@ pub(super) struct Watches {
     listener: Task,
 }
 
-/// With whether it is on the background thread.
+/// A spawned task, and whether it runs on the background thread.
 type Task = Mutex<Option<(AbortOnDropHandle<()>, bool)>>;
 
 #[derive(Debug)]
@@ -164,13 +165,13 @@ impl Shared {
                 pause = SHORTEST_PAUSE;
                 sleep(pause).await;
             }
-            // Slowly, because each waiter's delay lengthens the wait of all behind it.
+            // The pause grows slowly, because each waiter's delay lengthens the wait of all behind it.
             pause = (pause * 17 / 16).min(PAUSE_WITHOUT_NOTIFICATIONS);
             let is_full = self.clock.now() >= full_at;
             let entries = if is_full { self.all() } else { self.first_waiters() };
             if let Err(error) = self.wake_those_due(&entries).await {
                 tracing::debug!(%error, "cannot poll PostgreSQL");
-                // Their own requests report the failure to their callers.
+                // Wake the waiters, so that their own requests report the failure to their callers.
                 self.first_waiters().into_iter().for_each(|(entry, _)| self.wake(entry));
                 pause = PAUSE_WITHOUT_NOTIFICATIONS;
             }
@@ -233,7 +234,7 @@ impl Shared {
         }
     }
 
-    /// A notification may have been missed before either change.
+    /// Polls soon after listening starts or stops, because a notification may have been missed.
     fn set_listening(&self, listening: bool) {
         if self.listening.swap(listening, Ordering::AcqRel) != listening {
             self.hurry.notify_one();

@@ -1,8 +1,8 @@
-//! The one loop that feeds a campaign.
+//! The task that runs the state machine of one queued acquisition.
 //!
-//! It carries: requests to the service, answers to the machine, events to the caller. It decides
-//! nothing about locks. It outlives its caller for as long as the machine has something to clear
-//! up.
+//! It passes requests to the service, replies to the machine and events to the caller, and makes no lock
+//! decisions. A cancelled caller must not leave a queue entry behind, so the task continues until the machine
+//! has finished its cleanup.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -28,7 +28,7 @@ use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{Owner, Timestamp};
 use crate::spans::{self, Work};
 
-/// What one acquisition is about.
+/// The parameters of one acquisition.
 #[derive(Debug)]
 pub(super) struct Params {
     pub(super) resource: String,
@@ -36,7 +36,7 @@ pub(super) struct Params {
     pub(super) config: Config,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) recorder: Option<Arc<dyn Recorder>>,
-    /// Who holds the lock then, for people.
+    /// The holder's description, for `status` and `list`.
     pub(super) label: Option<Arc<str>>,
 }
 
@@ -54,22 +54,22 @@ impl Params {
     }
 }
 
-/// Why an acquisition failed, and what the service said when it last could not do something.
+/// Why an acquisition failed, and the report of the latest failed request.
 #[derive(Debug)]
 pub(super) struct Failed {
     pub(super) reason: AcquireFailure,
     pub(super) report: Report,
 }
 
-/// The caller's end of a running acquisition. Dropping it gives up.
+/// The caller's channels to a running acquisition. Dropping them cancels it.
 pub(super) struct Running {
     pub(super) commands: mpsc::UnboundedSender<Box<Command>>,
     pub(super) verdict: oneshot::Receiver<Result<Lease, Failed>>,
-    /// Why there is no verdict yet.
+    /// Why the acquisition is still waiting.
     pub(super) news: mpsc::UnboundedReceiver<Failed>,
 }
 
-/// What the service says to a request.
+/// The service's reply to a request.
 enum Answer {
     Entered(Result<Option<Enqueued>, QueueError>),
     Turn(Result<(), QueueError>),
@@ -80,10 +80,10 @@ enum Answer {
 
 type Asking = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-/// Requests under way.
 #[derive(Default)]
 struct Open {
-    /// Entering or leaving. Never cut short: what was half done could not be cleared up.
+    /// Adds or removes the queue entry. It is never cancelled, because a partial result could not be cleaned
+    /// up.
     request: Option<Asking>,
     turn: Option<Asking>,
     renewal: Option<Asking>,
@@ -91,7 +91,7 @@ struct Open {
 }
 
 impl Open {
-    /// The next answer; its request is closed.
+    /// Waits for the next reply, and removes its request.
     async fn next(&mut self) -> Answer {
         let Self { request, turn, renewal, watch } = self;
         tokio::select! {
@@ -103,13 +103,13 @@ impl Open {
         }
     }
 
-    /// What may be cut short.
+    /// Cancels all requests except `request`.
     fn cut(&mut self) {
         (self.turn, self.renewal, self.watch) = (None, None, None);
     }
 }
 
-/// The outcome of what is under way; never, if nothing is.
+/// Waits for the reply to a request, and clears it. Without a request, it never returns.
 async fn answer(open: &mut Option<Asking>) -> Answer {
     let answer = match open {
         Some(asking) => asking.await,
@@ -119,7 +119,7 @@ async fn answer(open: &mut Option<Asking>) -> Answer {
     answer
 }
 
-/// Somebody who waits for an extension.
+/// A caller that waits for an extension.
 struct Extension {
     asked: Timestamp,
     ttl: Duration,
@@ -134,7 +134,7 @@ enum Woken {
 
 enum End {
     Done,
-    /// The holder has left the place to its TTL.
+    /// The holder has called `keep`, so the queue entry stays until its TTL ends.
     Kept,
 }
 
@@ -145,20 +145,20 @@ pub(super) struct Driver<C> {
     start: Timestamp,
     outputs: Vec<Output>,
     open: Open,
-    /// What the service said when it last could not do something.
+    /// The report of the latest failed request.
     said: Report,
-    /// To be cleared up at the end.
+    /// Whether to call [`Contender::clean_up`] at the end.
     tidy: bool,
-    /// `None` once the caller has let go.
+    /// `None` once the caller has released, kept or dropped the lock.
     commands: Option<mpsc::UnboundedReceiver<Box<Command>>>,
-    /// Where the verdict goes, until it is there.
+    /// `None` once the acquisition's result has been sent.
     decided: Option<oneshot::Sender<Result<Lease, Failed>>>,
     news: mpsc::UnboundedSender<Failed>,
     lease: Option<Attended>,
     extensions: Vec<Extension>,
     released: Option<oneshot::Sender<ReleaseReport>>,
     work: Work,
-    /// When its turn came, if it had to wait for it.
+    /// When the entry reached the head of the queue, if it had to wait.
     turn: Option<Timestamp>,
     label: Option<Label>,
     signing: Option<JoinHandle<()>>,
@@ -166,7 +166,7 @@ pub(super) struct Driver<C> {
 }
 
 impl<C: Contender> Driver<C> {
-    /// The acquisition, and the caller's end of it.
+    /// Returns the driver, and the caller's channels to it.
     pub(super) fn start(contender: C, params: Params) -> (Self, Running) {
         let (commands, requests) = mpsc::unbounded_channel();
         let (decided, verdict) = oneshot::channel();
@@ -204,16 +204,15 @@ impl<C: Contender> Driver<C> {
 
     pub(super) async fn run(mut self) {
         if matches!(self.serve().await, End::Kept) {
-            // The holder's program may end right after this.
+            // Finish writing the label, because the holder's program may exit right after `keep`.
             if let Some(signing) = self.signing.take() {
                 let _ = signing.await;
             }
-            // A portable lease has taken over, and the end of this validity means nothing.
+            // A portable lease has taken over, so the entry must outlast this driver's validity.
             if self.lease.as_ref().is_some_and(|lease| lease.lost_reason() == Some(LostReason::Released)) {
                 return;
             }
-            // Not on the books: a caller who waits until nothing is left to clear up does not wait
-            // for this.
+            // An untracked task, so that `drain` does not wait for a kept lease to expire.
             tokio::spawn(async move { self.serve().await });
         }
     }
@@ -292,7 +291,7 @@ impl<C: Contender> Driver<C> {
         self.params.record_outputs(&self.outputs[before..]);
     }
 
-    /// Writes down who holds the lock. Nobody waits for it.
+    /// Writes the holder's label in the background.
     fn sign(&mut self) {
         let Some(text) = &self.params.label else { return };
         let label = self.label.get_or_insert_with(|| Label::new(text, self.params.clock.unix_micros()));
@@ -300,7 +299,7 @@ impl<C: Contender> Driver<C> {
         self.signing = Some(tokio::spawn(async move { contender.sign(&label).await }));
     }
 
-    /// How long the caller waits still for what is asked now.
+    /// The time that the caller still waits for the acquisition, which limits a request that starts now.
     fn limit(&self) -> Duration {
         match self.params.config.until {
             Some(until) if self.decided.is_some() => until.since(self.params.clock.now()),
@@ -308,7 +307,6 @@ impl<C: Contender> Driver<C> {
         }
     }
 
-    /// Does everything the machine has asked for.
     fn follow(&mut self) {
         let limit = self.limit();
         for output in std::mem::take(&mut self.outputs) {
@@ -346,14 +344,14 @@ impl<C: Contender> Driver<C> {
         self.work.settle();
     }
 
-    /// What is asked now is for an extension or the release, unless nobody has the lock yet.
+    /// Starts the tracing span of an extension or a release, if the lock has been acquired.
     fn begin(&mut self, span: fn(&str, Owner) -> Span) {
         if self.lease.is_some() {
             self.work.begin(|| span(&self.params.resource, self.params.owner));
         }
     }
 
-    /// One request to the service, which is measured.
+    /// Adds a tracing span and metrics to one request.
     fn request<T, F: Future<Output = Result<T, QueueError>> + Send>(
         &self,
         name: &'static str,
@@ -403,8 +401,7 @@ impl<C: Contender> Driver<C> {
         self.report(input);
     }
 
-    /// Tells a caller who waits why he does, and that it is in vain if somebody has to change
-    /// something first.
+    /// Reports to a waiting caller why it still waits. A permanent error ends the acquisition.
     fn report(&mut self, input: Input) {
         let reason = match input {
             _ if self.decided.is_none() => return,
@@ -419,12 +416,12 @@ impl<C: Contender> Driver<C> {
             self.decide(Err(failed));
             self.let_go();
         } else {
-            // Nobody has to listen.
+            // The caller may have gone.
             let _ = self.news.send(failed);
         }
     }
 
-    /// The machine hears what went wrong; the caller, if it comes to that, what the service said.
+    /// Converts a reply for the state machine, and keeps a failure's report for the caller.
     fn heard<T>(&mut self, answer: Result<T, QueueError>) -> Result<T, Fault> {
         answer.map_err(|error| match error {
             QueueError::Gone => Fault::Gone,
@@ -435,7 +432,7 @@ impl<C: Contender> Driver<C> {
         })
     }
 
-    /// The caller is done, or gone.
+    /// Releases the lock or leaves the queue, and accepts no further commands.
     fn let_go(&mut self) {
         self.commands = None;
         if let Some(lease) = &self.lease {
@@ -444,7 +441,7 @@ impl<C: Contender> Driver<C> {
         self.handle(Input::Release);
     }
 
-    /// Tells the caller, and the log: each event once.
+    /// Logs an event, and passes it to the caller.
     fn tell(&mut self, event: Event) {
         let (resource, owner) = (self.params.resource.as_str(), self.params.owner.short());
         let clock = &self.params.clock;
@@ -532,14 +529,15 @@ impl<C: Contender> Driver<C> {
         }
     }
 
-    /// A caller that is gone has let go: its closed command channel says so.
+    /// A failed send needs no handling: if the caller has gone, its closed command channel triggers the
+    /// release.
     fn decide(&mut self, verdict: Result<Lease, Failed>) {
         if let Some(decided) = self.decided.take() {
             let _ = decided.send(verdict);
         }
     }
 
-    /// Answers those who asked at that time or before.
+    /// Completes the extensions that were requested at or before `asked`.
     fn serve_extensions(&mut self, asked: Timestamp, outcome: impl Fn(&Self) -> Result<(), ExtendError>) {
         let (in_time, later) =
             std::mem::take(&mut self.extensions).into_iter().partition(|extension| extension.asked <= asked);
@@ -564,7 +562,7 @@ impl<C: Contender> Driver<C> {
     }
 }
 
-/// What went wrong, in a word. That a place is gone is an answer like any other.
+/// The kind of error, for spans and metrics. A missing queue entry is a regular reply, and no error.
 fn failure<T>(answer: &Result<T, QueueError>) -> Option<&'static str> {
     let Err(QueueError::Failed(report)) = answer else { return None };
     let mut errors = report.iter().filter_map(|node| match &node.answer {

@@ -1,4 +1,4 @@
-//! Addresses of services, read before anything is asked.
+//! Parses and validates the addresses of etcd and ZooKeeper members.
 
 use crate::lease::error::ConfigError;
 use crate::proto::tally::MAX_NODES;
@@ -17,13 +17,13 @@ pub(crate) fn split(address: &str) -> (&str, u16) {
 }
 
 impl Form {
-    /// The error that the address at this place of the list is, from 1.
+    /// The error for an invalid address. `position` is its position in the list, starting at 1.
     pub(crate) fn bad(self, place: usize, reason: &str) -> ConfigError {
         let (backend, expected) = (self.backend, self.expected);
         ConfigError::BadEndpoint { backend, place, reason: reason.to_owned(), expected }
     }
 
-    /// `host:port`, at this place of the list. The port may be missing if there is a usual one.
+    /// Parses the address at `position` into `host:port`. The port is optional if there is a default.
     pub(crate) fn host_and_port(
         self,
         place: usize,
@@ -31,7 +31,7 @@ impl Form {
         usual: Option<u16>,
     ) -> Result<String, ConfigError> {
         let (host, port) = match text.rsplit_once(':') {
-            // The colons of an IPv6 address without a port stand within its brackets.
+            // In an IPv6 address without a port, the last colon is inside the brackets.
             Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
             _ => (text, None),
         };
@@ -51,7 +51,7 @@ impl Form {
         }
     }
 
-    /// No more than there are places in a report, and none twice.
+    /// Rejects duplicates, and more addresses than a report can hold.
     pub(crate) fn distinct(addresses: &[String]) -> Result<(), ConfigError> {
         if addresses.len() > MAX_NODES {
             return Err(ConfigError::TooManyNodes { given: addresses.len(), max: MAX_NODES });

@@ -1,15 +1,12 @@
-//! Locks that are places in a queue which a service keeps: what etcd, ZooKeeper and PostgreSQL
-//! have in common.
+//! Locks as entries in a queue that a service keeps: the code that etcd, ZooKeeper and PostgreSQL share.
 //!
-//! `Service` and `Contender` are what such a service can do; `driver` runs the state machine of one
-//! acquisition ([`Campaign`](crate::proto::queue::Campaign)) over them; `endpoint` reads addresses,
-//! `names` makes resources into paths. Nothing here knows which service it is. In tests `simulation`
-//! runs all of that in virtual time, over a reference of such a service.
+//! The service orders the entries and supplies the token, so there is no quorum to count. But a holder that
+//! is cut off cannot learn that its entry has expired. As on Redis, it therefore counts validity on its own
+//! clock, from *before* the last request that the service confirmed (`R3`), and still needs the token (`R9`).
 //!
-//! The service decides who is first, and its own history gives the token, so there is no quorum to
-//! count. What is the same as for Redlock, because no lease can do without it: the holder goes by
-//! its own clock alone, from *before* the last request that the service has confirmed (`R3`), and
-//! needs the token all the same (`R9`).
+//! Each back end implements the traits in `service`. `driver` runs the state machine of one acquisition
+//! ([`Campaign`](crate::proto::queue::Campaign)) over them. `endpoint` parses addresses, and `names` encodes
+//! lock names. `simulation` tests the driver in virtual time, against a specification of such a service.
 
 mod driver;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
@@ -46,27 +43,27 @@ use crate::proto::retry::Backoff;
 use crate::proto::semaphore::{Sighting, Size, Survey, permit_name, queue_name};
 use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
 
-/// Pauses between tries of something that the service did not do. Short: a release that met silence
-/// comes through within a second once the client has reconnected.
+/// The backoff for failed requests. It is short, so that an unanswered release succeeds within a second of
+/// reconnecting.
 const RETRY: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
 
-/// How often a place is left at least, before one with a lease is left to its TTL; and so often more
-/// that the TTL is over by then.
+/// The attempts to remove an entry that has its own lease, in addition to those that fit into its TTL. After
+/// that, the entry is left to expire.
 const LEAVE_ROUNDS: u32 = 12;
 
-/// A watch costs a request, and most holds are short: they end before anybody could need it.
+/// How long a lock is held before its entry is watched. A watch costs a request, and most holds end sooner.
 const WATCH_AFTER: Duration = Duration::from_millis(100);
 
-/// What went wrong with a place.
+/// Why a request about a queue entry failed.
 #[derive(Debug)]
 pub(crate) enum QueueError {
-    /// It is provably gone: its lease or its session has ended, or somebody removed it.
+    /// The entry is known to be gone: its lease or session has ended, or it was deleted.
     Gone,
-    /// The service could not, or did not answer; what each endpoint said.
+    /// The service returned an error or did not reply. The report has each endpoint's outcome.
     Failed(Report),
 }
 
-/// What became of a renewal from outside.
+/// The outcome of an extension by owner value, as from another process.
 #[derive(Debug)]
 #[cfg_attr(
     not(all(any(feature = "etcd", feature = "postgres-no-provider"), feature = "zookeeper")),
@@ -74,26 +71,26 @@ pub(crate) enum QueueError {
 )]
 pub(crate) enum ExtendOutcome {
     Done,
-    /// This owner is not first, or not there.
+    /// The owner has no entry at the head of the queue.
     NotFirst,
-    /// The place lives by the TTL of its grant, which is shorter.
+    /// The entry's TTL was fixed at its grant, and is shorter than the requested one.
     Shorter {
         granted: Duration,
     },
-    /// Only the holder itself can do this.
+    /// On this service, only the holder's own process can extend a lock.
     Impossible,
     Failed(NodeError),
 }
 
 /// A service that keeps queues.
 pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
-    /// One acquisition's place in one queue.
+    /// Manages the queue entry of one acquisition.
     type Contender: Contender;
 
-    /// A contender that has not lined up yet; nothing is asked. `queue` is an encoded name.
+    /// Creates a contender, without sending a request. `queue` is an encoded lock name.
     fn contender(&self, queue: &str, owner: Owner, ttl: Ttl) -> Self::Contender;
 
-    /// The addresses given, without credentials.
+    /// The configured addresses, without credentials.
     fn endpoints(&self) -> Vec<String>;
 
     /// Waits for at most `limit` for the name lookups, TLS and credentials that a first request needs, so that they
@@ -106,10 +103,10 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// The queues that somebody stands in, by their encoded names, with who is first.
+    /// The encoded name and the holder of each queue that is not empty.
     fn list(&self) -> impl Future<Output = Result<Vec<(String, Inspection)>, NodeError>> + Send;
 
-    /// Who is first in a queue.
+    /// Reads the holder of a queue.
     fn inspect(&self, queue: &str) -> impl Future<Output = Result<Inspection, NodeError>> + Send;
 
     /// Fails if the service answers reads but would refuse a new entry. Changes nothing.
@@ -117,53 +114,52 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Removes an owner's place. Whether it was there.
+    /// Removes an owner's entry. Returns whether it existed.
     fn evict(&self, queue: &str, owner: Owner) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
-    /// Renews an owner's place at the head of a queue, if it may be expected to live for `ttl`
-    /// then.
+    /// Renews an owner's entry if it is first in its queue and its granted TTL is at least `ttl`.
     fn prolong(&self, queue: &str, owner: Owner, ttl: Duration)
     -> impl Future<Output = ExtendOutcome> + Send;
 }
 
-/// One acquisition's place in a queue. Every call ends by itself within the timeout that the
-/// service was made with, or within `limit` if that is shorter, except [`turn`](Self::turn) and
-/// [`gone`](Self::gone).
+/// Manages the queue entry of one acquisition. Except for the two `wait_until` methods, every call ends
+/// within the service's timeout, or within `limit` if that is shorter.
 pub(crate) trait Contender: Send + Sync + 'static {
     /// The name of the service.
     const SERVICE: &'static str;
 
-    /// What keeps the place alive.
+    /// Whether the entry expires with its own lease or with a shared session.
     const LIVENESS: Liveness;
 
-    /// Lines up; `None` if it was [`WaitMode::OnlyIfFree`] and somebody is there.
+    /// Adds the entry. Returns `None` if the mode is [`WaitMode::OnlyIfFree`] and the lock is taken.
     fn enter(
         &self,
         mode: WaitMode,
         limit: Duration,
     ) -> impl Future<Output = Result<Option<Enqueued>, QueueError>> + Send;
 
-    /// Returns when nobody is before it any more. Dropping the future is harmless.
+    /// Waits until the entry is at the head of the queue. Cancel-safe.
     fn turn(&self) -> impl Future<Output = Result<(), QueueError>> + Send;
 
-    /// Writes at the place who holds it, for people. If it fails, nothing else does.
+    /// Stores the holder's label in the entry. A failure does not affect the lock.
     fn sign(&self, label: &Label) -> impl Future<Output = ()> + Send;
 
-    /// A sign of life that the service has confirmed.
+    /// Sends a keep-alive, and waits for the service to confirm it.
     fn renew(&self, limit: Duration) -> impl Future<Output = Result<(), QueueError>> + Send;
 
-    /// Returns when the place is provably gone, else never.
+    /// Returns only when the entry is known to be gone.
     fn gone(&self) -> impl Future<Output = ()> + Send;
 
-    /// Gives the place up, whether or not it was ever taken. True if it was there. May be repeated.
+    /// Removes the entry, even if the outcome of `enter` is unknown. Returns whether it existed. Safe to
+    /// repeat.
     fn leave(&self) -> impl Future<Output = Result<bool, QueueError>> + Send;
 
-    /// Clears up after the place was left: what is in nobody's way, and ends by itself if this
+    /// Frees what remains after `leave`, such as an etcd lease. That blocks no waiter, and expires if this
     /// fails.
     fn tidy(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// What all acquisitions share.
+/// The settings that all acquisitions share.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) drift: Drift,
@@ -172,11 +168,11 @@ pub(crate) struct Settings {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) capabilities: Capabilities,
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
-    /// None, as shipped.
+    /// Deliberate protocol defects for tests. Empty in a release.
     pub(crate) mutants: Mutants,
 }
 
-/// The lock on one service.
+/// A lock back end on one queue service.
 #[derive(Debug)]
 pub(crate) struct Queue<S> {
     pub(crate) settings: Settings,
@@ -191,7 +187,7 @@ impl<S: Service> Queue<S> {
         Self { settings, service, tasks }
     }
 
-    /// Lines up, and waits for its turn for at most `wait`, if it may wait at all.
+    /// Joins the queue, and waits for the lock as long as `wait` allows.
     pub(crate) async fn attempt(
         &self,
         options: &AcquireOptions,
@@ -256,7 +252,7 @@ impl<S: Service> Queue<S> {
         }
     }
 
-    /// Waits until nothing is left to clear up.
+    /// Waits until all acquisitions have finished their cleanup.
     pub(crate) async fn drain(&self) {
         self.tasks.wait().await;
     }
@@ -295,7 +291,7 @@ impl<S: Service> Queue<S> {
         survey
     }
 
-    /// The locks that are held, with what is known of them.
+    /// Lists the held locks under this client's prefix.
     pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
         let prefix = &self.settings.prefix;
         let ours = |(queue, seen): (String, Inspection)| {
@@ -338,7 +334,8 @@ impl<S: Service> Queue<S> {
         Ok(self.said(answer))
     }
 
-    /// The service as one address: it votes within itself.
+    /// All endpoints as one address. The service reaches agreement internally, so reports show it as one
+    /// node.
     pub(crate) fn address(&self) -> String {
         self.service.endpoints().join(",")
     }
@@ -388,8 +385,8 @@ impl<S: Service> Queue<S> {
     }
 }
 
-/// One member that refuses for good speaks for all: they share one state. But an encrypted connection
-/// is between this client and each of them.
+/// Whether a retry is futile. The members share their state, so one permanent error suffices. A TLS error
+/// concerns one connection, and counts only if every member in the report has one.
 fn is_lasting(report: &Report) -> bool {
     let is_tls = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(_)));
     let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(error) if error.is_permanent());

@@ -1,18 +1,18 @@
-//! From a resource to the place where its queue is kept.
+//! Encodes lock names as path segments, and owners and labels as the values of queue entries.
 
 use std::fmt::Write as _;
 
 use crate::lease::{Inspection, Label};
 use crate::proto::Owner;
 
-/// Where all queues are kept.
+/// The path segment under which all queues are stored.
 pub(crate) const ROOT: &str = "redfence";
 
-/// One step of a path, whatever is in `name`: letters, digits, `-` and `_` stay, every other byte
-/// becomes `%` and two digits.
+/// Encodes `name` as one path segment. ASCII letters, digits, `-` and `_` stay, and every other byte is
+/// percent-encoded.
 ///
-/// A slash must not survive: as a prefix, the queue of `a` would hold that of `a/b` too. Nor may a
-/// dot: `.` and `..` are no names in ZooKeeper.
+/// With a slash, the key prefix of `a` would also match the queue of `a/b`. Dots are encoded because
+/// ZooKeeper rejects `.` and `..`.
 pub(crate) fn encoded(name: &str) -> String {
     let mut text = String::with_capacity(name.len());
     for byte in name.bytes() {
@@ -25,7 +25,7 @@ pub(crate) fn encoded(name: &str) -> String {
     text
 }
 
-/// The name that was encoded; `None` if this is no encoded name.
+/// Reverses [`encoded`]. Returns `None` for invalid input.
 pub(crate) fn decoded(text: &str) -> Option<String> {
     let (mut name, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
     loop {
@@ -45,12 +45,12 @@ pub(crate) fn decoded(text: &str) -> Option<String> {
     }
 }
 
-/// What stands at the place of an owner: its value, and in the next line who that is.
+/// The value of an entry with a label: the owner value, then the label on a second line.
 pub(crate) fn signed(owner: &str, label: &Label) -> String {
     format!("{owner}\n{}", label.written())
 }
 
-/// The owner value at a place, and who that is.
+/// Splits the value of an entry into the owner value and the label.
 fn owner(value: &[u8]) -> (String, Option<Label>) {
     let value = String::from_utf8_lossy(value);
     match value.split_once('\n') {
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn no_name_is_another_or_within_another() {
-        // B92: names that another client's name matching took for one another.
+        // B92: names that another lock library confused with each other.
         let names = ["a", "a/b", "a-b", "a__lock__", "a%2Fb", "a.b", "..", ".", "A", "ä", "a b", "a\0", "%"];
         let encoded: HashSet<_> = names.iter().map(|name| encoded(name)).collect();
         assert_eq!(encoded.len(), names.len());

@@ -1,4 +1,4 @@
-//! The driver over a service that does what a test says, in virtual time.
+//! Tests the driver against a scripted service, in virtual time.
 
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime")]
 
@@ -21,11 +21,11 @@ use redfence_testing::CampaignReplay;
 
 const TTL: Duration = Duration::from_secs(10);
 
-/// How long the scripted service takes to enter, and to give up on a request.
+/// How long the scripted service takes to add an entry, and to time out.
 const ENTERING: Duration = Duration::from_millis(100);
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often a timer reads the clock, as that of the system clock does.
+/// How often a sleeping timer reads the clock, as the timers of `SystemClock` do.
 const SLICE: Duration = Duration::from_millis(800);
 
 /// Asserts that `expected` has passed since `since`, to the millisecond that timers round up to.
@@ -35,7 +35,7 @@ fn assert_took(since: Instant, expected: Duration) {
     assert!((expected..=expected + Duration::from_millis(1)).contains(&took), "{took:?}, not {expected:?}");
 }
 
-/// Tokio's clock, which a test stops and moves.
+/// Tokio's paused clock, with simulated suspends.
 #[derive(Clone, Debug)]
 struct Virtual {
     origin: Instant,
@@ -63,10 +63,10 @@ impl Clock for Virtual {
     }
 }
 
-/// What the service does, and what it was asked.
+/// Controls the service's behavior, and counts its requests.
 #[derive(Debug, Default)]
 struct Script {
-    /// Not the first in the queue until told.
+    /// A new entry waits until `first` is notified.
     queued: bool,
     first: Notify,
     gone: Notify,
@@ -81,7 +81,7 @@ struct Script {
 struct Scripted(Arc<Script>);
 
 impl Scripted {
-    /// As a service that does not answer: the node timeout, then failure.
+    /// Succeeds, or times out if the service is silent.
     async fn answer(&self, limit: Duration) -> Result<(), QueueError> {
         if !*self.0.silent.lock().unwrap() {
             return Ok(());
@@ -159,7 +159,7 @@ impl Contender for Scripted {
     async fn tidy(&self) {}
 }
 
-/// Runs every machine again while it is recorded.
+/// Replays each state machine's inputs as they are recorded.
 #[derive(Debug, Default)]
 struct Again(CampaignReplay);
 
@@ -241,7 +241,7 @@ impl Stage {
     }
 }
 
-/// Each test ends with it: what ran is the machine, and its inputs alone decide.
+/// Every test ends by checking that a replay of the recorded inputs gave the same outputs.
 impl Drop for Stage {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -262,7 +262,7 @@ async fn a_service_that_falls_silent_costs_the_lock_at_its_own_deadline() {
     assert_eq!(guard.lost().await, LostReason::Expired);
     assert!(left < TTL, "{left:?}");
     assert_took(since, left);
-    // Renewals that were answered before do not come back to life.
+    // An expired lease stays lost when the service returns.
     stage.silence(false);
     sleep(TTL).await;
     assert!(!guard.is_held());
@@ -326,7 +326,7 @@ async fn b84_a_waiter_whose_place_is_gone_is_told_and_not_served() {
     let gone = async {
         sleep(Duration::from_secs(1)).await;
         stage.script.gone.notify_one();
-        // Too late: nobody is left who could be served.
+        // The entry is gone, so this must not grant the lock.
         stage.script.first.notify_one();
     };
     let (acquired, ()) = tokio::join!(stage.acquire(false, Wait::ForEver), gone);
@@ -335,7 +335,7 @@ async fn b84_a_waiter_whose_place_is_gone_is_told_and_not_served() {
 
 #[tokio::test(start_paused = true)]
 async fn a_turn_that_cannot_be_confirmed_is_not_taken() {
-    // B82: it was first when the service spoke last, and has not been heard of since.
+    // B82: the entry becomes first, but no keep-alive has been confirmed for a whole TTL.
     let stage = Stage::new(true);
     let turn = async {
         sleep(Duration::from_secs(1)).await;
@@ -382,7 +382,7 @@ async fn b90_a_release_is_repeated_until_the_service_has_confirmed_it() {
 #[tokio::test(start_paused = true)]
 async fn a_confirmation_that_does_not_come_costs_no_more_than_the_wait() {
     let stage = Stage::new(true);
-    // Just before the first renewal: the turn needs one of its own.
+    // The entry becomes first just before its first keep-alive is due, so the grant needs an extra one.
     let turn = async {
         sleep(TTL * 3 / 10).await;
         stage.silence(true);

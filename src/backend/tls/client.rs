@@ -10,7 +10,7 @@ use super::verifier::{Trust, Verifier, Verify};
 use crate::backend::crypto;
 use crate::sync::Mutex;
 
-/// Whom to trust and what to present. Clones share the loaded files.
+/// The trusted authorities and the client certificate. Clones share the loaded files.
 #[derive(Clone)]
 pub(crate) struct Client {
     settings: Arc<Tls>,

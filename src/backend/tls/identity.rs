@@ -1,4 +1,5 @@
-//! Pairs a client certificate with its key. As with OpenSSL's clients, only the server judges the certificate.
+//! Pairs a client certificate with its key. As with OpenSSL's clients, only the server validates the
+//! certificate.
 
 use std::path::Path;
 
@@ -64,7 +65,7 @@ fn keys_match(identity: &CertifiedKey) -> Option<bool> {
     }
 }
 
-/// The server may know only the root.
+/// Appends the intermediate certificates, because the server may know only the root.
 fn add_intermediates(
     chain: &mut Vec<CertificateDer<'static>>,
     mut authorities: Vec<CertificateDer<'static>>,

@@ -38,7 +38,7 @@ pub(crate) enum Verify {
 #[derive(Debug)]
 pub(super) struct Trust {
     named: Vec<CertificateDer<'static>>,
-    /// `named`, as authorities.
+    /// The certificates in `named`, as trust anchors.
     private: RootCertStore,
     system: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
@@ -54,7 +54,7 @@ impl Trust {
         for authority in &named {
             private.add(authority.clone()).map_err(|error| format!("the TLS authority: {error}"))?;
         }
-        // Systems list certificates that cannot be parsed.
+        // A system store can contain certificates that cannot be parsed.
         system.add_parsable_certificates(of_system);
         Ok(Self { named, private, system, algorithms })
     }

@@ -29,9 +29,9 @@ pub(crate) struct Access {
     /// `None` if no URL asks for TLS.
     #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<Client>,
-    /// The longest time for finding the primary.
+    /// The timeout for finding the primary.
     pub(crate) patience: Duration,
-    /// The longest time for confirming it, which takes fewer round trips.
+    /// The timeout for confirming the primary, which takes fewer round trips.
     pub(crate) confirmation: Duration,
     /// How long a server may leave data unread before the connection is closed.
     #[cfg_attr(
@@ -122,7 +122,8 @@ impl Access {
     }
 }
 
-/// Completes the message of a timeout. A server without TLS waits for the end of what it takes for a command.
+/// Adds a hint to the message of a handshake timeout. A server without TLS takes the handshake for an
+/// incomplete command, and never replies.
 pub(crate) fn with_tls_hint(timeout: String) -> String {
     match timeout.contains("the TLS handshake with") {
         true => format!("{timeout}; does this port speak TLS? If not, write redis:// instead of rediss://"),

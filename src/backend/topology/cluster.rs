@@ -1,15 +1,15 @@
-//! What one member of a Redis Cluster says of the slot that holds all keys.
+//! Asks one member of a Redis Cluster for the primary of the slot that holds all keys.
 //!
-//! The client library's cluster connection is not used. It repeats and reorders requests, follows `ASK`
-//! to a server whose incarnation was not checked, and does not say which server answered. The handshake
-//! (`R10`), the order of a grant and its release (`R12`) and `WAIT` (`R19`) all need one known connection.
+//! The client library's cluster connection is not used. It repeats and reorders requests, follows `ASK` to a
+//! server whose incarnation was not checked, and does not say which server answered. The handshake (`R10`),
+//! the order of a grant and its release (`R12`) and `WAIT` (`R19`) all need one known connection.
 
 use redis::{ConnectionAddr, Value};
 
 use super::group::{Group, Members, Server, View, failure};
 use crate::lease::report::NodeError;
 
-/// The primaries that are asked in a large cluster.
+/// The maximum number of primaries to query in a large cluster.
 const MAX_PRIMARIES: usize = 9;
 
 /// One entry of `CLUSTER SLOTS`.

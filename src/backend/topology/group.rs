@@ -26,7 +26,7 @@ pub(crate) struct Group {
     pub(super) access: Access,
     /// On a cluster, the slot of all keys.
     pub(super) slot: usize,
-    /// The members that the latest slot map showed, so that the ones in the URL may fail.
+    /// The members in the latest slot map. They keep discovery working if those in the URL fail.
     learned: Mutex<Members>,
     pub(super) connections: Connections,
 }
@@ -40,7 +40,7 @@ pub(super) struct Members {
 
 pub(crate) type Server = election::Server<ConnectionAddr>;
 
-/// What one member says.
+/// One member's report on the primary.
 pub(super) type View = election::View<ConnectionAddr, Members>;
 
 type Election = election::Election<ConnectionAddr, Members>;
@@ -67,7 +67,7 @@ impl Group {
         })
     }
 
-    /// The primary.
+    /// Finds the current primary.
     pub(crate) async fn locate(&self) -> Result<Server, NodeError> {
         Ok(self.find(None).await??.primary)
     }
@@ -128,7 +128,8 @@ impl Group {
         })
     }
 
-    /// Passes on the views of the members that answer in time. Returns the most telling error of the others.
+    /// Passes the views that arrive in time to `election`. Returns an error of another member, preferably a
+    /// permanent one, or else a timeout.
     async fn gather(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
         let ask = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
@@ -181,7 +182,7 @@ impl Group {
     }
 }
 
-/// An error with the member that caused it.
+/// Converts a fault, and names the member in its message.
 pub(super) fn failure(member: impl std::fmt::Display, fault: &Fault) -> NodeError {
     let at = |text| format!("{member}: {text}");
     let error = match fault {

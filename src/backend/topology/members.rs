@@ -30,7 +30,7 @@ struct Dialer {
 
 struct Member {
     server: Connected,
-    /// A Sentinel's own ID, if it tells it.
+    /// A Sentinel's own ID. Empty for other servers, and if it is unavailable.
     id: String,
 }
 
@@ -58,7 +58,7 @@ impl Connections {
         Ok((id, redis::from_redis_value(value).map_err(RedisError::from)?))
     }
 
-    /// Closes the connections to all other members.
+    /// Closes the connections to the members that `is_kept` rejects.
     pub(super) fn retain(&self, is_kept: impl Fn(&ConnectionAddr) -> bool) {
         self.slots.lock().retain(|_, slot| is_kept(&slot.dialer.address));
     }

@@ -1,6 +1,8 @@
-//! Runs a [`Replication`] on one connection to a primary (`R19`).
+//! Waits for the replicas of a primary, on one connection (`R19`).
 //!
-//! After any failure the connection must be replaced: every later call fails in the same way.
+//! Redis replicates asynchronously, so a failover can lose a write that only the primary has. [`Replication`]
+//! decides when a write is safe. After any failure the connection must be replaced: every later call fails in
+//! the same way.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,7 +41,7 @@ pub(crate) struct Replicas {
 
 struct State {
     replication: Replication,
-    /// The number of the latest `WAIT` that counted.
+    /// The sequence number of the latest completed `WAIT`.
     counted: u64,
 }
 
@@ -100,7 +102,8 @@ impl Replicas {
         self.outcome()
     }
 
-    /// Succeeds if the writes that this connection has completed count. Concurrent callers share one `WAIT`.
+    /// Succeeds once the writes that this connection has completed are sufficiently replicated. Concurrent
+    /// callers share one `WAIT`.
     pub(crate) async fn acknowledge(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
         let arrived = self.started.load(Ordering::Acquire);
         self.follow(connection).await?;

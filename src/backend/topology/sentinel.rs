@@ -1,4 +1,4 @@
-//! What one Sentinel says of the primary.
+//! Asks one Sentinel for the primary.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -105,7 +105,7 @@ impl Target {
         }
     }
 
-    /// How messages name it, whichever server is the primary. It has no credentials and no comma.
+    /// The node's name in messages, whichever server is the primary. It has no credentials and no comma.
     pub(crate) fn address(&self) -> String {
         match self.topology {
             Topology::Sentinel => format!("{}/{}", self.first().addr(), self.service),

@@ -14,7 +14,7 @@ use crate::backend::connect::Network;
 use crate::backend::queue::endpoint::split;
 use crate::lease::report::NodeError;
 
-/// Opening a session is a connection, a vote and perhaps a search for a server that is up.
+/// Opening a session takes a connection, a quorum write, and perhaps a search for a running server.
 const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
 
 /// Opens a session whose requested timeout is `class`.
@@ -37,10 +37,10 @@ pub(super) async fn open(
     Session::new(root, &chroot, class, members).map(Arc::new)
 }
 
-/// `size` also counts the members that were left out.
+/// Opens a session on one of `members`. `size` is the size of the whole ensemble.
 ///
-/// The client tries the members one at a time in random order, so a silent one can take all of the
-/// caller's time. A slow attempt is therefore raced by one among the members that respond.
+/// The client tries the members one at a time in random order, so a silent one can take all of the caller's
+/// time. A slow attempt is therefore raced by one among the members that respond.
 async fn connect_to(
     network: &Network,
     members: &Members,
@@ -93,8 +93,7 @@ async fn responsive<'a>(network: &Network, servers: &'a [String], size: usize) -
     Some(members)
 }
 
-/// What is wrong with a server, if that can be seen from here: asked with a command that every server
-/// answers without a session.
+/// Checks a server with the `srvr` command, which needs no session. Returns `None` if it is healthy.
 pub(super) async fn probe(network: &Network, server: &str) -> Option<NodeError> {
     let (host, port) = split(server);
     let mut stream = match network.tcp(host, port).await {

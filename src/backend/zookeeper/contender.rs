@@ -1,8 +1,8 @@
-//! One acquisition on ZooKeeper: one znode of the session.
+//! One acquisition on ZooKeeper: one ephemeral znode.
 //!
-//! Its `czxid` is the token: the number of the transaction that created it, which grows over all
-//! sessions, leaders and re-creations of the queue, whereas the sequence number in its name starts
-//! anew with its parent.
+//! The sequence number in its name cannot be the token, because it restarts when the parent is created again.
+//! The token is the `czxid`, the ID of the creating transaction, which grows across sessions, leaders and
+//! parents.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -20,7 +20,7 @@ use crate::lease::report::NodeError;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
-/// Watches may die without a word: what is watched is looked at after this long, whatever they say.
+/// A watch can fail silently, so the watched znodes are also read at this interval.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -34,11 +34,11 @@ pub(crate) struct ZooKeeperContender {
     path: OnceLock<String>,
     /// The znode's data once it has a label. Each renewal writes it again.
     signed: OnceLock<String>,
-    /// The path of the one before it, as seen when lining up, until the wait begins with it.
+    /// The predecessor's path when the znode was created, which saves `wait_until_first` its first read.
     before: Mutex<Option<String>>,
 }
 
-/// Why a wait ended without the turn.
+/// Why a wait ended before the znode was first in its queue.
 enum Stopped {
     /// The znode at this path is ahead in the queue and belongs to no session, so it never expires.
     Stray(String),
@@ -58,7 +58,7 @@ impl ZooKeeperContender {
         Self { sessions, folder, owner, ttl, session, path, signed: OnceLock::new(), before }
     }
 
-    /// The session that this place stands and falls with.
+    /// The session that owns the znode.
     fn session(&self) -> Result<&Arc<Session>, QueueError> {
         self.session.get().ok_or(QueueError::Gone)
     }
@@ -83,11 +83,11 @@ impl ZooKeeperContender {
         }
     }
 
-    /// Containers, which the servers remove when they are empty again.
+    /// Creates the queue's parent znodes as containers, which the servers remove once they are empty.
     async fn make_folder(&self, session: &Session) -> Result<(), Error> {
         let container = CreateMode::Container.with_acls(Acls::anyone_all());
         match session.client.mkdir(&self.folder, &container).await {
-            // Servers before 3.5.
+            // Servers before 3.5 have no containers.
             Err(Error::Unimplemented) => {
                 let plain = CreateMode::Persistent.with_acls(Acls::anyone_all());
                 session.client.mkdir(&self.folder, &plain).await
@@ -100,11 +100,10 @@ impl ZooKeeperContender {
         Ok(in_order(&self.folder, self.sessions.within(end, session.children(&self.folder)).await?))
     }
 
-    /// Looks for a znode of ours whose creation was not answered.
+    /// Looks for our znode after its creation got no reply.
     ///
-    /// After a `sync`, a list shows all that this session has done: requests are served in order,
-    /// and what a server that we are no longer connected to has not passed on yet is refused by the
-    /// leader, because the session has moved.
+    /// After a `sync`, a listing shows every write of this session. Requests are served in order, and the
+    /// leader refuses one that a previous server forwards late, because the session has moved.
     async fn find(&self, session: &Session, end: Timestamp) -> Result<Option<Znode>, Error> {
         match self.sessions.within(end, session.client.sync(&self.folder)).await {
             Ok(()) | Err(Error::NoNode) => {}
@@ -114,10 +113,10 @@ impl ZooKeeperContender {
         Ok(znodes.into_iter().find(|znode| znode.owner == self.owner))
     }
 
-    /// Waits until the place, or the one before it, is gone.
+    /// Waits until our znode or its predecessor is gone.
     ///
-    /// Watches on children, which such znodes never have: they fire when the znode goes, and not at
-    /// each renewal.
+    /// It watches their children, although they have none: unlike a data watch, that fires on deletion but
+    /// not on each renewal.
     async fn change(&self, session: &Session, mine: &str, before: &str) -> Result<(), Stopped> {
         let end = || self.sessions.end(Duration::MAX);
         let (_, own) = self.sessions.within(end(), session.client.list_and_watch_children(mine)).await?;
@@ -146,8 +145,8 @@ impl ZooKeeperContender {
         }
     }
 
-    /// Waits for the turn. A list names all who wait: it is read once for each change that concerns
-    /// this place, and not at all for those who only come.
+    /// Waits until our znode is first. A listing contains every waiter, so it is read only when our znode or
+    /// its predecessor goes, and not when a waiter arrives.
     async fn next(&self, session: &Session) -> Result<(), Stopped> {
         let mine = self.path.get().ok_or(Error::NoNode)?;
         let mut seen = self.before.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -167,7 +166,7 @@ impl ZooKeeperContender {
         }
     }
 
-    /// The error for a queue whose first znode never expires.
+    /// Fails if the queue's first znode never expires.
     async fn reject_stray(&self, session: &Session, first: &Znode, end: Timestamp) -> Result<(), QueueError> {
         match self.sessions.within(end, session.client.check_stat(&first.path)).await {
             Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(self.stray(&first.path)),
@@ -181,8 +180,8 @@ impl ZooKeeperContender {
         self.sessions.unanimous(NodeError::NotALock(why))
     }
 
-    /// What an error says before there is a place that could be lost: at worst, that another
-    /// session is needed.
+    /// Classifies an error during `enter`. There is no entry to lose yet, so an ended session is an ordinary
+    /// failure.
     async fn not_entered(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
         match self.error(session, error.clone(), end).await {
             QueueError::Gone => self.sessions.failed(&error, &self.folder, end).await,
@@ -190,7 +189,7 @@ impl ZooKeeperContender {
         }
     }
 
-    /// What an error says about the place.
+    /// Decides whether an error means that the entry is gone, and records a failure in the session.
     async fn error(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
         match error {
             Error::SessionExpired | Error::ClientClosed | Error::SessionMoved => return QueueError::Gone,
@@ -204,7 +203,7 @@ impl ZooKeeperContender {
 
 impl Contender for ZooKeeperContender {
     const SERVICE: &'static str = "zookeeper";
-    /// The client pings for the session, and would for as long as the process lives.
+    /// The client library's pings keep the session alive for as long as the process runs.
     const LIVENESS: Liveness = Liveness::Session;
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
@@ -236,7 +235,7 @@ impl Contender for ZooKeeperContender {
         };
         let place = znodes.iter().position(|znode| znode.owner == self.owner).ok_or(QueueError::Gone)?;
         if place > 0 && mode == WaitMode::OnlyIfFree {
-            // Somebody was quicker.
+            // Another client entered the queue after our listing.
             self.leave().await?;
             return Ok(None);
         }
@@ -271,7 +270,7 @@ impl Contender for ZooKeeperContender {
         }
     }
 
-    /// A write: a server that is cut off from the others would go on answering reads.
+    /// Renews with a write, because a partitioned server would still answer reads.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
         let (session, end) = (self.session()?, self.sessions.end(limit));
         let path = self.path.get().ok_or(QueueError::Gone)?;
@@ -294,7 +293,7 @@ impl Contender for ZooKeeperContender {
                 },
                 Err(Error::NoNode) => return,
                 Err(_) if session.is_over() => return,
-                // Silence proves nothing.
+                // A failed read does not show that the znode is gone.
                 Err(_) => {
                     session.connected().await;
                     self.sessions.clock().sleep(self.sessions.node_timeout().min(LOOK_AGAIN) / 10).await;

@@ -1,16 +1,15 @@
-//! What an error of ZooKeeper or of its client means: whether waiting can help, or somebody has to
-//! change something first.
+//! Classifies the errors of ZooKeeper and its client as transient or permanent.
 
 use zookeeper_client::Error;
 
 use crate::lease::report::NodeError;
 
-/// `place` is the znode or the chroot that it was about.
+/// `path` is the znode or chroot that the request concerned.
 pub(super) fn node_error(error: &Error, place: &str) -> NodeError {
     let text = error.to_string();
     match error {
         Error::NoHosts => NodeError::Unreachable("no server could be reached".to_owned()),
-        // What was asked for may have been done.
+        // The request may have been executed.
         Error::Timeout
         | Error::ConnectionLoss
         | Error::SessionExpired
@@ -22,12 +21,12 @@ pub(super) fn node_error(error: &Error, place: &str) -> NodeError {
             "the server requires SASL authentication, which redfence does not support".to_owned(),
         ),
         Error::NoChildrenForEphemerals => NodeError::Damaged(format!("{text}: above {place}")),
-        // An old server, or no ZooKeeper at all.
+        // The server is too old, or is not ZooKeeper.
         Error::Unimplemented
         | Error::BadArguments(_)
         | Error::MarshallingError
         | Error::UnmarshalError { .. } => NodeError::Unsupported(text),
-        // Too busy, cut off from the others, or something that nobody has asked for.
+        // The server is overloaded or partitioned, or the error is unexpected.
         _ => NodeError::Other(text),
     }
 }

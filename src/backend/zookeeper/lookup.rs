@@ -21,7 +21,7 @@ const GRACE: Duration = Duration::from_millis(150);
 /// The members that a session can connect to.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// For each, its name or its addresses, separated by commas.
+    /// Each member's name, or its addresses separated by commas.
     pub(super) servers: Vec<String>,
     /// The longest lookup that the client library will repeat.
     pub(super) repeated_lookup: Duration,
@@ -60,7 +60,7 @@ impl Members {
         self.peers.iter().any(Peer::has_moved)
     }
 
-    /// The longest of the latest lookups. The peers keep it up to date.
+    /// The duration of the slowest member's latest lookup. The tasks in `peers` repeat the lookups.
     pub(super) fn lookup_time(&self) -> Duration {
         self.found.iter().map(Addresses::lookup_time).max().unwrap_or_default()
     }

@@ -1,13 +1,14 @@
-//! Locks on ZooKeeper: an ephemeral sequential znode for each acquisition, in order of their
-//! sequence numbers.
+//! Locks on ZooKeeper: an ephemeral sequential znode for each acquisition, in order of their sequence
+//! numbers.
+//!
+//! A znode expires with its session. One session per lock would not scale: a server accepts 60 connections
+//! from one address by default, and opening a session is a write. Acquisitions with similar TTLs therefore
+//! share one. A znode could then outlive its TTL while this process runs, so the driver deletes it. No
+//! session adopts another's znode: the name contains the owner value, and the znode counts only for the
+//! session that created it (field report B89).
 //!
 //! `connect` opens sessions, `pool` keeps them, and `sessions` picks one for a call. `contender` is one
-//! acquisition, `znodes` orders a queue, and `errors` classifies failures. The session is the lease: when it
-//! ends, its znodes go. Sessions are shared by all acquisitions with similar TTLs, since a server
-//! takes 60 connections from one address by default, and opening a session is a write of its own.
-//! So a lock's znode may outlive its TTL as long as this process lives; the queue removes it then.
-//! Nothing is ever found again by another session: a znode has its acquisition's owner value in its
-//! name, and counts only if the session that created it is the one that asks (field report B89).
+//! acquisition, `znodes` orders a queue, and `errors` classifies failures.
 
 mod connect;
 mod contender;
@@ -41,16 +42,15 @@ use crate::proto::{Drift, Owner, Ttl};
 
 const FORM: Form = Form { backend: "zookeeper", expected: "host[:port][,host[:port]..][/chroot]" };
 
-/// ZooKeeper's usual port.
 const PORT: u16 = 2181;
 
-/// The TTL of the session that looks, and holds nothing.
+/// Selects the session for calls that hold no lock, such as `inspect`.
 const LOOKING: Ttl = match Ttl::from_millis(10_000) {
     Some(ttl) => ttl,
     None => Ttl::MAX,
 };
 
-/// The lock on the servers of this configuration. Connects to nothing.
+/// Creates the ZooKeeper back end, without connecting.
 pub(super) fn queue(
     config: BackendConfig,
     clock: Arc<dyn Clock>,
@@ -65,7 +65,7 @@ pub(super) fn queue(
     Ok(Queue::new(zookeeper, Settings { drift, prefix, clock, entropy, capabilities, recorder, mutants }))
 }
 
-/// ZooKeeper, as its servers are given.
+/// One ZooKeeper ensemble.
 #[derive(Debug)]
 pub(crate) struct ZooKeeper {
     sessions: Arc<Sessions>,
@@ -86,9 +86,9 @@ impl ZooKeeper {
             fair: true,
             native_token: true,
             fixed_ttl: true,
-            // A session is renewed by who has its password.
+            // Renewing a session needs its password, which only the holder has.
             extend_by_owner: false,
-            // A third of it is not validity.
+            // Only two thirds of the TTL count as validity.
             min_ttl: drift.min_ttl() * 3 / 2 + Duration::from_millis(1),
         }
     }
@@ -100,7 +100,7 @@ impl ZooKeeper {
         listed.map_err(|error| node_error(&error, &self.sessions.absolute(path)))
     }
 
-    /// The same for the znodes of a queue, in order.
+    /// The znodes of a queue in order, and the session for the rest of the call.
     async fn znodes(&self, queue: &str) -> Result<(Arc<Session>, Vec<Znode>), NodeError> {
         let folder = folder(queue);
         let (session, names) = self.children(&folder).await?;
@@ -144,7 +144,7 @@ impl Service for ZooKeeper {
                     let path = self.sessions.absolute(&znode.path);
                     return Ok(names::holder(&path, &data, stat.ephemeral_owner != 0, stat.czxid));
                 }
-                // It has just gone: the next is first.
+                // The znode was deleted after the listing, so the next one is the holder.
                 Err(Error::NoNode) => {}
                 Err(error) => return Err(node_error(&error, &self.sessions.absolute(&znode.path))),
             }
@@ -181,11 +181,11 @@ fn first(trouble: QueueError) -> NodeError {
     }
 }
 
-/// Servers and chroot of a connect string.
+/// Splits a connection string into the servers and the chroot.
 fn read(connect: &str) -> Result<(Vec<String>, String), ConfigError> {
     let connect = connect.trim();
-    // The client library could, but brings a second cryptography with it, and keeps to itself why a
-    // handshake has failed.
+    // The client library's TLS would add a second cryptography library, and does not report why a handshake
+    // failed.
     let asks_for_tls = |server: &str| ["tls://", "ssl://"].iter().any(|scheme| server.contains(scheme));
     if let Some(place) = connect.split(',').position(asks_for_tls) {
         let reason = "TLS to ZooKeeper is not supported: use a network that you trust, or a tunnel";

@@ -14,19 +14,21 @@ use zookeeper_client::Error;
 
 use super::session::Session;
 
-/// Sessions that a pool keeps although nobody uses them: each is a connection that pings.
+/// With this many sessions, a pool closes the unused ones before it opens another. Each is a connection that
+/// pings.
 const IDLE: usize = 4;
 
-/// Runtimes that get a pool of their own. A server accepts 60 connections from one address by default.
+/// The number of runtimes that get their own pool. A server accepts 60 connections from one address by
+/// default.
 const RUNTIMES: usize = 16;
 
 /// An attempt to open a session.
 pub(super) type Attempt = BoxFuture<'static, Result<Arc<Session>, Error>>;
 
-/// A session, or one that is being opened for all who want it.
+/// A session that is open or being opened, shared by all callers.
 type Opening = Shared<Attempt>;
 
-/// The pools by runtime. Runtimes beyond [`RUNTIMES`] share the one under `None`.
+/// The pools by runtime. Runtimes beyond [`MAX_RUNTIMES`] share the one under `None`.
 #[derive(Debug, Default)]
 pub(super) struct Pools(HashMap<Option<Id>, Pool>);
 
@@ -42,7 +44,7 @@ impl Pools {
 
 #[derive(Debug)]
 pub(super) struct Pool {
-    /// By the timeout that was requested.
+    /// The sessions, by their requested timeout.
     by_class: HashMap<Duration, Opening>,
     /// Replacements that are being opened. Each is cancelled when no caller waits for it.
     spares: HashMap<Duration, WeakShared<Attempt>>,
@@ -75,7 +77,7 @@ impl Pool {
             return opening.clone();
         }
         if self.by_class.len() >= IDLE {
-            // What is in use has an owner besides the map.
+            // A session that is in use has references outside the map.
             self.by_class
                 .retain(|_, opening| opened(opening).is_none_or(|session| Arc::strong_count(session) > 1));
         }

@@ -21,7 +21,7 @@ pub(super) struct Session {
     pub(super) members: Members,
     /// Counts the replies to reads, which tells a busy connection from a dead one.
     replies: AtomicUsize,
-    /// A request has failed since the last of those replies.
+    /// A request has failed since the last reply to a read.
     has_failed: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ impl Session {
         self.has_failed.load(Relaxed) || self.client.state() != SessionState::SyncConnected
     }
 
-    /// It has ended, for all that this process can know.
+    /// Whether the client library has seen the session end.
     pub(super) fn is_over(&self) -> bool {
         self.client.state().is_terminated()
     }

@@ -78,12 +78,12 @@ impl Sessions {
         self.clock.as_ref()
     }
 
-    /// When something that begins now has to be over: after the node timeout, or sooner.
+    /// The deadline of a request that starts now: after `limit`, but at most the node timeout.
     pub(super) fn end(&self, limit: Duration) -> Timestamp {
         self.clock.now() + limit.min(self.node_timeout)
     }
 
-    /// If the servers have names, waits until a session is open.
+    /// If any server is given by host name, waits until a session is open.
     pub(super) async fn connect(&self, ttl: Ttl, limit: Duration) -> Result<(), Report> {
         if self.servers.iter().all(|server| server.parse::<std::net::SocketAddr>().is_ok()) {
             return Ok(());
@@ -112,7 +112,7 @@ impl Sessions {
         self.network.setup.timeout(self.node_timeout + MAX_LOOKUP, work).await.unwrap_or(Err(Error::Timeout))
     }
 
-    /// A session that is open, as far as one can know.
+    /// Returns a session for this TTL that is not known to have ended.
     pub(super) async fn get(&self, ttl: Ttl, end: Timestamp) -> Result<Arc<Session>, QueueError> {
         let class = timeouts::class(ttl.as_duration());
         let opening = self.pools().current().session(class, || self.attempt(class));
@@ -179,8 +179,8 @@ impl Sessions {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request, until nearly this moment: the rest is for finding out who was silent. One that is
-    /// given up on may still be done.
+    /// Awaits a request for four fifths of the time until `deadline`, which leaves time to probe the servers.
+    /// A request that times out may still be executed.
     pub(super) async fn within<T>(
         &self,
         end: Timestamp,
@@ -205,9 +205,8 @@ impl Sessions {
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 
-    /// What an error about `place` says of the servers. The client does not tell which server it was
-    /// at: what the service has said, it has said as one, and if nobody spoke each server is asked
-    /// for itself.
+    /// Builds the report for an error about `path`. The client library does not say which server it used, so
+    /// an error reply is attributed to the whole ensemble. Without a reply, each server is probed.
     pub(super) async fn failed(&self, error: &Error, place: &str, end: Timestamp) -> QueueError {
         QueueError::Failed(self.report(error, place, end).await)
     }
@@ -230,7 +229,7 @@ impl Sessions {
             })
         });
         let said = join_all(heard).await;
-        // Whose question was cut short by the end of the caller's time cannot be called mute.
+        // A probe that the caller's deadline cut short does not show that the server has failed.
         let mute = match limit < self.node_timeout / 10 {
             true => NodeAnswer::Silent,
             false => NodeAnswer::Failed(NodeError::NoAnswer(

@@ -17,8 +17,8 @@ pub(super) fn in_order(folder: &str, names: Vec<String>) -> Vec<Znode> {
             Some(Znode { path: format!("{folder}/{name}"), owner: owner.to_owned(), sequence })
         })
         .collect();
-    // Sequence numbers overflow into negative ones. Those in one queue are near each other, so the
-    // distance tells.
+    // Sequence numbers wrap to negative values. Those in one queue are close together, so sort by wrapping
+    // distance.
     if let Some(anchor) = znodes.first().map(|znode| znode.sequence) {
         znodes.sort_unstable_by_key(|znode| znode.sequence.wrapping_sub(anchor));
     }
@@ -52,7 +52,7 @@ mod tests {
         let owners = |names: Vec<String>| {
             in_order("/f", names).into_iter().map(|znode| znode.owner).collect::<Vec<_>>().concat()
         };
-        // Whichever comes first in the list: it is not sorted.
+        // The server lists children in any order.
         assert_eq!(owners(vec!["a-0000000007".to_owned(), "b-0000000003".to_owned()]), "ba");
         for turn in 0..names.len() {
             let mut list: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();

@@ -1,4 +1,4 @@
-//! The connection itself: greeting, password, end.
+//! Connection commands: `HELLO`, `AUTH`, `PING` and `QUIT`.
 
 use super::Call;
 use crate::node::reply::{Fault, Reply, Resp};
@@ -6,7 +6,7 @@ use crate::node::state::REDIS_VERSION;
 
 const WRONG_PASSWORD: Fault = Fault::new("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// Whether this user and password open the node.
+/// Authenticates the connection if the user and password are correct.
 fn check_password(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Fault> {
     let right = match &call.state.identity.password {
         // Without a password, the default user may give any.

@@ -1,4 +1,4 @@
-//! Hashes.
+//! Hash commands.
 
 use bytes::Bytes;
 

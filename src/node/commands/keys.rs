@@ -1,4 +1,4 @@
-//! Keys as such: whether they exist, how long they live.
+//! Commands for keys of any type: existence, expiry, listing and deletion.
 
 use bytes::Bytes;
 
@@ -33,7 +33,8 @@ pub(super) fn pexpireat(call: &mut Call<'_>) -> Result<Reply, Fault> {
     expire(call, 0)
 }
 
-/// The key ends so many milliseconds after `from`. A key whose end has passed is removed.
+/// Sets the key's expiry to the command's argument, in milliseconds after `from`. A time in the past deletes
+/// the key.
 fn expire(call: &mut Call<'_>, from: u64) -> Result<Reply, Fault> {
     if let Some(option) = call.args.get(3) {
         return Err(format!("ERR Unsupported option {}", String::from_utf8_lossy(option)).into());
@@ -54,7 +55,7 @@ pub(super) fn keys(call: &mut Call<'_>) -> Result<Reply, Fault> {
     Ok(Reply::Array(Reply::bulks(found)))
 }
 
-/// Everything in one step: how many keys a step looks at is the server's own business.
+/// Returns all matches in one page, which is valid because `COUNT` is only a hint.
 pub(super) fn scan(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let cursor: Option<u64> = std::str::from_utf8(&call.args[1]).ok().and_then(|cursor| cursor.parse().ok());
     cursor.ok_or(Fault::new("ERR invalid cursor"))?;

@@ -1,4 +1,4 @@
-//! The commands, and the way of a request to its command.
+//! The Redis commands that the node implements. `table` lists them.
 
 mod connection;
 mod hashes;
@@ -22,15 +22,15 @@ use super::session::Session;
 use super::state::State;
 use table::{Need, TABLE};
 
-/// What may be done with a command, as bits.
+/// Bit flags that say where a command may run.
 pub(crate) mod flag {
-    /// Not from a script.
+    /// Not allowed in a script.
     pub(crate) const NO_SCRIPT: u8 = 1;
-    /// Before a password was given.
+    /// Allowed before authentication.
     pub(crate) const NO_AUTH: u8 = 2;
-    /// While a RESP2 connection is subscribed.
+    /// Allowed while a RESP2 connection is subscribed.
     pub(crate) const SUBSCRIBED: u8 = 4;
-    /// At once, even after MULTI.
+    /// Executed immediately, even after MULTI.
     pub(crate) const AT_ONCE: u8 = 8;
 }
 
@@ -40,13 +40,13 @@ type Run = fn(&mut Call<'_>) -> Result<Reply, Fault>;
 #[derive(Debug)]
 pub(crate) struct Command {
     name: &'static str,
-    /// How many words, the name included; at least that many if negative.
+    /// The number of words, including the name. `-n` means at least `n`.
     arity: i64,
     flags: u8,
     run: Run,
     #[cfg_attr(not(test), expect(dead_code, reason = "for readers: `commands.md` shows it"))]
     needed_by: &'static [Need],
-    /// What those who need it do with it.
+    /// What the command is used for.
     #[cfg_attr(not(test), expect(dead_code, reason = "for readers: `commands.md` shows it"))]
     purpose: &'static str,
 }
@@ -71,7 +71,7 @@ impl Command {
 pub(crate) struct Call<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) session: &'a mut Session,
-    /// The name first.
+    /// The command's name, then its arguments.
     pub(crate) args: &'a [Bytes],
 }
 
@@ -84,7 +84,7 @@ impl<'a> Call<'a> {
         self.state.space.now()
     }
 
-    /// An argument as an integer, written as Redis wants integers written.
+    /// Parses the argument at this index with [`integer`].
     fn integer(&self, at: usize) -> Result<i64, Fault> {
         self.args.get(at).and_then(|arg| integer(arg)).ok_or(Fault::NOT_AN_INTEGER)
     }
@@ -95,7 +95,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// An integer without sign or zeros that it does not need.
+/// Parses an integer as strictly as Redis: no plus sign and no leading zeros.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)
@@ -108,12 +108,11 @@ fn lower(word: &[u8]) -> String {
 static BY_NAME: LazyLock<HashMap<&'static str, &'static Command>> =
     LazyLock::new(|| TABLE.iter().map(|command| (command.name, command)).collect());
 
-/// The command of this name that is no subcommand.
+/// Looks up a command that has no subcommands.
 fn simple(name: &str) -> Option<&'static Command> {
     BY_NAME.get(name).copied().filter(|command| !command.name.contains('|'))
 }
 
-/// Whether the second word of a request says what to do.
 fn is_family(name: &str) -> bool {
     TABLE.iter().any(|command| command.name.split_once('|').is_some_and(|(family, _)| family == name))
 }
@@ -161,7 +160,7 @@ fn admit(session: &Session, command: &Command) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Does one request of a connection.
+/// Executes one request of a connection, or queues it after MULTI.
 pub(crate) fn dispatch(state: &mut State, session: &mut Session, args: &[Bytes]) -> Reply {
     let found = find(args).and_then(|command| admit(session, command).map(|()| command));
     let command = match found {
@@ -182,7 +181,7 @@ pub(crate) fn dispatch(state: &mut State, session: &mut Session, args: &[Bytes])
     (command.run)(&mut Call { state, session, args }).into()
 }
 
-/// Does one request of a script. Errors are worded as Redis words them there.
+/// Executes one request of a script. Errors have the wording that Redis uses in scripts.
 pub(crate) fn dispatch_from_script(
     state: &mut State,
     session: &mut Session,

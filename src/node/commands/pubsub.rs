@@ -10,7 +10,7 @@ pub(super) fn publish(call: &mut Call<'_>) -> Result<Reply, Fault> {
     Ok(Reply::count(call.state.bus.publish(&copy(1), &copy(2))))
 }
 
-/// What a change of subscriptions answers: the change, and how many there are now.
+/// The reply to a change of subscriptions, with the connection's new number of channels.
 fn confirmation(call: &Call<'_>, kind: &str, channel: Option<&Bytes>) -> Reply {
     let count = Reply::count(call.session.channels.len());
     Reply::Push(vec![Reply::bulk(kind), Reply::bulk_or_null(channel), count])

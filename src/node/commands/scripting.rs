@@ -1,4 +1,4 @@
-//! Scripts.
+//! Script commands: `EVAL`, `EVALSHA` and `SCRIPT`.
 
 use bytes::Bytes;
 

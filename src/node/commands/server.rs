@@ -1,4 +1,4 @@
-//! The node about itself.
+//! Server commands: `INFO` and `TIME`.
 
 use super::Call;
 use crate::node::reply::{Fault, Reply};
@@ -22,7 +22,7 @@ fn persistence(state: &State) -> Vec<(&'static str, String)> {
     vec![("loading", "0".to_owned()), ("aof_enabled", u8::from(state.identity.durable).to_string())]
 }
 
-/// The node has no replicas. Its scripts recognise a restart by this and by the run id.
+/// The node has no replicas. The lock's scripts detect a restart by the replication ID and the run ID.
 fn replication(state: &State) -> Vec<(&'static str, String)> {
     vec![
         ("role", "master".to_owned()),
@@ -50,7 +50,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Result<Reply, Fault> {
     Ok(Reply::Verbatim(text))
 }
 
-/// Seconds and microseconds, by the clock that ends keys.
+/// Returns seconds and microseconds, from the clock by which keys expire.
 pub(super) fn time(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let now = call.now();
     let (seconds, micros) = (now / 1_000, now % 1_000 * 1_000);

@@ -1,4 +1,4 @@
-//! Strings: the keys of locks, and the counters of their tokens.
+//! String commands.
 
 use super::Call;
 use crate::node::reply::{Fault, Reply};
@@ -42,7 +42,7 @@ impl SetOptions {
             }
             at += 1;
         }
-        // What the words say is judged before what the numbers say.
+        // As in Redis, a syntax error takes precedence over an invalid number.
         if let Some((word, at)) = life {
             let unit = if word == "ex" { 1000 } else { 1 };
             let from = if word == "pxat" { 0 } else { call.now() };
@@ -52,7 +52,7 @@ impl SetOptions {
     }
 }
 
-/// Milliseconds since the epoch at which a life of `amount` units of `unit` milliseconds ends.
+/// The time `amount` units of `unit` milliseconds after `from`, in milliseconds since the Unix epoch.
 fn end_of_life(amount: i64, unit: i64, from: u64) -> Result<u64, Fault> {
     let invalid = Fault::new("ERR invalid expire time in 'set' command");
     let millis = amount.checked_mul(unit).filter(|&millis| millis > 0);

@@ -1,4 +1,4 @@
-//! Every command that the node knows, who needs it, and what for. What nobody needs is not here.
+//! Every command that the node implements, with its users and its purpose.
 
 use super::flag::{AT_ONCE, NO_AUTH, NO_SCRIPT, SUBSCRIBED};
 use super::{
@@ -7,7 +7,7 @@ use super::{
 
 use Need::{Clients, Lock, Log, Scripts, Store, Tests};
 
-/// Who needs a command.
+/// A component that needs a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
     /// `backend::redlock`, which sends it.
@@ -18,9 +18,9 @@ pub(crate) enum Need {
     Store,
     /// Other Redlock clients (redlock-py, node-redlock) and the Redis clients that carry them.
     Clients,
-    /// The append-only file, which a node redoes when it starts.
+    /// The append-only file, which a node replays when it starts.
     Log,
-    /// Tests and people, who look at what a node holds or make it empty.
+    /// Tests and operators, to inspect or clear a node.
     Tests,
 }
 
@@ -34,8 +34,7 @@ const fn row(
     Command { name, arity, flags: 0, run, needed_by, purpose }
 }
 
-/// A subcommand is a row of its own: its name follows that of its family behind a bar, as in the
-/// errors of Redis.
+/// A subcommand has its own row, named `command|subcommand` as in the errors of Redis.
 pub(super) const TABLE: &[Command] = &[
     row("get", 2, strings::get, &[Lock, Scripts, Clients], "read the owner of a lock"),
     row("mget", -2, strings::mget, &[Scripts], "read the owners of a batch of locks"),
@@ -105,7 +104,7 @@ mod tests {
     use crate::proto::lua::Script;
     use crate::proto::waitlist::scripts::{SHOW, WAIT};
 
-    /// The scripts of the store. Text only: this room imports no other.
+    /// The store's scripts, included as text because `node` must not import `memory`.
     const STORE: [&str; 9] = [
         include_str!("../../memory/redis/scripts/commit.lua"),
         include_str!("../../memory/redis/scripts/fence.lua"),

@@ -1,4 +1,4 @@
-//! Several commands done together: MULTI and EXEC.
+//! Transaction commands: `MULTI` and `EXEC`.
 
 use super::Call;
 use crate::node::reply::{Fault, Reply};

@@ -40,7 +40,7 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
     };
     let mut reply = vec![Reply::bulk(epoch.to_string())];
     for (index, member) in (1..).zip(&members) {
-        // An error has changed nothing.
+        // A member that fails has changed nothing, so it can be declined.
         let answer = execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
         let usual = match batch::usual(member.operation, epoch) {
             Some(message::Reply::Mine(stand)) => Reply::bulk(format!("{} {epoch}", stand.number)),

@@ -11,7 +11,8 @@ use crate::proto::node::Store;
 use crate::proto::operation::Operation;
 use crate::proto::validity::Ttl;
 
-/// Runs the script, unless the call is unusual or a conversion is under way.
+/// Runs the join script. Returns `None`, which leaves it to Lua, for unusual arguments or while an older node
+/// record is being converted.
 pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<Result<Reply, Fault>> {
     let tells_history = matches!(step, [name] if name == "history");
     let step = if step.is_empty() || tells_history { None } else { Some(parse(step)?) };
@@ -73,7 +74,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     Some(Ok(Reply::Array(reply)))
 }
 
-/// A step as this library writes it, and the seating and lineage that it records.
+/// Parses the arguments of a join step. Returns its request, and the seats and lineage to record.
 fn parse(step: &[Bytes]) -> Option<(Request, &[Bytes])> {
     let number = |text: &Bytes| whole(text).filter(|number| *number <= MAX_NUMBER);
     let (name, rest) = step.split_first()?;

@@ -1,10 +1,9 @@
-//! The lock's frequent scripts, executed by the reference of one node instead of by Lua.
+//! The lock's frequent scripts, executed by the node specification instead of by Lua.
 //!
-//! A client that sends the text or the digest of one of them gets [`perform`](crate::proto::node::perform)
-//! on this node's keys, which is the code that the model checks. A call that the reference cannot express
-//! (an owner that is no 128-bit number, a TTL of zero, a missing argument) and a node record in any other
-//! format are left to the Lua text, so that the answer is that of Redis in every case. So are the other
-//! scripts, and those of older releases.
+//! A call of one of them, by text or by digest, runs [`perform`](crate::proto::node::perform) on this node's
+//! keys, which is the code that the model checks. The specification cannot express every call (an owner that
+//! is no 128-bit number, a TTL of zero, a missing argument) or a node record in another format. Those run as
+//! Lua, so that the reply always equals that of Redis. So do the other scripts, and those of older releases.
 
 mod batch;
 mod join;
@@ -29,7 +28,7 @@ use crate::proto::waitlist;
 use crate::proto::waitlist::scripts::{UNORDERED, WAIT};
 use resource::{Resource, whole};
 
-/// `None` leaves the call to Lua, and has changed nothing.
+/// A script's reply. `None` means that nothing has changed, and that the call must run as Lua.
 type Outcome = Option<Result<Reply, Fault>>;
 
 #[derive(Clone, Copy)]
@@ -44,7 +43,7 @@ static BY_DIGEST: LazyLock<HashMap<String, Known>> = LazyLock::new(|| {
     all.into_iter().chain([(WAIT, Known::Wait)]).map(digest).collect()
 });
 
-/// Runs a script if it is one of ours and the reference can express the call.
+/// Runs a script if it is one of the lock's and the specification can express the call.
 pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     let script = match (*BY_DIGEST.get(digest)?, keys) {
         (Known::Lock(script), _) => script,
@@ -91,7 +90,7 @@ fn single(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> 
             };
             let ending = [Ending::Released, Ending::Broken].into_iter().find(|one| ending == one.as_str())?;
             let (owner, tombstone) = (owner(who)?, Tombstone { ending, ttl: ttl(life)?, unless });
-            // A tombstone of another type is an error.
+            // If the tombstone's key has another type, Lua produces the error.
             state.space.string(&resource::tombstone(owner)).ok()?;
             release(state, lock, record, Operation::End { owner, tombstone }, [channel, notice])
         }
@@ -137,7 +136,7 @@ fn acquire(
     Some(outcome)
 }
 
-/// A release, which is published and calls the first waiter if it deletes the key.
+/// Runs a release. If it deletes the key, it publishes that and notifies the first waiter.
 fn release(
     state: &mut State,
     lock: &Bytes,

@@ -1,4 +1,4 @@
-//! One lock, the node record and the other entries in this node's keyspace, as the reference's store.
+//! Implements the specification's storage traits on this node's keyspace, for one lock.
 
 use bytes::Bytes;
 
@@ -12,14 +12,14 @@ use crate::proto::operation::{Ending, Operation};
 use crate::proto::scripts::RESERVED;
 use crate::proto::validity::Ttl;
 
-/// What the node record says of restarts.
+/// The values of the node record's field `restarts`.
 pub(super) const TRUSTED: &[u8] = b"trusted";
 pub(super) const CHECKED: &[u8] = b"checked";
 
 /// The value of the field `longest`, which stops the clients of older releases.
 const STOP: &[u8] = b"node record 3: upgrade this client";
 
-/// A number as this library writes it.
+/// Parses an unsigned integer without a sign or leading zeros.
 pub(super) fn whole(text: &[u8]) -> Option<u64> {
     let number: u64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)
@@ -30,20 +30,20 @@ pub(super) fn tombstone(owner: Owner) -> Vec<u8> {
     format!("{TOMBSTONE_PREFIX}{owner}").into_bytes()
 }
 
-/// What one operation touches.
+/// The keys that one operation reads and writes.
 pub(super) struct Resource<'a> {
     space: &'a mut Keyspace,
     pub(super) incarnation: String,
     lock: &'a [u8],
     /// `None` for a script that reads no node record. Such a script adds nothing to the index.
     record: Option<&'a Bytes>,
-    /// The field of the node record that holds the resource's number.
+    /// The field of the node record that holds the lock's counter.
     slot: &'a [u8],
     pub(super) has_released: bool,
 }
 
 impl<'a> Resource<'a> {
-    /// `None` if the keys overlap, or hold what only the Lua text can judge.
+    /// `None` if the keys overlap, or hold data that only the Lua script can handle.
     pub(super) fn new(
         state: &'a mut State,
         lock: &'a [u8],
@@ -65,7 +65,7 @@ impl<'a> Resource<'a> {
         })
     }
 
-    /// The remaining life of the lock key, as `PTTL` reports it.
+    /// The remaining TTL of the lock key, as `PTTL` reports it.
     pub(super) fn left(&self) -> i64 {
         self.space.left(self.lock)
     }
@@ -80,7 +80,7 @@ impl<'a> Resource<'a> {
 
     pub(super) fn put(&mut self, name: &[u8], data: &[u8]) {
         if let Some(record) = self.record.filter(|_| self.field(name).is_none_or(|old| old != data)) {
-            // The reference has read the record first, so its type is right.
+            // The specification has already read the record, so the key is a hash.
             let _ = self.space.put_field(record, name, data);
         }
     }
@@ -97,7 +97,7 @@ impl<'a> Resource<'a> {
         self.field(name).and_then(|text| whole(text)).filter(|number| *number <= MAX_NUMBER)
     }
 
-    /// Only the Lua text maintains the owners of a conflict value.
+    /// Whether the lock holds the conflict value. Only the Lua scripts maintain its list of owners.
     fn has_conflict(&self) -> bool {
         self.space.contains(CONFLICTS.as_bytes()) && self.is_held_by(Owner::CONFLICT)
     }
@@ -118,7 +118,7 @@ impl<'a> Resource<'a> {
                     && (has(b"restarts", TRUSTED) || has(b"restarts", CHECKED))
             }
         };
-        // A mutant that votes before it has joined keeps a part of the fields.
+        // A mutant that votes before it has joined leaves an incomplete record.
         let complete =
             (complete && self.field(b"incarnation").is_some()) || self.space.mutants.name().is_some();
         has(b"version", b"3") && has(b"longest", STOP) && numbers.iter().all(is_number) && complete

@@ -1,4 +1,4 @@
-//! Which calls the reference takes. `tests/conformance` compares its answers with those of Redis.
+//! Tests which calls the specification handles. `tests/conformance` compares its replies with those of Redis.
 
 use super::*;
 use crate::node::state::{Identity, Names};

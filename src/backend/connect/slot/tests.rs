@@ -9,7 +9,7 @@ use crate::lease::clock::RuntimeClock;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Each attempt takes the next of these seconds, and its connection is its index.
+/// Attempt `n` takes `seconds[n]`, and yields `n` as its connection.
 struct Script {
     seconds: &'static [u32],
     step: Option<Step>,

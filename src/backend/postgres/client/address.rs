@@ -44,7 +44,7 @@ const LIMITED: [(&str, &[&str]); 10] = [
     ("sslcrldir", &[]),
 ];
 
-/// A connection string that was read.
+/// A parsed connection string.
 pub(super) struct Address {
     /// One configuration per host. Never empty.
     pub(super) hosts: Vec<Config>,
@@ -58,7 +58,7 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// The error shows no password.
+    /// Parses a connection string. The error shows no password.
     pub(super) fn read(text: &str, tls: &Tls, variables: Variables<'_>) -> Result<Self, String> {
         let settings = Settings::read(text, variables)?;
         let all = &settings.all;
@@ -102,7 +102,7 @@ fn refuse_unsupported(all: &Parameters) -> Result<(), String> {
     Ok(())
 }
 
-/// What all hosts share.
+/// The part of the configuration that all hosts share.
 fn common(all: &Parameters) -> Result<Config, String> {
     let (mut pairs, mut config) = (String::new(), Config::new());
     for (name, theirs) in PASSED {

@@ -22,7 +22,7 @@ pub(crate) async fn checkout(
         if let Some(suspicion) = suspicion.filter(|_| is_idle)
             && !matches!(timeout(suspicion, session.client.check_connection()).await, Ok(Ok(())))
         {
-            // The other idle connections are no younger.
+            // The pool is LIFO, so its other idle connections have been unused for at least as long.
             drop(Object::take(session));
             pool.retain(|_, _| false);
             continue;

@@ -16,7 +16,7 @@ pub(super) const ADVICE: &str = "name the server's certificate or its CA in sslr
 
 /// The TLS of a connection string's TCP connections.
 pub(super) struct Encryption {
-    /// `None`: in plain text.
+    /// The TLS settings of the first attempt; `None` for plain text.
     pub(super) first: Option<(Client, Verify)>,
     /// Whether `first` applies always, never, or if the server offers TLS.
     pub(super) mode: SslMode,
@@ -53,7 +53,8 @@ impl Encryption {
             "no-verify" => Verify::Nothing,
             "allow" | "prefer" | "require" if is_asked || !is_local => Verify::Host,
             "require" if !*is_pinned || written.has("sslmode") || all.has("sslrootcert") => Verify::Host,
-            // 0.3.0 ignored the variable and reached this local server, whatever its certificate.
+            // Release 0.3.0 ignored `PGSSLMODE` and reached this local server, whatever its certificate.
+            // Verifying would break such URLs.
             "require" => Verify::Nothing,
             "allow" | "prefer" if all.get("channel_binding") == Some("require") => Verify::Nothing,
             "allow" | "prefer" => {
@@ -136,7 +137,7 @@ fn files(parameters: &Parameters, mut tls: Tls) -> Tls {
     tls
 }
 
-/// `named`, completed from the variables and `~/.postgresql`.
+/// Completes `named` from the environment variables and `~/.postgresql`.
 fn ambient(settings: &Settings, named: &Tls) -> Tls {
     let file = |parameter, default: &str| {
         let default =

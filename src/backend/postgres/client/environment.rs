@@ -16,11 +16,11 @@ pub(super) fn variable(name: &str) -> Option<String> {
 
 /// A connection string with its defaults.
 pub(super) struct Settings {
-    /// What the string and its service say.
+    /// The parameters in the connection string and its service file.
     pub(super) written: Parameters,
-    /// `written`, and the variables that apply.
+    /// `explicit`, and the environment variables that apply.
     pub(super) all: Parameters,
-    /// Whether it is a URL that names a host.
+    /// Whether the connection string is a URL that names a host.
     pub(super) is_pinned: bool,
     /// `PGUSER`, if it applies only after the server has refused the operating system's user.
     pub(super) other_user: Option<String>,
@@ -49,7 +49,7 @@ impl Settings {
                 ("password" | "passfile" | "application_name" | "sslrootcert" | "sslcert" | "sslkey", _)
                 | ("sslmode", "disable" | "require" | "verify-ca" | "verify-full") => all.set(name, value)?,
                 ("connect_timeout", seconds) if seconds.parse::<i64>().is_ok() => all.set(name, value)?,
-                // Without a database in the URL, the user would select one.
+                // Without a database in the URL, the user name would also select the database.
                 ("user", _) if written.has("dbname") => other_user = Some(value),
                 ("port", "5432") | ("sslmode", "prefer") | ("gssencmode", "disable" | "prefer") => {}
                 _ => tracing::warn!(

@@ -18,7 +18,7 @@ pub(crate) struct ConnectError {
 }
 
 impl ConnectError {
-    /// A failure that may pass.
+    /// A failure that a retry may fix.
     pub(crate) fn transient(source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { verdict: Verdict::Later, source: source.into() }
     }
@@ -48,7 +48,7 @@ impl From<Error> for ConnectError {
             };
             return Self { verdict, source: text.into() };
         }
-        // PgBouncer's words.
+        // This message comes from PgBouncer.
         if text.contains("unsupported startup parameter") {
             return Self::lasting(format!(
                 "the pooler refuses options ({text}); remove them, and select a store with schema=NAME"
@@ -58,7 +58,7 @@ impl From<Error> for ConnectError {
     }
 }
 
-/// `None` if the error does not say what became of the request.
+/// Returns `None` if the outcome of the request is unknown.
 pub(crate) fn classify(error: &Error) -> Option<Verdict> {
     match error.code().map(SqlState::code) {
         // PgBouncer has one code for all its errors.
@@ -76,29 +76,29 @@ pub(crate) fn is_rollback(error: &Error) -> bool {
     })
 }
 
-/// Each request is one transaction, so after an error answer it was undone; `None` where the server
-/// does not know that itself.
+/// Each request is one transaction, so an error means that it was rolled back. Returns `None` if the server
+/// itself does not know the outcome.
 fn said_by_server(code: &str) -> Option<Verdict> {
     Some(match code {
         // "Statement completion unknown", "transaction resolution unknown".
         "40003" | "08007" => return None,
         "42501" => Verdict::Denied,
-        // Exceptions in classes that pass: a constraint at the end of the transaction, settings that
-        // cannot be changed, a value of an enum that is not committed, a database that was dropped.
+        // Permanent errors in otherwise transient classes: a deferred constraint, a setting that cannot be
+        // changed, an uncommitted enum value, and a dropped database.
         "40002" | "55P02" | "55P04" | "57P04" => Verdict::Never,
-        // An error of the disk; a standby, as during a failover.
+        // An I/O error, a read-only server (as during a failover), and an idle transaction's timeout.
         "58030" | "25006" | "25P03" => Verdict::Later,
         _ => match code.get(..2) {
             Some("28") => Verdict::Denied,
-            // The connection; serialisation failures and deadlocks; no resources; locks; an operator,
-            // as with a shutdown or a timeout.
+            // Connection errors, serialization failures and deadlocks, insufficient resources, unavailable
+            // locks, and operator intervention such as a shutdown or a timeout.
             Some("08" | "40" | "53" | "55" | "57") => Verdict::Later,
             _ => Verdict::Never,
         },
     })
 }
 
-/// The client names the kinds of its errors in their texts only.
+/// The client library exposes the kind of an error only in its message.
 fn said_by_client(error: &Error) -> Option<Verdict> {
     match error.to_string().as_str() {
         // None of the URL's hosts is a primary at the moment.

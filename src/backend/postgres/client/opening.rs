@@ -27,7 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) struct Opening {
     network: Arc<Network>,
-    /// The second is for the background thread, which must not wait for a runtime that is blocked.
+    /// Held during an attempt. The second mutex is for the background thread, which must not wait for a
+    /// runtime that is blocked.
     turns: [tokio::sync::Mutex<()>; 2],
     history: Mutex<History>,
 }
@@ -88,7 +89,7 @@ impl Opening {
 }
 
 impl Turn<'_> {
-    /// The caller bounds the wait. `server` is for the log.
+    /// Connects, and records the outcome. The caller bounds the wait. `server` is for the log.
     pub(super) async fn open<T, F>(self, server: &str, dial: impl Fn() -> F) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,

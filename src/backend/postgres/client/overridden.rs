@@ -58,7 +58,7 @@ impl Overridden {
         };
         let kept = Hosts::new(self.kept.clone());
         let problem = format!("the URL leads to {host}, but psql would use {}", kept.addresses());
-        // A socket is no standby. It may belong to a proxy that is still starting.
+        // A Unix socket does not lead to a failed standby, but may belong to a proxy that is still starting.
         let must_answer = self.kept.iter().all(is_socket);
         let patience = if must_answer { Duration::MAX } else { PATIENCE };
         match tokio::time::timeout(patience, kept.connect(&dial)).await {

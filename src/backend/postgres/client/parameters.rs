@@ -95,7 +95,7 @@ impl Parameters {
         self.get(name).map(|list| list.split(',').collect()).unwrap_or_default()
     }
 
-    /// An empty value counts, so it hides a default.
+    /// Whether the parameter is set. An empty value counts, so it hides a default.
     pub(super) fn has(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
@@ -104,7 +104,7 @@ impl Parameters {
         self.values.is_empty()
     }
 
-    /// Adds those of `defaults` that are missing.
+    /// Takes the missing parameters from `defaults`.
     pub(super) fn fill(&mut self, defaults: Self) {
         for (name, value) in defaults.values {
             self.values.entry(name).or_insert(value);
@@ -225,7 +225,7 @@ impl Parameters {
         Ok(())
     }
 
-    /// What follows a password may be the rest of it.
+    /// Like `set`, but an error does not quote a name that follows a password, since it may be a part of it.
     fn set_after(&mut self, follows_password: bool, name: &str, value: Vec<u8>) -> Result<(), String> {
         self.set(name, value).map_err(|problem| match follows_password {
             true => {

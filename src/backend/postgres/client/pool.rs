@@ -35,8 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection to a standby is reused only briefly, since the address may move to the primary.
 const STANDBY_LIFETIME: Duration = Duration::from_millis(500);
 
-/// While a caller waits to open a connection, the pause between its looks for an idle one doubles from the first
-/// to the second of these. The pool does not announce a returned connection.
+/// While a caller waits to open a connection, it polls for an idle one, because the pool does not announce a
+/// returned connection. The interval doubles from the first to the second of these.
 const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// Reads the settings that the client relies on. `$1` and `$2` are the search path and the role that
@@ -145,9 +145,9 @@ pub(crate) struct Session {
     pub(crate) notifications: Option<UnboundedReceiver<Notification>>,
     tls: Option<MakeRustlsConnect>,
     peer: Peer,
-    /// When it was last taken from the pool.
+    /// When the connection was last taken from the pool.
     pub(super) activity: Activity,
-    /// Whether the background thread serves it.
+    /// Whether the connection runs on the background thread.
     is_shared: bool,
 }
 

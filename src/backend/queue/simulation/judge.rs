@@ -1,4 +1,4 @@
-//! What an observer with the true time has seen, and what is wrong with it.
+//! Records a run in true time, and checks it for violations.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::proto::invariants::{Acquisition, History, Violation, Write, judge};
 use crate::proto::queue::{Event, Input, Output};
 use crate::proto::{FencingToken, Owner, Timestamp};
 
-/// Hears every campaign, and runs its machine again.
+/// Records every acquisition, and replays its inputs to check that the state machine is deterministic.
 #[derive(Debug)]
 pub(super) struct Observer {
     begun: Instant,
@@ -31,11 +31,11 @@ enum Said {
     Died,
 }
 
-/// One campaign, as far as it has come.
+/// The timeline of one acquisition so far.
 struct Campaign {
     begun: Timestamp,
     won: Option<(Timestamp, FencingToken)>,
-    /// On the clock of its process.
+    /// By the clock of the acquiring process. The other times are true times.
     valid_until: Timestamp,
     over: Timestamp,
 }
@@ -44,9 +44,9 @@ struct Campaign {
 #[derive(Default)]
 struct Holder {
     now: Timestamp,
-    /// `None` for those who hold nothing.
+    /// `None` unless it holds the lock.
     valid_until: Option<Timestamp>,
-    /// It has heard that its place is gone.
+    /// The service has reported that its queue entry is gone.
     is_gone: bool,
 }
 
@@ -60,12 +60,12 @@ impl Observer {
         lock(&self.log).push((at, owner, said));
     }
 
-    /// A write that the guarded value has accepted.
+    /// Records a write that the guarded value has accepted.
     pub(super) fn wrote(&self, base: u64, current: u64) {
         lock(&self.writes).push(Write { base, current });
     }
 
-    /// A process has ended without a word.
+    /// Records the crash of a process.
     pub(super) fn died(&self, process: &Process) {
         let owners: Vec<Owner> = lock(&self.log).iter().map(|(_, owner, _)| *owner).collect();
         for owner in owners.into_iter().filter(|owner| process.has_drawn(*owner)) {
@@ -73,9 +73,9 @@ impl Observer {
         }
     }
 
-    /// All acquisitions that were won, in the order of their wins. A client believes in its lock until
-    /// it releases, hears of the loss or dies, or its own clock reaches the end of validity, whether or
-    /// not it runs to see it.
+    /// All successful acquisitions, in the order of their grants. A hold lasts until the client releases,
+    /// learns of the loss or crashes, or until its clock reaches the end of validity, even while it is
+    /// paused.
     pub(super) fn history(&self, processes: &[Process]) -> History {
         let mut campaigns: BTreeMap<Owner, Campaign> = BTreeMap::new();
         for (at, owner, said) in lock(&self.log).iter() {
@@ -114,14 +114,14 @@ impl Observer {
         History { acquisitions, writes: lock(&self.writes).clone() }
     }
 
-    /// Everything that is wrong. Who removes the place of a holder that lives makes two of them, until
-    /// the first hears of it.
+    /// All violations in the run. Deleting a live holder's entry admits a second holder, so such a run is not
+    /// checked for mutual exclusion or queue order.
     pub(super) fn findings(&self, processes: &[Process], places_removed: bool) -> Vec<String> {
         let history = self.history(processes);
         let excused = |violation: &Violation| places_removed && violation.property() == "mutual-exclusion";
         let broken = judge(&history).into_iter().filter(|violation| !excused(violation));
         let mut found: Vec<String> = broken.map(|violation| violation.to_string()).collect();
-        // The service serves in the order of places, so tokens rise from win to win.
+        // The lock is granted in queue order, so tokens increase from grant to grant.
         for pair in history.acquisitions.windows(2) {
             if pair[0].token >= pair[1].token && !places_removed {
                 found.push(format!("{} was served before {}", pair[0].owner.short(), pair[1].owner.short()));
@@ -131,7 +131,8 @@ impl Observer {
         found
     }
 
-    /// Holders who were told too late that they are none, or that they still are.
+    /// Finds holders that were not notified of a loss at once, or were extended after their validity had
+    /// ended.
     fn broken_words(&self) -> Vec<String> {
         let (mut holders, mut found) = (BTreeMap::<Owner, Holder>::new(), Vec::new());
         for (_, owner, said) in lock(&self.log).iter() {
@@ -170,7 +171,7 @@ impl Observer {
         found
     }
 
-    /// How many inputs of machines were run again.
+    /// The number of state machine inputs that were replayed.
     pub(super) fn replayed(&self) -> usize {
         self.replay.conclude().1
     }

@@ -1,14 +1,11 @@
-//! Drawn runs of the driver against a simulated service, in virtual time: processes that stand still
-//! and die, clocks that drift, requests that are lost or late, watches that never fire.
+//! Random runs of the driver against a simulated service, in virtual time. Processes pause and crash, clocks
+//! drift, requests are lost or late, and watches fail to fire.
 //!
-//! ```text
-//! process   a clock that drifts, and a process that may stand still
-//! service   the reference of a queue, and a network in front of it
-//! judge     what happened by the true time, and what is wrong with it
-//! ```
+//! `process` simulates a client's process and its clock, `service` the queue and the network, and `checker`
+//! looks for violations.
 //!
-//! One seed draws a run. `REDFENCE_SIM_SEEDS` says how many runs there are, and `REDFENCE_SIM_SEED` names
-//! one to be run and printed.
+//! A seed determines a run. `REDFENCE_SIM_SEEDS` sets the number of runs, and `REDFENCE_SIM_SEED` runs and
+//! prints a single one.
 
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime, and drawn chance")]
 
@@ -39,10 +36,10 @@ use crate::proto::mutant::Mutants;
 use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, Ttl};
 
-/// Faults happen until then.
+/// Faults are injected during this first part of a run.
 const HEAL: Duration = Duration::from_secs(60);
 
-/// After that everybody must come to an end within this many TTLs.
+/// After the faults, every worker must finish within this many TTLs.
 const PATIENCE: u32 = 200;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -53,8 +50,8 @@ fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A value that many wait for. It wakes them in order, which tokio's `watch` does not: so a seed is
-/// always the same run.
+/// A value that tasks can wait for. Unlike tokio's `watch`, it wakes them in order, which keeps a run
+/// deterministic.
 #[derive(Debug)]
 struct Observed<T> {
     value: Mutex<T>,
@@ -87,27 +84,27 @@ impl<T: Copy + PartialEq> Observed<T> {
     }
 }
 
-/// What happens to the world at a drawn moment.
+/// A fault that is injected at a random time.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// Requests wait at the service for so long.
+    /// The service processes no requests for this long.
     Away(Duration),
-    /// A process stands still for so long.
+    /// The process with this index is paused for this long.
     Stand(usize, Duration),
-    /// A process dies.
+    /// The process with this index crashes.
     Death(usize),
-    /// Somebody removes the first place.
+    /// The first queue entry is deleted, as by an operator.
     Removal,
 }
 
-/// All that a seed decides before a run begins.
+/// The parameters and faults of a run, derived from its seed.
 #[derive(Clone, Debug)]
 struct Drawn {
     seed: u64,
     ttl: Duration,
     node_timeout: Duration,
     network: Network,
-    /// What the clock of each process gains, microseconds in a second.
+    /// The clock drift of each process, in microseconds per second.
     gains: Vec<i64>,
     workers: usize,
     updates: u64,
@@ -122,7 +119,7 @@ impl Drawn {
         let mut share = |most| if rng.bool() { rng.u32(0..=most) } else { 0 };
         let (lost, unheard, late, missed) = (share(60), share(60), share(60), share(300));
         let network = Network { latency, lost, unheard, late, missed };
-        // As much as `Drift::default` allows for.
+        // Within the bound of `Drift::default`.
         let gains: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-9_900..=9_900)).collect();
         let span = |rng: &mut Rng| ttl.mul_f64(rng.f64() * 2.5);
         let fault = |rng: &mut Rng| match rng.u8(0..10) {
@@ -144,7 +141,7 @@ impl Drawn {
     }
 }
 
-/// The value that all processes add to, and those who watch.
+/// The state that all processes share, including the value that they increment.
 #[derive(Debug)]
 struct Stage {
     drawn: Drawn,
@@ -153,7 +150,7 @@ struct Stage {
     value: Mutex<Guarded<u64>>,
 }
 
-/// What came of a run.
+/// The result of one run.
 struct Outcome {
     wrong: Vec<String>,
     marks: BTreeMap<&'static str, u64>,
@@ -162,7 +159,7 @@ struct Outcome {
     log: String,
 }
 
-/// One worker of a process, until its updates are done.
+/// Runs one worker of a process until all its updates have succeeded.
 async fn work<const SESSIONS: bool>(
     stage: Arc<Stage>,
     process: Process,
@@ -178,7 +175,7 @@ async fn work<const SESSIONS: bool>(
     }
 }
 
-/// Acquires, adds one to the value, and lets go. False if that must be done again.
+/// Acquires the lock, increments the value, and releases. Returns whether the write was applied.
 async fn try_update<const SESSIONS: bool>(
     stage: &Stage,
     process: &Process,
@@ -236,7 +233,7 @@ async fn try_update<const SESSIONS: bool>(
     };
     process.sleep(holds).await;
     if !held.lease.is_held() {
-        // Whoever does not look writes all the same: the fence is for them.
+        // Write anyway, like a client that does not check its lease. Fencing must keep that safe.
         stage.cluster.mark("lease lost");
     }
     way().await;
@@ -252,13 +249,13 @@ async fn try_update<const SESSIONS: bool>(
         }
     };
     match ends {
-        // The closing channel asks for the release.
+        // Closing the command channel releases the lock.
         0 => drop(held),
         1 if !SESSIONS => _ = held.commands.send(Box::new(Command::Keep)),
         _ => {
             let (done, released) = oneshot::channel();
             let _ = held.commands.send(Box::new(Command::Release { done, span: Span::none() }));
-            // An error where the lock was lost, and nobody listens any more.
+            // Fails if the lock was lost and the driver has ended.
             let _ = released.await;
         }
     }
@@ -370,7 +367,7 @@ async fn run<const SESSIONS: bool>(drawn: Drawn, mutants: Mutants) -> Outcome {
             wrong.push("an acquisition is cleared up for ever".to_owned());
         }
     }
-    // What a process that lives has left is gone at once; the rest ends with its TTL.
+    // With sessions, a live process must have removed its entries by now. All others expire with their TTL.
     let left = |process: &Process| {
         cluster.with(|queue| queue.places().iter().filter(|place| process.has_drawn(place.who)).count())
     };
@@ -391,7 +388,6 @@ async fn run<const SESSIONS: bool>(drawn: Drawn, mutants: Mutants) -> Outcome {
     Outcome { wrong, marks: cluster.marks(), won, replayed: observer.replayed(), log: observer.to_string() }
 }
 
-/// One run, from its seed alone.
 fn one<const SESSIONS: bool>(seed: u64, mutants: Mutants) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(run::<SESSIONS>(Drawn::new(seed), mutants))
@@ -401,7 +397,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// What a sweep must have met: a fault that never happened proves nothing.
+/// The coverage marks that the runs must reach. A fault that never happened has not been tested.
 const MARKS: [&str; 14] = [
     "answer lost",
     "caller gone",
@@ -461,7 +457,7 @@ fn a_seed_is_always_the_same_run() {
     }
 }
 
-/// Each is found within some seeds, with leases or with sessions.
+/// Every mutant must cause a violation within 300 seeds, with leases or with sessions.
 #[cfg(feature = "mutants")]
 #[test]
 fn drawn_runs_find_mutants_of_the_queue() {

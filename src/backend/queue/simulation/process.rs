@@ -1,7 +1,7 @@
-//! A simulated process: its clock, its chance, and whether it runs.
+//! A simulated process: its clock, its random generator, and whether it is running.
 //!
-//! All that a process does begins with its clock or with an answer. So one that stands still is one
-//! whose timers and answers wait until it goes on, while its clock does not.
+//! A process acts only on a timer or a reply. A pause is therefore simulated by delaying both, while the
+//! clock keeps running.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use super::{Observed, lock, micros};
 use crate::lease::clock::{Clock, Entropy, SleepFuture};
 use crate::proto::{Owner, Timestamp};
 
-/// What a clock counts in a million true microseconds.
+/// The scale of `drift_ppm`.
 const MILLION: i64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Process(Arc<Inner>);
 struct Inner {
     number: usize,
     begun: Instant,
-    /// Microseconds that its clock gains in a second; below zero, those that it loses.
+    /// The microseconds that the clock gains per second; negative for a slow clock.
     gain: i64,
     pace: Observed<Pace>,
     chance: Mutex<Rng>,
@@ -55,7 +55,7 @@ impl Process {
         self.0.pace.get() == Pace::Dead
     }
 
-    /// Returns when the process runs: for one that is dead, never.
+    /// Waits while the process is paused. Never returns after a crash.
     pub(super) async fn runs(&self) {
         self.0.pace.until(Pace::Runs).await;
     }
@@ -71,7 +71,7 @@ impl Process {
         Timestamp::from_micros(u64::try_from(elapsed).unwrap_or(0))
     }
 
-    /// Whose value it is.
+    /// Whether this process generated the owner value.
     pub(super) fn has_drawn(&self, owner: Owner) -> bool {
         owner.to_bits() >> 112 == self.0.number as u128 + 1
     }

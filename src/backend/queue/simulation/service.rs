@@ -1,4 +1,4 @@
-//! A simulated etcd or ZooKeeper: the reference of a queue, and a network in front of it.
+//! A simulated etcd or ZooKeeper: the specification of a queue, behind an unreliable network.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -21,17 +21,17 @@ use crate::lease::{Inspection, Label};
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Ttl};
 
-/// Waiters look at the queue after this long, whatever their watches say.
+/// A waiter whose watch does not fire reads the queue again after this long.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How bad the network is. Shares are of a thousand messages.
+/// The network's delays and faults. Rates are per thousand messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Network {
-    /// The longest way there, and the longest way back.
+    /// The maximum delay in each direction.
     pub(super) latency: Duration,
     /// Requests that never arrive.
     pub(super) lost: u32,
-    /// Requests that are done and never answered.
+    /// Requests that are executed, but whose reply is lost.
     pub(super) unheard: u32,
     /// Requests that arrive up to a TTL late.
     pub(super) late: u32,
@@ -39,7 +39,7 @@ pub(super) struct Network {
     pub(super) missed: u32,
 }
 
-/// The service, for all processes.
+/// The service that all processes share.
 #[derive(Debug)]
 pub(super) struct Cluster {
     queue: Mutex<(Instant, ReferenceQueue<Owner>)>,
@@ -48,7 +48,7 @@ pub(super) struct Cluster {
     network: Network,
     ttl: Duration,
     chance: Mutex<Rng>,
-    /// Nothing goes wrong any more.
+    /// Set once fault injection has ended.
     is_healed: AtomicBool,
     marks: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -69,7 +69,7 @@ impl Cluster {
         cluster
     }
 
-    /// Something happened that a sweep must have met.
+    /// Counts a coverage mark.
     pub(super) fn mark(&self, what: &'static str) {
         *lock(&self.marks).entry(what).or_default() += 1;
     }
@@ -87,7 +87,7 @@ impl Cluster {
         self.is_up.set(is_up);
     }
 
-    /// Does something at the service, at this moment.
+    /// Removes expired entries, then applies `request` to the queue without network delay.
     pub(super) fn with<T>(&self, request: impl FnOnce(&mut ReferenceQueue<Owner>) -> T) -> T {
         let mut kept = lock(&self.queue);
         let (at, queue) = &mut *kept;
@@ -114,7 +114,7 @@ impl Cluster {
         said
     }
 
-    /// Removes places when their life is over.
+    /// Removes entries when their TTL ends.
     async fn tend(self: Arc<Self>) {
         loop {
             let next = self.with(|queue| queue.places().iter().map(|place| place.left).min());
@@ -126,19 +126,19 @@ impl Cluster {
         }
     }
 
-    /// Returns when this is true of the queue.
-    async fn until(&self, wanted: impl Fn(&ReferenceQueue<Owner>) -> bool) {
+    /// Waits until the queue satisfies the condition.
+    async fn until(&self, options: impl Fn(&ReferenceQueue<Owner>) -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.with(|queue| wanted(queue)) {
+            if self.with(|queue| options(queue)) {
                 return;
             }
             changed.await;
         }
     }
 
-    /// Whether something of which a thousand have this share goes wrong now.
+    /// Decides at random whether a fault occurs now, and if so counts its coverage mark.
     fn goes_wrong(&self, share: u32, what: &'static str) -> bool {
         let wrong = lock(&self.chance).u32(0..1_000) < share && !self.is_healed.load(Ordering::Relaxed);
         if wrong {
@@ -152,7 +152,7 @@ impl Cluster {
         Duration::from_micros(lock(&self.chance).u64(longest / 4..=longest))
     }
 
-    /// Carries a request there and its answer back. Whoever waits may stop: it arrives all the same.
+    /// Sends a request over the network. Dropping the future does not stop its delivery.
     pub(super) fn carry<T: Send + 'static, F>(
         self: &Arc<Self>,
         request: F,
@@ -188,8 +188,8 @@ impl Cluster {
         }
     }
 
-    /// The life of a place after a sign of it. What keeps a session alive may have been heard a third
-    /// of the TTL before the request that a holder goes by.
+    /// An entry's remaining TTL after a keep-alive. A session's timeout may have started up to a third of the
+    /// TTL before the request from which the holder counts.
     fn life(&self, liveness: Liveness) -> u64 {
         let ttl = micros(self.ttl);
         match liveness {
@@ -198,12 +198,12 @@ impl Cluster {
         }
     }
 
-    /// What a client library does for the session of its process.
+    /// Sends the pings with which a client library keeps the session of its process alive.
     pub(super) async fn keep_session(self: Arc<Self>, process: Process) {
         loop {
             process.sleep(self.ttl / 7).await;
             let (owner_of, ttl) = (process.clone(), micros(self.ttl));
-            // Nobody waits for the answer.
+            // The reply is ignored.
             drop(self.carry(move |queue| {
                 let places = queue.places().to_vec();
                 for place in places.iter().filter(|place| owner_of.has_drawn(place.who)) {
@@ -214,7 +214,8 @@ impl Cluster {
     }
 }
 
-/// The service as one process sees it; with sessions, or with a lease for each place.
+/// One process's client of the service. With `SESSIONS` its entries share a session; otherwise each has a
+/// lease.
 #[derive(Clone, Debug)]
 pub(super) struct Simulated<const SESSIONS: bool> {
     pub(super) cluster: Arc<Cluster>,
@@ -257,7 +258,7 @@ impl<const SESSIONS: bool> Service for Simulated<SESSIONS> {
 }
 
 impl<const SESSIONS: bool> SimulatedContender<SESSIONS> {
-    /// A request, for as long as the process waits for an answer.
+    /// Sends a request, and waits for `limit` or the node timeout, whichever is shorter.
     async fn ask<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -273,13 +274,13 @@ impl<const SESSIONS: bool> SimulatedContender<SESSIONS> {
         answer
     }
 
-    /// Waits for news of the queue, which may never come: then it is time to look again.
-    async fn news(&self, wanted: impl Fn(&ReferenceQueue<Owner>) -> bool) {
+    /// Simulates a watch for the condition. If the watch is lost, returns after the poll interval.
+    async fn news(&self, options: impl Fn(&ReferenceQueue<Owner>) -> bool) {
         let Simulated { cluster, process, .. } = &self.service;
         if cluster.goes_wrong(cluster.network.missed, "watch missed") {
             process.sleep(LOOK_AGAIN).await;
         } else {
-            cluster.until(wanted).await;
+            cluster.until(options).await;
             sleep(cluster.way()).await;
             process.runs().await;
         }
