@@ -22,11 +22,15 @@ pub struct NodeHandle {
     tasks: TaskTracker,
 }
 
-impl NodeHandle {
-    pub(super) async fn new(node: EmbeddedNode, address: impl ToSocketAddrs) -> io::Result<Self> {
-        Self::spawn(node, TcpListener::bind(address).await?)
+impl EmbeddedNode {
+    /// Listens on a TCP address; port 0 chooses a free port. The node runs on the current Tokio
+    /// runtime.
+    pub async fn listen(&self, address: impl ToSocketAddrs) -> io::Result<NodeHandle> {
+        NodeHandle::spawn(self.clone(), TcpListener::bind(address).await?)
     }
+}
 
+impl NodeHandle {
     /// Neither generic nor `async`, so that the server is compiled once, in this crate.
     fn spawn(node: EmbeddedNode, listener: TcpListener) -> io::Result<Self> {
         let address = listener.local_addr()?;

@@ -21,10 +21,8 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 
-use super::commands::dispatch_from_script;
+use super::dispatch::Call;
 use super::reply::{Fault, Reply};
-use super::session::Session;
-use super::state::State;
 
 /// Instructions that one script may take: about a second.
 const BUDGET: u32 = 50_000_000;
@@ -47,8 +45,8 @@ pub(crate) struct Job<'a> {
 }
 
 /// Runs a script.
-pub(crate) fn run(state: &mut State, session: &mut Session, job: &Job<'_>) -> Result<Reply, Fault> {
-    with_engine(|engine| engine.run(state, session, job))
+pub(crate) fn run(caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
+    with_engine(|engine| engine.run(caller, job))
 }
 
 /// Checks that the script compiles.
@@ -155,10 +153,10 @@ impl Engine {
         Ok(function)
     }
 
-    fn run(&mut self, state: &mut State, session: &mut Session, job: &Job<'_>) -> Result<Reply, Fault> {
+    fn run(&mut self, caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
         let function = self.function(job)?;
         self.limit().map_err(broken)?;
-        let outcome = self.call(function, state, session, job);
+        let outcome = self.call(function, caller, job);
         self.lua.remove_hook();
         if self.spent.get() {
             return Err(Fault::new("ERR Script killed: it took more instructions than this node allows"));
@@ -185,20 +183,14 @@ impl Engine {
         })
     }
 
-    fn call(
-        &self,
-        script: Function,
-        state: &mut State,
-        session: &mut Session,
-        job: &Job<'_>,
-    ) -> Result<Reply, Fault> {
-        let host = RefCell::new((state, session));
+    fn call(&self, script: Function, caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
+        let host = RefCell::new(caller);
         let ask = |lua: &Lua, args: MultiValue| -> Result<Reply, Fault> {
             let words = words(lua, args)?;
             let mut host =
                 host.try_borrow_mut().map_err(|_| Fault::new("ERR a command cannot run inside a command"))?;
-            let (state, session) = &mut *host;
-            dispatch_from_script(state, session, &words)
+            let Call { dispatcher, state, session, .. } = &mut **host;
+            dispatcher.dispatch_from_script(state, session, &words)
         };
         let outcome = self.lua.scope(|scope| {
             let call = scope.create_function(|lua, args: MultiValue| match ask(lua, args) {

@@ -40,6 +40,7 @@ mod bus;
 mod clock;
 mod cluster;
 mod commands;
+mod dispatch;
 mod glob;
 mod keyspace;
 mod listen;
@@ -59,8 +60,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::ToSocketAddrs;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -206,20 +205,6 @@ impl EmbeddedNode {
             next_client: Arc::new(AtomicU64::new(1)),
             stop: CancellationToken::new(),
         }
-    }
-
-    /// Serves one connection until it closes. The future may be dropped at any time.
-    pub async fn serve<S>(&self, stream: S) -> io::Result<()>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        serve::serve(self, stream, &self.stop).await
-    }
-
-    /// Listens on a TCP address; port 0 chooses a free port. The node runs on the current Tokio
-    /// runtime.
-    pub async fn listen(&self, address: impl ToSocketAddrs) -> io::Result<NodeHandle> {
-        NodeHandle::new(self.clone(), address).await
     }
 
     /// Returns the error once a write to the append-only file has failed. The node then serves no more requests.

@@ -39,6 +39,16 @@ struct Buffers {
     output: BytesMut,
 }
 
+impl EmbeddedNode {
+    /// Serves one connection until it closes. The future may be dropped at any time.
+    pub async fn serve<S>(&self, stream: S) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        serve(self, stream, &self.stop).await
+    }
+}
+
 /// Serves requests until the stream ends, the client quits, the node restarts, or `stop` is cancelled.
 pub(crate) async fn serve<S>(node: &EmbeddedNode, stream: S, stop: &CancellationToken) -> io::Result<()>
 where

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::commands::integer;
+use super::dispatch::integer;
 use super::reply::Reply;
 use super::state::State;
 use crate::proto::waitlist::node::{self, Entry, Store};

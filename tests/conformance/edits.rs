@@ -1,8 +1,6 @@
 //! Mutation tests for the random sequences. Redis runs a script with one line edited, and the embedded node
 //! runs the original. Some sequence must detect the difference.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, Script, TOMBSTONE_PREFIX};
@@ -12,7 +10,7 @@ use crate::calls::{By, Call, agree_pipelined, words};
 use crate::locks::LEGACY;
 use crate::pair::Pair;
 use crate::sequence::{check, first_difference};
-use crate::support::{Live, live_tests};
+use crate::support::{DEADLINE, Live, live_tests};
 use crate::wire::{Answer, Resp};
 use crate::{batches, locks, reference};
 
@@ -24,7 +22,7 @@ pub(crate) fn tests() -> Vec<Live> {
         without_an_edit_nothing_is_found,
     ];
     // Some edits show in one sequence of thousands.
-    tests.into_iter().map(|test| test.long().within(Duration::from_secs(900))).collect()
+    tests.into_iter().map(|test| test.long().within(DEADLINE * 15)).collect()
 }
 
 /// The maximum number of sequences for each edit.

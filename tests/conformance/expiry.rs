@@ -1,18 +1,14 @@
 //! Compares key expiry in real time, and the format of the append-only log.
 
-use std::time::Duration;
-
 use redfence::node::NodeOptions;
 
 use crate::pair::{Embedded, Pair};
-use crate::support::{Live, live_tests, wait_until};
+use crate::support::{Live, SHORT_DEADLINE, live_tests, wait_until};
 use crate::wire::{Answer, Resp, Wire};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: keys_end_in_real_time_at_both, redis_reads_the_log_of_the_embedded_node]
 }
-
-const LIMIT: Duration = Duration::from_secs(10);
 
 fn keys_end_in_real_time_at_both() {
     let mut pair = Pair::start(Resp::V2);
@@ -26,7 +22,7 @@ fn keys_end_in_real_time_at_both() {
         pair.ask(words);
     }
     for key in ["a", "b"] {
-        wait_until(LIMIT, || pair.ask(&["EXISTS", key]) == (Answer::Int(0), Answer::Int(0)));
+        wait_until(SHORT_DEADLINE, || pair.ask(&["EXISTS", key]) == (Answer::Int(0), Answer::Int(0)));
     }
     for words in [
         &["PTTL", "a"][..],

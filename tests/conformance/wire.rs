@@ -3,13 +3,12 @@
 use std::fmt;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use redis_protocol::resp2::{decode as resp2, types::OwnedFrame as Frame2};
 use redis_protocol::resp3::decode::complete as resp3;
 use redis_protocol::resp3::types::OwnedFrame as Frame3;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::DEADLINE;
 
 /// A reply in RESP2 or RESP3.
 #[derive(Clone, PartialEq)]
@@ -121,7 +120,7 @@ impl Wire {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("a connection");
         stream.set_nodelay(true).expect("a socket option");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a socket option");
         Self { stream, buffer: Vec::new(), resp: Resp::V2 }
     }
 

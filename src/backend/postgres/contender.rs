@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::errors;
 use super::link::{Link, Terms};
-use super::request::{Argument, Encoded, call, flag};
-use super::watches::{EntryId, Interest, Watches};
+use super::request::{Argument, Encoded, EntryId, call, flag};
+use super::watches::{Interest, Watches};
 use crate::backend::queue::{Contender, QueueError};
 use crate::lease::Label;
 use crate::lease::report::NodeError;

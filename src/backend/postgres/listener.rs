@@ -13,7 +13,7 @@ use tokio_postgres::types::Type;
 use super::client::InUse;
 use super::errors;
 use super::link::Link;
-use super::watches::EntryId;
+use super::request::EntryId;
 use crate::lease::report::NodeError;
 
 /// Whether the server received our own startup packet. A pooler logs in by itself, and applies the

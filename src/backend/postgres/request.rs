@@ -31,6 +31,13 @@ impl Encoded {
     }
 }
 
+/// The primary key of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct EntryId {
+    pub(super) slot: u64,
+    pub(super) token: u64,
+}
+
 /// An SQL literal.
 pub(super) enum Argument<'a> {
     Text(&'a Encoded),

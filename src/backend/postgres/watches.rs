@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::link::Link;
 use super::listener::Listener;
-use super::request::{Argument, Encoded, call};
+use super::request::{Argument, Encoded, EntryId, call};
 use crate::backend::connect::Executor;
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
@@ -35,13 +35,6 @@ const BATCH: usize = 1000;
 
 /// The pause before the listener reconnects doubles from the first to the second of these.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-
-/// The primary key of an entry.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct EntryId {
-    pub(super) slot: u64,
-    pub(super) token: u64,
-}
 
 /// What a contender waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

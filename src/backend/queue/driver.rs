@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tracing::{Instrument, Span};
 
-use super::{Contender, QueueError, is_lasting};
+use super::service::{Contender, QueueError, is_lasting};
 use crate::lease::clock::Clock;
 use crate::lease::error::{ConfigError, ExtendError};
 use crate::lease::recorder::{QueueStep, Recorder};

@@ -10,12 +10,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::backend::{AcquireOptions, LatestError};
+use crate::lease::Label;
 use crate::lease::clock::{SleepFuture, SystemEntropy};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::{QueueStep, Step};
 use crate::lock::LockGuard;
 use crate::lock::{LostReason, ReleaseOutcome};
 use crate::proto::FencingToken;
+use crate::proto::queue::{Enqueued, Liveness};
 use crate::proto::session::AutoExtend;
 use redfence_testing::CampaignReplay;
 

@@ -6,7 +6,8 @@
 
 use redis::{ConnectionAddr, Value};
 
-use super::group::{Group, Members, Server, View, failure};
+use super::members::Connections;
+use super::view::{Members, Server, View, failure};
 use crate::lease::report::NodeError;
 
 /// The maximum number of primaries to query in a large cluster.
@@ -19,8 +20,12 @@ struct Range {
     replicas: Vec<ConnectionAddr>,
 }
 
-pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, NodeError> {
-    let answer = group.connections.ask::<Vec<Vec<Value>>>(member, redis::cmd("CLUSTER").arg("SLOTS")).await;
+pub(super) async fn ask(
+    connections: &Connections,
+    member: &ConnectionAddr,
+    slot: usize,
+) -> Result<View, NodeError> {
+    let answer = connections.ask::<Vec<Vec<Value>>>(member, redis::cmd("CLUSTER").arg("SLOTS")).await;
     let (_, entries) = answer.map_err(|error| match failure(member, &error) {
         failure
             if matches!(failure, NodeError::Unsupported(_))
@@ -32,9 +37,9 @@ pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, 
         }
         failure => failure,
     })?;
-    let ranges: Vec<_> = entries.iter().filter_map(|entry| range(group, member, entry)).collect();
-    let Some(ours) = ranges.iter().find(|range| range.slots.contains(&group.slot)) else {
-        return Err(NodeError::Unreachable(format!("{member} knows no server for slot {}", group.slot)));
+    let ranges: Vec<_> = entries.iter().filter_map(|entry| range(connections, member, entry)).collect();
+    let Some(ours) = ranges.iter().find(|range| range.slots.contains(&slot)) else {
+        return Err(NodeError::Unreachable(format!("{member} knows no server for slot {slot}")));
     };
     let mut primaries = vec![&ours.primary];
     for Range { primary, .. } in &ranges {
@@ -46,7 +51,7 @@ pub(super) async fn ask(group: &Group, member: &ConnectionAddr) -> Result<View, 
     Ok(View::Primary(ours.primary.clone(), Members { primaries, replicas: ours.replicas.clone() }))
 }
 
-fn range(group: &Group, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range> {
+fn range(connections: &Connections, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range> {
     let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = entry else { return None };
     let (ConnectionAddr::Tcp(asked, _) | ConnectionAddr::TcpTls { host: asked, .. }) = asked else {
         return None;
@@ -57,7 +62,7 @@ fn range(group: &Group, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range
         let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
         let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| asked.clone());
         let id = rest.first().and_then(|id| redis::from_redis_value_ref(id).ok()).unwrap_or_default();
-        Some(Server { address: group.address(host, u16::try_from(*port).ok()?), id })
+        Some(Server { address: connections.address(host, u16::try_from(*port).ok()?), id })
     };
     Some(Range {
         slots: usize::try_from(*first).ok()?..=usize::try_from(*last).ok()?,

@@ -7,10 +7,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::ConnectionAddr;
 
-use super::access::{Access, tls_error, with_tls_hint};
+use super::access::{Access, with_tls_hint};
 use super::members::Connections;
+use super::view::{Members, Server, View};
 use super::{Target, cluster, sentinel};
-use crate::backend::redis_error::{Fault, explain};
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
 use crate::proto::election::{self, Elected, Electorate, Purpose, Undecided};
@@ -25,23 +25,11 @@ pub(crate) struct Group {
     pub(super) target: Target,
     pub(super) access: Access,
     /// On a cluster, the slot of all keys.
-    pub(super) slot: usize,
+    slot: usize,
     /// The members in the latest slot map. They keep discovery working if those in the URL fail.
     learned: Mutex<Members>,
     pub(super) connections: Connections,
 }
-
-#[derive(Clone, Default)]
-pub(super) struct Members {
-    pub(super) primaries: Vec<ConnectionAddr>,
-    /// The replicas of the slot.
-    pub(super) replicas: Vec<ConnectionAddr>,
-}
-
-pub(crate) type Server = election::Server<ConnectionAddr>;
-
-/// One member's report on the primary.
-pub(super) type View = election::View<ConnectionAddr, Members>;
 
 type Election = election::Election<ConnectionAddr, Members>;
 
@@ -133,8 +121,10 @@ impl Group {
     async fn gather(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
         let ask = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
-                Topology::Sentinel => sentinel::ask(self, &member, known).await,
-                _ => cluster::ask(self, &member).await.map(|view| (String::new(), view)),
+                Topology::Sentinel => sentinel::ask(&self.connections, &member, known).await,
+                _ => cluster::ask(&self.connections, &member, self.slot)
+                    .await
+                    .map(|view| (String::new(), view)),
             };
             (member, view)
         };
@@ -169,33 +159,5 @@ impl Group {
             ))
         };
         error.unwrap_or_else(silence)
-    }
-
-    /// An address that a member reported, to be reached like the ones in the URL.
-    pub(super) fn address(&self, host: String, port: u16) -> ConnectionAddr {
-        match self.target.first().addr() {
-            ConnectionAddr::TcpTls { .. } => {
-                ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
-            }
-            _ => ConnectionAddr::Tcp(host, port),
-        }
-    }
-}
-
-/// Converts a fault, and names the member in its message.
-pub(super) fn failure(member: impl std::fmt::Display, fault: &Fault) -> NodeError {
-    let at = |text| format!("{member}: {text}");
-    let error = match fault {
-        Fault::Redis(error) => tls_error(error).unwrap_or_else(|| explain(error, false)),
-        Fault::Node(error) => error.clone(),
-    };
-    match error {
-        NodeError::Tls(text) => NodeError::Tls(at(text)),
-        NodeError::Unreachable(text) | NodeError::Other(text) | NodeError::ClusterShard(text) => {
-            NodeError::Unreachable(at(text))
-        }
-        NodeError::Authentication(text) => NodeError::Authentication(at(text)),
-        NodeError::Denied(text) => NodeError::Denied(at(text)),
-        other => other,
     }
 }

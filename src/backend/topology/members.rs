@@ -17,7 +17,7 @@ use crate::lease::report::NodeError;
 use crate::sync::Mutex;
 
 pub(super) struct Connections {
-    target: Target,
+    pub(super) target: Target,
     access: Access,
     slots: Mutex<HashMap<String, Arc<Slot<Dialer>>>>,
 }
@@ -56,6 +56,16 @@ impl Connections {
     ) -> Result<(String, T), Fault> {
         let (id, value) = self.request(address, command).await?;
         Ok((id, redis::from_redis_value(value).map_err(RedisError::from)?))
+    }
+
+    /// An address that a member reported, to be reached like the ones in the URL.
+    pub(super) fn address(&self, host: String, port: u16) -> ConnectionAddr {
+        match self.target.first().addr() {
+            ConnectionAddr::TcpTls { .. } => {
+                ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None }
+            }
+            _ => ConnectionAddr::Tcp(host, port),
+        }
     }
 
     /// Closes the connections to the members that `is_kept` rejects.

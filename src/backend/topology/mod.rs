@@ -10,13 +10,16 @@ mod group;
 mod members;
 mod replicas;
 mod sentinel;
+mod sentinel_report;
 mod url;
+mod view;
 
 #[cfg(feature = "memory")]
 pub(crate) use access::Connected;
 pub(crate) use access::{Access, Lent, tls_error, with_tls_hint};
-pub(crate) use group::{Group, Server};
+pub(crate) use group::Group;
 pub(crate) use replicas::Replicas;
-pub use sentinel::SentinelReport;
+pub use sentinel_report::SentinelReport;
 pub(crate) use url::Target;
 pub use url::regroup_urls;
+pub(crate) use view::Server;

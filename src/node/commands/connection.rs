@@ -1,6 +1,6 @@
 //! Connection commands: `HELLO`, `AUTH`, `PING` and `QUIT`.
 
-use super::Call;
+use crate::node::dispatch::{Call, lower};
 use crate::node::reply::{Fault, Reply, Resp};
 use crate::node::state::REDIS_VERSION;
 
@@ -48,7 +48,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Result<Reply, Fault> {
     };
     let mut rest = call.args.get(2..).unwrap_or_default();
     while let [word, tail @ ..] = rest {
-        rest = match (super::lower(word).as_str(), tail) {
+        rest = match (lower(word).as_str(), tail) {
             ("auth", [user, password, tail @ ..]) => {
                 check_password(call, user, password)?;
                 tail

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Call, integer};
+use crate::node::dispatch::{Call, integer};
 use crate::node::reply::{Fault, Reply};
 
 pub(super) fn hset(call: &mut Call<'_>) -> Result<Reply, Fault> {

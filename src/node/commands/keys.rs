@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::glob;
 use crate::node::reply::{Fault, Reply};
 

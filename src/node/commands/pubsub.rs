@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::reply::{Fault, Reply};
 
 pub(super) fn publish(call: &mut Call<'_>) -> Result<Reply, Fault> {

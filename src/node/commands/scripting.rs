@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::lock_scripts;
 use crate::node::lua::{self, Job};
 use crate::node::reply::{Fault, Reply};
@@ -39,9 +39,9 @@ fn run(call: &mut Call<'_>, digest: &str, text: &Bytes, count: usize) -> Result<
     }
     if let Some(text) = lock_scripts::mutated(call.state.space.mutants, digest) {
         let (digest, text) = (&sha1_smol::Sha1::from(&text).digest().to_string(), text.as_bytes());
-        return lua::run(call.state, call.session, &Job { digest, text, keys, argv });
+        return lua::run(call, &Job { digest, text, keys, argv });
     }
-    lua::run(call.state, call.session, &Job { digest, text, keys, argv })
+    lua::run(call, &Job { digest, text, keys, argv })
 }
 
 pub(super) fn load(call: &mut Call<'_>) -> Result<Reply, Fault> {

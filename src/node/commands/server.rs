@@ -1,6 +1,6 @@
 //! Server commands: `INFO` and `TIME`.
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::reply::{Fault, Reply};
 use crate::node::state::{REDIS_VERSION, State};
 

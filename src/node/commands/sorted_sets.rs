@@ -4,14 +4,14 @@ use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
-use super::Call;
+use crate::node::dispatch::{Call, integer};
 use crate::node::reply::{Fault, Reply};
 use crate::proto::message::MAX_NUMBER;
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<Reply, Fault> {
     let args = call.args;
     let (pairs, []) = args[2..].as_chunks::<2>() else { return Err(Fault::SYNTAX) };
-    let score = |word: &Bytes| u64::try_from(super::integer(word)?).ok().filter(|score| *score <= MAX_NUMBER);
+    let score = |word: &Bytes| u64::try_from(integer(word)?).ok().filter(|score| *score <= MAX_NUMBER);
     let scores: Option<Vec<_>> = pairs.iter().map(|[word, _]| score(word)).collect();
     let scores = scores.ok_or(Fault::new("ERR this node supports only whole scores from 0 to 2^53 - 1"))?;
     let mut added = 0;

@@ -1,6 +1,6 @@
 //! String commands.
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::reply::{Fault, Reply};
 
 pub(super) fn get(call: &mut Call<'_>) -> Result<Reply, Fault> {

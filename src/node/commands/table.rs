@@ -1,33 +1,15 @@
 //! Every command that the node implements, with its users and its purpose.
 
-use super::flag::{AT_ONCE, NO_AUTH, NO_SCRIPT, SUBSCRIBED};
-use super::{
-    Command, connection, hashes, keys, pubsub, scripting, server, sorted_sets, strings, transactions,
-};
+use super::{connection, hashes, keys, pubsub, scripting, server, sorted_sets, strings, transactions};
+use crate::node::dispatch::flag::{AT_ONCE, NO_AUTH, NO_SCRIPT, SUBSCRIBED};
+use crate::node::dispatch::{Command, Need, Run};
 
 use Need::{Clients, Lock, Log, Scripts, Store, Tests};
-
-/// A component that needs a command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
-    /// `backend::redlock`, which sends it.
-    Lock,
-    /// The lock's scripts, which call it where they run as Lua.
-    Scripts,
-    /// `RedisStore`, which sends it or calls it from its scripts.
-    Store,
-    /// Other Redlock clients (redlock-py, node-redlock) and the Redis clients that carry them.
-    Clients,
-    /// The append-only file, which a node replays when it starts.
-    Log,
-    /// Tests and operators, to inspect or clear a node.
-    Tests,
-}
 
 const fn row(
     name: &'static str,
     arity: i64,
-    run: super::Run,
+    run: Run,
     needed_by: &'static [Need],
     purpose: &'static str,
 ) -> Command {

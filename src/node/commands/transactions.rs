@@ -1,6 +1,6 @@
 //! Transaction commands: `MULTI` and `EXEC`.
 
-use super::Call;
+use crate::node::dispatch::Call;
 use crate::node::reply::{Fault, Reply};
 use crate::node::session::Transaction;
 
@@ -17,6 +17,6 @@ pub(super) fn exec(call: &mut Call<'_>) -> Result<Reply, Fault> {
     if transaction.broken {
         return Err(Fault::new("EXECABORT Transaction discarded because of previous errors."));
     }
-    let run = |args: &Vec<_>| super::dispatch(call.state, call.session, args);
+    let run = |args: &Vec<_>| call.dispatcher.dispatch(call.state, call.session, args);
     Ok(Reply::Array(transaction.commands.iter().map(run).collect()))
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::resource::{Resource, tombstone};
-use super::{Outcome, single};
+use super::resource::{Resource, tombstone, whole};
+use super::single::{self, Outcome};
 use crate::node::reply::Reply;
 use crate::node::state::State;
 use crate::node::wait_list::WaitList;
@@ -27,14 +27,14 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
         Some(record) => {
             let field = |name: &[u8]| state.space.hash(record).ok()??.get(name).cloned();
             match field(b"vote") {
-                Some(vote) if !(grants && field(b"quarantine").is_some()) => super::whole(&vote)?,
+                Some(vote) if !(grants && field(b"quarantine").is_some()) => whole(&vote)?,
                 _ => return Some(Ok(Reply::Int(DECLINED))),
             }
         }
         None => 0,
     };
     let (epoch, record) = match batch::required_epoch(script, keys, argv) {
-        Some(required) if super::whole(required) != Some(epoch) => return Some(Ok(Reply::Int(DECLINED))),
+        Some(required) if whole(required) != Some(epoch) => return Some(Ok(Reply::Int(DECLINED))),
         Some(_) => (0, None),
         None => (epoch, record),
     };
@@ -64,14 +64,14 @@ fn execute(state: &mut State, member: &Member<'_, Bytes>, record: Option<&Bytes>
                 return None;
             }
             let argv = [word(&owner), word(&ttl.as_millis()), member.detail?.clone(), word(&hint)];
-            single(state, Script::Acquire, &keys, &argv)
+            single::run(state, Script::Acquire, &keys, &argv)
         }
         Operation::Renew { owner, ttl } => {
-            single(state, Script::Renew, &keys, &[word(&owner), word(&ttl.as_millis())])
+            single::run(state, Script::Renew, &keys, &[word(&owner), word(&ttl.as_millis())])
         }
         release => {
             let channel = Keys::new("", str::from_utf8(member.lock).ok()?).channel;
-            single(
+            single::run(
                 state,
                 Script::Release,
                 &keys,

@@ -1,9 +1,11 @@
 //! Tests which calls the specification handles. `tests/conformance` compares its replies with those of Redis.
 
 use super::*;
+use crate::node::reply::Reply;
 use crate::node::state::{Identity, Names};
 use crate::proto::lua::INDEX;
 use crate::proto::scripts::NODE_RECORD;
+use crate::proto::waitlist::scripts::UNORDERED;
 
 const OWNER: &str = "0000000000000000000000000000000a";
 const BOTH: [&str; 2] = ["res", NODE_RECORD];

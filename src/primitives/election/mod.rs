@@ -109,19 +109,6 @@ impl Election {
         Ok(self.request.clone().label(value))
     }
 
-    /// Reads who leads now. The leader can have changed by the time this returns.
-    ///
-    /// # Errors
-    /// [`AcquireError::NoQuorum`] if too few nodes answer, and the errors of [`LeaderWatch::changed`].
-    pub async fn leader(&self) -> Result<Option<Leader>, AcquireError> {
-        Ok(observer::read(self).await?.map(|(leader, _)| leader))
-    }
-
-    /// Observes the leader without being a candidate.
-    pub fn watch(&self) -> LeaderWatch {
-        LeaderWatch::new(self.clone())
-    }
-
     fn check(&self) -> Result<(), ConfigError> {
         self.locks.checked(&self.name)?;
         match self.locks.mode() {

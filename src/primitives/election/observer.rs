@@ -12,6 +12,21 @@ use crate::lock::{LockState, Overview};
 use crate::proto::leadership::{Change, Observer, Reading};
 use crate::proto::{FencingToken, Timestamp};
 
+impl Election {
+    /// Reads who leads now. The leader can have changed by the time this returns.
+    ///
+    /// # Errors
+    /// [`AcquireError::NoQuorum`] if too few nodes answer, and the errors of [`LeaderWatch::changed`].
+    pub async fn leader(&self) -> Result<Option<Leader>, AcquireError> {
+        Ok(read(self).await?.map(|(leader, _)| leader))
+    }
+
+    /// Observes the leader without being a candidate.
+    pub fn watch(&self) -> LeaderWatch {
+        LeaderWatch::new(self.clone())
+    }
+}
+
 /// The leader of an election, as an observer has read it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -68,7 +83,7 @@ impl Poll {
 }
 
 impl LeaderWatch {
-    pub(super) fn new(election: Election) -> Self {
+    fn new(election: Election) -> Self {
         Self { election, machine: Observer::default(), next_read: None, latest: Arc::default() }
     }
 
@@ -122,7 +137,7 @@ impl LeaderWatch {
 
 /// The leader, and when its lock expires. A holder writes its label only after it has learned of its grant,
 /// so neither a failed attempt nor a dead candidate at the head of a queue counts.
-pub(super) async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
+async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
     election.check()?;
     let Election { locks, name, .. } = election;
     let (start, quorum) = (locks.clock().now(), locks.quorum());

@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use redfence_testing::CampaignReplay;
 use tokio::time::Instant;
 
-use super::process::Process;
-use super::{lock, micros};
+use super::process::{Process, micros};
+use super::sync::lock;
 use crate::lease::recorder::{QueueStep, Recorder, Step};
 use crate::proto::invariants::{Acquisition, History, Violation, Write, judge};
 use crate::proto::queue::{Event, Input, Output};

@@ -12,14 +12,14 @@
 mod judge;
 mod process;
 mod service;
+mod sync;
 
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Span;
@@ -27,6 +27,7 @@ use tracing::Span;
 use self::judge::Observer;
 use self::process::{Pace, Process};
 use self::service::{Cluster, Network, Simulated};
+use self::sync::lock;
 use super::{Queue, Settings};
 use crate::backend::{AcquireOptions, LatestError, Wait};
 use crate::lease::clock::Clock as _;
@@ -41,48 +42,6 @@ const HEAL: Duration = Duration::from_secs(60);
 
 /// After the faults, every worker must finish within this many TTLs.
 const PATIENCE: u32 = 200;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// A value that tasks can wait for. Unlike tokio's `watch`, it wakes them in order, which keeps a run
-/// deterministic.
-#[derive(Debug)]
-struct Observed<T> {
-    value: Mutex<T>,
-    changed: Notify,
-}
-
-impl<T: Copy + PartialEq> Observed<T> {
-    fn new(value: T) -> Self {
-        Self { value: Mutex::new(value), changed: Notify::new() }
-    }
-
-    fn get(&self) -> T {
-        *lock(&self.value)
-    }
-
-    fn set(&self, value: T) {
-        *lock(&self.value) = value;
-        self.changed.notify_waiters();
-    }
-
-    async fn until(&self, options: T) {
-        loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            if self.get() == options {
-                return;
-            }
-            changed.await;
-        }
-    }
-}
 
 /// A fault that is injected at a random time.
 #[derive(Clone, Copy, Debug)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::{Observed, lock, micros};
+use super::sync::{Observed, lock};
 use crate::lease::clock::{Clock, Entropy, SleepFuture};
 use crate::proto::{Owner, Timestamp};
 
@@ -108,4 +108,8 @@ impl Entropy for Process {
     fn chance(&self) -> f64 {
         self.draw(Rng::f64)
     }
+}
+
+pub(super) fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }

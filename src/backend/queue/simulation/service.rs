@@ -12,8 +12,8 @@ use redfence_testing::queue::{Place, ReferenceQueue};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::process::Process;
-use super::{Observed, lock, micros};
+use super::process::{Process, micros};
+use super::sync::{Observed, lock};
 use crate::backend::queue::{Contender, ExtendOutcome, QueueError, Service};
 use crate::lease::clock::Clock as _;
 use crate::lease::report::{NodeError, Report};
