@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::keyspace::Effect;
 use super::reply::{Reply, Resp};
-use super::request::Requests;
+use super::request::RequestParser;
 
 /// A log is rewritten when it has grown by this much and has at least doubled.
 const REWRITE_GROWTH: u64 = 16 << 20;
@@ -45,29 +45,30 @@ impl Log {
         let mut file = lock(path, false)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        // A power cut can extend the file without its data. A whole record ends with a line break, so none is cut.
+        // A power cut can extend the file without its data. A whole record ends with a line break, so none is
+        // cut.
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let whole = replay(&bytes[..end], redo)?;
-        if whole < bytes.len() {
+        let valid_len = replay(&bytes[..end], redo)?;
+        if valid_len < bytes.len() {
             tracing::warn!(
                 path = %path.display(),
-                bytes = bytes.len() - whole,
+                bytes = bytes.len() - valid_len,
                 "truncated an incomplete record at the end of the log"
             );
-            file.set_len(whole as u64)?;
+            file.set_len(valid_len as u64)?;
         }
-        file.seek(io::SeekFrom::Start(whole as u64))?;
+        file.seek(io::SeekFrom::Start(valid_len as u64))?;
         file.sync_all()?;
         let path = path.canonicalize()?;
-        sync_name(&path);
+        sync_directory(&path);
         Ok(Self {
             path,
             file: RwLock::new(file),
             rewrite_at: AtomicU64::new(REWRITE_GROWTH),
-            written: AtomicU64::new(whole as u64),
-            synced: Mutex::new(whole as u64),
+            written: AtomicU64::new(valid_len as u64),
+            synced: Mutex::new(valid_len as u64),
             failure: OnceLock::new(),
-            base: Mutex::new((whole as u64, whole as u64)),
+            base: Mutex::new((valid_len as u64, valid_len as u64)),
         })
     }
 
@@ -125,7 +126,7 @@ impl Log {
             let _ = std::fs::remove_file(&temporary);
         })?;
         std::fs::rename(&temporary, &self.path)?;
-        sync_name(&self.path);
+        sync_directory(&self.path);
         *current = file;
         *self.base.lock().unwrap_or_else(PoisonError::into_inner) =
             (self.written.load(Ordering::Acquire), out.len() as u64);
@@ -152,8 +153,8 @@ impl Log {
 }
 
 impl Drop for Log {
-    /// After a failure, removes what was never synced. The next node would otherwise read it from the page cache,
-    /// and acknowledge records that follow a gap on the disk.
+    /// After a failure, removes what was never synced. The next node would otherwise read it from the page
+    /// cache, and acknowledge records that follow a gap on the disk.
     fn drop(&mut self) {
         if self.failure.get().is_some() {
             let (written, length) = *self.base.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -185,7 +186,7 @@ fn lock(path: &Path, is_new: bool) -> io::Result<File> {
 }
 
 /// Makes a directory entry durable. Folders that cannot be opened (not Unix) are synced by the system.
-fn sync_name(path: &Path) {
+fn sync_directory(path: &Path) {
     if let Some(folder) = path.parent() {
         File::open(folder).and_then(|folder| folder.sync_all()).unwrap_or_default();
     }
@@ -212,11 +213,11 @@ fn corrupt(at: usize, why: &str) -> io::Error {
 
 /// Replays every complete command or transaction. Returns the offset at which the last one ends.
 fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<usize> {
-    let (mut requests, mut input) = (Requests::default(), BytesMut::from(bytes));
-    let mut whole = 0;
+    let (mut requests, mut input) = (RequestParser::default(), BytesMut::from(bytes));
+    let mut valid_len = 0;
     let mut transaction: Option<Vec<Vec<Bytes>>> = None;
-    while let Some(words) = requests.next(&mut input).map_err(|error| corrupt(whole, &error.0))? {
-        let mut redo = |words: &[Bytes]| redo(words).map_err(|why| corrupt(whole, &why));
+    while let Some(words) = requests.next(&mut input).map_err(|error| corrupt(valid_len, &error.0))? {
+        let mut redo = |words: &[Bytes]| redo(words).map_err(|why| corrupt(valid_len, &why));
         match (words[0].to_ascii_uppercase().as_slice(), &mut transaction) {
             (b"MULTI", None) => transaction = Some(Vec::new()),
             (b"EXEC", Some(_)) => {
@@ -226,10 +227,10 @@ fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) ->
             (_, None) => redo(&words)?,
         }
         if transaction.is_none() {
-            whole = bytes.len() - input.len();
+            valid_len = bytes.len() - input.len();
         }
     }
-    Ok(whole)
+    Ok(valid_len)
 }
 
 #[cfg(test)]
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_found_again() {
+    fn a_reopened_log_replays_its_records() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         let (log, found) = reopen(&path);
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_cut_wherever_it_is_torn_and_a_transaction_is_whole_or_absent() {
+    fn an_incomplete_last_transaction_is_truncated_at_any_offset() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         let (log, _) = reopen(&path);
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_the_end_is_not_passed_over() {
+    fn damage_before_the_last_record_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         std::fs::write(&path, b"*1\r\n+oops\r\n*1\r\n$4\r\nPING\r\n").unwrap();

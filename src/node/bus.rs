@@ -9,7 +9,7 @@ use super::reply::Reply;
 
 /// The maximum number of queued messages per connection. As in Redis, a subscriber that falls further behind
 /// is disconnected, which bounds memory without dropping messages silently.
-pub(crate) const BACKLOG: usize = 8192;
+pub(crate) const MAX_BACKLOG: usize = 8192;
 
 /// A message on its way to one connection.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ impl Message {
 
 /// A subscribed connection: its message queue, and the token that closes it if the queue overflows.
 #[derive(Clone, Debug)]
-pub(crate) struct Ear {
+pub(crate) struct Subscriber {
     pub(crate) client: u64,
     pub(crate) messages: mpsc::Sender<Message>,
     pub(crate) kill: tokio_util::sync::CancellationToken,
@@ -34,17 +34,17 @@ pub(crate) struct Ear {
 
 /// The subscribers of each channel, by client ID.
 #[derive(Default, Debug)]
-pub(crate) struct Bus(BTreeMap<Bytes, BTreeMap<u64, Ear>>);
+pub(crate) struct Bus(BTreeMap<Bytes, BTreeMap<u64, Subscriber>>);
 
 impl Bus {
-    pub(crate) fn subscribe(&mut self, channel: &Bytes, ear: Ear) {
-        self.0.entry(channel.clone()).or_default().insert(ear.client, ear);
+    pub(crate) fn subscribe(&mut self, channel: &Bytes, subscriber: Subscriber) {
+        self.0.entry(channel.clone()).or_default().insert(subscriber.client, subscriber);
     }
 
     pub(crate) fn unsubscribe(&mut self, channel: &Bytes, client: u64) {
-        if let Some(ears) = self.0.get_mut(channel) {
-            ears.remove(&client);
-            if ears.is_empty() {
+        if let Some(subscribers) = self.0.get_mut(channel) {
+            subscribers.remove(&client);
+            if subscribers.is_empty() {
                 self.0.remove(channel);
             }
         }
@@ -52,15 +52,15 @@ impl Bus {
 
     /// Sends a message to the channel's subscribers. Returns how many received it.
     pub(crate) fn publish(&self, channel: &Bytes, payload: &Bytes) -> usize {
-        let mut heard = 0;
-        for ear in self.0.get(channel).into_iter().flat_map(BTreeMap::values) {
+        let mut receivers = 0;
+        for subscriber in self.0.get(channel).into_iter().flat_map(BTreeMap::values) {
             let message = Message { channel: channel.clone(), payload: payload.clone() };
-            match ear.messages.try_send(message) {
-                Ok(()) => heard += 1,
-                Err(_) => ear.kill.cancel(),
+            match subscriber.messages.try_send(message) {
+                Ok(()) => receivers += 1,
+                Err(_) => subscriber.kill.cancel(),
             }
         }
-        heard
+        receivers
     }
 
     /// The channels that have subscribers.

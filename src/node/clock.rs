@@ -8,7 +8,7 @@ pub(crate) type Clock = dyn Fn() -> u64 + Send + Sync;
 /// The wall-clock time at the node's start, advanced by tokio's monotonic clock, so a paused runtime pauses
 /// the node. It does not jump when the wall clock is set. It stops during a suspend, so keys then outlive
 /// their holders' leases, which is safe.
-pub(crate) fn steady() -> impl Fn() -> u64 + Send + Sync {
+pub(crate) fn steady_clock() -> impl Fn() -> u64 + Send + Sync {
     #[expect(
         clippy::disallowed_methods,
         reason = "keys end at absolute times, and outlive the process in a log"

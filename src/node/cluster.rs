@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use super::clock::steady;
+use super::clock::steady_clock;
 use super::{EmbeddedNode, NodeHandle, NodeOptions};
 use crate::proto::tally::MAX_NODES;
 
@@ -14,11 +14,11 @@ use crate::proto::tally::MAX_NODES;
 /// is dropped.
 #[derive(Clone, Debug)]
 pub struct EmbeddedCluster {
-    nodes: Arc<[Ours]>,
+    nodes: Arc<[ClusterNode]>,
 }
 
 #[derive(Debug)]
-struct Ours {
+struct ClusterNode {
     node: EmbeddedNode,
     url: String,
     address: String,
@@ -33,21 +33,21 @@ impl EmbeddedCluster {
     ///
     /// # Errors
     /// If `count` is zero or too large, or if no loopback port can be opened.
-    pub async fn start(number: usize) -> Result<Self, std::io::Error> {
-        if !(1..=MAX_NODES).contains(&number) {
-            let message = format!("{number} nodes: a cluster has 1 to {MAX_NODES}");
+    pub async fn start(count: usize) -> Result<Self, std::io::Error> {
+        if !(1..=MAX_NODES).contains(&count) {
+            let message = format!("{count} nodes: a cluster has 1 to {MAX_NODES}");
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, message));
         }
-        let mut nodes = Vec::with_capacity(number);
-        for _ in 0..number {
-            nodes.push(Ours::start().await?);
+        let mut nodes = Vec::with_capacity(count);
+        for _ in 0..count {
+            nodes.push(ClusterNode::start().await?);
         }
         Ok(Self { nodes: nodes.into() })
     }
 
     /// The URLs of the nodes.
     pub fn urls(&self) -> Vec<String> {
-        self.nodes.iter().map(|ours| ours.url.clone()).collect()
+        self.nodes.iter().map(|member| member.url.clone()).collect()
     }
 
     /// Closes all connections of a node, and refuses new ones. The node keeps its data.
@@ -59,10 +59,10 @@ impl EmbeddedCluster {
 
     /// Lets a node accept connections again after [`take_away`](Self::take_away).
     pub async fn bring_back(&self, node: usize) -> Result<(), std::io::Error> {
-        let ours = &self.nodes[node];
-        let mut listening = ours.listening.lock().await;
+        let member = &self.nodes[node];
+        let mut listening = member.listening.lock().await;
         if listening.is_none() {
-            *listening = Some(ours.listen_again().await?);
+            *listening = Some(member.listen_again().await?);
         }
         Ok(())
     }
@@ -83,7 +83,7 @@ impl EmbeddedCluster {
     }
 }
 
-impl Ours {
+impl ClusterNode {
     /// Listens on the previous port. It retries, because an unrelated outgoing connection may briefly use
     /// that port.
     async fn listen_again(&self) -> std::io::Result<NodeHandle> {
@@ -99,8 +99,8 @@ impl Ours {
 
     async fn start() -> Result<Self, std::io::Error> {
         let offset = Arc::new(AtomicI64::new(0));
-        let (steady, off) = (steady(), Arc::clone(&offset));
-        let clock = move || steady().saturating_add_signed(off.load(Ordering::Relaxed));
+        let (steady_clock, clock_offset) = (steady_clock(), Arc::clone(&offset));
+        let clock = move || steady_clock().saturating_add_signed(clock_offset.load(Ordering::Relaxed));
         let node = EmbeddedNode::new(&NodeOptions::new().clock(clock))?;
         let handle = node.listen("127.0.0.1:0").await?;
         let (url, address) = (handle.url(), handle.address().to_string());

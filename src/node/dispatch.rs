@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::keyspace::Keyspace;
-use super::reply::{Fault, Reply, Resp};
+use super::reply::{ErrorReply, Reply, Resp};
 use super::session::Session;
 use super::state::State;
 
@@ -18,12 +18,12 @@ pub(crate) mod flag {
     /// Allowed while a RESP2 connection is subscribed.
     pub(crate) const SUBSCRIBED: u8 = 4;
     /// Executed immediately, even after MULTI.
-    pub(crate) const AT_ONCE: u8 = 8;
+    pub(crate) const NOT_QUEUED: u8 = 8;
 }
 
 /// A component that needs a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need {
+pub(crate) enum NeededBy {
     /// `backend::redlock`, which sends it.
     Lock,
     /// The lock's scripts, which call it where they run as Lua.
@@ -38,7 +38,7 @@ pub(crate) enum Need {
     Tests,
 }
 
-pub(crate) type Run = fn(&mut Call<'_>) -> Result<Reply, Fault>;
+pub(crate) type Handler = fn(&mut Call<'_>) -> Result<Reply, ErrorReply>;
 
 /// One command, or one subcommand: a row of the table.
 #[derive(Debug)]
@@ -47,9 +47,9 @@ pub(crate) struct Command {
     /// The number of words, including the name. `-n` means at least `n`.
     pub(crate) arity: i64,
     pub(crate) flags: u8,
-    pub(crate) run: Run,
+    pub(crate) run: Handler,
     #[cfg_attr(not(test), expect(dead_code, reason = "for readers: `commands.md` shows it"))]
-    pub(crate) needed_by: &'static [Need],
+    pub(crate) needed_by: &'static [NeededBy],
     /// What the command is used for.
     #[cfg_attr(not(test), expect(dead_code, reason = "for readers: `commands.md` shows it"))]
     pub(crate) purpose: &'static str,
@@ -61,7 +61,7 @@ impl Command {
         self
     }
 
-    const fn is(&self, flag: u8) -> bool {
+    const fn has_flag(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
 
@@ -82,17 +82,17 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn space(&mut self) -> &mut Keyspace {
-        &mut self.state.space
+    pub(crate) fn keyspace(&mut self) -> &mut Keyspace {
+        &mut self.state.keyspace
     }
 
     pub(crate) fn now(&self) -> u64 {
-        self.state.space.now()
+        self.state.keyspace.now()
     }
 
     /// Parses the argument at this index with [`integer`].
-    pub(crate) fn integer(&self, at: usize) -> Result<i64, Fault> {
-        self.args.get(at).and_then(|arg| integer(arg)).ok_or(Fault::NOT_AN_INTEGER)
+    pub(crate) fn integer(&self, at: usize) -> Result<i64, ErrorReply> {
+        self.args.get(at).and_then(|arg| integer(arg)).ok_or(ErrorReply::NOT_AN_INTEGER)
     }
 
     /// An argument in lower case, for comparison with keywords.
@@ -123,18 +123,18 @@ impl Dispatcher {
 
     /// Executes one request of a connection, or queues it after MULTI.
     pub(crate) fn dispatch(&self, state: &mut State, session: &mut Session, args: &[Bytes]) -> Reply {
-        let found = self.find(args).and_then(|command| admit(session, command).map(|()| command));
+        let found = self.find(args).and_then(|command| check_allowed(session, command).map(|()| command));
         let command = match found {
             Ok(command) => command,
             Err(fault) => {
                 if let Some(transaction) = &mut session.transaction {
-                    transaction.broken = true;
+                    transaction.has_error = true;
                 }
                 return Reply::Error(fault);
             }
         };
         if let Some(transaction) = &mut session.transaction
-            && !command.is(flag::AT_ONCE)
+            && !command.has_flag(flag::NOT_QUEUED)
         {
             transaction.commands.push(args.to_vec());
             return Reply::Status("QUEUED".into());
@@ -148,65 +148,65 @@ impl Dispatcher {
         state: &mut State,
         session: &mut Session,
         args: &[Bytes],
-    ) -> Result<Reply, Fault> {
+    ) -> Result<Reply, ErrorReply> {
         let name = args.first().map(|name| lower(name)).unwrap_or_default();
-        if self.simple(&name).is_none() && !self.is_family(&name) {
-            return Err(Fault::new("ERR Unknown Redis command called from script"));
+        if self.top_level(&name).is_none() && !self.has_subcommands(&name) {
+            return Err(ErrorReply::new("ERR Unknown Redis command called from script"));
         }
-        let arity = |_| Fault::new("ERR Wrong number of args calling Redis command from script");
+        let arity = |_| ErrorReply::new("ERR Wrong number of args calling Redis command from script");
         let command = self.find(args).map_err(arity)?;
-        if command.is(flag::NO_SCRIPT) {
-            return Err(Fault::new("ERR This Redis command is not allowed from script"));
+        if command.has_flag(flag::NO_SCRIPT) {
+            return Err(ErrorReply::new("ERR This Redis command is not allowed from script"));
         }
         (command.run)(&mut Call { dispatcher: self, state, session, args })
     }
 
     /// The command that a request names.
-    fn find(&self, args: &[Bytes]) -> Result<&'static Command, Fault> {
+    fn find(&self, args: &[Bytes]) -> Result<&'static Command, ErrorReply> {
         let name = args.first().map(|name| lower(name)).unwrap_or_default();
-        let wrong_number =
-            |name: &str| Fault::from(format!("ERR wrong number of arguments for '{name}' command"));
-        let command = match (self.simple(&name), args.get(1)) {
+        let wrong_arity =
+            |name: &str| ErrorReply::from(format!("ERR wrong number of arguments for '{name}' command"));
+        let command = match (self.top_level(&name), args.get(1)) {
             (Some(command), _) => command,
-            (None, _) if !self.is_family(&name) => return Err(unknown(args)),
-            (None, None) => return Err(wrong_number(&name)),
+            (None, _) if !self.has_subcommands(&name) => return Err(unknown(args)),
+            (None, None) => return Err(wrong_arity(&name)),
             (None, Some(second)) => {
                 self.by_name.get(format!("{name}|{}", lower(second)).as_str()).ok_or_else(|| {
-                    let (word, family) = (String::from_utf8_lossy(second), name.to_ascii_uppercase());
-                    format!("ERR unknown subcommand '{word}'. Try {family} HELP.")
+                    let (word, parent) = (String::from_utf8_lossy(second), name.to_ascii_uppercase());
+                    format!("ERR unknown subcommand '{word}'. Try {parent} HELP.")
                 })?
             }
         };
-        if command.accepts(args.len()) { Ok(command) } else { Err(wrong_number(command.name)) }
+        if command.accepts(args.len()) { Ok(command) } else { Err(wrong_arity(command.name)) }
     }
 
     /// Looks up a command that has no subcommands.
-    fn simple(&self, name: &str) -> Option<&'static Command> {
+    fn top_level(&self, name: &str) -> Option<&'static Command> {
         self.by_name.get(name).copied().filter(|command| !command.name.contains('|'))
     }
 
-    fn is_family(&self, name: &str) -> bool {
+    fn has_subcommands(&self, name: &str) -> bool {
         self.table
             .iter()
-            .any(|command| command.name.split_once('|').is_some_and(|(family, _)| family == name))
+            .any(|command| command.name.split_once('|').is_some_and(|(parent, _)| parent == name))
     }
 }
 
-fn unknown(args: &[Bytes]) -> Fault {
+fn unknown(args: &[Bytes]) -> ErrorReply {
     let show = |arg: &Bytes| String::from_utf8_lossy(&arg[..arg.len().min(128)]).into_owned();
     let name = args.first().map(show).unwrap_or_default();
     let shown: String = args.iter().skip(1).take(20).map(|arg| format!("'{}' ", show(arg))).collect();
     format!("ERR unknown command '{name}', with args beginning with: {shown}").into()
 }
 
-const NO_AUTH: Fault = Fault::new("NOAUTH Authentication required.");
+const NO_AUTH: ErrorReply = ErrorReply::new("NOAUTH Authentication required.");
 
 /// Whether the command may run on this connection now.
-fn admit(session: &Session, command: &Command) -> Result<(), Fault> {
-    if !session.trusted && !command.is(flag::NO_AUTH) {
+fn check_allowed(session: &Session, command: &Command) -> Result<(), ErrorReply> {
+    if !session.authenticated && !command.has_flag(flag::NO_AUTH) {
         return Err(NO_AUTH);
     }
-    if session.resp == Resp::V2 && !session.channels.is_empty() && !command.is(flag::SUBSCRIBED) {
+    if session.resp == Resp::V2 && !session.channels.is_empty() && !command.has_flag(flag::SUBSCRIBED) {
         let name = command.name;
         return Err(format!(
             "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"

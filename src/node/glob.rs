@@ -14,7 +14,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
         }
         let step = match (at, rest) {
             ([], []) => return true,
-            ([byte, later @ ..], [_, ..]) => single(rest, *byte).map(|after| (after, later)),
+            ([byte, later @ ..], [_, ..]) => match_one(rest, *byte).map(|after| (after, later)),
             _ => None,
         };
         (rest, at) = match (step, retry) {
@@ -29,7 +29,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// The rest of the pattern after its first element, if that element matches `byte`.
-fn single(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [b'?', after @ ..] => Some(after),
         [b'[', class @ ..] => {

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::reply::Fault;
+use super::reply::ErrorReply;
 use super::sorted_set::SortedSet;
 use crate::proto::mutant::Mutants;
 
 /// The maximum number of expired keys that one command removes, so that a mass expiry does not stall a
 /// client.
-const SWEEP: usize = 64;
+const MAX_SWEPT_KEYS: usize = 64;
 
 /// What a key holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,10 +42,10 @@ impl Value {
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct StoredValue {
     value: Value,
     /// The last millisecond in which the key exists.
-    ends: Option<u64>,
+    expires_at: Option<u64>,
 }
 
 /// One change, as the command that replays it.
@@ -54,8 +54,8 @@ pub(crate) type Effect = Vec<Bytes>;
 /// All keys of a node.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Keyspace {
-    entries: BTreeMap<Bytes, Entry>,
-    ends: BTreeSet<(u64, Bytes)>,
+    entries: BTreeMap<Bytes, StoredValue>,
+    by_expiry: BTreeSet<(u64, Bytes)>,
     now: u64,
     /// The changes since the last `take_effects`; `None` unless they are recorded.
     effects: Option<Vec<Effect>>,
@@ -67,8 +67,8 @@ impl Keyspace {
     /// Sets the time, and removes a few expired keys.
     pub(crate) fn begin(&mut self, now: u64) {
         self.now = now;
-        for _ in 0..SWEEP {
-            match self.ends.first() {
+        for _ in 0..MAX_SWEPT_KEYS {
+            match self.by_expiry.first() {
                 Some((end, key)) if *end < now => {
                     let key = key.clone();
                     self.remove(&key);
@@ -84,7 +84,7 @@ impl Keyspace {
     }
 
     /// Starts recording changes for the log.
-    pub(crate) fn note_effects(&mut self) {
+    pub(crate) fn record_effects(&mut self) {
         self.effects.get_or_insert_default();
     }
 
@@ -92,8 +92,8 @@ impl Keyspace {
         self.effects.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        self.entries.get(key).filter(|entry| entry.ends.is_none_or(|end| end >= self.now))
+    fn entry(&self, key: &[u8]) -> Option<&StoredValue> {
+        self.entries.get(key).filter(|entry| entry.expires_at.is_none_or(|end| end >= self.now))
     }
 
     pub(crate) fn value(&self, key: &[u8]) -> Option<&Value> {
@@ -105,13 +105,13 @@ impl Keyspace {
     }
 
     /// When the key expires: `None` if there is no key, `Some(None)` if it has no TTL.
-    pub(crate) fn end(&self, key: &[u8]) -> Option<Option<u64>> {
-        self.entry(key).map(|entry| entry.ends)
+    pub(crate) fn expiry(&self, key: &[u8]) -> Option<Option<u64>> {
+        self.entry(key).map(|entry| entry.expires_at)
     }
 
     /// The remaining TTL in milliseconds, as `PTTL` reports it: -1 without a TTL, and -2 without a key.
-    pub(crate) fn left(&self, key: &[u8]) -> i64 {
-        match self.end(key) {
+    pub(crate) fn remaining_ttl(&self, key: &[u8]) -> i64 {
+        match self.expiry(key) {
             None => -2,
             Some(None) => -1,
             Some(Some(end)) => i64::try_from(end - self.now).unwrap_or(i64::MAX),
@@ -120,39 +120,39 @@ impl Keyspace {
 
     /// All unexpired keys, in order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let alive = |(_, entry): &(&Bytes, &Entry)| entry.ends.is_none_or(|end| end >= self.now);
+        let alive = |(_, entry): &(&Bytes, &StoredValue)| entry.expires_at.is_none_or(|end| end >= self.now);
         self.entries.iter().filter(alive).map(|(key, _)| key)
     }
 
-    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&Bytes>, Fault> {
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&Bytes>, ErrorReply> {
         match self.value(key) {
             None => Ok(None),
             Some(Value::String(data)) => Ok(Some(data)),
-            Some(_) => Err(Fault::WRONG_TYPE),
+            Some(_) => Err(ErrorReply::WRONG_TYPE),
         }
     }
 
-    pub(crate) fn hash(&self, key: &[u8]) -> Result<Option<&BTreeMap<Bytes, Bytes>>, Fault> {
+    pub(crate) fn hash(&self, key: &[u8]) -> Result<Option<&BTreeMap<Bytes, Bytes>>, ErrorReply> {
         match self.value(key) {
             None => Ok(None),
             Some(Value::Hash(fields)) => Ok(Some(fields)),
-            Some(_) => Err(Fault::WRONG_TYPE),
+            Some(_) => Err(ErrorReply::WRONG_TYPE),
         }
     }
 
     /// Sets the key to a string, whatever it was.
-    pub(crate) fn put_string(&mut self, key: &[u8], data: &[u8], ends: Option<u64>) {
+    pub(crate) fn put_string(&mut self, key: &[u8], data: &[u8], expires_at: Option<u64>) {
         // A copy: a slice of the request would keep the whole read buffer alive for as long as the
         // key.
         let (key, data) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(data));
-        self.note(|| {
+        self.record(|| {
             let mut effect = vec![Bytes::from_static(b"SET"), key.clone(), data.clone()];
-            if let Some(end) = ends {
+            if let Some(end) = expires_at {
                 effect.extend([Bytes::from_static(b"PXAT"), end.to_string().into()]);
             }
             effect
         });
-        self.replace(key, Entry { value: Value::String(data), ends });
+        self.replace(key, StoredValue { value: Value::String(data), expires_at });
     }
 
     /// Removes the key. Returns whether it existed and had not expired.
@@ -161,47 +161,47 @@ impl Keyspace {
         let Some((key, entry)) = self.entries.remove_entry(key) else {
             return false;
         };
-        if let Some(end) = entry.ends {
-            self.ends.remove(&(end, key.clone()));
+        if let Some(end) = entry.expires_at {
+            self.by_expiry.remove(&(end, key.clone()));
         }
-        self.note(|| vec![Bytes::from_static(b"DEL"), key]);
+        self.record(|| vec![Bytes::from_static(b"DEL"), key]);
         alive
     }
 
     /// Sets the expiry time of a key. Returns whether the key exists.
-    pub(crate) fn end_at(&mut self, key: &[u8], end: u64) -> bool {
+    pub(crate) fn expire_at(&mut self, key: &[u8], end: u64) -> bool {
         if !self.contains(key) {
             return false;
         }
         let Some((key, mut entry)) = self.entries.remove_entry(key) else {
             return false;
         };
-        if let Some(old) = entry.ends {
-            self.ends.remove(&(old, key.clone()));
+        if let Some(old) = entry.expires_at {
+            self.by_expiry.remove(&(old, key.clone()));
         }
-        entry.ends = Some(end);
-        self.note(|| vec![Bytes::from_static(b"PEXPIREAT"), key.clone(), end.to_string().into()]);
+        entry.expires_at = Some(end);
+        self.record(|| vec![Bytes::from_static(b"PEXPIREAT"), key.clone(), end.to_string().into()]);
         self.replace(key, entry);
         true
     }
 
     /// Sets a field of a hash. Returns whether the field is new.
-    pub(crate) fn put_field(&mut self, key: &[u8], field: &[u8], data: &[u8]) -> Result<bool, Fault> {
+    pub(crate) fn put_field(&mut self, key: &[u8], field: &[u8], data: &[u8]) -> Result<bool, ErrorReply> {
         let (field, data) = (Bytes::copy_from_slice(field), Bytes::copy_from_slice(data));
-        self.note_checked(key, b"HSET", &[&field, &data], |value| matches!(value, Value::Hash(_)))?;
+        self.record_checked(key, b"HSET", &[&field, &data], |value| matches!(value, Value::Hash(_)))?;
         let value = self.value_mut(key, || Value::Hash(BTreeMap::new()));
         let Value::Hash(fields) = value else {
-            return Err(Fault::WRONG_TYPE);
+            return Err(ErrorReply::WRONG_TYPE);
         };
         Ok(fields.insert(field, data).is_none())
     }
 
     /// Removes a field of a hash. Returns whether it existed.
-    pub(crate) fn remove_field(&mut self, key: &[u8], field: &[u8]) -> Result<bool, Fault> {
+    pub(crate) fn remove_field(&mut self, key: &[u8], field: &[u8]) -> Result<bool, ErrorReply> {
         if !self.hash(key)?.is_some_and(|fields| fields.contains_key(field)) {
             return Ok(false);
         }
-        self.note_checked(key, b"HDEL", &[field], |_| true)?;
+        self.record_checked(key, b"HDEL", &[field], |_| true)?;
         if let Value::Hash(fields) = self.value_mut(key, || Value::Hash(BTreeMap::new())) {
             fields.remove(field);
         }
@@ -209,11 +209,11 @@ impl Keyspace {
         Ok(true)
     }
 
-    pub(crate) fn sorted_set(&self, key: &[u8]) -> Result<Option<&SortedSet>, Fault> {
+    pub(crate) fn sorted_set(&self, key: &[u8]) -> Result<Option<&SortedSet>, ErrorReply> {
         match self.value(key) {
             None => Ok(None),
             Some(Value::SortedSet(members)) => Ok(Some(members)),
-            Some(_) => Err(Fault::WRONG_TYPE),
+            Some(_) => Err(ErrorReply::WRONG_TYPE),
         }
     }
 
@@ -223,14 +223,14 @@ impl Keyspace {
         key: &[u8],
         member: &[u8],
         score: Option<u64>,
-    ) -> Result<Option<u64>, Fault> {
+    ) -> Result<Option<u64>, ErrorReply> {
         let old = self.sorted_set(key)?.and_then(|members| members.score(member));
         match score {
             _ if score == old => return Ok(old),
             Some(score) => {
-                self.note_checked(key, b"ZADD", &[score.to_string().as_bytes(), member], |_| true)?
+                self.record_checked(key, b"ZADD", &[score.to_string().as_bytes(), member], |_| true)?
             }
-            None => self.note_checked(key, b"ZREM", &[member], |_| true)?,
+            None => self.record_checked(key, b"ZREM", &[member], |_| true)?,
         }
         if let Value::SortedSet(members) = self.value_mut(key, || Value::SortedSet(SortedSet::default())) {
             members.set(member, score);
@@ -242,8 +242,8 @@ impl Keyspace {
     /// Removes every key.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
-        self.ends.clear();
-        self.note(|| vec![Bytes::from_static(b"FLUSHALL")]);
+        self.by_expiry.clear();
+        self.record(|| vec![Bytes::from_static(b"FLUSHALL")]);
     }
 
     /// Replaces all keys with those of a snapshot.
@@ -251,13 +251,13 @@ impl Keyspace {
         self.clear();
         for (key, entry) in &older.entries {
             match &entry.value {
-                Value::String(data) => self.put_string(key, data, entry.ends),
+                Value::String(data) => self.put_string(key, data, entry.expires_at),
                 Value::SortedSet(members) => {
                     for (score, member) in members.iter() {
                         let _ = self.set_score(key, member, Some(*score));
                     }
-                    if let Some(end) = entry.ends {
-                        self.end_at(key, end);
+                    if let Some(end) = entry.expires_at {
+                        self.expire_at(key, end);
                     }
                 }
                 Value::Hash(fields) => {
@@ -265,8 +265,8 @@ impl Keyspace {
                         // The key is new, so its type is right.
                         let _ = self.put_field(key, field, data);
                     }
-                    if let Some(end) = entry.ends {
-                        self.end_at(key, end);
+                    if let Some(end) = entry.expires_at {
+                        self.expire_at(key, end);
                     }
                 }
             }
@@ -277,66 +277,66 @@ impl Keyspace {
     pub(crate) fn contents(&self) -> Vec<Effect> {
         // Time stays at zero, as in a replay, so that nothing expires while it is copied.
         let mut copy = Self::default();
-        copy.note_effects();
+        copy.record_effects();
         copy.restore(self);
         copy.take_effects()
     }
 
-    fn note(&mut self, effect: impl FnOnce() -> Effect) {
+    fn record(&mut self, effect: impl FnOnce() -> Effect) {
         if let Some(effects) = &mut self.effects {
             effects.push(effect());
         }
     }
 
     /// Records a change to a hash or a sorted set. Fails if the key holds a value of another type.
-    fn note_checked(
+    fn record_checked(
         &mut self,
         key: &[u8],
         name: &'static [u8],
         parts: &[&[u8]],
-        fitting: impl FnOnce(&Value) -> bool,
-    ) -> Result<(), Fault> {
-        self.forget_if_dead(key);
-        if self.value(key).is_some_and(|value| !fitting(value)) {
-            return Err(Fault::WRONG_TYPE);
+        has_right_type: impl FnOnce(&Value) -> bool,
+    ) -> Result<(), ErrorReply> {
+        self.remove_if_expired(key);
+        if self.value(key).is_some_and(|value| !has_right_type(value)) {
+            return Err(ErrorReply::WRONG_TYPE);
         }
-        self.note(|| {
+        self.record(|| {
             let parts = parts.iter().map(|part| Bytes::copy_from_slice(part));
             [Bytes::from_static(name), Bytes::copy_from_slice(key)].into_iter().chain(parts).collect()
         });
         Ok(())
     }
 
-    fn forget_if_dead(&mut self, key: &[u8]) {
+    fn remove_if_expired(&mut self, key: &[u8]) {
         if self.entries.contains_key(key) && !self.contains(key) {
             self.remove(key);
         }
     }
 
     fn value_mut(&mut self, key: &[u8], empty: impl FnOnce() -> Value) -> &mut Value {
-        let fresh = || Entry { value: empty(), ends: None };
+        let fresh = || StoredValue { value: empty(), expires_at: None };
         &mut self.entries.entry(Bytes::copy_from_slice(key)).or_insert_with(fresh).value
     }
 
     fn drop_if_empty(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.get(key).filter(|entry| entry.value.is_empty()) {
-            if let Some(end) = entry.ends {
-                self.ends.remove(&(end, Bytes::copy_from_slice(key)));
+            if let Some(end) = entry.expires_at {
+                self.by_expiry.remove(&(end, Bytes::copy_from_slice(key)));
             }
             self.entries.remove(key);
         }
     }
 
-    fn replace(&mut self, key: Bytes, entry: Entry) {
-        if let Some(end) = entry.ends {
-            self.ends.insert((end, key.clone()));
+    fn replace(&mut self, key: Bytes, entry: StoredValue) {
+        if let Some(end) = entry.expires_at {
+            self.by_expiry.insert((end, key.clone()));
         }
-        let new_end = entry.ends;
+        let new_end = entry.expires_at;
         if let Some(old) = self.entries.insert(key.clone(), entry)
-            && let Some(end) = old.ends
+            && let Some(end) = old.expires_at
             && new_end != Some(end)
         {
-            self.ends.remove(&(end, key));
+            self.by_expiry.remove(&(end, key));
         }
     }
 }
@@ -346,15 +346,15 @@ mod tests {
     use super::*;
 
     fn at(now: u64) -> Keyspace {
-        let mut space = Keyspace::default();
-        space.begin(now);
-        space
+        let mut keyspace = Keyspace::default();
+        keyspace.begin(now);
+        keyspace
     }
 
     /// The recorded changes, one string per command.
-    fn changes(space: &mut Keyspace) -> Vec<String> {
+    fn changes(keyspace: &mut Keyspace) -> Vec<String> {
         let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
-        space
+        keyspace
             .take_effects()
             .iter()
             .map(|words| words.iter().map(text).collect::<Vec<_>>().join(" "))
@@ -363,67 +363,67 @@ mod tests {
 
     #[test]
     fn a_key_lives_through_its_last_millisecond() {
-        let mut space = at(1000);
-        space.put_string(b"k", b"v", Some(1500));
-        space.begin(1500);
-        assert_eq!((space.contains(b"k"), space.left(b"k")), (true, 0));
-        space.begin(1501);
-        assert_eq!((space.contains(b"k"), space.left(b"k")), (false, -2));
-        assert!(!space.remove(b"k"), "the dead are not removed a second time");
+        let mut keyspace = at(1000);
+        keyspace.put_string(b"k", b"v", Some(1500));
+        keyspace.begin(1500);
+        assert_eq!((keyspace.contains(b"k"), keyspace.remaining_ttl(b"k")), (true, 0));
+        keyspace.begin(1501);
+        assert_eq!((keyspace.contains(b"k"), keyspace.remaining_ttl(b"k")), (false, -2));
+        assert!(!keyspace.remove(b"k"), "the dead are not removed a second time");
     }
 
     #[test]
-    fn a_clock_that_falls_back_lengthens_lives() {
-        let mut space = at(1000);
-        space.put_string(b"k", b"v", Some(1500));
-        space.begin(400);
-        assert_eq!(space.left(b"k"), 1100);
+    fn a_backward_clock_jump_lengthens_ttls() {
+        let mut keyspace = at(1000);
+        keyspace.put_string(b"k", b"v", Some(1500));
+        keyspace.begin(400);
+        assert_eq!(keyspace.remaining_ttl(b"k"), 1100);
     }
 
     #[test]
-    fn a_mass_death_is_swept_in_parts_and_never_seen() {
-        let mut space = at(0);
-        for number in 0..3 * SWEEP {
-            space.put_string(number.to_string().as_bytes(), b"v", Some(10));
+    fn expired_keys_are_invisible_and_swept_in_batches() {
+        let mut keyspace = at(0);
+        for number in 0..3 * MAX_SWEPT_KEYS {
+            keyspace.put_string(number.to_string().as_bytes(), b"v", Some(10));
         }
-        space.put_string(b"alive", b"v", Some(100));
-        space.put_string(b"for ever", b"v", None);
-        space.begin(11);
-        assert_eq!(space.entries.len(), 2 * SWEEP + 2);
-        assert_eq!(space.keys().count(), 2);
-        space.begin(11);
-        space.begin(11);
-        assert_eq!((space.entries.len(), space.ends.len()), (2, 1));
+        keyspace.put_string(b"alive", b"v", Some(100));
+        keyspace.put_string(b"for ever", b"v", None);
+        keyspace.begin(11);
+        assert_eq!(keyspace.entries.len(), 2 * MAX_SWEPT_KEYS + 2);
+        assert_eq!(keyspace.keys().count(), 2);
+        keyspace.begin(11);
+        keyspace.begin(11);
+        assert_eq!((keyspace.entries.len(), keyspace.by_expiry.len()), (2, 1));
     }
 
     #[test]
-    fn a_new_value_has_its_own_life() {
-        let mut space = at(0);
-        space.put_string(b"k", b"v", Some(10));
-        space.put_string(b"k", b"w", None);
-        assert_eq!((space.left(b"k"), space.ends.len()), (-1, 0));
-        space.end_at(b"k", 20);
-        space.end_at(b"k", 30);
-        assert_eq!((space.left(b"k"), space.ends.len()), (30, 1));
-        space.put_string(b"k", b"x", Some(30));
-        assert_eq!(space.ends.len(), 1);
-        space.begin(31);
-        space.put_field(b"k", b"f", b"1").unwrap();
-        assert_eq!(space.left(b"k"), -1, "a hash in the place of a dead string");
+    fn a_new_value_replaces_the_ttl() {
+        let mut keyspace = at(0);
+        keyspace.put_string(b"k", b"v", Some(10));
+        keyspace.put_string(b"k", b"w", None);
+        assert_eq!((keyspace.remaining_ttl(b"k"), keyspace.by_expiry.len()), (-1, 0));
+        keyspace.expire_at(b"k", 20);
+        keyspace.expire_at(b"k", 30);
+        assert_eq!((keyspace.remaining_ttl(b"k"), keyspace.by_expiry.len()), (30, 1));
+        keyspace.put_string(b"k", b"x", Some(30));
+        assert_eq!(keyspace.by_expiry.len(), 1);
+        keyspace.begin(31);
+        keyspace.put_field(b"k", b"f", b"1").unwrap();
+        assert_eq!(keyspace.remaining_ttl(b"k"), -1, "a hash in the place of a dead string");
     }
 
     #[test]
-    fn what_changed_is_noted_as_commands_with_absolute_times() {
-        let mut space = at(1000);
-        space.note_effects();
-        space.put_string(b"k", b"v", Some(1500));
-        space.put_string(b"k", b"v", None);
-        space.end_at(b"k", 1200);
-        space.put_field(b"h", b"f", b"1").unwrap();
-        space.remove_field(b"h", b"f").unwrap();
-        space.remove(b"k");
-        space.clear();
-        let told = [
+    fn changes_are_recorded_as_commands_with_absolute_times() {
+        let mut keyspace = at(1000);
+        keyspace.record_effects();
+        keyspace.put_string(b"k", b"v", Some(1500));
+        keyspace.put_string(b"k", b"v", None);
+        keyspace.expire_at(b"k", 1200);
+        keyspace.put_field(b"h", b"f", b"1").unwrap();
+        keyspace.remove_field(b"h", b"f").unwrap();
+        keyspace.remove(b"k");
+        keyspace.clear();
+        let expected = [
             "SET k v PXAT 1500",
             "SET k v",
             "PEXPIREAT k 1200",
@@ -432,33 +432,33 @@ mod tests {
             "DEL k",
             "FLUSHALL",
         ];
-        assert_eq!(changes(&mut space), told);
+        assert_eq!(changes(&mut keyspace), expected);
     }
 
     #[test]
-    fn older_data_replace_what_is_there_and_are_noted() {
-        let mut space = at(1000);
-        space.put_string(b"k", b"v", Some(1500));
-        space.put_field(b"h", b"f", b"1").unwrap();
-        let older = space.clone();
-        space.note_effects();
-        space.put_string(b"new", b"v", None);
-        space.remove(b"h");
-        space.take_effects();
-        space.restore(&older);
-        assert_eq!(space.keys().collect::<Vec<_>>(), [&b"h"[..], b"k"]);
-        assert_eq!((space.left(b"k"), space.left(b"new")), (500, -2));
-        assert_eq!(changes(&mut space), ["FLUSHALL", "HSET h f 1", "SET k v PXAT 1500"]);
+    fn restoring_a_snapshot_replaces_all_keys_and_is_recorded() {
+        let mut keyspace = at(1000);
+        keyspace.put_string(b"k", b"v", Some(1500));
+        keyspace.put_field(b"h", b"f", b"1").unwrap();
+        let older = keyspace.clone();
+        keyspace.record_effects();
+        keyspace.put_string(b"new", b"v", None);
+        keyspace.remove(b"h");
+        keyspace.take_effects();
+        keyspace.restore(&older);
+        assert_eq!(keyspace.keys().collect::<Vec<_>>(), [&b"h"[..], b"k"]);
+        assert_eq!((keyspace.remaining_ttl(b"k"), keyspace.remaining_ttl(b"new")), (500, -2));
+        assert_eq!(changes(&mut keyspace), ["FLUSHALL", "HSET h f 1", "SET k v PXAT 1500"]);
     }
 
     #[test]
-    fn what_was_refused_or_changed_nothing_is_not_noted() {
-        let mut space = at(0);
-        space.put_string(b"k", b"v", None);
-        space.note_effects();
-        assert!(space.put_field(b"k", b"f", b"1").is_err());
-        assert_eq!(space.remove_field(b"absent", b"f"), Ok(false));
-        assert!(!space.remove(b"absent") && !space.end_at(b"absent", 10));
-        assert_eq!(changes(&mut space), [""; 0]);
+    fn failed_and_ineffective_commands_are_not_recorded() {
+        let mut keyspace = at(0);
+        keyspace.put_string(b"k", b"v", None);
+        keyspace.record_effects();
+        assert!(keyspace.put_field(b"k", b"f", b"1").is_err());
+        assert_eq!(keyspace.remove_field(b"absent", b"f"), Ok(false));
+        assert!(!keyspace.remove(b"absent") && !keyspace.expire_at(b"absent", 10));
+        assert_eq!(changes(&mut keyspace), [""; 0]);
     }
 }

@@ -83,7 +83,7 @@ async fn accept(node: EmbeddedNode, listener: TcpListener, stop: CancellationTok
         };
         match accepted {
             Ok((stream, peer)) => {
-                tasks.spawn(attend(node.clone(), stream, peer, stop.clone()));
+                tasks.spawn(serve_connection(node.clone(), stream, peer, stop.clone()));
             }
             Err(error) => {
                 // The usual cause is a lack of file descriptors, so retry when a connection may have closed.
@@ -94,7 +94,7 @@ async fn accept(node: EmbeddedNode, listener: TcpListener, stop: CancellationTok
     }
 }
 
-async fn attend(node: EmbeddedNode, stream: TcpStream, peer: SocketAddr, stop: CancellationToken) {
+async fn serve_connection(node: EmbeddedNode, stream: TcpStream, peer: SocketAddr, stop: CancellationToken) {
     // Nagle's algorithm would delay replies. Failing to disable it costs only speed.
     let _ = stream.set_nodelay(true);
     if let Err(error) = super::serve::serve(&node, stream, &stop).await {

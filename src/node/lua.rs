@@ -22,14 +22,14 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
 
 use super::dispatch::Call;
-use super::reply::{Fault, Reply};
+use super::reply::{ErrorReply, Reply};
 
 /// Instructions that one script may take: about a second.
-const BUDGET: u32 = 50_000_000;
+const MAX_INSTRUCTIONS: u32 = 50_000_000;
 /// The number of instructions between two checks of the limit.
-const STRIDE: u32 = 10_000;
+const HOOK_INTERVAL: u32 = 10_000;
 /// Memory of one interpreter, in bytes.
-const MEMORY: usize = 64 * 1024 * 1024;
+const MAX_MEMORY: usize = 64 * 1024 * 1024;
 /// Compiled scripts kept by one interpreter.
 const MAX_COMPILED: usize = 256;
 /// Limits on the size and nesting of a script's reply. A table may contain itself.
@@ -37,7 +37,7 @@ const MAX_ELEMENTS: usize = 1024 * 1024;
 const MAX_DEPTH: usize = 64;
 
 /// One script to run.
-pub(crate) struct Job<'a> {
+pub(crate) struct ScriptCall<'a> {
     pub(crate) digest: &'a str,
     pub(crate) text: &'a [u8],
     pub(crate) keys: &'a [Bytes],
@@ -45,12 +45,12 @@ pub(crate) struct Job<'a> {
 }
 
 /// Runs a script.
-pub(crate) fn run(caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
+pub(crate) fn run(caller: &mut Call<'_>, job: &ScriptCall<'_>) -> Result<Reply, ErrorReply> {
     with_engine(|engine| engine.run(caller, job))
 }
 
 /// Checks that the script compiles.
-pub(crate) fn check(text: &[u8]) -> Result<(), Fault> {
+pub(crate) fn check(text: &[u8]) -> Result<(), ErrorReply> {
     with_engine(|engine| engine.compile(text).map(drop))
 }
 
@@ -60,37 +60,37 @@ thread_local! {
     static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
 }
 
-fn with_engine<T>(job: impl FnOnce(&mut Engine) -> Result<T, Fault>) -> Result<T, Fault> {
+fn with_engine<T>(job: impl FnOnce(&mut Engine) -> Result<T, ErrorReply>) -> Result<T, ErrorReply> {
     ENGINE.with(|slot| {
         let mut slot =
-            slot.try_borrow_mut().map_err(|_| Fault::new("ERR a script cannot run inside a script"))?;
+            slot.try_borrow_mut().map_err(|_| ErrorReply::new("ERR a script cannot run inside a script"))?;
         let engine = match &mut *slot {
             Some(engine) => engine,
-            empty => empty.insert(Engine::new().map_err(broken)?),
+            empty => empty.insert(Engine::new().map_err(interpreter_error)?),
         };
         let outcome = job(engine);
-        if engine.spent.get() {
+        if engine.must_replace.get() {
             *slot = None;
         }
         outcome
     })
 }
 
-fn broken(error: mlua::Error) -> Fault {
+fn interpreter_error(error: mlua::Error) -> ErrorReply {
     format!("ERR the script interpreter failed: {error}").into()
 }
 
 /// A command's error, wrapped as a Lua error.
 #[derive(Debug)]
-struct Raised(Fault);
+struct CommandError(ErrorReply);
 
-impl fmt::Display for Raised {
+impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.0)
     }
 }
 
-impl std::error::Error for Raised {}
+impl std::error::Error for CommandError {}
 
 /// The message of a Lua error value.
 fn text_of(problem: &Value) -> String {
@@ -99,7 +99,7 @@ fn text_of(problem: &Value) -> String {
             let text = table.raw_get::<Option<mlua::LuaString>>("err").ok().flatten();
             text.map_or_else(|| "ERR unknown error".to_owned(), |text| text.to_string_lossy())
         }
-        Value::Error(error) => match error.downcast_ref::<Raised>() {
+        Value::Error(error) => match error.downcast_ref::<CommandError>() {
             Some(raised) => raised.to_string(),
             None => format!("ERR {}", first_line(&error.to_string())),
         },
@@ -118,19 +118,19 @@ struct Engine {
     runner: Function,
     compiled: HashMap<String, Function>,
     /// Set if a script was killed or used much memory. The interpreter is then replaced.
-    spent: Rc<Cell<bool>>,
+    must_replace: Rc<Cell<bool>>,
 }
 
 impl Engine {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::default())?;
-        lua.set_memory_limit(MEMORY)?;
+        lua.set_memory_limit(MAX_MEMORY)?;
         let native = natives(&lua)?;
         let runner = lua.load(include_str!("prelude.lua")).set_name("@prelude").call(native)?;
-        Ok(Self { lua, runner, compiled: HashMap::new(), spent: Rc::default() })
+        Ok(Self { lua, runner, compiled: HashMap::new(), must_replace: Rc::default() })
     }
 
-    fn compile(&self, text: &[u8]) -> Result<Function, Fault> {
+    fn compile(&self, text: &[u8]) -> Result<Function, ErrorReply> {
         let chunk = self.lua.load(text).set_name("@user_script").set_mode(ChunkMode::Text);
         chunk.into_function().map_err(|error| {
             let why = match &error {
@@ -141,7 +141,7 @@ impl Engine {
         })
     }
 
-    fn function(&mut self, job: &Job<'_>) -> Result<Function, Fault> {
+    fn function(&mut self, job: &ScriptCall<'_>) -> Result<Function, ErrorReply> {
         if let Some(function) = self.compiled.get(job.digest) {
             return Ok(function.clone());
         }
@@ -153,68 +153,78 @@ impl Engine {
         Ok(function)
     }
 
-    fn run(&mut self, caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
+    fn run(&mut self, caller: &mut Call<'_>, job: &ScriptCall<'_>) -> Result<Reply, ErrorReply> {
         let function = self.function(job)?;
-        self.limit().map_err(broken)?;
+        self.limit_instructions().map_err(interpreter_error)?;
         let outcome = self.call(function, caller, job);
         self.lua.remove_hook();
-        if self.spent.get() {
-            return Err(Fault::new("ERR Script killed: it took more instructions than this node allows"));
+        if self.must_replace.get() {
+            return Err(ErrorReply::new(
+                "ERR Script killed: it took more instructions than this node allows",
+            ));
         }
         // Lua 5.1 does not collect garbage when an allocation fails, so replace the interpreter before it is
         // full.
-        self.spent.set(self.lua.used_memory() > MEMORY / 2);
+        self.must_replace.set(self.lua.used_memory() > MAX_MEMORY / 2);
         outcome
     }
 
     /// Kills the script at the instruction limit. The error is then raised at every instruction, so that
     /// `pcall` cannot suppress it.
-    fn limit(&self) -> mlua::Result<()> {
-        let (taken, spent) = (Cell::new(0_u32), Rc::clone(&self.spent));
-        let over = || mlua::Error::runtime("Script killed");
-        self.lua.set_hook(HookTriggers::new().every_nth_instruction(STRIDE), move |lua, _| {
-            taken.set(taken.get() + STRIDE);
-            if taken.get() < BUDGET {
+    fn limit_instructions(&self) -> mlua::Result<()> {
+        let (executed, must_replace) = (Cell::new(0_u32), Rc::clone(&self.must_replace));
+        let killed = || mlua::Error::runtime("Script killed");
+        self.lua.set_hook(HookTriggers::new().every_nth_instruction(HOOK_INTERVAL), move |lua, _| {
+            executed.set(executed.get() + HOOK_INTERVAL);
+            if executed.get() < MAX_INSTRUCTIONS {
                 return Ok(VmState::Continue);
             }
-            spent.set(true);
-            lua.set_hook(HookTriggers::new().every_nth_instruction(1), move |_, _| Err(over()))?;
-            Err(over())
+            must_replace.set(true);
+            lua.set_hook(HookTriggers::new().every_nth_instruction(1), move |_, _| Err(killed()))?;
+            Err(killed())
         })
     }
 
-    fn call(&self, script: Function, caller: &mut Call<'_>, job: &Job<'_>) -> Result<Reply, Fault> {
+    fn call(
+        &self,
+        script: Function,
+        caller: &mut Call<'_>,
+        job: &ScriptCall<'_>,
+    ) -> Result<Reply, ErrorReply> {
         let host = RefCell::new(caller);
-        let ask = |lua: &Lua, args: MultiValue| -> Result<Reply, Fault> {
+        let dispatch = |lua: &Lua, args: MultiValue| -> Result<Reply, ErrorReply> {
             let words = words(lua, args)?;
-            let mut host =
-                host.try_borrow_mut().map_err(|_| Fault::new("ERR a command cannot run inside a command"))?;
+            let mut host = host
+                .try_borrow_mut()
+                .map_err(|_| ErrorReply::new("ERR a command cannot run inside a command"))?;
             let Call { dispatcher, state, session, .. } = &mut **host;
             dispatcher.dispatch_from_script(state, session, &words)
         };
         let outcome = self.lua.scope(|scope| {
-            let call = scope.create_function(|lua, args: MultiValue| match ask(lua, args) {
-                Ok(Reply::Error(fault)) | Err(fault) => Err(mlua::Error::external(Raised(fault))),
+            let call = scope.create_function(|lua, args: MultiValue| match dispatch(lua, args) {
+                Ok(Reply::Error(fault)) | Err(fault) => Err(mlua::Error::external(CommandError(fault))),
                 Ok(reply) => to_lua(lua, reply),
             })?;
             let protected = scope.create_function(|lua, args: MultiValue| {
-                to_lua(lua, ask(lua, args).unwrap_or_else(Reply::Error))
+                to_lua(lua, dispatch(lua, args).unwrap_or_else(Reply::Error))
             })?;
             let (keys, argv) = (strings(&self.lua, job.keys)?, strings(&self.lua, job.argv)?);
-            let (done, value): (bool, Value) = self.runner.call((script, call, protected, keys, argv))?;
-            if done {
-                return Ok(to_reply(&value, &mut Size::default()));
+            let (succeeded, value): (bool, Value) =
+                self.runner.call((script, call, protected, keys, argv))?;
+            if succeeded {
+                return Ok(to_reply(&value, &mut ReplySize::default()));
             }
-            let (text, line) = blamed(&value);
-            let place = line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
-            Ok(Reply::Error(format!("{text} script: {}{place}", job.digest).into()))
+            let (text, line) = message_and_line(&value);
+            let location = line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
+            Ok(Reply::Error(format!("{text} script: {}{location}", job.digest).into()))
         });
         match outcome {
             Ok(Reply::Error(fault)) => Err(fault),
             Ok(reply) => Ok(reply),
             Err(error) => {
-                self.spent.set(self.spent.get() || matches!(error, mlua::Error::MemoryError(_)));
-                Err(broken(error))
+                self.must_replace
+                    .set(self.must_replace.get() || matches!(error, mlua::Error::MemoryError(_)));
+                Err(interpreter_error(error))
             }
         }
     }
@@ -232,7 +242,7 @@ fn strings(lua: &Lua, words: &[Bytes]) -> mlua::Result<Table> {
 fn natives(lua: &Lua) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("told", lua.create_function(|lua, problem: Value| error_table(lua, &text_of(&problem)))?)?;
-    native.set("blame", lua.create_function(blame)?)?;
+    native.set("blame", lua.create_function(locate_error)?)?;
     Ok(native)
 }
 
@@ -241,7 +251,7 @@ fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
 }
 
 /// The `xpcall` handler. It runs before the stack unwinds, and returns the message and the script's line.
-fn blame(lua: &Lua, problem: Value) -> mlua::Result<Table> {
+fn locate_error(lua: &Lua, problem: Value) -> mlua::Result<Table> {
     let line = (0..16).find_map(|level| {
         let found = lua.inspect_stack(level, |frame| {
             let in_script = frame.source().source.is_some_and(|source| source == "@user_script");
@@ -249,41 +259,42 @@ fn blame(lua: &Lua, problem: Value) -> mlua::Result<Table> {
         });
         found.flatten()
     });
-    let note = error_table(lua, &text_of(&problem))?;
-    note.raw_set("line", line)?;
-    Ok(note)
+    let located = error_table(lua, &text_of(&problem))?;
+    located.raw_set("line", line)?;
+    Ok(located)
 }
 
-fn blamed(value: &Value) -> (String, Option<usize>) {
+fn message_and_line(value: &Value) -> (String, Option<usize>) {
     let line = value.as_table().and_then(|table| table.raw_get::<Option<usize>>("line").ok().flatten());
     (text_of(value), line)
 }
 
 /// The words of a command, from the arguments of `redis.call`.
-fn words(lua: &Lua, args: MultiValue) -> Result<Vec<Bytes>, Fault> {
+fn words(lua: &Lua, args: MultiValue) -> Result<Vec<Bytes>, ErrorReply> {
     if args.is_empty() {
-        return Err(Fault::new("ERR Please specify at least one argument for this redis lib call"));
+        return Err(ErrorReply::new("ERR Please specify at least one argument for this redis lib call"));
     }
     args.into_iter().map(|arg| word(lua, arg)).collect()
 }
 
-fn word(lua: &Lua, value: Value) -> Result<Bytes, Fault> {
+fn word(lua: &Lua, value: Value) -> Result<Bytes, ErrorReply> {
     match value {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
         // As `%.17g` writes it: no exponent below 10^17.
         Value::Integer(number) if number.unsigned_abs() < 100_000_000_000_000_000 => {
             Ok(number.to_string().into())
         }
-        Value::Integer(number) => seventeen_digits(lua, number as f64),
-        Value::Number(number) => seventeen_digits(lua, number),
-        _ => Err(Fault::new("ERR Lua redis lib command arguments must be strings or integers")),
+        Value::Integer(number) => format_float(lua, number as f64),
+        Value::Number(number) => format_float(lua, number),
+        _ => Err(ErrorReply::new("ERR Lua redis lib command arguments must be strings or integers")),
     }
 }
 
-fn seventeen_digits(lua: &Lua, number: f64) -> Result<Bytes, Fault> {
+fn format_float(lua: &Lua, number: f64) -> Result<Bytes, ErrorReply> {
     let format = || lua.globals().get::<Table>("string")?.get::<Function>("format");
-    let text =
-        format().and_then(|format| format.call::<mlua::LuaString>(("%.17g", number))).map_err(broken)?;
+    let text = format()
+        .and_then(|format| format.call::<mlua::LuaString>(("%.17g", number)))
+        .map_err(interpreter_error)?;
     Ok(Bytes::copy_from_slice(&text.as_bytes()))
 }
 
@@ -310,13 +321,13 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
 
 /// The size of the reply so far.
 #[derive(Default)]
-struct Size {
+struct ReplySize {
     elements: usize,
     depth: usize,
 }
 
 /// Converts a script's result to a reply.
-fn to_reply(value: &Value, size: &mut Size) -> Reply {
+fn to_reply(value: &Value, size: &mut ReplySize) -> Reply {
     size.elements += 1;
     match value {
         Value::Boolean(true) => Reply::Int(1),
@@ -329,7 +340,7 @@ fn to_reply(value: &Value, size: &mut Size) -> Reply {
     }
 }
 
-fn table_to_reply(table: &Table, size: &mut Size) -> Reply {
+fn table_to_reply(table: &Table, size: &mut ReplySize) -> Reply {
     let field = |name: &str| table.raw_get::<Value>(name).ok().filter(|value| !value.is_nil());
     if let Some(Value::String(text)) = field("err") {
         return Reply::Error(text.to_string_lossy().into());
@@ -338,7 +349,7 @@ fn table_to_reply(table: &Table, size: &mut Size) -> Reply {
         return Reply::Status(text.to_string_lossy().into());
     }
     if size.depth >= MAX_DEPTH {
-        return Reply::Error(Fault::new("ERR reached lua stack limit"));
+        return Reply::Error(ErrorReply::new("ERR reached lua stack limit"));
     }
     size.depth += 1;
     let mut items = Vec::new();

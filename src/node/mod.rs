@@ -72,7 +72,7 @@ use clock::Clock;
 use keyspace::{Effect, Keyspace};
 use reply::Reply;
 use session::Session;
-use state::{Identity, Names, State};
+use state::{IdGenerator, Identity, State};
 
 use crate::proto::mutant::Mutants;
 
@@ -183,7 +183,7 @@ impl EmbeddedNode {
         let mut node = Self::in_memory(options);
         if let Some(path) = &options.aof {
             let log = Log::open(path, |words| node.redo(words))?;
-            node.state().space.note_effects();
+            node.state().keyspace.record_effects();
             node.state().identity.durable = true;
             node.log = Some(Arc::new(log));
         }
@@ -191,13 +191,13 @@ impl EmbeddedNode {
     }
 
     fn in_memory(options: &NodeOptions) -> Self {
-        let clock = options.clock.clone().unwrap_or_else(|| Arc::new(clock::steady()));
+        let clock = options.clock.clone().unwrap_or_else(|| Arc::new(clock::steady_clock()));
         let password = options.password.clone();
-        let mut names = options.seed.map_or_else(Names::random, Names::from_seed);
-        let (run_id, replid) = (names.next(), names.next());
-        let identity = Identity { run_id, replid, names, password, durable: false };
+        let mut ids = options.seed.map_or_else(IdGenerator::random, IdGenerator::from_seed);
+        let (run_id, replid) = (ids.next(), ids.next());
+        let identity = Identity { run_id, replid, ids, password, durable: false };
         let mut state = State::new(identity);
-        state.space.mutants = options.mutants;
+        state.keyspace.mutants = options.mutants;
         Self {
             state: Arc::new(Mutex::new(state)),
             clock,
@@ -207,8 +207,9 @@ impl EmbeddedNode {
         }
     }
 
-    /// Returns the error once a write to the append-only file has failed. The node then serves no more requests.
-    /// When all its clones have been dropped, a new node can load the file, with every acknowledged change.
+    /// Returns the error once a write to the append-only file has failed. The node then serves no more
+    /// requests. When all its clones have been dropped, a new node can load the file, with every acknowledged
+    /// change.
     pub async fn failed(&self) -> io::Error {
         self.stop.cancelled().await;
         let failure = self.log.as_ref().and_then(|log| log.check().err());
@@ -218,36 +219,36 @@ impl EmbeddedNode {
     /// Copies the node's data, for a later [`restart_from`](Self::restart_from).
     pub fn snapshot(&self) -> Snapshot {
         let mut state = self.state();
-        state.space.begin(self.now());
-        Snapshot(state.space.clone())
+        state.keyspace.begin(self.now());
+        Snapshot(state.keyspace.clone())
     }
 
     /// Simulates a restart that keeps all data. The node closes its connections, forgets its loaded
     /// scripts, and gets a new run ID.
     pub fn restart(&self) -> io::Result<()> {
-        self.start_again(|_| {})
+        self.restart_with(|_| {})
     }
 
     /// Like [`restart`](Self::restart), but reverts to the snapshot, as when Redis loads an old dump.
     pub fn restart_from(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.start_again(|space| space.restore(&snapshot.0))
+        self.restart_with(|keyspace| keyspace.restore(&snapshot.0))
     }
 
     /// Like [`restart`](Self::restart), but deletes all data.
     pub fn wipe(&self) -> io::Result<()> {
-        self.start_again(Keyspace::clear)
+        self.restart_with(Keyspace::clear)
     }
 
-    fn start_again(&self, change: impl FnOnce(&mut Keyspace)) -> io::Result<()> {
+    fn restart_with(&self, change: impl FnOnce(&mut Keyspace)) -> io::Result<()> {
         let mut state = self.state();
-        state.space.begin(self.now());
-        change(&mut state.space);
+        state.keyspace.begin(self.now());
+        change(&mut state.keyspace);
         state.scripts.clear();
-        state.identity.begin_life();
+        state.identity.new_incarnation();
         for connection in state.clients.values() {
             connection.cancel();
         }
-        self.log(state.space.take_effects())?;
+        self.log(state.keyspace.take_effects())?;
         self.log.as_ref().map_or(Ok(()), |log| log.sync())
     }
 
@@ -260,7 +261,7 @@ impl EmbeddedNode {
     }
 
     /// Registers a new connection.
-    fn welcome(&self, messages: mpsc::Sender<Message>, kill: CancellationToken) -> Session {
+    fn open_session(&self, messages: mpsc::Sender<Message>, kill: CancellationToken) -> Session {
         let id = self.next_client.fetch_add(1, Ordering::Relaxed);
         let mut state = self.state();
         state.clients.insert(id, kill.clone());
@@ -270,22 +271,24 @@ impl EmbeddedNode {
     /// Writes changes to the log, if there is one.
     fn log(&self, effects: Vec<Effect>) -> io::Result<()> {
         match &self.log {
-            Some(log) if !effects.is_empty() => log.append(effects).inspect_err(|error| self.give_up(error)),
+            Some(log) if !effects.is_empty() => {
+                log.append(effects).inspect_err(|error| self.stop_after_log_error(error))
+            }
             _ => Ok(()),
         }
     }
 
     /// Returns when everything done so far is on the disk, if there is a log.
-    async fn settle(&self) -> io::Result<()> {
+    async fn sync_log(&self) -> io::Result<()> {
         let Some(log) = self.log.as_ref().filter(|log| !log.is_synced()) else {
             return Ok(());
         };
         let log = Arc::clone(log);
         let synced = tokio::task::spawn_blocking(move || log.sync()).await;
-        synced.map_err(io::Error::other).flatten().inspect_err(|error| self.give_up(error))
+        synced.map_err(io::Error::other).flatten().inspect_err(|error| self.stop_after_log_error(error))
     }
 
-    fn give_up(&self, error: &io::Error) {
+    fn stop_after_log_error(&self, error: &io::Error) {
         tracing::error!(%error, "node: stopping because the log cannot be written");
         self.stop.cancel();
     }
@@ -295,7 +298,7 @@ impl EmbeddedNode {
         let (sender, _) = mpsc::channel(1);
         let mut session = Session::new(0, true, sender, CancellationToken::new());
         let mut state = self.state();
-        state.space.begin(0);
+        state.keyspace.begin(0);
         match commands::dispatch(&mut state, &mut session, words) {
             Reply::Error(fault) => Err(fault.0.into_owned()),
             _ => Ok(()),

@@ -15,7 +15,7 @@ local libraries = {string = string, table = table, math = math}
 
 string.dump = nil
 math.random, math.randomseed = nil, nil  -- their numbers would differ from those of Redis
-getmetatable('').__metatable = false                        -- else it leads to the string library itself
+getmetatable('').__metatable = false                        -- otherwise it exposes the real string library
 
 local function readonly()
   error('Attempt to modify a readonly table', 2)

@@ -11,9 +11,9 @@ use redis_protocol::resp3::types::{BytesFrame as Frame3, FrameMap, VerbatimStrin
 
 /// An error reply. Its first word is the error code.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Fault(pub(crate) Cow<'static, str>);
+pub(crate) struct ErrorReply(pub(crate) Cow<'static, str>);
 
-impl Fault {
+impl ErrorReply {
     pub(crate) const WRONG_TYPE: Self =
         Self::new("WRONGTYPE Operation against a key holding the wrong kind of value");
     pub(crate) const SYNTAX: Self = Self::new("ERR syntax error");
@@ -24,7 +24,7 @@ impl Fault {
     }
 }
 
-impl From<String> for Fault {
+impl From<String> for ErrorReply {
     fn from(text: String) -> Self {
         Self(Cow::Owned(text))
     }
@@ -41,7 +41,7 @@ pub(crate) enum Resp {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     Status(Cow<'static, str>),
-    Error(Fault),
+    Error(ErrorReply),
     Int(i64),
     Bulk(Bytes),
     Null,
@@ -88,8 +88,8 @@ impl Reply {
     }
 }
 
-impl From<Result<Reply, Fault>> for Reply {
-    fn from(outcome: Result<Reply, Fault>) -> Self {
+impl From<Result<Reply, ErrorReply>> for Reply {
+    fn from(outcome: Result<Reply, ErrorReply>) -> Self {
         outcome.unwrap_or_else(Reply::Error)
     }
 }
@@ -107,7 +107,7 @@ fn frame2(reply: Reply) -> Frame2 {
     let array = |items: Vec<Reply>| Frame2::Array(items.into_iter().map(frame2).collect());
     match reply {
         Reply::Status(text) => Frame2::SimpleString(one_line(&text).into()),
-        Reply::Error(Fault(text)) => Frame2::Error(one_line(&text).into()),
+        Reply::Error(ErrorReply(text)) => Frame2::Error(one_line(&text).into()),
         Reply::Int(number) => Frame2::Integer(number),
         Reply::Bulk(data) => Frame2::BulkString(data),
         Reply::Null => Frame2::Null,
@@ -122,7 +122,7 @@ fn frame3(reply: Reply) -> Frame3 {
     let attributes = None;
     match reply {
         Reply::Status(text) => Frame3::SimpleString { data: one_line(&text).into(), attributes },
-        Reply::Error(Fault(text)) => Frame3::SimpleError { data: one_line(&text).into(), attributes },
+        Reply::Error(ErrorReply(text)) => Frame3::SimpleError { data: one_line(&text).into(), attributes },
         Reply::Int(data) => Frame3::Number { data, attributes },
         Reply::Bulk(data) => Frame3::BlobString { data, attributes },
         Reply::Null => Frame3::Null,
@@ -169,6 +169,6 @@ mod tests {
 
     #[test]
     fn a_line_break_in_an_error_does_not_end_it() {
-        check(Reply::Error(Fault::new("ERR a\r\nb")), "-ERR a  b\r\n", "-ERR a  b\r\n");
+        check(Reply::Error(ErrorReply::new("ERR a\r\nb")), "-ERR a  b\r\n", "-ERR a  b\r\n");
     }
 }

@@ -9,7 +9,7 @@ use redis_protocol::resp2::types::BytesFrame;
 
 /// Elements of one request, and bytes of one element: what Redis accepts by default.
 const MAX_ELEMENTS: i64 = 1024 * 1024;
-const MAX_ELEMENT: i64 = 512 * 1024 * 1024;
+const MAX_ELEMENT_BYTES: i64 = 512 * 1024 * 1024;
 /// The maximum length of an array's header line.
 const MAX_LINE: usize = 64 * 1024;
 
@@ -23,12 +23,12 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, ProtocolError> {
 
 /// Keeps the elements of a partly received request.
 #[derive(Default, Debug)]
-pub(crate) struct Requests {
-    done: Vec<Bytes>,
+pub(crate) struct RequestParser {
+    parsed: Vec<Bytes>,
     missing: usize,
 }
 
-impl Requests {
+impl RequestParser {
     /// Takes the next whole request out of `input`; `None` if more bytes are needed.
     pub(crate) fn next(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
@@ -50,10 +50,10 @@ impl Requests {
             let Some(element) = element(input)? else {
                 return Ok(None);
             };
-            self.done.push(element);
+            self.parsed.push(element);
             self.missing -= 1;
         }
-        Ok(Some(std::mem::take(&mut self.done)))
+        Ok(Some(std::mem::take(&mut self.parsed)))
     }
 }
 
@@ -69,7 +69,7 @@ fn element(input: &mut BytesMut) -> Result<Option<Bytes>, ProtocolError> {
     let Some(end) = head.iter().position(|&byte| byte == b'\r') else {
         return if head.len() < 31 { Ok(None) } else { refuse("invalid bulk length") };
     };
-    if !number(&head[..end]).is_some_and(|length| (0..=MAX_ELEMENT).contains(&length)) {
+    if !number(&head[..end]).is_some_and(|length| (0..=MAX_ELEMENT_BYTES).contains(&length)) {
         return refuse("invalid bulk length");
     }
     match decode_bytes_mut(input) {
@@ -108,7 +108,7 @@ mod tests {
 
     /// Parses `bytes` in chunks of `step`. Returns the requests, and the protocol error if there is one.
     fn read(bytes: &[u8], step: usize) -> (Vec<Vec<String>>, Option<String>) {
-        let (mut requests, mut input, mut found) = (Requests::default(), BytesMut::new(), Vec::new());
+        let (mut requests, mut input, mut found) = (RequestParser::default(), BytesMut::new(), Vec::new());
         for piece in bytes.chunks(step) {
             input.extend_from_slice(piece);
             loop {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused_in_the_words_of_redis() {
+    fn invalid_requests_get_the_error_messages_of_redis() {
         check(b"*1\r\n*1\r\n", &[], Some("expected '$', got '*'"));
         check(b"PING\r\n", &[], Some("expected '*', got 'P'"));
         check(b"*x\r\n", &[], Some("invalid multibulk length"));

@@ -7,27 +7,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::bus::{BACKLOG, Message};
-use super::reply::{Fault, Reply};
-use super::request::{ProtocolError, Requests};
+use super::bus::{MAX_BACKLOG, Message};
+use super::reply::{ErrorReply, Reply};
+use super::request::{ProtocolError, RequestParser};
 use super::session::Session;
 use super::{EmbeddedNode, commands};
 
 /// Reading from a connection pauses while this many bytes of replies are unsent.
-const MAX_WAITING: usize = 16 * 1024 * 1024;
+const MAX_UNSENT_BYTES: usize = 16 * 1024 * 1024;
 
 /// The buffer space that is reserved for each read.
-const READ: usize = 16 * 1024;
+const READ_SIZE: usize = 16 * 1024;
 
 /// Unregisters a connection and its subscriptions when its future ends or is dropped.
-struct Guest<'a> {
+struct SessionGuard<'a> {
     node: &'a EmbeddedNode,
     session: Session,
 }
 
-impl Drop for Guest<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        self.node.state().forget(&mut self.session);
+        self.node.state().close_session(&mut self.session);
     }
 }
 
@@ -35,7 +35,7 @@ impl Drop for Guest<'_> {
 #[derive(Default)]
 struct Buffers {
     input: BytesMut,
-    requests: Requests,
+    requests: RequestParser,
     output: BytesMut,
 }
 
@@ -54,37 +54,37 @@ pub(crate) async fn serve<S>(node: &EmbeddedNode, stream: S, stop: &Cancellation
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (sender, mut messages) = mpsc::channel(BACKLOG);
+    let (sender, mut messages) = mpsc::channel(MAX_BACKLOG);
     let kill = stop.child_token();
-    let mut guest = Guest { node, session: node.welcome(sender, kill.clone()) };
+    let mut guard = SessionGuard { node, session: node.open_session(sender, kill.clone()) };
     let mut buffers = Buffers::default();
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let Buffers { input, output, .. } = &mut buffers;
-        let waiting = !output.is_empty();
-        if guest.session.closing && !waiting {
+        let has_output = !output.is_empty();
+        if guard.session.closing && !has_output {
             return writer.shutdown().await;
         }
-        let room = output.len() < MAX_WAITING;
-        input.reserve(READ);
+        let has_capacity = output.len() < MAX_UNSENT_BYTES;
+        input.reserve(READ_SIZE);
         tokio::select! {
             biased;
             () = kill.cancelled() => return Ok(()),
-            sent = writer.write_buf(output), if waiting => match sent? {
+            sent = writer.write_buf(output), if has_output => match sent? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 _ if output.is_empty() => writer.flush().await?,
                 _ => {}
             },
-            Some(message) = messages.recv(), if room => {
-                deliver(&guest.session, message, &mut messages, output)?;
-                node.settle().await?;
+            Some(message) = messages.recv(), if has_capacity => {
+                deliver(&guard.session, message, &mut messages, output)?;
+                node.sync_log().await?;
             }
-            got = reader.read_buf(input), if room && !guest.session.closing => {
-                if got? == 0 {
+            received = reader.read_buf(input), if has_capacity && !guard.session.closing => {
+                if received? == 0 {
                     return Ok(());
                 }
-                answer(node, &mut guest.session, &mut buffers)?;
-                node.settle().await?;
+                execute_requests(node, &mut guard.session, &mut buffers)?;
+                node.sync_log().await?;
             }
         }
     }
@@ -104,29 +104,29 @@ fn deliver(
     let mut next = Some(first);
     while let Some(message) = next {
         encode(message.into_reply(), session, output)?;
-        next = if output.len() < MAX_WAITING { more.try_recv().ok() } else { None };
+        next = if output.len() < MAX_UNSENT_BYTES { more.try_recv().ok() } else { None };
     }
     Ok(())
 }
 
 /// Executes every complete request in the input, holding the node's mutex throughout.
-fn answer(node: &EmbeddedNode, session: &mut Session, buffers: &mut Buffers) -> io::Result<()> {
+fn execute_requests(node: &EmbeddedNode, session: &mut Session, buffers: &mut Buffers) -> io::Result<()> {
     let mut state = node.state();
     while !session.closing {
         match buffers.requests.next(&mut buffers.input) {
             Ok(None) => break,
             Ok(Some(args)) => {
-                state.space.begin(node.now());
+                state.keyspace.begin(node.now());
                 let reply = commands::dispatch(&mut state, session, &args);
-                node.log(state.space.take_effects())?;
+                node.log(state.keyspace.take_effects())?;
                 if let Some(log) = &node.log {
-                    log.compact(|| state.space.contents());
+                    log.compact(|| state.keyspace.contents());
                 }
                 encode(reply, session, &mut buffers.output)?;
             }
             Err(ProtocolError(text)) => {
                 session.closing = true;
-                let fault = Fault::from(format!("ERR Protocol error: {text}"));
+                let fault = ErrorReply::from(format!("ERR Protocol error: {text}"));
                 encode(Reply::Error(fault), session, &mut buffers.output)?;
             }
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::bus::{Ear, Message};
+use super::bus::{Message, Subscriber};
 use super::reply::Resp;
 
 /// Commands that wait for EXEC.
@@ -14,7 +14,7 @@ use super::reply::Resp;
 pub(crate) struct Transaction {
     pub(crate) commands: Vec<Vec<Bytes>>,
     /// A command was rejected while queuing, so EXEC will fail.
-    pub(crate) broken: bool,
+    pub(crate) has_error: bool,
 }
 
 /// One connection.
@@ -22,7 +22,7 @@ pub(crate) struct Transaction {
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) resp: Resp,
-    pub(crate) trusted: bool,
+    pub(crate) authenticated: bool,
     /// The subscribed channels.
     pub(crate) channels: BTreeSet<Bytes>,
     pub(crate) transaction: Option<Transaction>,
@@ -37,14 +37,14 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(
         id: u64,
-        trusted: bool,
+        authenticated: bool,
         messages: mpsc::Sender<Message>,
         kill: CancellationToken,
     ) -> Self {
         Self {
             id,
             resp: Resp::V2,
-            trusted,
+            authenticated,
             channels: BTreeSet::new(),
             transaction: None,
             closing: false,
@@ -53,7 +53,7 @@ impl Session {
         }
     }
 
-    pub(crate) fn ear(&self) -> Ear {
-        Ear { client: self.id, messages: self.messages.clone(), kill: self.kill.clone() }
+    pub(crate) fn subscriber(&self) -> Subscriber {
+        Subscriber { client: self.id, messages: self.messages.clone(), kill: self.kill.clone() }
     }
 }

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::bus::Bus;
 use super::keyspace::Keyspace;
-use super::reply::Fault;
+use super::reply::ErrorReply;
 use super::session::Session;
 
 /// The version of Redis whose answers this node gives; `tests/conformance` compares them.
@@ -26,11 +26,11 @@ pub(crate) struct Scripts {
 
 impl Scripts {
     /// Stores a script if `check` accepts it, and returns its digest.
-    pub(crate) fn keep(
+    pub(crate) fn insert(
         &mut self,
         text: &Bytes,
-        check: impl FnOnce(&[u8]) -> Result<(), Fault>,
-    ) -> Result<String, Fault> {
+        check: impl FnOnce(&[u8]) -> Result<(), ErrorReply>,
+    ) -> Result<String, ErrorReply> {
         let digest = sha1_smol::Sha1::from(text).digest().to_string();
         if self.texts.contains_key(&digest) {
             return Ok(digest);
@@ -58,23 +58,23 @@ impl Scripts {
 
 /// Generates unique run IDs and replication IDs of 40 hexadecimal digits.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub(crate) struct IdGenerator {
     seed: u64,
-    given: u64,
+    generated: u64,
 }
 
-impl Names {
+impl IdGenerator {
     pub(crate) fn random() -> Self {
         Self::from_seed(RandomState::new().build_hasher().finish())
     }
 
     pub(crate) const fn from_seed(seed: u64) -> Self {
-        Self { seed, given: 0 }
+        Self { seed, generated: 0 }
     }
 
     pub(crate) fn next(&mut self) -> String {
-        self.given += 1;
-        sha1_smol::Sha1::from(format!("{}.{}", self.seed, self.given)).digest().to_string()
+        self.generated += 1;
+        sha1_smol::Sha1::from(format!("{}.{}", self.seed, self.generated)).digest().to_string()
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Identity {
     pub(crate) run_id: String,
     /// The replication ID, which identifies the history of the data.
     pub(crate) replid: String,
-    pub(crate) names: Names,
+    pub(crate) ids: IdGenerator,
     pub(crate) password: Option<String>,
     pub(crate) durable: bool,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Identity {
 /// Everything a node holds.
 #[derive(Debug)]
 pub(crate) struct State {
-    pub(crate) space: Keyspace,
+    pub(crate) keyspace: Keyspace,
     pub(crate) scripts: Scripts,
     pub(crate) bus: Bus,
     /// The token that closes each open connection, by client ID.
@@ -103,15 +103,15 @@ pub(crate) struct State {
 
 impl Identity {
     /// Generates new IDs, as a restart does.
-    pub(crate) fn begin_life(&mut self) {
-        (self.run_id, self.replid) = (self.names.next(), self.names.next());
+    pub(crate) fn new_incarnation(&mut self) {
+        (self.run_id, self.replid) = (self.ids.next(), self.ids.next());
     }
 }
 
 impl State {
     pub(crate) fn new(identity: Identity) -> Self {
         Self {
-            space: Keyspace::default(),
+            keyspace: Keyspace::default(),
             scripts: Scripts::default(),
             bus: Bus::default(),
             clients: BTreeMap::new(),
@@ -120,7 +120,7 @@ impl State {
     }
 
     /// Removes a connection and its subscriptions.
-    pub(crate) fn forget(&mut self, session: &mut Session) {
+    pub(crate) fn close_session(&mut self, session: &mut Session) {
         self.clients.remove(&session.id);
         for name in std::mem::take(&mut session.channels) {
             self.bus.unsubscribe(&name, session.id);

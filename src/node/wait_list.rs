@@ -23,12 +23,12 @@ pub(super) struct WaitList<'a> {
 /// The client, serial number and turn timeout at the start of an entry.
 fn fields(member: &[u8]) -> Option<(&str, &str, u64)> {
     let mut words = member.split(|byte| *byte == b' ').map(|word| std::str::from_utf8(word).ok());
-    let (client, serial, timeout) = (words.next()??, words.next()??, whole(words.next()??.as_bytes())?);
+    let (client, serial, timeout) = (words.next()??, words.next()??, parse_u64(words.next()??.as_bytes())?);
     let is_client = !client.is_empty() && client.bytes().all(|byte| byte.is_ascii_hexdigit());
-    (is_client && whole(serial.as_bytes()).is_some() && timeout > 0).then_some((client, serial, timeout))
+    (is_client && parse_u64(serial.as_bytes()).is_some() && timeout > 0).then_some((client, serial, timeout))
 }
 
-fn whole(text: &[u8]) -> Option<u64> {
+fn parse_u64(text: &[u8]) -> Option<u64> {
     u64::try_from(integer(text)?).ok()
 }
 
@@ -41,52 +41,52 @@ impl<'a> WaitList<'a> {
     pub(super) fn of(state: &'a mut State, lock: &'a [u8]) -> Option<Self> {
         let [list, turn] = [LIST_PREFIX, TURN_PREFIX].map(|prefix| [prefix.as_bytes(), lock].concat());
         let this = Self { state, lock, list, turn, detail: b"" };
-        let space = &this.state.space;
-        let sound =
-            space.sorted_set(&this.list).is_ok() && space.contains(&this.turn) == this.turn().is_some();
-        sound.then_some(this)
+        let keyspace = &this.state.keyspace;
+        let is_well_formed =
+            keyspace.sorted_set(&this.list).is_ok() && keyspace.contains(&this.turn) == this.turn().is_some();
+        is_well_formed.then_some(this)
     }
 
     /// The script `WAIT`, if the specification can express the call.
     pub(super) fn wait(mut self, argv: &[Bytes]) -> Option<Reply> {
         let (member, rest) = argv.split_first()?;
         fields(member)?;
-        let (ticket, life) = match rest {
-            _ if self.state.space.left(self.lock) == -1 => return None,
+        let (ticket, ttl_ms) = match rest {
+            _ if self.state.keyspace.remaining_ttl(self.lock) == -1 => return None,
             [] => {
                 node::leave(&mut self, member);
                 return Some(Reply::Int(0));
             }
-            [ticket, life] => (whole(ticket)?, whole(life).filter(|life| *life > 0)?),
+            [ticket, ttl_ms] => (parse_u64(ticket)?, parse_u64(ttl_ms).filter(|ttl_ms| *ttl_ms > 0)?),
             _ => return None,
         };
-        let standing = node::enter(&mut self, member, (ticket > 0).then_some(ticket));
-        let space = &mut self.state.space;
-        let end = space.now() + life;
-        if space.end(&self.list).is_some_and(|old| old.is_none_or(|old| old < end)) {
-            space.end_at(&self.list, end);
+        let status = node::enter(&mut self, member, (ticket > 0).then_some(ticket));
+        let keyspace = &mut self.state.keyspace;
+        let end = keyspace.now() + ttl_ms;
+        if keyspace.expiry(&self.list).is_some_and(|old| old.is_none_or(|old| old < end)) {
+            keyspace.expire_at(&self.list, end);
         }
-        let (kind, left) = match standing.obstacle {
+        let (kind, remaining) = match status.obstacle {
             None => (0, Duration::ZERO),
-            Some(Obstacle::Held(left)) => (1, left),
-            Some(Obstacle::Turn(left)) => (2, left),
+            Some(Obstacle::Held(remaining)) => (1, remaining),
+            Some(Obstacle::Turn(remaining)) => (2, remaining),
         };
         Some(Reply::Array(vec![
-            int(standing.ticket),
-            int(standing.position),
+            int(status.ticket),
+            int(status.position),
             int(kind),
-            int(left.as_millis()),
+            int(remaining.as_millis()),
         ]))
     }
 
     /// The refusal of a request that comes during another waiter's turn.
     pub(super) fn refusal(&self, caller: Option<&Bytes>) -> Option<Reply> {
-        let left = node::reserved_for(self, caller)?;
-        Some(Reply::Array(vec![Reply::Int(0), Reply::Int(0), int(left.as_millis()), Reply::Int(0)]))
+        let remaining = node::reserved_for(self, caller)?;
+        Some(Reply::Array(vec![Reply::Int(0), Reply::Int(0), int(remaining.as_millis()), Reply::Int(0)]))
     }
 
-    fn left(&self, key: &[u8]) -> Option<Duration> {
-        u64::try_from(self.state.space.left(key)).ok().map(Duration::from_millis)
+    fn remaining_ttl(&self, key: &[u8]) -> Option<Duration> {
+        u64::try_from(self.state.keyspace.remaining_ttl(key)).ok().map(Duration::from_millis)
     }
 }
 
@@ -94,46 +94,53 @@ impl Store for WaitList<'_> {
     type Member = Bytes;
 
     fn held_for(&self) -> Option<Duration> {
-        self.state.space.contains(self.lock).then(|| self.left(self.lock).unwrap_or(Duration::MAX))
+        self.state
+            .keyspace
+            .contains(self.lock)
+            .then(|| self.remaining_ttl(self.lock).unwrap_or(Duration::MAX))
     }
 
     fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<Bytes>> {
         let listed =
-            self.state.space.sorted_set(&self.list).ok().flatten().into_iter().flat_map(|set| set.iter());
+            self.state.keyspace.sorted_set(&self.list).ok().flatten().into_iter().flat_map(|set| set.iter());
         listed.map(|(ticket, member)| Entry { ticket: *ticket, member: member.clone() })
     }
 
     fn position(&self, member: &Bytes) -> Option<usize> {
-        self.state.space.sorted_set(&self.list).ok()??.rank(member)
+        self.state.keyspace.sorted_set(&self.list).ok()??.rank(member)
     }
 
     fn insert(&mut self, entry: Entry<Bytes>) {
         // `of` has checked the key's type.
-        let _ = self.state.space.set_score(&self.list, &entry.member, Some(entry.ticket));
+        let _ = self.state.keyspace.set_score(&self.list, &entry.member, Some(entry.ticket));
     }
 
     fn remove(&mut self, member: &Bytes) {
-        let _ = self.state.space.set_score(&self.list, member, None);
+        let _ = self.state.keyspace.set_score(&self.list, member, None);
     }
 
     fn turn(&self) -> Option<(Entry<Bytes>, Duration)> {
-        let value = self.state.space.string(&self.turn).ok()??;
+        let value = self.state.keyspace.string(&self.turn).ok()??;
         let space = value.iter().position(|byte| *byte == b' ')?;
         Some((
-            Entry { ticket: whole(&value[..space])?, member: value.slice(space + 1..) },
-            self.left(&self.turn)?,
+            Entry { ticket: parse_u64(&value[..space])?, member: value.slice(space + 1..) },
+            self.remaining_ttl(&self.turn)?,
         ))
     }
 
     fn set_turn(&mut self, entry: Option<Entry<Bytes>>) {
-        let space = &mut self.state.space;
+        let keyspace = &mut self.state.keyspace;
         match entry {
             Some(Entry { ticket, member }) => {
-                let end = space.now() + fields(&member).map_or(0, |(.., timeout)| timeout);
-                space.put_string(&self.turn, &[format!("{ticket} ").as_bytes(), &member].concat(), Some(end));
+                let end = keyspace.now() + fields(&member).map_or(0, |(.., timeout)| timeout);
+                keyspace.put_string(
+                    &self.turn,
+                    &[format!("{ticket} ").as_bytes(), &member].concat(),
+                    Some(end),
+                );
             }
             None => {
-                space.remove(&self.turn);
+                keyspace.remove(&self.turn);
             }
         }
     }

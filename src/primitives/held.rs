@@ -13,14 +13,14 @@ use crate::proto::several::Renewal;
 
 /// Dropping this releases the locks and ends their renewal.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldLocks {
     /// One future per lease, which renews it if necessary and completes when the lease ends.
-    keepers: FuturesUnordered<BoxFuture<'static, ()>>,
+    renewers: FuturesUnordered<BoxFuture<'static, ()>>,
     /// The `Renewal` is `None` for a lease that is extended automatically.
     guards: Vec<(Arc<SharedGuard>, Option<Renewal>)>,
 }
 
-impl Held {
+impl HeldLocks {
     /// Adds a lock that was acquired with these settings.
     pub(super) fn push(&mut self, guard: LockGuard, settings: &Settings) {
         self.push_shared(SharedGuard::new(guard), settings);
@@ -29,20 +29,20 @@ impl Held {
     /// Adds a lock that other acquisitions hold too. The last of them releases it.
     pub(super) fn push_shared(&mut self, guard: Arc<SharedGuard>, settings: &Settings) {
         let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
-        self.keepers.push(Box::pin(keep(Arc::clone(&guard), renewal, settings.clone())));
+        self.renewers.push(Box::pin(keep_renewed(Arc::clone(&guard), renewal, settings.clone())));
         self.guards.push((guard, renewal));
     }
 
     /// Runs `step` and renews the leases meanwhile. Returns `None` as soon as one has ended.
-    pub(super) async fn during<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn renew_during<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            Some(()) = self.keepers.next() => None,
+            Some(()) = self.renewers.next() => None,
             done = step => Some(done),
         }
     }
 
-    /// Extends the leases that have used up a significant part of their TTL.
+    /// Extends the leases that have used up over an eighth of their TTL.
     pub(super) async fn refresh(&mut self) {
         let aged = |(guard, renewal): &(Arc<SharedGuard>, Option<Renewal>)| {
             renewal
@@ -59,13 +59,13 @@ impl Held {
 
     /// Leaves the extensions to the caller.
     pub(super) fn stop_renewing(&mut self) {
-        self.keepers.clear();
+        self.renewers.clear();
     }
 
     /// Keeps polling `renewers`, because an extension waits for one that they have started.
     async fn renew(&mut self, leases: Vec<(Arc<SharedGuard>, Duration)>) -> bool {
         let renewing = join_all(leases.iter().map(|(guard, ttl)| guard.renew(*ttl)));
-        self.during(renewing).await.is_some_and(|extended| !extended.contains(&false))
+        self.renew_during(renewing).await.is_some_and(|extended| !extended.contains(&false))
     }
 
     /// Reserves a slot. Returns `false` if another reader that shares the gate's lease has chosen it.
@@ -84,7 +84,7 @@ impl Held {
 
     pub(super) fn into_guards(self) -> Vec<LockGuard> {
         // These futures hold references to the guards, which would prevent unwrapping them.
-        drop(self.keepers);
+        drop(self.renewers);
         self.guards.into_iter().filter_map(|(guard, _)| guard.into_guard()).collect()
     }
 
@@ -96,12 +96,12 @@ impl Held {
 
 /// The error for a lease that has ended during an acquisition. `guard` is `None` if only a failed extension
 /// revealed the loss.
-pub(super) fn lost(resource: &str, guard: Option<&LockGuard>) -> AcquireError {
+pub(super) fn lost(name: &str, guard: Option<&LockGuard>) -> AcquireError {
     let reason = guard.and_then(|guard| guard.lost_reason()).unwrap_or(LostReason::QuorumGone);
-    AcquireError::LostWhileWaiting { resource: resource.to_owned(), reason }
+    AcquireError::LostWhileWaiting { resource: name.to_owned(), reason }
 }
 
-async fn keep(guard: Arc<SharedGuard>, renewal: Option<Renewal>, settings: Settings) {
+async fn keep_renewed(guard: Arc<SharedGuard>, renewal: Option<Renewal>, settings: Settings) {
     let Settings { locks, max_hold, .. } = settings;
     let renewing = async {
         let Some(renewal) = renewal else { return std::future::pending().await };
@@ -110,10 +110,10 @@ async fn keep(guard: Arc<SharedGuard>, renewal: Option<Renewal>, settings: Setti
             guard.renew(renewal.ttl).await;
         }
     };
-    let overdue = async {
+    let max_hold_timer = async {
         let Some(max_hold) = renewal.and(max_hold) else { return std::future::pending().await };
         locks.clock().sleep(max_hold).await;
         guard.lose(LostReason::MaxHold);
     };
-    let _ = guard.protect(futures_util::future::join(overdue, renewing)).await;
+    let _ = guard.protect(futures_util::future::join(max_hold_timer, renewing)).await;
 }

@@ -2,14 +2,15 @@
 //!
 //! [`DistributedLock::election`](crate::DistributedLock::election) elects a leader,
 //! [`lock_all`](crate::DistributedLock::lock_all) acquires several locks at once, and
-//! [`read`](crate::DistributedLock::read) and [`write`](crate::DistributedLock::write) form a read-write lock.
+//! [`read`](crate::DistributedLock::read) and [`write`](crate::DistributedLock::write) form a read-write
+//! lock.
 
 mod election;
-mod entry;
 mod held;
 mod readers;
 mod request;
 mod rwlock;
+mod rwlock_driver;
 mod several;
 
 pub use election::{Candidate, Election, Leader, LeaderWatch, Term};

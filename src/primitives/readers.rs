@@ -56,12 +56,11 @@ impl fmt::Display for Readers {
 /// Returns when a reader that does not wait should leave the gate's queue.
 pub(super) fn until_refused<'a>(locks: &'a DistributedLock, name: &'a str) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let (mut patience, is_full) =
-            (Patience::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
+        let (mut policy, is_full) = (Patience::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
         loop {
             locks.clock().sleep(GRACE).await;
-            if !patience.continues(gate_holder(locks, name).await.unwrap_or(GateHolder::Unknown))
-                || patience.is_stalled() && locks.readers(name).await.is_ok_and(is_full)
+            if !policy.continues(gate_holder(locks, name).await.unwrap_or(GateHolder::Unknown))
+                || policy.is_stalled() && locks.readers(name).await.is_ok_and(is_full)
             {
                 return;
             }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::entry::enter;
 use super::request::{Request, Settings};
+use super::rwlock_driver::enter;
 use crate::lease::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, Lease, LockGuard, ReleaseReport, RunError};
 use crate::proto::memory::Fence;
@@ -62,7 +62,7 @@ impl DistributedLock {
 }
 
 impl Request<Read> {
-    /// Waits for earlier writers, and for a free place among the readers. Cancel-safe.
+    /// Waits for earlier writers, and for a free reader slot. Cancel-safe.
     ///
     /// # Errors
     /// As [`DistributedLock::acquire`]. [`ConfigError::Nested`] within a writer's

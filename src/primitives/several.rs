@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, select_all};
 
-use super::held::{Held, lost};
+use super::held::{HeldLocks, lost};
 use super::request::{Deadline, Request};
 use crate::lease::Attended;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
@@ -16,7 +16,7 @@ use crate::proto::memory::Fence;
 use crate::proto::several::{Chain, Step, ended, is_long_wait, order};
 
 /// The maximum number of locks to try at once, which limits the work that one refusal wastes.
-const MAX_TRIED: usize = 256;
+const MAX_CONCURRENT_ATTEMPTS: usize = 256;
 
 /// The type parameter of a [`LockAllRequest`], which holds the locks' names.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Request<All> {
         let (All(names), settings) = (&self.kind, &self.settings);
         let mut chain = Chain::new(names.len()).ok_or(ConfigError::NoResources)?;
         names.iter().try_for_each(|name| settings.locks.checked(name).map(drop))?;
-        let (deadline, mut held) = (settings.deadline(), Held::default());
+        let (deadline, mut held) = (settings.deadline(), HeldLocks::default());
         let mut refusal = Box::pin(self.try_all(chain, &mut held, deadline)).await;
         let mut has_waited = is_long_wait(deadline.elapsed());
         chain.advance(held.valid());
@@ -68,7 +68,7 @@ impl Request<All> {
                         break error;
                     }
                     let request = deadline.limit(settings.lock(&names[position]));
-                    match held.during(Box::pin(request.acquire())).await {
+                    match held.renew_during(Box::pin(request.acquire())).await {
                         Some(Ok(guard)) => held.push(guard, settings),
                         // If the deadline interrupted this attempt, the earlier refusal is the more useful
                         // error.
@@ -91,9 +91,18 @@ impl Request<All> {
 
     /// Tries the locks at once, up to the first that another task is waiting for. Adds those that the chain
     /// keeps to `held`, and returns the error of the next.
-    async fn try_all(&self, chain: Chain, held: &mut Held, deadline: Deadline<'_>) -> Option<AcquireError> {
+    async fn try_all(
+        &self,
+        chain: Chain,
+        held: &mut HeldLocks,
+        deadline: Deadline<'_>,
+    ) -> Option<AcquireError> {
         let (All(names), settings) = (&self.kind, &self.settings);
-        let count = names.iter().take(MAX_TRIED).take_while(|name| !settings.locks.has_waiters(name)).count();
+        let count = names
+            .iter()
+            .take(MAX_CONCURRENT_ATTEMPTS)
+            .take_while(|name| !settings.locks.has_waiters(name))
+            .count();
         // Two calls that do not wait could each get some of the locks, and both fail.
         if count < 2 || !deadline.waits() {
             return None;
@@ -103,7 +112,7 @@ impl Request<All> {
         let kept = chain.tried(tried.iter().map(|result| result.as_ref().is_ok_and(|guard| guard.is_held())));
         tried.drain(..kept).flatten().for_each(|guard| held.push(guard, settings));
         let refusal = tried.first().and_then(|result| result.as_ref().err().cloned());
-        held.during(join_all(tried.into_iter().flatten().map(LockGuard::release))).await;
+        held.renew_during(join_all(tried.into_iter().flatten().map(LockGuard::release))).await;
         refusal
     }
 
@@ -224,8 +233,8 @@ impl LeaseSet {
     /// # Panics
     /// Outside a Tokio runtime.
     pub fn as_lease(&self) -> Lease {
-        let (set, whole) = (self.clone(), self.leases[0].follower(self.earliest().valid_until()));
-        let attended = Attended::new(whole.clone());
+        let (set, combined) = (self.clone(), self.leases[0].follower(self.earliest().valid_until()));
+        let attended = Attended::new(combined.clone());
         tokio::spawn(async move {
             let following = async {
                 while attended.is_held() {
@@ -242,9 +251,9 @@ impl LeaseSet {
             attended.lose(reason);
         });
         if let Some((_, reason)) = self.lost_reason() {
-            whole.lose(reason);
+            combined.lose(reason);
         }
-        whole
+        combined
     }
 
     fn earliest(&self) -> &Lease {

@@ -7,11 +7,11 @@ use redfence_proto::namespace::Namespace;
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 
-use crate::calls::{By, Call, Contents, agree, contents_of, text, words};
-use crate::pair::Pair;
+use crate::calls::{Call, Contents, SendMode, compare_call, contents_of, text, words};
+use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp, Wire};
+use crate::wire::{Client, RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync:
@@ -35,14 +35,14 @@ const COMMANDS_0_2_0: &str =
 const SORTED_SETS: &str = "+zadd +zrem +zrange +zrank";
 
 /// The calls that make a node vote in epoch 1, with counters at 4.
-fn voter() -> Vec<Call> {
+fn voting_node_setup() -> Vec<Call> {
     let join = |step| Call::script(Script::Join, &format!("1 {NODE_RECORD} upgrade {step}"));
     vec![join("claim 1"), join("admit 1 4 1 3 600000 checked _")]
 }
 
 /// A random sequence that sets up a voting node, and then mixes batches with changes to its keys.
 pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
-    let (mut calls, locks) = (voter(), pick(rng, &[2, 3, 3, 12]));
+    let (mut calls, locks) = (voting_node_setup(), pick(rng, &[2, 3, 3, 12]));
     for _ in 0..rng.usize(3..14) {
         calls.push(if rng.bool() { draw_change(rng, locks) } else { draw_batch(rng, locks) });
     }
@@ -59,17 +59,17 @@ fn draw_lock(rng: &mut Rng, locks: usize) -> (String, String, &'static str) {
 fn draw_change(rng: &mut Rng, locks: usize) -> Call {
     let (lock, slot, owner) = draw_lock(rng, locks);
     // No requested TTL equals one of these, so that no comparison depends on elapsed real time.
-    let life = pick(rng, &["570000", "1170000"]);
+    let ttl = pick(rng, &["570000", "1170000"]);
     let number =
         pick(rng, &["5", "7", "abc", "-1", "-7", "0", "1.5", "9007199254740990", "9007199254740991"]);
     Call::command(&match rng.u8(..24) {
-        0..5 => format!("SET {lock} {owner} PX {life}"),
+        0..5 => format!("SET {lock} {owner} PX {ttl}"),
         5 => format!("SET {lock} {owner}"),
         6 => format!("HSET {lock} field value"),
         7 => format!("DEL {}", pick(rng, &[&lock, INDEX, QUARANTINE])),
-        8 | 9 => format!("SET {TOMBSTONE_PREFIX}{owner} broken PX {life}"),
+        8 | 9 => format!("SET {TOMBSTONE_PREFIX}{owner} broken PX {ttl}"),
         10 | 11 => {
-            let words = ["SET", &format!("{TURN_PREFIX}{lock}"), "3 c1 3 600000 w", "PX", life];
+            let words = ["SET", &format!("{TURN_PREFIX}{lock}"), "3 c1 3 600000 w", "PX", ttl];
             return Call::Command(words.map(str::to_owned).into());
         }
         12..15 => {
@@ -80,7 +80,7 @@ fn draw_change(rng: &mut Rng, locks: usize) -> Call {
         18 | 19 => format!("HSET {NODE_RECORD} {} {number}", pick(rng, &["high", "high", "floor"])),
         20 => format!("HDEL {NODE_RECORD} {}", pick(rng, &["vote", "high", "floor", "ttl"])),
         21 => format!("HSET {NODE_RECORD} quarantine 1"),
-        22 => format!("SET {} 1 PX {life}", pick(rng, &[QUARANTINE, QUARANTINE, INDEX, NODE_RECORD])),
+        22 => format!("SET {} 1 PX {ttl}", pick(rng, &[QUARANTINE, QUARANTINE, INDEX, NODE_RECORD])),
         _ => format!("ZADD {INDEX} 0 {lock}"),
     })
 }
@@ -103,51 +103,52 @@ fn draw_batch(rng: &mut Rng, locks: usize) -> Call {
         line.push(pick(rng, &numbers).to_owned());
     }
     if script != Script::ReleaseMany {
-        let odd = if script == Script::RenewMany { pick(rng, &["1", "abc"]) } else { "abc" };
-        line.push(if rng.u8(..20) == 0 { odd } else { pick(rng, &["600000", "1200000"]) }.to_owned());
+        let unusual = if script == Script::RenewMany { pick(rng, &["1", "abc"]) } else { "abc" };
+        line.push(if rng.u8(..20) == 0 { unusual } else { pick(rng, &["600000", "1200000"]) }.to_owned());
     } else if has_record {
         line.extend(["epoch", pick(rng, &["1", "1", "1", "2"])].map(str::to_owned));
     }
-    let denied = By::Denied(pick(rng, &["ZADD", "ZADD", "EXISTS", "MGET", "PTTL"]));
-    Call::Script(script, pick(rng, &[By::Text, By::Digest, denied]), line)
+    let denied = SendMode::Denied(pick(rng, &["ZADD", "ZADD", "EXISTS", "MGET", "PTTL"]));
+    Call::Script(script, pick(rng, &[SendMode::Text, SendMode::Digest, denied]), line)
 }
 
 fn the_embedded_node_answers_batches_as_redis_does() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     check(120, draw, |calls| {
-        pair.ask(&["FLUSHALL"]);
-        calls.iter().try_for_each(|call| agree(&mut pair, call).map(drop))
+        pair.request(&["FLUSHALL"]);
+        calls.iter().try_for_each(|call| compare_call(&mut pair, call).map(drop))
     });
 }
 
 /// A Redis server, with a restricted user and a subscriber to everything.
 struct Server {
-    pair: Pair,
-    user: Wire,
-    listener: Wire,
+    pair: ServerPair,
+    user: Client,
+    listener: Client,
     namespace: Namespace,
 }
 
 /// The answer for each member, `None` if it was declined; then the server's contents, and what it published.
-type Effect = (Vec<Option<Answer>>, Contents, Vec<Answer>);
+type Effect = (Vec<Option<RedisReply>>, Contents, Vec<RedisReply>);
 
 impl Server {
     fn start() -> Self {
-        let mut pair = Pair::start(Resp::V2);
+        let mut pair = ServerPair::start(Resp::V2);
         let (mut user, mut listener) = (pair.connect().1, pair.connect().1);
-        pair.real.ask(&words("ACL SETUSER app on >secret"));
-        assert_eq!(user.ask(&words("AUTH app secret")), Answer::Status("OK".into()));
-        listener.ask(&["PSUBSCRIBE", "*"]);
+        pair.real.request(&words("ACL SETUSER app on >secret"));
+        assert_eq!(user.request(&words("AUTH app secret")), RedisReply::Status("OK".into()));
+        listener.request(&["PSUBSCRIBE", "*"]);
         Self { pair, user, listener, namespace: Namespace::default() }
     }
 
     fn allow(&mut self, rights: &str) {
-        let answer = self.pair.real.ask(&words(&format!("ACL SETUSER app resetkeys resetchannels {rights}")));
-        assert_eq!(answer, Answer::Status("OK".into()));
+        let reply =
+            self.pair.real.request(&words(&format!("ACL SETUSER app resetkeys resetchannels {rights}")));
+        assert_eq!(reply, RedisReply::Status("OK".into()));
     }
 
     /// Moves the names of keys and channels into the namespace.
-    fn place(&self, word: &str) -> String {
+    fn namespaced(&self, word: &str) -> String {
         let word = match word.split_once("res") {
             Some((before, number)) if number.parse::<u8>().is_ok() && !before.contains("released") => {
                 [before, &self.namespace.lock(format!("res{number}"))].concat()
@@ -157,28 +158,28 @@ impl Server {
         if word.starts_with("redfence:") { self.namespace.own(&word) } else { word }
     }
 
-    fn eval(&mut self, script: Script, line: &[String]) -> Answer {
+    fn eval(&mut self, script: Script, line: &[String]) -> RedisReply {
         let head = ["EVAL".to_owned(), self.namespace.script(script.text()).into_owned()];
-        let request: Vec<_> = head.into_iter().chain(line.iter().map(|word| self.place(word))).collect();
-        if script == Script::Join { &mut self.pair.real } else { &mut self.user }.ask(&request)
+        let request: Vec<_> = head.into_iter().chain(line.iter().map(|word| self.namespaced(word))).collect();
+        if script == Script::Join { &mut self.pair.real } else { &mut self.user }.request(&request)
     }
 
     /// The members of a batch as calls of the single script, each with its usual answer in this epoch.
-    fn singles(script: Script, line: &[String], epoch: &str) -> Vec<(Vec<String>, Answer)> {
+    fn single_calls(script: Script, line: &[String], epoch: &str) -> Vec<(Vec<String>, RedisReply)> {
         let (keys, argv) = line[1..].split_at(line[0].parse().expect("a number of keys"));
         let (count, ttl) = (keys.iter().filter(|key| *key != NODE_RECORD).count(), &argv[argv.len() - 1]);
-        let stand = |number| Answer::Bulk(format!("{number} {epoch}").into_bytes());
+        let vote = |number| RedisReply::Bulk(format!("{number} {epoch}").into_bytes());
         let single = |at: usize| {
             let (lock, owner) = (&keys[at], &argv[at]);
             let (line, usual) = match script {
                 Script::AcquireMany => {
                     let (slot, hint) = (&argv[count + at], &argv[2 * count]);
-                    (format!("2 {lock} {NODE_RECORD} {owner} {ttl} {slot} {hint}"), stand(hint))
+                    (format!("2 {lock} {NODE_RECORD} {owner} {ttl} {slot} {hint}"), vote(hint))
                 }
-                Script::RenewMany => (format!("2 {lock} {NODE_RECORD} {owner} {ttl}"), stand(ttl)),
+                Script::RenewMany => (format!("2 {lock} {NODE_RECORD} {owner} {ttl}"), vote(ttl)),
                 _ => {
                     let (channel, notice) = (Keys::new("", lock).channel, &argv[count]);
-                    (format!("1 {lock} {owner} {channel} {notice}"), Answer::Int(1))
+                    (format!("1 {lock} {owner} {channel} {notice}"), RedisReply::Int(1))
                 }
             };
             (words(&line), usual)
@@ -186,31 +187,35 @@ impl Server {
         (0..count).map(single).collect()
     }
 
-    fn batch(&mut self, script: Script, line: &[String]) -> Vec<Option<Answer>> {
+    fn batch(&mut self, script: Script, line: &[String]) -> Vec<Option<RedisReply>> {
         let reply = self.eval(script, line);
-        let Answer::Array(parts) = &reply else {
-            assert_eq!(reply, Answer::Int(DECLINED), "{script:?} {line:?}");
-            return vec![None; Self::singles(script, line, "").len()];
+        let RedisReply::Array(parts) = &reply else {
+            assert_eq!(reply, RedisReply::Int(DECLINED), "{script:?} {line:?}");
+            return vec![None; Self::single_calls(script, line, "").len()];
         };
         let mut listed = parts[1..].chunks(2).peekable();
-        let members = (1..).zip(Self::singles(script, line, &text(&parts[0]))).map(|(index, (_, usual))| {
-            let answer =
-                listed.next_if(|pair| pair[0] == Answer::Int(index)).map_or(usual, |pair| pair[1].clone());
-            (answer != Answer::Int(DECLINED)).then_some(answer)
-        });
-        let answers = members.collect();
+        let members =
+            (1..).zip(Self::single_calls(script, line, &text(&parts[0]))).map(|(index, (_, usual))| {
+                let member_reply = listed
+                    .next_if(|pair| pair[0] == RedisReply::Int(index))
+                    .map_or(usual, |pair| pair[1].clone());
+                (member_reply != RedisReply::Int(DECLINED)).then_some(member_reply)
+            });
+        let replies = members.collect();
         assert!(listed.next().is_none(), "{reply:?}");
-        answers
+        replies
     }
 
     /// The effect of each batch. With `batched`, the members that those batches served run singly instead.
     fn run(&mut self, calls: &[Call], batched: Option<&[Effect]>) -> Vec<Effect> {
-        self.pair.real.ask(&["FLUSHALL"]);
+        self.pair.real.request(&["FLUSHALL"]);
         let mut effects = Vec::new();
         for call in calls {
             let (script, line, single) = match call {
                 Call::Command(words) => {
-                    self.pair.real.ask(&words.iter().map(|word| self.place(word)).collect::<Vec<_>>());
+                    self.pair
+                        .real
+                        .request(&words.iter().map(|word| self.namespaced(word)).collect::<Vec<_>>());
                     continue;
                 }
                 Call::Script(script, _, line) => (*script, line, script.member()),
@@ -219,25 +224,26 @@ impl Server {
                 self.eval(script, line);
                 continue;
             };
-            let answers = match batched {
+            let replies = match batched {
                 None => self.batch(script, line),
                 Some(batched) => {
-                    let members = Self::singles(script, line, "").into_iter().zip(&batched[effects.len()].0);
+                    let members =
+                        Self::single_calls(script, line, "").into_iter().zip(&batched[effects.len()].0);
                     members
                         .map(|((line, _), served)| served.as_ref().map(|_| self.eval(single, &line)))
                         .collect()
                 }
             };
-            let comparable = |answer| Call::script(single, "").comparable(answer);
-            let answers = answers.into_iter().map(|answer| answer.map(comparable)).collect();
-            effects.push((answers, contents_of(&mut self.pair.real), self.published()));
+            let normalize = |reply| Call::script(single, "").normalize(reply);
+            let replies = replies.into_iter().map(|reply| reply.map(normalize)).collect();
+            effects.push((replies, contents_of(&mut self.pair.real), self.published()));
         }
         effects
     }
 
-    fn published(&mut self) -> Vec<Answer> {
-        let mut messages = vec![self.listener.ask(&["PING"])];
-        while matches!(messages.last(), Some(Answer::Array(parts)) if text(&parts[0]) != "pong") {
+    fn published(&mut self) -> Vec<RedisReply> {
+        let mut messages = vec![self.listener.request(&["PING"])];
+        while matches!(messages.last(), Some(RedisReply::Array(parts)) if text(&parts[0]) != "pong") {
             messages.push(self.listener.read());
         }
         messages
@@ -271,7 +277,7 @@ fn a_batch_declines_only_its_unusual_members_and_needs_no_new_permission() {
     server.allow(&format!("~* &redfence:* {COMMANDS_0_2_0} {SORTED_SETS}"));
     let ([a, b, _], locks) = (OWNERS, "res0 res1 res2 res3");
     let owners = [a; 4].join(" ");
-    let mut calls = voter();
+    let mut calls = voting_node_setup();
     calls.extend([
         Call::command("HSET res1 field value"),
         Call::command(&format!("SET res2 {b} PX 570000")),
@@ -283,16 +289,16 @@ fn a_batch_declines_only_its_unusual_members_and_needs_no_new_permission() {
         Call::script(Script::ReleaseMany, &format!("4 {locks} {owners} 10")),
     ]);
     let effects = server.run(&calls, None);
-    let answers: Vec<_> = effects.iter().map(|(answers, ..)| format!("{answers:?}")).collect();
+    let replies: Vec<_> = effects.iter().map(|(replies, ..)| format!("{replies:?}")).collect();
     let expected = [
         r#"[Some("9 1"), None, Some([0, 9, 570000, 0]), Some("10 1")]"#,
         r#"[Some("1200000 1"), None, Some([0, 0, 570000, 0]), Some("1200000 1")]"#,
         "[Some(1), None, Some(0), Some(1)]",
     ];
-    assert_eq!(answers, expected);
+    assert_eq!(replies, expected);
     assert!(format!("{:?}", effects[2].2).contains("go 1 10"), "the waiter is called: {:?}", effects[2].2);
     // Redis 6 cannot check a permission without logging a denial.
-    if server.pair.real.ask(&["EVAL", "return redis.acl_check_cmd and 1", "0"]) == Answer::Int(1) {
-        assert_eq!(server.pair.real.ask(&["ACL", "LOG"]), Answer::Array(Vec::new()));
+    if server.pair.real.request(&["EVAL", "return redis.acl_check_cmd and 1", "0"]) == RedisReply::Int(1) {
+        assert_eq!(server.pair.real.request(&["ACL", "LOG"]), RedisReply::Array(Vec::new()));
     }
 }

@@ -3,21 +3,21 @@
 use redfence_proto::lua::Script;
 use redfence_proto::scripts::{NODE_RECORD, info_prelude};
 
-use crate::pair::{Pair, SLACK};
-use crate::wire::{Answer, Wire};
+use crate::pair::{ServerPair, TTL_TOLERANCE};
+use crate::wire::{Client, RedisReply};
 
 /// TTLs are multiples of this many milliseconds, plus the margin of a tombstone.
-pub(crate) const UNIT: u64 = 600_000;
+pub(crate) const TTL_UNIT: u64 = 600_000;
 
 /// How a script is sent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum By {
+pub(crate) enum SendMode {
     Text,
     /// By digest; the text follows if it is not known.
     Digest,
     /// As if the ACL denied this command to `redis.pcall`.
     Denied(&'static str),
-    /// As if the ACL denied the key `other`, and this command unless it is empty. See [`PREFIXED`].
+    /// As if the ACL denied the key `other`, and this command unless it is empty. See [`PREFIXED_PRELUDE`].
     Prefixed(&'static str),
     /// As if the server were a replica.
     Replica,
@@ -25,7 +25,7 @@ pub(crate) enum By {
 
 /// The script prelude for [`SendMode::Prefixed`]. It also gives both servers the incarnation `a.b`, and a
 /// `SCAN` whose cursor is a position among the sorted keys.
-const PREFIXED: &str = "
+const PREFIXED_PRELUDE: &str = "
 local function pcall(name, first, ...)
   if name == DENIED or first == 'other' then return {err = 'NOPERM'} end
   if name == 'INFO' then return 'run_id:a master_replid:b' end
@@ -42,7 +42,7 @@ local redis = {call = redis.call, error_reply = redis.error_reply, pcall = pcall
 pub(crate) enum Call {
     Command(Vec<String>),
     /// The number of keys, the keys, then the arguments.
-    Script(Script, By, Vec<String>),
+    Script(Script, SendMode, Vec<String>),
 }
 
 /// The words of a line. `_` stands for an empty word.
@@ -56,7 +56,7 @@ impl Call {
     }
 
     pub(crate) fn script(script: Script, line: &str) -> Self {
-        Self::Script(script, By::Text, words(line))
+        Self::Script(script, SendMode::Text, words(line))
     }
 
     fn lua(text: &str) -> Self {
@@ -64,10 +64,10 @@ impl Call {
     }
 
     /// Shortens every TTL by [`TTL_UNIT`], as if that time had passed.
-    pub(crate) fn age() -> Self {
+    pub(crate) fn advance_time() -> Self {
         Self::lua(&format!(
             "for _, key in ipairs(redis.call('KEYS', '*')) do local left = redis.call('PTTL', key) \
-             if left > 0 then redis.call('PEXPIRE', key, string.format('%.0f', left - {UNIT})) end end"
+             if left > 0 then redis.call('PEXPIRE', key, string.format('%.0f', left - {TTL_UNIT})) end end"
         ))
     }
 
@@ -102,16 +102,22 @@ impl Call {
     }
 
     fn request(&self, may_use_digest: bool) -> Vec<String> {
-        let (script, by, rest) = match self {
+        let (script, send_mode, rest) = match self {
             Self::Command(words) => return words.clone(),
-            Self::Script(script, by, rest) => (script.text(), *by, rest),
+            Self::Script(script, send_mode, rest) => (script.text(), *send_mode, rest),
         };
-        let (name, body) = match by {
-            By::Digest if may_use_digest => ("EVALSHA", sha1_smol::Sha1::from(script).digest().to_string()),
-            By::Digest | By::Text => ("EVAL", script.to_owned()),
-            By::Replica => ("EVAL", info_prelude(Some("a"), Some("b"), true).expect("a prelude") + script),
-            By::Prefixed(command) => ("EVAL", format!("local DENIED = '{command}'{PREFIXED}{script}")),
-            By::Denied(command) => {
+        let (name, body) = match send_mode {
+            SendMode::Digest if may_use_digest => {
+                ("EVALSHA", sha1_smol::Sha1::from(script).digest().to_string())
+            }
+            SendMode::Digest | SendMode::Text => ("EVAL", script.to_owned()),
+            SendMode::Replica => {
+                ("EVAL", info_prelude(Some("a"), Some("b"), true).expect("a prelude") + script)
+            }
+            SendMode::Prefixed(command) => {
+                ("EVAL", format!("local DENIED = '{command}'{PREFIXED_PRELUDE}{script}"))
+            }
+            SendMode::Denied(command) => {
                 let prelude = format!(
                     "local redis = {{call = redis.call, error_reply = redis.error_reply, pcall = function(name, ...) \
                      if name == '{command}' then return {{err = 'NOPERM'}} end return redis.pcall(name, ...) end}}\n"
@@ -123,29 +129,29 @@ impl Call {
     }
 
     /// Rounds the TTLs in a reply, and masks the time, the incarnation and the source location of an error.
-    pub(crate) fn comparable(&self, mut answer: Answer) -> Answer {
+    pub(crate) fn normalize(&self, mut reply: RedisReply) -> RedisReply {
         let script = if let Self::Script(script, ..) = self { Some(*script) } else { None };
-        match (script, &mut answer) {
-            (_, Answer::Error(text)) => text.truncate(text.find(" script: ").unwrap_or(text.len())),
-            (Some(Script::AcquireMany | Script::RenewMany), Answer::Array(told)) => {
+        match (script, &mut reply) {
+            (_, RedisReply::Error(text)) => text.truncate(text.find(" script: ").unwrap_or(text.len())),
+            (Some(Script::AcquireMany | Script::RenewMany), RedisReply::Array(parts)) => {
                 let single = Self::script(script.and_then(Script::member).expect("a batch"), "");
-                told.iter_mut().skip(2).step_by(2).for_each(|one| *one = single.comparable(one.clone()));
+                parts.iter_mut().skip(2).step_by(2).for_each(|one| *one = single.normalize(one.clone()));
             }
-            (Some(Script::Acquire | Script::Renew), Answer::Array(told)) => {
-                told.iter_mut().skip(2).for_each(round)
+            (Some(Script::Acquire | Script::Renew), RedisReply::Array(parts)) => {
+                parts.iter_mut().skip(2).for_each(round)
             }
-            (Some(Script::Inspect | Script::Copy), told) => round(told),
-            (Some(Script::Renew | Script::End), Answer::Bulk(told)) => {
-                if let Some((life, epoch)) = String::from_utf8_lossy(&told.clone()).split_once(' ') {
-                    *told = format!("{} {epoch}", life.parse().map_or(-1, rounded)).into_bytes();
+            (Some(Script::Inspect | Script::Copy), parts) => round(parts),
+            (Some(Script::Renew | Script::End), RedisReply::Bulk(parts)) => {
+                if let Some((ttl, epoch)) = String::from_utf8_lossy(&parts.clone()).split_once(' ') {
+                    *parts = format!("{} {epoch}", ttl.parse().map_or(-1, rounded)).into_bytes();
                 }
             }
-            (Some(Script::Join), Answer::Array(told)) => {
-                if let Some(Answer::Bulk(incarnation)) = told.get_mut(7) {
+            (Some(Script::Join), RedisReply::Array(parts)) => {
+                if let Some(RedisReply::Bulk(incarnation)) = parts.get_mut(7) {
                     incarnation.fill(b'x');
                 }
-                told.get_mut(11).into_iter().for_each(round);
-                if let Some(Answer::Int(micros @ 1..)) = told.get_mut(12) {
+                parts.get_mut(11).into_iter().for_each(round);
+                if let Some(RedisReply::Int(micros @ 1..)) = parts.get_mut(12) {
                     let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_micros();
                     if u128::from(micros.unsigned_abs()).abs_diff(now) < 60_000_000 {
                         *micros = i64::MAX;
@@ -154,18 +160,22 @@ impl Call {
             }
             _ => {}
         }
-        answer
+        reply
     }
 }
 
-pub(crate) fn rounded(life: i64) -> i64 {
-    if life > SLACK { life.saturating_add(SLACK) / (2 * SLACK) * (2 * SLACK) } else { life }
+pub(crate) fn rounded(ttl: i64) -> i64 {
+    if ttl > TTL_TOLERANCE {
+        ttl.saturating_add(TTL_TOLERANCE) / (2 * TTL_TOLERANCE) * (2 * TTL_TOLERANCE)
+    } else {
+        ttl
+    }
 }
 
-fn round(answer: &mut Answer) {
-    match answer {
-        Answer::Int(life) => *life = rounded(*life),
-        Answer::Array(parts) => parts.iter_mut().for_each(round),
+fn round(reply: &mut RedisReply) {
+    match reply {
+        RedisReply::Int(ttl) => *ttl = rounded(*ttl),
+        RedisReply::Array(parts) => parts.iter_mut().for_each(round),
         _ => {}
     }
 }
@@ -177,39 +187,39 @@ pub(crate) struct Row {
     /// Empty for a string.
     pub(crate) field: String,
     pub(crate) value: String,
-    pub(crate) life: i64,
+    pub(crate) ttl: i64,
 }
 
 /// All that a server holds, in order.
 pub(crate) type Contents = Vec<Row>;
 
-pub(crate) fn text(answer: &Answer) -> String {
-    match answer {
-        Answer::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+pub(crate) fn text(reply: &RedisReply) -> String {
+    match reply {
+        RedisReply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         other => format!("{other:?}"),
     }
 }
 
-fn contents(dump: &Answer) -> Contents {
-    let Answer::Array(rows) = dump else { panic!("no contents: {dump:?}") };
-    let row = |row: &Answer| {
-        let Answer::Array(parts) = row else { panic!("no row: {row:?}") };
-        let [key, field, mut value, life] = [0, 1, 2, 3].map(|at| text(&parts[at]));
+fn contents(dump: &RedisReply) -> Contents {
+    let RedisReply::Array(rows) = dump else { panic!("no contents: {dump:?}") };
+    let row = |row: &RedisReply| {
+        let RedisReply::Array(parts) = row else { panic!("no row: {row:?}") };
+        let [key, field, mut value, ttl] = [0, 1, 2, 3].map(|at| text(&parts[at]));
         if field == "incarnation" || field == "process" {
             value.retain(|char| !char.is_ascii_hexdigit());
         }
-        Row { key, field, value, life: rounded(life.parse().expect("a life")) }
+        Row { key, field, value, ttl: rounded(ttl.parse().expect("a life")) }
     };
     let mut rows: Vec<_> = rows.iter().map(row).collect();
     rows.sort();
     rows
 }
 
-pub(crate) fn contents_of(server: &mut Wire) -> Contents {
-    contents(&server.ask(&Call::dump().request(false)))
+pub(crate) fn contents_of(server: &mut Client) -> Contents {
+    contents(&server.request(&Call::dump().request(false)))
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(call: &Call, embedded: T, real: T) -> Result<T, String> {
+fn check_equal<T: PartialEq + std::fmt::Debug>(call: &Call, embedded: T, real: T) -> Result<T, String> {
     if embedded == real {
         return Ok(real);
     }
@@ -217,27 +227,27 @@ fn same<T: PartialEq + std::fmt::Debug>(call: &Call, embedded: T, real: T) -> Re
 }
 
 /// The answer to a call and the contents after it, on which both servers must agree.
-pub(crate) fn agree(pair: &mut Pair, call: &Call) -> Result<(Answer, Contents), String> {
-    let mut ask =
-        |may_use_digest| pair.ask_all(&[&call.request(may_use_digest), &Call::dump().request(false)]);
-    let mut answers = ask(true);
-    if matches!(&answers[0], (one @ Answer::Error(text), other) if text.starts_with("NOSCRIPT") && one == other)
+pub(crate) fn compare_call(pair: &mut ServerPair, call: &Call) -> Result<(RedisReply, Contents), String> {
+    let mut request =
+        |may_use_digest| pair.request_all(&[&call.request(may_use_digest), &Call::dump().request(false)]);
+    let mut replies = request(true);
+    if matches!(&replies[0], (one @ RedisReply::Error(text), other) if text.starts_with("NOSCRIPT") && one == other)
     {
-        answers = ask(false);
+        replies = request(false);
     }
-    let ((embedded, real), dumps) = (answers.remove(0), answers.remove(0));
-    let answer = same(call, call.comparable(embedded), call.comparable(real))?;
-    Ok((answer, same(call, contents(&dumps.0), contents(&dumps.1))?))
+    let ((embedded, real), dumps) = (replies.remove(0), replies.remove(0));
+    let reply = check_equal(call, call.normalize(embedded), call.normalize(real))?;
+    Ok((reply, check_equal(call, contents(&dumps.0), contents(&dumps.1))?))
 }
 
 /// Sends the calls as one pipeline, scripts as text. Compares all answers, and the contents at the end.
-pub(crate) fn agree_pipelined(pair: &mut Pair, calls: &[Call]) -> Result<(), String> {
+pub(crate) fn compare_pipelined(pair: &mut ServerPair, calls: &[Call]) -> Result<(), String> {
     let dump = Call::dump();
     let requests: Vec<_> = calls.iter().chain([&dump]).map(|call| call.request(false)).collect();
-    let mut answers = pair.ask_all(&requests.iter().map(Vec::as_slice).collect::<Vec<_>>());
-    let dumps = answers.pop().expect("the dump");
-    for (call, (embedded, real)) in calls.iter().zip(answers) {
-        same(call, call.comparable(embedded), call.comparable(real))?;
+    let mut replies = pair.request_all(&requests.iter().map(Vec::as_slice).collect::<Vec<_>>());
+    let dumps = replies.pop().expect("the dump");
+    for (call, (embedded, real)) in calls.iter().zip(replies) {
+        check_equal(call, call.normalize(embedded), call.normalize(real))?;
     }
-    same(&dump, contents(&dumps.0), contents(&dumps.1)).map(drop)
+    check_equal(&dump, contents(&dumps.0), contents(&dumps.1)).map(drop)
 }

@@ -2,10 +2,10 @@
 
 use fastrand::Rng;
 
-use crate::pair::{Pair, same_life};
+use crate::pair::{ServerPair, same_ttl};
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: commands_agree_in_resp2, commands_agree_in_resp3]
@@ -17,7 +17,7 @@ const KEYS: [&str; 4] = ["a", "b", "c", "some key"];
 const VALUES: [&str; 9] =
     ["x", "", "5", "-3", "007", "9223372036854775807", "longer text\r\nwith lines", "1.5", "+1"];
 /// No key may expire during a sequence: the two servers would not see it at the same step.
-const SPANS: [&str; 12] = [
+const TTLS: [&str; 12] = [
     "600000",
     "120000",
     "-1",
@@ -37,7 +37,7 @@ fn word(rng: &mut Rng, pattern: &str) -> String {
     match pattern {
         "@key" => pick(rng, &KEYS),
         "@value" => pick(rng, &VALUES),
-        "@span" => pick(rng, &SPANS),
+        "@span" => pick(rng, &TTLS),
         "@field" => pick(rng, &["f", "g", ""]),
         "@small" => pick(rng, &["0", "1", "-1", "2", "-3", "x", "100"]),
         "@set" => pick(rng, &["NX", "EX", "PX", "PXAT", "nx", "FOO", "60000", "600000"]),
@@ -108,28 +108,30 @@ fn draw_words(rng: &mut Rng) -> Words {
 }
 
 /// Sorts keys and fields, whose order Redis does not specify.
-fn arrange(name: &str, answer: Answer) -> Answer {
-    match (name, answer) {
-        ("KEYS" | "HKEYS", answer) => answer.sorted(),
-        ("SCAN", Answer::Array(parts)) => Answer::Array(parts.into_iter().map(Answer::sorted).collect()),
-        (_, answer) => answer,
+fn sort_unordered(name: &str, reply: RedisReply) -> RedisReply {
+    match (name, reply) {
+        ("KEYS" | "HKEYS", reply) => reply.sorted(),
+        ("SCAN", RedisReply::Array(parts)) => {
+            RedisReply::Array(parts.into_iter().map(RedisReply::sorted).collect())
+        }
+        (_, reply) => reply,
     }
 }
 
-fn agree(words: &Words, embedded: &Answer, real: &Answer) -> bool {
+fn replies_agree(words: &Words, embedded: &RedisReply, real: &RedisReply) -> bool {
     match (words[0].to_ascii_uppercase().as_str(), embedded, real) {
-        ("PTTL", Answer::Int(one), Answer::Int(other)) => same_life(*one, *other),
+        ("PTTL", RedisReply::Int(one), RedisReply::Int(other)) => same_ttl(*one, *other),
         _ => embedded == real,
     }
 }
 
-fn run(pair: &mut Pair, steps: &[Words]) -> Result<(), String> {
+fn run(pair: &mut ServerPair, steps: &[Words]) -> Result<(), String> {
     pair.reset();
     for words in steps {
-        let (embedded, real) = pair.ask(words);
+        let (embedded, real) = pair.request(words);
         let name = words[0].to_ascii_uppercase();
-        let (embedded, real) = (arrange(&name, embedded), arrange(&name, real));
-        if !agree(words, &embedded, &real) {
+        let (embedded, real) = (sort_unordered(&name, embedded), sort_unordered(&name, real));
+        if !replies_agree(words, &embedded, &real) {
             return Err(format!("{words:?}: the embedded node says {embedded:?}, Redis {real:?}"));
         }
     }
@@ -137,11 +139,11 @@ fn run(pair: &mut Pair, steps: &[Words]) -> Result<(), String> {
 }
 
 fn commands_agree_in_resp2() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     check(500, draw, |steps| run(&mut pair, steps));
 }
 
 fn commands_agree_in_resp3() {
-    let mut pair = Pair::start(Resp::V3);
+    let mut pair = ServerPair::start(Resp::V3);
     check(300, draw, |steps| run(&mut pair, steps));
 }

@@ -6,13 +6,13 @@ use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, Script, TOMBSTONE_PREFIX};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::calls::{By, Call, agree_pipelined, words};
-use crate::locks::LEGACY;
-use crate::pair::Pair;
+use crate::calls::{Call, SendMode, compare_pipelined, words};
+use crate::locks::LEGACY_OWNER;
+use crate::pair::ServerPair;
 use crate::sequence::{check, first_difference};
 use crate::support::{DEADLINE, Live, live_tests};
-use crate::wire::{Answer, Resp};
-use crate::{batches, locks, reference};
+use crate::wire::{RedisReply, Resp};
+use crate::{batches, locks, specification};
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![sync:
@@ -26,10 +26,10 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// The maximum number of sequences for each edit.
-const SEQUENCES: u64 = 6_000;
+const MAX_SEQUENCES: u64 = 6_000;
 
 /// Replacements that imitate typical mistakes.
-const SLIPS: [(&str, &str); 17] = [
+const REPLACEMENTS: [(&str, &str); 17] = [
     (" == ", " ~= "),
     (" ~= ", " == "),
     (" > ", " >= "),
@@ -50,7 +50,7 @@ const SLIPS: [(&str, &str); 17] = [
 ];
 
 /// The list of edits that no sequence can detect, with the reasons.
-const UNSEEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/conformance/unseen-edits.txt");
+const UNDETECTABLE_EDITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/conformance/unseen-edits.txt");
 
 /// The name and the text of a Lua file.
 macro_rules! lua {
@@ -74,7 +74,7 @@ fn edits(name: &str, text: &str) -> Vec<(String, String)> {
         if !code.trim().is_empty() {
             add(format!("without {}", code.trim()), "");
         }
-        for (from, to) in SLIPS {
+        for (from, to) in REPLACEMENTS {
             for (at, _) in code.match_indices(from) {
                 let edited = format!("{}{to}{}", &code[..at], &code[at + from.len()..]);
                 add(edited.trim().to_owned(), &edited);
@@ -88,7 +88,7 @@ type Draw = fn(&mut Rng) -> Vec<Call>;
 
 fn draw(rng: &mut Rng) -> Vec<Call> {
     let mut calls = match rng.u8(..3) {
-        0 => reference::draw(rng).iter().flat_map(reference::Step::calls).collect(),
+        0 => specification::draw(rng).iter().flat_map(specification::Step::calls).collect(),
         _ => locks::draw(rng),
     };
     // Scripts are sent as text, so their cache cannot affect an answer. Flushing it would make Redis
@@ -98,34 +98,34 @@ fn draw(rng: &mut Rng) -> Vec<Call> {
 }
 
 /// States that random sequences seldom reach.
-fn corners() -> Vec<Vec<Call>> {
+fn corner_cases() -> Vec<Vec<Call>> {
     let on_record = |script, step: &str| Call::script(script, &format!("1 {NODE_RECORD} upgrade {step}"));
     let claim = || on_record(Script::Join, "claim 1");
     let admit = || on_record(Script::Join, "admit 1 4 1 3 900000 checked _");
     let set = |key: &str, value: &str| Call::command(&format!("SET {key} {value} PX 1170000"));
     let record = |fields: &str| Call::command(&format!("HSET {NODE_RECORD} {fields}"));
     let confirm =
-        |number| Call::script(Script::Confirm, &format!("2 res {NODE_RECORD} {LEGACY} {number} n1"));
-    let write = |life| on_record(Script::Copy, &format!("write 1 0 res {LEGACY} {life}"));
-    let convert = Call::script(Script::Convert, &format!("2 {NODE_RECORD} res {LEGACY} 0 n1"));
-    let tombstone = set(&format!("{TOMBSTONE_PREFIX}{LEGACY}"), "broken");
+        |number| Call::script(Script::Confirm, &format!("2 res {NODE_RECORD} {LEGACY_OWNER} {number} n1"));
+    let write = |ttl| on_record(Script::Copy, &format!("write 1 0 res {LEGACY_OWNER} {ttl}"));
+    let convert = Call::script(Script::Convert, &format!("2 {NODE_RECORD} res {LEGACY_OWNER} 0 n1"));
+    let tombstone = set(&format!("{TOMBSTONE_PREFIX}{LEGACY_OWNER}"), "broken");
     let read = |denied| {
         let line = format!("1 {NODE_RECORD} upgrade read 1 9 _");
-        Call::Script(Script::Copy, By::Denied(denied), words(&line))
+        Call::Script(Script::Copy, SendMode::Denied(denied), words(&line))
     };
     let two_grants = Call::script(
         Script::AcquireMany,
-        &format!("3 res other {NODE_RECORD} {LEGACY} {LEGACY} n1 n2 0 600000"),
+        &format!("3 res other {NODE_RECORD} {LEGACY_OWNER} {LEGACY_OWNER} n1 n2 0 600000"),
     );
     let forget = |rest| on_record(Script::Join, &format!("forget {rest}"));
     let history = || on_record(Script::Join, "history");
     let scan = || on_record(Script::Copy, "read 1 99 redfence:cursor:7");
     let lease =
-        |name: char| [set(&name.to_string(), LEGACY), Call::command(&format!("ZADD {INDEX} 0 {name}"))];
-    let sweep = |by| Call::Script(Script::Sweep, by, words(&format!("1 {NODE_RECORD} 9")));
+        |name: char| [set(&name.to_string(), LEGACY_OWNER), Call::command(&format!("ZADD {INDEX} 0 {name}"))];
+    let sweep = |send_mode| Call::Script(Script::Sweep, send_mode, words(&format!("1 {NODE_RECORD} 9")));
     vec![
         // The sweep adds a long member to convert the index's encoding. It remains only if `ZREM` is denied.
-        ('a'..='h').flat_map(lease).chain([By::Text, By::Denied("ZREM")].map(sweep)).collect(),
+        ('a'..='h').flat_map(lease).chain([SendMode::Text, SendMode::Denied("ZREM")].map(sweep)).collect(),
         vec![
             claim(),
             admit(),
@@ -136,19 +136,19 @@ fn corners() -> Vec<Vec<Call>> {
             Call::restart(false),
             history(),
         ],
-        vec![claim(), write(570_000), admit(), set("other", LEGACY), scan(), read("PTTL")],
+        vec![claim(), write(570_000), admit(), set("other", LEGACY_OWNER), scan(), read("PTTL")],
         vec![claim(), write(570_000), admit(), Call::command("DEL res"), read("PTTL")],
         vec![claim(), admit(), forget("1 _"), forget("0 1")],
         vec![claim(), admit(), forget("1 0"), forget("0 1"), forget("1 2"), claim(), forget("0 3")],
-        vec![claim(), admit(), set("res", LEGACY), confirm(4)],
+        vec![claim(), admit(), set("res", LEGACY_OWNER), confirm(4)],
         // The second counter reaches the upper bound that the first grant has written.
         vec![claim(), admit(), record("n2 4101"), two_grants],
-        vec![claim(), admit(), set("res", LEGACY), record("high 7"), confirm(7)],
+        vec![claim(), admit(), set("res", LEGACY_OWNER), record("high 7"), confirm(7)],
         vec![record("high 7 version 2"), claim(), admit()],
         vec![claim(), set("res", "text"), write(0), write(1)],
-        vec![claim(), set("res", LEGACY), write(570_000)],
+        vec![claim(), set("res", LEGACY_OWNER), write(570_000)],
         vec![claim(), write(570_000), admit(), read("ZRANGE"), read("PTTL")],
-        vec![claim(), admit(), set("res", LEGACY), tombstone, convert],
+        vec![claim(), admit(), set("res", LEGACY_OWNER), tombstone, convert],
     ]
 }
 
@@ -156,8 +156,8 @@ fn corners() -> Vec<Vec<Call>> {
 fn conflicts() -> Vec<Vec<Call>> {
     let on_record = |script, step: &str| Call::script(script, &format!("1 {NODE_RECORD} upgrade {step}"));
     let [a, b, conflict] = [Owner::from_bits(0xA), Owner::from_bits(0xB), Owner::CONFLICT];
-    let write = |name: &str, owners: &[Owner], life: u64| {
-        let entries: String = owners.iter().map(|owner| format!(" {name} {owner} {life}")).collect();
+    let write = |name: &str, owners: &[Owner], ttl: u64| {
+        let entries: String = owners.iter().map(|owner| format!(" {name} {owner} {ttl}")).collect();
         on_record(Script::Copy, &format!("write 1 0{entries}"))
     };
     let release = |owner| Call::script(Script::Release, &format!("1 res {owner} channel 7"));
@@ -186,13 +186,17 @@ fn conflicts() -> Vec<Vec<Call>> {
 fn scans() -> Vec<Vec<Call>> {
     let call = |script, denied, step: &str| {
         let words = words(&format!("1 {NODE_RECORD} upgrade {step}"));
-        Call::Script(script, By::Prefixed(denied), words.iter().map(|word| word.replace('+', " ")).collect())
+        Call::Script(
+            script,
+            SendMode::Prefixed(denied),
+            words.iter().map(|word| word.replace('+', " ")).collect(),
+        )
     };
     let sequence = |keys: &[&str]| {
         let mut calls =
             ["claim 1", "admit 1 4 1 3 900000 checked _"].map(|step| call(Script::Join, "", step)).to_vec();
         calls.push(Call::command(&format!("ZADD {INDEX} 0 a 0 other 0 res")));
-        calls.extend(keys.iter().map(|key| Call::command(&format!("SET {key} {LEGACY} PX 570000"))));
+        calls.extend(keys.iter().map(|key| Call::command(&format!("SET {key} {LEGACY_OWNER} PX 570000"))));
         for denied in ["", "SCAN", "INFO", "ZRANK"] {
             let pages = ["9 _", "2 _", "2 redfence:cursor:2+a.b", "2 redfence:cursor:2+c.b"];
             calls.extend(pages.map(|page| call(Script::Copy, denied, &format!("read 1 {page}"))));
@@ -230,15 +234,15 @@ fn every_edit_of_the_batches_is_found() {
 }
 
 fn without_an_edit_nothing_is_found() {
-    let mut pair = Pair::start(Resp::V2);
-    check(SEQUENCES, draw, |steps| run(&mut pair, steps));
-    check(SEQUENCES, batches::draw, |steps| run(&mut pair, steps));
+    let mut pair = ServerPair::start(Resp::V2);
+    check(MAX_SEQUENCES, draw, |steps| run(&mut pair, steps));
+    check(MAX_SEQUENCES, batches::draw, |steps| run(&mut pair, steps));
 }
 
 /// The seed of a sequence on which the servers differ, or 0 for a fixed one such as the [`corner_cases`].
 /// Seeds that exposed earlier edits are tried first, the latest foremost, because neighboring edits often
 /// need the same rare state.
-fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) -> Option<u64> {
+fn difference(pair: &mut ServerPair, draw: Draw, scripts: &[Script], known: &[u64]) -> Option<u64> {
     let is_edited = |call: &Call| matches!(call, Call::Script(script, ..) if scripts.contains(script));
     let mut compare = |calls: &[Call]| {
         if !calls.iter().any(is_edited) || run(pair, calls).is_ok() {
@@ -253,23 +257,23 @@ fn difference(pair: &mut Pair, draw: Draw, scripts: &[Script], known: &[u64]) ->
         pair.edit = edit;
         Err(String::new())
     };
-    if corners().iter().chain(&conflicts()).chain(&scans()).any(|calls| compare(calls).is_err()) {
+    if corner_cases().iter().chain(&conflicts()).chain(&scans()).any(|calls| compare(calls).is_err()) {
         return Some(0);
     }
     let again = known.iter().rev().copied().find(|&seed| compare(&draw(&mut Rng::with_seed(seed))).is_err());
-    again.or_else(|| first_difference(SEQUENCES, draw, compare))
+    again.or_else(|| first_difference(MAX_SEQUENCES, draw, compare))
 }
 
-fn run(pair: &mut Pair, calls: &[Call]) -> Result<(), String> {
-    let ok = Answer::Status("OK".into());
-    assert_eq!(pair.ask(&["FLUSHALL"]), (ok.clone(), ok));
-    agree_pipelined(pair, calls)
+fn run(pair: &mut ServerPair, calls: &[Call]) -> Result<(), String> {
+    let ok = RedisReply::Status("OK".into());
+    assert_eq!(pair.request(&["FLUSHALL"]), (ok.clone(), ok));
+    compare_pipelined(pair, calls)
 }
 
 fn find_edits(draw: Draw, files: &[(&str, &'static str)]) {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let (mut found, mut survivors) = (0, Vec::new());
-    let listed = std::fs::read_to_string(UNSEEN).expect("the list of unseen edits");
+    let listed = std::fs::read_to_string(UNDETECTABLE_EDITS).expect("the list of unseen edits");
     let mut unseen: Vec<_> = listed.lines().collect();
     unseen.retain(|edit| files.iter().any(|(name, _)| edit.starts_with(&format!("{name}: "))));
     for &(file, shipped) in files {
@@ -283,8 +287,8 @@ fn find_edits(draw: Draw, files: &[(&str, &'static str)]) {
             }
             // Skip an edit that does not compile.
             if matches!(
-                pair.real.ask(&["SCRIPT", "LOAD", &scripts[0].text().replace(shipped, &text)]),
-                Answer::Error(_)
+                pair.real.request(&["SCRIPT", "LOAD", &scripts[0].text().replace(shipped, &text)]),
+                RedisReply::Error(_)
             ) {
                 continue;
             }

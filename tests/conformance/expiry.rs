@@ -2,16 +2,16 @@
 
 use redfence::node::NodeOptions;
 
-use crate::pair::{Embedded, Pair};
+use crate::pair::{Embedded, ServerPair};
 use crate::support::{Live, SHORT_DEADLINE, live_tests, wait_until};
-use crate::wire::{Answer, Resp, Wire};
+use crate::wire::{Client, RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: keys_end_in_real_time_at_both, redis_reads_the_log_of_the_embedded_node]
+    live_tests![sync: keys_expire_in_real_time_on_both_servers, redis_reads_the_log_of_the_embedded_node]
 }
 
-fn keys_end_in_real_time_at_both() {
-    let mut pair = Pair::start(Resp::V2);
+fn keys_expire_in_real_time_on_both_servers() {
+    let mut pair = ServerPair::start(Resp::V2);
     for words in [
         &["SET", "a", "x", "PX", "80"][..],
         &["HSET", "b", "f", "x"],
@@ -19,10 +19,12 @@ fn keys_end_in_real_time_at_both() {
         &["SET", "c", "x"],
         &["SET", "d", "x", "PX", "600000"],
     ] {
-        pair.ask(words);
+        pair.request(words);
     }
     for key in ["a", "b"] {
-        wait_until(SHORT_DEADLINE, || pair.ask(&["EXISTS", key]) == (Answer::Int(0), Answer::Int(0)));
+        wait_until(SHORT_DEADLINE, || {
+            pair.request(&["EXISTS", key]) == (RedisReply::Int(0), RedisReply::Int(0))
+        });
     }
     for words in [
         &["PTTL", "a"][..],
@@ -33,7 +35,7 @@ fn keys_end_in_real_time_at_both() {
         &["PTTL", "b"],
         &["EXISTS", "c", "d"],
     ] {
-        let (embedded, real) = pair.ask(words);
+        let (embedded, real) = pair.request(words);
         assert_eq!(embedded, real, "{words:?}: embedded node, Redis");
     }
 }
@@ -45,7 +47,7 @@ fn redis_reads_the_log_of_the_embedded_node() {
     let folder = tempfile::tempdir().expect("a folder");
     let log = folder.path().join("appendonly.aof");
     let node = Embedded::with(&NodeOptions::new().aof(&log));
-    let mut wire = Wire::connect(node.address());
+    let mut wire = Client::connect(node.address());
     for words in [
         &["SET", "text", "a\r\nb"][..],
         &["SET", "lock", "owner", "PX", "600000"],
@@ -57,14 +59,14 @@ fn redis_reads_the_log_of_the_embedded_node() {
         &["DEL", "gone"],
         &["EVAL", "redis.call('SET', 'one', 1) redis.call('SET', 'two', 2)", "0"],
     ] {
-        let answer = wire.ask(words);
-        assert!(!matches!(answer, Answer::Error(_) | Answer::Other(_)), "{words:?}: {answer:?}");
+        let reply = wire.request(words);
+        assert!(!matches!(reply, RedisReply::Error(_) | RedisReply::Other(_)), "{words:?}: {reply:?}");
     }
     let before = content(&mut wire);
     drop((wire, node));
 
-    let again = Embedded::with(&NodeOptions::new().aof(&log));
-    let mut wire = Wire::connect(again.address());
+    let restarted = Embedded::with(&NodeOptions::new().aof(&log));
+    let mut wire = Client::connect(restarted.address());
     assert_eq!(content(&mut wire), before, "embedded, started again");
 
     // Redis 7 treats a single file as the log of an older version, and loads it.
@@ -78,17 +80,17 @@ fn redis_reads_the_log_of_the_embedded_node() {
     }
     std::fs::copy(&log, data.join("appendonly.aof")).expect("a copy");
     server.restart(Restart::KeepData);
-    let mut real = Wire::connect(server.addr());
+    let mut real = Client::connect(server.addr());
     assert_eq!(content(&mut real), before, "Redis, on the same log");
 }
 
 /// Reads the data that the test has written. TTLs vary, so they are only checked for their range.
-fn content(wire: &mut Wire) -> Vec<Answer> {
+fn content(wire: &mut Client) -> Vec<RedisReply> {
     for key in ["lock", "number"] {
-        let left = wire.ask(&["PTTL", key]);
-        assert!(matches!(left, Answer::Int(left) if (1..=600_000).contains(&left)), "{key} lives {left:?}");
+        let ttl = wire.request(&["PTTL", key]);
+        assert!(matches!(ttl, RedisReply::Int(ttl) if (1..=600_000).contains(&ttl)), "{key} lives {ttl:?}");
     }
-    let looks: [&[&str]; 8] = [
+    let reads: [&[&str]; 8] = [
         &["KEYS", "*"],
         &["GET", "text"],
         &["HKEYS", "hash"],
@@ -98,5 +100,5 @@ fn content(wire: &mut Wire) -> Vec<Answer> {
         &["GET", "two"],
         &["GET", "lock"],
     ];
-    looks.iter().map(|words| wire.ask(words).sorted()).collect()
+    reads.iter().map(|words| wire.request(words).sorted()).collect()
 }

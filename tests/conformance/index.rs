@@ -7,11 +7,11 @@ use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, Script};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::calls::{By, Call, Contents, UNIT, agree, text, words};
-use crate::locks::LEGACY;
-use crate::pair::Pair;
+use crate::calls::{Call, Contents, SendMode, TTL_UNIT, compare_call, text, words};
+use crate::locks::LEGACY_OWNER;
+use crate::pair::ServerPair;
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync:
@@ -28,38 +28,38 @@ pub(crate) fn tests() -> Vec<Live> {
 const OWNER: Owner = Owner::from_bits(0xA);
 
 /// Both servers, which must agree on every call.
-struct Both(Pair);
+struct ComparedServers(ServerPair);
 
-impl Both {
+impl ComparedServers {
     fn claimed() -> Self {
-        let mut both = Self(Pair::start(Resp::V2));
-        both.on_record(Script::Join, "upgrade claim 1");
-        both
+        let mut servers = Self(ServerPair::start(Resp::V2));
+        servers.on_record(Script::Join, "upgrade claim 1");
+        servers
     }
 
     fn voting() -> Self {
-        let mut both = Self::claimed();
-        both.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
-        both
+        let mut servers = Self::claimed();
+        servers.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
+        servers
     }
 
     #[track_caller]
-    fn call(&mut self, call: &Call) -> (Answer, Contents) {
-        agree(&mut self.0, call).expect("the same at both")
+    fn call(&mut self, call: &Call) -> (RedisReply, Contents) {
+        compare_call(&mut self.0, call).expect("the same at both")
     }
 
-    fn command(&mut self, line: &str) -> Answer {
+    fn command(&mut self, line: &str) -> RedisReply {
         self.call(&Call::command(line)).0
     }
 
-    fn on_record(&mut self, script: Script, line: &str) -> Answer {
+    fn on_record(&mut self, script: Script, line: &str) -> RedisReply {
         self.call(&Call::script(script, &format!("1 {NODE_RECORD} {line}"))).0
     }
 
-    fn grant(&mut self, name: &str, by: By) {
-        let line = format!("2 {name} {NODE_RECORD} {OWNER} {UNIT} n1 0");
-        let (answer, _) = self.call(&Call::Script(Script::Acquire, by, words(&line)));
-        assert!(matches!(answer, Answer::Bulk(_)), "{answer:?}");
+    fn grant(&mut self, name: &str, send_mode: SendMode) {
+        let line = format!("2 {name} {NODE_RECORD} {OWNER} {TTL_UNIT} n1 0");
+        let (reply, _) = self.call(&Call::Script(Script::Acquire, send_mode, words(&line)));
+        assert!(matches!(reply, RedisReply::Bulk(_)), "{reply:?}");
     }
 
     fn index(&mut self) -> Vec<String> {
@@ -67,16 +67,16 @@ impl Both {
     }
 
     /// The quarantine, the cursor and the names of one page.
-    fn page(&mut self, count: usize, after: &str) -> (Answer, Option<String>, Vec<String>) {
+    fn page(&mut self, count: usize, after: &str) -> (RedisReply, Option<String>, Vec<String>) {
         let page = parts(self.on_record(Script::Copy, &format!("upgrade read 1 {count} {after}")));
         let names = parts(page[2].clone()).into_iter().map(|entry| text(&parts(entry)[0])).collect();
-        (page[0].clone(), (page[1] != Answer::Null).then(|| text(&page[1])), names)
+        (page[0].clone(), (page[1] != RedisReply::Null).then(|| text(&page[1])), names)
     }
 }
 
 #[track_caller]
-fn parts(answer: Answer) -> Vec<Answer> {
-    let Answer::Array(parts) = answer else { panic!("no array: {answer:?}") };
+fn parts(reply: RedisReply) -> Vec<RedisReply> {
+    let RedisReply::Array(parts) = reply else { panic!("no array: {reply:?}") };
     parts
 }
 
@@ -86,14 +86,14 @@ fn names() -> Vec<String> {
 }
 
 fn paging_skips_no_key_whatever_is_removed_between_two_pages() {
-    let mut both = Both::voting();
+    let mut servers = ComparedServers::voting();
     for seed in 0..12 {
         let (mut rng, count) = (Rng::with_seed(seed), seed as usize % 4 + 1);
-        names().iter().for_each(|name| both.grant(name, By::Digest));
+        names().iter().for_each(|name| servers.grant(name, SendMode::Digest));
         let (mut kept, mut listed) = (BTreeSet::from_iter(names()), Vec::new());
         let mut cursor = Some("_".to_owned());
         while let Some(after) = cursor {
-            let (_, next, page) = both.page(count, &after);
+            let (_, next, page) = servers.page(count, &after);
             assert!(
                 page.len() <= count && page.iter().all(|name| kept.contains(name)),
                 "seed {seed}: {page:?}"
@@ -102,133 +102,137 @@ fn paging_skips_no_key_whatever_is_removed_between_two_pages() {
             // The cursor's own key, and any other, is released or expires.
             for name in next.iter().chain(rng.choice(&names())) {
                 let release = Call::script(Script::Release, &format!("1 {name} {OWNER} channel 7"));
-                both.call(&if rng.bool() { release } else { Call::command(&format!("DEL {name}")) });
+                servers.call(&if rng.bool() { release } else { Call::command(&format!("DEL {name}")) });
                 kept.remove(name);
             }
             cursor = next;
         }
         assert!(listed.is_sorted_by(|one, other| one < other), "seed {seed}: {listed:?}");
         assert!(kept.iter().all(|name| listed.contains(name)), "seed {seed}: {kept:?} {listed:?}");
-        both.page(99, "_");
-        assert_eq!(both.index(), Vec::from_iter(kept), "seed {seed}: reading removes expired names");
-        both.call(&Call::age());
+        servers.page(99, "_");
+        assert_eq!(servers.index(), Vec::from_iter(kept), "seed {seed}: reading removes expired names");
+        servers.call(&Call::advance_time());
     }
 }
 
 fn sweeping_removes_every_expired_name_and_no_other() {
-    let mut both = Both::voting();
+    let mut servers = ComparedServers::voting();
     for (count, period) in [(1, 2), (2, 1), (2, 3), (3, 4), (20, 2)] {
-        names().iter().for_each(|name| both.grant(name, By::Digest));
+        names().iter().for_each(|name| servers.grant(name, SendMode::Digest));
         let mut kept = names();
         for name in names().iter().step_by(period) {
-            both.command(&format!("DEL {name}"));
+            servers.command(&format!("DEL {name}"));
             kept.retain(|other| other != name);
         }
         // One pass, wherever the previous one has left the cursor.
         let sweeps =
-            (0..names().len() / count + 2).map(|_| both.on_record(Script::Sweep, &count.to_string()));
-        let removed: usize = sweeps.map(|answer| text(&answer).parse::<usize>().expect("a count")).sum();
-        assert_eq!((removed, both.index()), (names().len() - kept.len(), kept), "pages of {count}");
-        both.call(&Call::age());
+            (0..names().len() / count + 2).map(|_| servers.on_record(Script::Sweep, &count.to_string()));
+        let removed: usize = sweeps.map(|reply| text(&reply).parse::<usize>().expect("a count")).sum();
+        assert_eq!((removed, servers.index()), (names().len() - kept.len(), kept), "pages of {count}");
+        servers.call(&Call::advance_time());
     }
 }
 
 fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
-    let mut both = Both::voting();
-    both.grant("job", By::Denied("ZADD"));
-    assert_eq!(both.page(9, "_"), (Answer::Int(600_000), None, Vec::new()));
+    let mut servers = ComparedServers::voting();
+    servers.grant("job", SendMode::Denied("ZADD"));
+    assert_eq!(servers.page(9, "_"), (RedisReply::Int(600_000), None, Vec::new()));
     let renew = words(&format!("2 job {NODE_RECORD} {OWNER} 1200000"));
-    both.call(&Call::Script(Script::Renew, By::Denied("ZADD"), renew.clone()));
-    assert_eq!(both.page(9, "_").0, Answer::Int(1_200_000));
-    both.call(&Call::Script(Script::Renew, By::Text, renew));
-    assert_eq!(both.page(9, "_").2, ["job"], "an extension lists it when it can");
+    servers.call(&Call::Script(Script::Renew, SendMode::Denied("ZADD"), renew.clone()));
+    assert_eq!(servers.page(9, "_").0, RedisReply::Int(1_200_000));
+    servers.call(&Call::Script(Script::Renew, SendMode::Text, renew));
+    assert_eq!(servers.page(9, "_").2, ["job"], "an extension lists it when it can");
 }
 
 /// The last step checks that the script behaves differently without its scan.
 fn a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists() {
-    let mut both = Both::voting();
+    let mut servers = ComparedServers::voting();
     let read = Call::Script(
         Script::Copy,
-        By::Denied("PTTL"),
+        SendMode::Denied("PTTL"),
         words(&format!("1 {NODE_RECORD} upgrade read 1 99 _")),
     );
-    both.grant("job", By::Text);
-    assert_eq!(parts(both.call(&read).0)[0], Answer::Int(600_000));
-    both.command("DEL job");
-    assert_eq!(parts(both.call(&read).0)[0], Answer::Int(0));
-    both.0.edit = Some(("is_denied and scan('0')", "false".to_owned()));
-    assert!(agree(&mut both.0, &read).is_err_and(|difference| difference.contains("600000")));
+    servers.grant("job", SendMode::Text);
+    assert_eq!(parts(servers.call(&read).0)[0], RedisReply::Int(600_000));
+    servers.command("DEL job");
+    assert_eq!(parts(servers.call(&read).0)[0], RedisReply::Int(0));
+    servers.0.edit = Some(("is_denied and scan('0')", "false".to_owned()));
+    assert!(compare_call(&mut servers.0, &read).is_err_and(|difference| difference.contains("600000")));
 }
 
 /// Every page of release 0.4.0 advances `progress`, and its admission drops unknown fields.
 fn a_conflict_loses_its_list_when_an_older_release_may_have_written_it() {
-    let (mut both, conflict) = (Both::claimed(), Owner::CONFLICT);
-    let write = |name| format!("upgrade write 1 0 {name} {OWNER} {UNIT} {name} {conflict} {UNIT}");
+    let (mut servers, conflict) = (ComparedServers::claimed(), Owner::CONFLICT);
+    let write = |name| format!("upgrade write 1 0 {name} {OWNER} {TTL_UNIT} {name} {conflict} {TTL_UNIT}");
     let older = [("HSET", "progress 2", 0), ("HDEL", "conflicts progress", 0), ("HMGET", "progress", 1)];
     for ((command, fields, released), steps) in
         older.into_iter().flat_map(|row| (0..3).map(move |steps| (row, steps)))
     {
-        both.command("FLUSHALL");
-        both.on_record(Script::Join, "upgrade claim 1");
-        both.on_record(Script::Copy, &write("job"));
-        both.command(&format!("{command} {NODE_RECORD} {fields}"));
+        servers.command("FLUSHALL");
+        servers.on_record(Script::Join, "upgrade claim 1");
+        servers.on_record(Script::Copy, &write("job"));
+        servers.command(&format!("{command} {NODE_RECORD} {fields}"));
         if steps > 1 {
-            both.on_record(Script::Copy, &write("other"));
+            servers.on_record(Script::Copy, &write("other"));
         }
         if steps > 0 {
-            both.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
+            servers.on_record(Script::Join, "upgrade admit 1 4 1 3 1 checked _");
         }
-        let (answer, _) = both.call(&Call::script(Script::Release, &format!("1 job {OWNER} channel 7")));
-        assert_eq!(answer, Answer::Int(released), "{command} {fields}, then {steps} steps");
+        let (reply, _) = servers.call(&Call::script(Script::Release, &format!("1 job {OWNER} channel 7")));
+        assert_eq!(reply, RedisReply::Int(released), "{command} {fields}, then {steps} steps");
     }
 }
 
 fn a_copy_leaves_other_data_alone_and_shows_progress() {
-    let mut both = Both::claimed();
+    let mut servers = ComparedServers::claimed();
     let mut progress = BTreeSet::new();
     for other in ["SET job text PX 600000", &format!("SET job {OWNER}"), "HSET job field 1"] {
-        both.command("DEL job");
+        servers.command("DEL job");
         let data = |contents: Contents| Vec::from_iter(contents.into_iter().filter(|row| row.key == "job"));
-        let before = data(both.call(&Call::command(other)).1);
-        for life in [0, UNIT] {
-            let write = format!("1 {NODE_RECORD} upgrade write 1 0 job {OWNER} {life}");
-            let (answer, after) = both.call(&Call::script(Script::Copy, &write));
-            assert_eq!(text(&answer).starts_with("-OCCUPIED"), life > 0, "{other}: {answer:?}");
+        let before = data(servers.call(&Call::command(other)).1);
+        for ttl in [0, TTL_UNIT] {
+            let write = format!("1 {NODE_RECORD} upgrade write 1 0 job {OWNER} {ttl}");
+            let (reply, after) = servers.call(&Call::script(Script::Copy, &write));
+            assert_eq!(text(&reply).starts_with("-OCCUPIED"), ttl > 0, "{other}: {reply:?}");
             assert_eq!(data(after), before);
-            assert!(progress.insert(text(&parts(both.on_record(Script::Join, "upgrade"))[9])));
+            assert!(progress.insert(text(&parts(servers.on_record(Script::Join, "upgrade"))[9])));
         }
     }
 }
 
 fn the_conversion_lists_old_leases_and_leaves_other_data_alone() {
-    let mut both = Both(Pair::start(Resp::V2));
+    let mut servers = ComparedServers(ServerPair::start(Resp::V2));
     let terms = "cluster 1 nodes 3 longest 900000 restarts trusted";
-    both.command(&format!("HSET {NODE_RECORD} version 2 life x epoch 1 floor 4 high 9 n1 9 {terms}"));
+    servers.command(&format!("HSET {NODE_RECORD} version 2 life x epoch 1 floor 4 high 9 n1 9 {terms}"));
     let keys = [
-        ("lease", format!("{LEGACY} PX 600000"), "n1"),
-        ("without-ttl", LEGACY.to_owned(), "n1"),
-        ("too-long", format!("{LEGACY} PX 1200000"), "n1"),
-        ("never-granted", format!("{LEGACY} PX 600000"), "n2"),
+        ("lease", format!("{LEGACY_OWNER} PX 600000"), "n1"),
+        ("without-ttl", LEGACY_OWNER.to_owned(), "n1"),
+        ("too-long", format!("{LEGACY_OWNER} PX 1200000"), "n1"),
+        ("never-granted", format!("{LEGACY_OWNER} PX 600000"), "n2"),
         ("digest", "d41d8cd98f00b204e9800998ecf8427e PX 600000".to_owned(), "n1"),
     ];
-    keys.iter().for_each(|(name, rest, _)| drop(both.command(&format!("SET {name} {rest}"))));
-    let (_, before) = both.call(&Call::command("PING"));
+    keys.iter().for_each(|(name, rest, _)| drop(servers.command(&format!("SET {name} {rest}"))));
+    let (_, before) = servers.call(&Call::command("PING"));
     for mode in ["peek", "keep"] {
-        let (answer, after) = both.call(&Call::script(Script::Join, &format!("1 {NODE_RECORD} {mode}")));
-        assert_eq!((text(&answer).starts_with("-OLDERFORMAT"), &after), (mode == "keep", &before));
+        let (reply, after) = servers.call(&Call::script(Script::Join, &format!("1 {NODE_RECORD} {mode}")));
+        assert_eq!((text(&reply).starts_with("-OLDERFORMAT"), &after), (mode == "keep", &before));
     }
-    assert_eq!(both.on_record(Script::Copy, "upgrade read 1 9 _"), Answer::Null, "the index is incomplete");
+    assert_eq!(
+        servers.on_record(Script::Copy, "upgrade read 1 9 _"),
+        RedisReply::Null,
+        "the index is incomplete"
+    );
 
     let (mut cursor, mut after) = ("0".to_owned(), Contents::new());
     for ((name, _, slot), to) in keys.iter().zip([5, 6, 7, 8, 0]) {
         let page = Call::script(Script::Convert, &format!("2 {NODE_RECORD} {name} {cursor} {to} {slot}"));
-        let (answer, contents) = both.call(&page);
-        (cursor, after) = (text(&answer), contents);
+        let (reply, contents) = servers.call(&page);
+        (cursor, after) = (text(&reply), contents);
     }
-    assert_eq!((cursor.as_str(), both.page(9, "_").2), ("null", vec!["lease".to_owned()]));
-    let converted = LEGACY.parse::<Owner>().expect("an owner").converted();
+    assert_eq!((cursor.as_str(), servers.page(9, "_").2), ("null", vec!["lease".to_owned()]));
+    let converted = LEGACY_OWNER.parse::<Owner>().expect("an owner").converted();
     let renew = Call::script(Script::Renew, &format!("2 lease {NODE_RECORD} {converted} 1"));
-    assert_eq!(text(&both.call(&renew).0), "600000 1");
+    assert_eq!(text(&servers.call(&renew).0), "600000 1");
     let mut others = before.iter().filter(|row| row.key != NODE_RECORD && row.key != "lease");
     assert!(others.all(|row| after.contains(row)), "{after:?}");
 }

@@ -5,11 +5,11 @@ use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX, UNLISTED};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 
-use crate::calls::{By, Call, agree, words};
-use crate::pair::Pair;
+use crate::calls::{Call, SendMode, compare_call, words};
+use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync:
@@ -20,15 +20,15 @@ pub(crate) fn tests() -> Vec<Live> {
 
 const LOCK: &str = "res";
 const SLOT: &str = "n1";
-const A: &str = "0000000000000000000000000000000a";
-const B: &str = "0000000000000000000000000000000b";
+const OWNER_A: &str = "0000000000000000000000000000000a";
+const OWNER_B: &str = "0000000000000000000000000000000b";
 /// An owner value of release 0.3.0, and the conflict value.
-pub(crate) const LEGACY: &str = "1111111172668e601111111111111111";
+pub(crate) const LEGACY_OWNER: &str = "1111111172668e601111111111111111";
 const CONFLICT: &str = "0000000072668e600000000000000000";
 
 /// TTLs for keys that are set directly. They differ from every requested TTL, so that no comparison depends
 /// on elapsed real time.
-const LIVES: [&str; 2] = ["570000", "1170000"];
+const PRESET_TTLS: [&str; 2] = ["570000", "1170000"];
 
 const GARBAGE: [&str; 13] = [
     "abc",
@@ -80,17 +80,20 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
         2..5 => {
             let terms = format!("cluster {} nodes 3 longest 900000 restarts {restarts}", rng.u8(1..3));
             let old = record(&format!("epoch 1 floor 4 high 7 version 2 life x stamp 1 {terms}"));
-            let lease =
-                format!("SET {LOCK} {} PX {}", pick(rng, &[LEGACY, LEGACY, CONFLICT]), pick(rng, &LIVES));
-            let label = format!("SET redfence:label:{LEGACY} host PX 600000");
+            let lease = format!(
+                "SET {LOCK} {} PX {}",
+                pick(rng, &[LEGACY_OWNER, LEGACY_OWNER, CONFLICT]),
+                pick(rng, &PRESET_TTLS)
+            );
+            let label = format!("SET redfence:label:{LEGACY_OWNER} host PX 600000");
             [old, Call::command(&lease), join(""), Call::command(&label)][..rng.usize(2..5)].to_vec()
         }
         5 => vec![join("claim 1")],
-        6 => vec![join("claim 1"), Call::command(&format!("SET {LOCK} {A} PX {}", LIVES[1]))],
+        6 => vec![join("claim 1"), Call::command(&format!("SET {LOCK} {OWNER_A} PX {}", PRESET_TTLS[1]))],
         _ => {
             let admit = join(&format!("admit 1 4 1 3 600000 {restarts} _"));
             let high = record(&format!("high {}", pick(rng, &[4, 5, 7])));
-            let held = Call::command(&format!("SET {LOCK} {A} PX {}", LIVES[0]));
+            let held = Call::command(&format!("SET {LOCK} {OWNER_A} PX {}", PRESET_TTLS[0]));
             [join("claim 1"), admit, high, held][..rng.usize(3..5)].to_vec()
         }
     };
@@ -111,29 +114,43 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Call> {
 fn draw_key(rng: &mut Rng) -> String {
     match rng.u8(0..6) {
         0 => "other".to_owned(),
-        1 => format!("{TOMBSTONE_PREFIX}{}", pick(rng, &[A, A, LEGACY, CONFLICT])),
+        1 => format!("{TOMBSTONE_PREFIX}{}", pick(rng, &[OWNER_A, OWNER_A, LEGACY_OWNER, CONFLICT])),
         _ => LOCK.to_owned(),
     }
 }
 
 fn draw_value(rng: &mut Rng) -> &'static str {
-    pick(rng, &[A, A, B, LEGACY, LEGACY, CONFLICT, "broken", "0a", "0000000072668e60000000000000000X"])
+    pick(
+        rng,
+        &[
+            OWNER_A,
+            OWNER_A,
+            OWNER_B,
+            LEGACY_OWNER,
+            LEGACY_OWNER,
+            CONFLICT,
+            "broken",
+            "0a",
+            "0000000072668e60000000000000000X",
+        ],
+    )
 }
 
 /// The key, value and TTL of an entry that a rejoin writes.
 fn draw_entry(rng: &mut Rng) -> String {
     let (key, value) = (draw_key(rng), draw_value(rng));
-    // An owner value replaces a tombstone's value only if its TTL is longer. With equal TTLs, that would depend on
-    // whether a millisecond has passed.
-    let could_tie = key.starts_with(TOMBSTONE_PREFIX) && [A, B, LEGACY, CONFLICT].contains(&value);
-    let [short, long] = if could_tie { ["580000", "1180000"] } else { LIVES };
+    // An owner value replaces a tombstone's value only if its TTL is longer. With equal TTLs, that would
+    // depend on whether a millisecond has passed.
+    let could_tie =
+        key.starts_with(TOMBSTONE_PREFIX) && [OWNER_A, OWNER_B, LEGACY_OWNER, CONFLICT].contains(&value);
+    let [short, long] = if could_tie { ["580000", "1180000"] } else { PRESET_TTLS };
     format!("{key} {value} {}", pick(rng, &["0", short, long]))
 }
 
 fn draw_command(rng: &mut Rng) -> Call {
     let (key, value, garbage) = (draw_key(rng), draw_value(rng), pick(rng, &GARBAGE));
     let any = pick(rng, &[&key, &key, NODE_RECORD, INDEX]);
-    let life = pick(rng, &LIVES);
+    let preset_ttl = pick(rng, &PRESET_TTLS);
     let field =
         pick(rng, &["vote", "claim", "floor", "high", "version", "restarts", "incarnation", "scan", SLOT]);
     // These fields become the TTL of a key, which must not expire during the test.
@@ -143,38 +160,43 @@ fn draw_command(rng: &mut Rng) -> Call {
         1 | 2 => format!("DEL {any}"),
         3 => format!("SET {any} {}", pick(rng, &[value, garbage])),
         4 | 5 => format!("HSET {NODE_RECORD} {SLOT} {garbage}"),
-        6..11 => format!("SET {key} {value} PX {life}"),
+        6..11 => format!("SET {key} {value} PX {preset_ttl}"),
         11 | 12 => format!("HSET {NODE_RECORD} {field} {garbage}"),
         13 => format!("HDEL {NODE_RECORD} {}", pick(rng, &[field, field, ttl])),
         14 => format!("HSET {NODE_RECORD} {ttl} {}", pick(rng, &["abc", "0", "1"])),
-        15 => format!("PEXPIRE {any} {}", pick(rng, &["-1", life])),
+        15 => format!("PEXPIRE {any} {}", pick(rng, &["-1", preset_ttl])),
         16..19 => format!("ZADD {INDEX} 0 {key} 0 {}", draw_key(rng)),
-        19 => format!("SET {} 1 PX {life}", pick(rng, &[QUARANTINE, UNLISTED])),
+        19 => format!("SET {} 1 PX {preset_ttl}", pick(rng, &[QUARANTINE, UNLISTED])),
         20 => format!("HSET {NODE_RECORD} quarantine 1"),
-        21 => return Call::age(),
+        21 => return Call::advance_time(),
         22 => return Call::restart(rng.bool()),
         _ => "SCRIPT FLUSH".to_owned(),
     })
 }
 
 fn draw_script(rng: &mut Rng, script: Script) -> Call {
-    let owner = pick(rng, &[A, A, A, A, A, B, "me", "_", "ABCDEF"]);
-    let odd = pick(rng, &["0", "-5", "abc", "1.5", "_", "2147490000"]);
-    let (ttl, number) = (pick(rng, &["600000", "600000", "1200000", odd]), pick(rng, &NUMBERS));
+    let owner = pick(rng, &[OWNER_A, OWNER_A, OWNER_A, OWNER_A, OWNER_A, OWNER_B, "me", "_", "ABCDEF"]);
+    let unusual = pick(rng, &["0", "-5", "abc", "1.5", "_", "2147490000"]);
+    let (ttl, number) = (pick(rng, &["600000", "600000", "1200000", unusual]), pick(rng, &NUMBERS));
     let epoch = pick(rng, &["1", "1", "1", "1", "1", "2", "007", "abc", "9007199254740993"]);
     let mode = pick(rng, &["upgrade", "upgrade", "upgrade", "keep", "peek"]);
-    let (one, both) = (format!("1 {LOCK} {owner}"), format!("2 {LOCK} {NODE_RECORD} {owner}"));
+    let (lock_args, lock_and_record_args) =
+        (format!("1 {LOCK} {owner}"), format!("2 {LOCK} {NODE_RECORD} {owner}"));
     let mut words = words(&match script {
-        Script::Acquire => format!("{both} {ttl} {SLOT} {number} {}", pick(rng, &["", "", "", "*"])),
-        Script::AcquireClassic => format!("{one} {ttl} _ _ *"),
-        Script::Confirm => format!("{both} {number} {SLOT}"),
-        Script::Extend => format!("{one} {ttl}"),
-        Script::Renew => format!("{both} {}", pick(rng, &[ttl, ttl, "1"]).replace("1.5", "1")),
-        Script::Release => format!("{one} channel {number}"),
+        Script::Acquire => {
+            format!("{lock_and_record_args} {ttl} {SLOT} {number} {}", pick(rng, &["", "", "", "*"]))
+        }
+        Script::AcquireClassic => format!("{lock_args} {ttl} _ _ *"),
+        Script::Confirm => format!("{lock_and_record_args} {number} {SLOT}"),
+        Script::Extend => format!("{lock_args} {ttl}"),
+        Script::Renew => {
+            format!("{lock_and_record_args} {}", pick(rng, &[ttl, ttl, "1"]).replace("1.5", "1"))
+        }
+        Script::Release => format!("{lock_args} channel {number}"),
         Script::End => {
             let (ending, unless) =
                 (pick(rng, &["released", "broken"]), pick(rng, &["always", "classic", epoch]));
-            format!("{both} channel {number} {ttl} {ending} {unless}")
+            format!("{lock_and_record_args} channel {number} {ttl} {ending} {unless}")
         }
         Script::Inspect => format!("2 {LOCK} {NODE_RECORD} {SLOT}"),
         Script::Join => {
@@ -192,7 +214,7 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
             format!("1 {NODE_RECORD} {mode} {step}")
         }
         Script::Copy if rng.u8(0..3) == 0 => {
-            let quarantine = pick(rng, &["0", LIVES[0], LIVES[1]]);
+            let quarantine = pick(rng, &["0", PRESET_TTLS[0], PRESET_TTLS[1]]);
             format!(
                 "1 {NODE_RECORD} {mode} write {epoch} {quarantine} {} {}",
                 draw_entry(rng),
@@ -205,7 +227,7 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
         }
         Script::Sweep => format!("1 {NODE_RECORD} {}", rng.u8(1..3)),
         Script::Convert => {
-            let (from, to) = (pick(rng, &["0", "0", "5", "denied", LEGACY]), pick(rng, &["0", "5"]));
+            let (from, to) = (pick(rng, &["0", "0", "5", "denied", LEGACY_OWNER]), pick(rng, &["0", "5"]));
             format!("3 {NODE_RECORD} other {LOCK} {from} {to} n2 {SLOT}")
         }
         Script::Amend => format!("1 {NODE_RECORD} {} {}", pick(rng, &["0", "0", "0", "0", "6"]), rng.u8(..2)),
@@ -218,50 +240,61 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
         1 => words.push("more".to_owned()),
         _ => {}
     }
-    let odd = match script {
-        Script::Join => pick(rng, &[By::Denied("INFO"), By::Denied("INFO"), By::Denied("TIME"), By::Replica]),
-        Script::Copy => By::Denied(pick(rng, &["ZADD", "ZRANGE", "PTTL"])),
-        _ => By::Denied("ZADD"),
+    let unusual = match script {
+        Script::Join => pick(
+            rng,
+            &[
+                SendMode::Denied("INFO"),
+                SendMode::Denied("INFO"),
+                SendMode::Denied("TIME"),
+                SendMode::Replica,
+            ],
+        ),
+        Script::Copy => SendMode::Denied(pick(rng, &["ZADD", "ZRANGE", "PTTL"])),
+        _ => SendMode::Denied("ZADD"),
     };
-    let by = pick(rng, &[By::Text, By::Digest, By::Digest, By::Digest, odd]);
+    let by = pick(rng, &[SendMode::Text, SendMode::Digest, SendMode::Digest, SendMode::Digest, unusual]);
     // A denied key starts a scan, whose pages differ between servers.
-    if matches!(by, By::Denied("PTTL")) && words[3] != "write" {
+    if matches!(by, SendMode::Denied("PTTL")) && words[3] != "write" {
         words[5] = "99".to_owned();
     }
     Call::Script(script, by, words)
 }
 
 fn the_scripts_agree_whatever_the_keys_and_arguments_hold() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     check(400, draw, |calls| {
-        pair.ask(&["FLUSHALL"]);
-        calls.iter().try_for_each(|call| agree(&mut pair, call).map(drop))
+        pair.request(&["FLUSHALL"]);
+        calls.iter().try_for_each(|call| compare_call(&mut pair, call).map(drop))
     });
 }
 
 fn a_release_is_published_by_both() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let Keys { lock, channel, .. } = Keys::new("", LOCK);
     let (mut embedded, mut real) = pair.connect();
-    for ear in [&mut embedded, &mut real] {
-        ear.ask(&["SUBSCRIBE", &channel]);
+    for subscriber in [&mut embedded, &mut real] {
+        subscriber.request(&["SUBSCRIBE", &channel]);
     }
     let (owner, foreign) = (Owner::from_bits(7), Owner::from_bits(8));
-    let bulk = |text: &str| Answer::Bulk(text.as_bytes().to_vec());
+    let bulk = |text: &str| RedisReply::Bulk(text.as_bytes().to_vec());
     let release = |by| Call::script(Script::Release, &format!("1 {lock} {by} {channel} 7"));
     let end =
         |by| Call::script(Script::End, &format!("2 {lock} {NODE_RECORD} {by} {channel} 7 9 broken always"));
     for (calls, [missed, done]) in [
-        ([foreign, owner, owner].map(release), [Answer::Int(0), Answer::Int(1)]),
+        ([foreign, owner, owner].map(release), [RedisReply::Int(0), RedisReply::Int(1)]),
         ([foreign, owner, owner].map(end), [bulk("0 0"), bulk("600000 0")]),
     ] {
-        pair.ask(&["SET", &lock, &owner.to_string(), "PX", "600000"]);
-        let answers = calls.map(|call| agree(&mut pair, &call).expect("one answer").0);
-        assert_eq!(answers, [missed.clone(), done, missed]);
+        pair.request(&["SET", &lock, &owner.to_string(), "PX", "600000"]);
+        let replies = calls.map(|call| compare_call(&mut pair, &call).expect("one answer").0);
+        assert_eq!(replies, [missed.clone(), done, missed]);
         // Only the effective release is published: after one message comes the reply to PING.
-        for ear in [&mut embedded, &mut real] {
-            assert_eq!(ear.read(), Answer::Array(vec![bulk("message"), bulk(&channel), bulk("7")]));
-            assert_eq!(ear.ask(&["PING"]), Answer::Array(vec![bulk("pong"), bulk("")]));
+        for subscriber in [&mut embedded, &mut real] {
+            assert_eq!(
+                subscriber.read(),
+                RedisReply::Array(vec![bulk("message"), bulk(&channel), bulk("7")])
+            );
+            assert_eq!(subscriber.request(&["PING"]), RedisReply::Array(vec![bulk("pong"), bulk("")]));
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Compares other clients' scripts, and the corner cases of Redis's Lua.
 
-use crate::pair::Pair;
+use crate::pair::ServerPair;
 use crate::support::{Live, live_tests};
 use crate::version::only_with_redis_7_0;
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests = live_tests![sync:
         scripts_of_other_redlock_clients_agree,
         digests_agree,
-        scripts_that_do_not_end_are_ended,
+        endless_scripts_are_killed,
     ];
     tests.extend(only_with_redis_7_0(live_tests![sync:
         conversions_and_errors_agree_in_resp2,
@@ -20,8 +20,8 @@ pub(crate) fn tests() -> Vec<Live> {
 
 /// Asserts that both servers give the same reply, including the source location of an error.
 #[track_caller]
-fn same(pair: &mut Pair, words: &[&str]) -> Answer {
-    let (embedded, real) = pair.ask(words);
+fn assert_same(pair: &mut ServerPair, words: &[&str]) -> RedisReply {
+    let (embedded, real) = pair.request(words);
     assert_eq!(embedded, real, "{words:?}: embedded node, Redis");
     embedded
 }
@@ -80,7 +80,7 @@ const REENTRANT_UNLOCK: &str = "if (redis.call('hexists', KEYS[1], ARGV[3]) == 0
     else redis.call('del', KEYS[1]); redis.call('publish', KEYS[2], ARGV[1]); return 1; end; return nil;";
 
 fn scripts_of_other_redlock_clients_agree() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let pair = &mut pair;
     for (script, keys, argv) in [
         (NODE_ACQUIRE, &["a", "b"][..], &["me", "600000"][..]),
@@ -103,12 +103,12 @@ fn scripts_of_other_redlock_clients_agree() {
         let count = keys.len().to_string();
         let words: Vec<&str> =
             ["EVAL", script, &count].into_iter().chain(keys.iter().chain(argv).copied()).collect();
-        same(pair, &words);
+        assert_same(pair, &words);
     }
-    same(pair, &["HSET", "l", "f", "x"]);
-    same(pair, &["EVAL", UNLOCK, "1", "l", "me"]);
-    same(pair, &["EVAL", NODE_RELEASE, "1", "l", "me"]);
-    same(pair, &["KEYS", "*"]);
+    assert_same(pair, &["HSET", "l", "f", "x"]);
+    assert_same(pair, &["EVAL", UNLOCK, "1", "l", "me"]);
+    assert_same(pair, &["EVAL", NODE_RELEASE, "1", "l", "me"]);
+    assert_same(pair, &["KEYS", "*"]);
 }
 
 const SCRIPTS: &[&str] = &[
@@ -200,20 +200,20 @@ const SCRIPTS: &[&str] = &[
 ];
 
 fn conversions_agree(resp: Resp) {
-    let mut pair = Pair::start(resp);
+    let mut pair = ServerPair::start(resp);
     for words in [&["HSET", "hash", "f", "v"][..], &["SET", "text", "abc"]] {
-        same(&mut pair, words);
+        assert_same(&mut pair, words);
     }
-    let mut wrong = Vec::new();
+    let mut differences = Vec::new();
     for script in SCRIPTS {
         for words in [&["EVAL", script, "0"][..], &["EVAL", script, "1", "key", "arg"]] {
-            let (embedded, real) = pair.ask(words);
+            let (embedded, real) = pair.request(words);
             if embedded != real {
-                wrong.push(format!("{words:?}: the embedded node says {embedded:?}, Redis {real:?}"));
+                differences.push(format!("{words:?}: the embedded node says {embedded:?}, Redis {real:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 fn conversions_and_errors_agree_in_resp2() {
@@ -225,30 +225,30 @@ fn conversions_and_errors_agree_in_resp3() {
 }
 
 fn digests_agree() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let pair = &mut pair;
     let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"; // of "return 1"
     let upper = digest.to_uppercase();
-    same(pair, &["EVALSHA", digest, "0"]);
-    same(pair, &["EVALSHA", "ffff", "0"]);
-    same(pair, &["SCRIPT", "LOAD", "return 1"]);
-    same(pair, &["EVALSHA", digest, "0"]);
-    same(pair, &["EVALSHA", &upper, "0"]);
-    same(pair, &["SCRIPT", "LOAD", "not lua"]);
-    same(pair, &["SCRIPT", "FLUSH"]);
-    same(pair, &["EVALSHA", digest, "0"]);
-    same(pair, &["EVAL", "return 1", "0"]);
-    same(pair, &["EVALSHA", digest, "0"]);
-    same(pair, &["EVAL", "return 1", "2", "a"]);
-    same(pair, &["EVAL", "return 1", "x"]);
-    same(pair, &["EVAL", "return 1", "-1"]);
-    same(pair, &["EVAL", "return 1"]);
-    same(pair, &["SCRIPT", "NOPE"]);
+    assert_same(pair, &["EVALSHA", digest, "0"]);
+    assert_same(pair, &["EVALSHA", "ffff", "0"]);
+    assert_same(pair, &["SCRIPT", "LOAD", "return 1"]);
+    assert_same(pair, &["EVALSHA", digest, "0"]);
+    assert_same(pair, &["EVALSHA", &upper, "0"]);
+    assert_same(pair, &["SCRIPT", "LOAD", "not lua"]);
+    assert_same(pair, &["SCRIPT", "FLUSH"]);
+    assert_same(pair, &["EVALSHA", digest, "0"]);
+    assert_same(pair, &["EVAL", "return 1", "0"]);
+    assert_same(pair, &["EVALSHA", digest, "0"]);
+    assert_same(pair, &["EVAL", "return 1", "2", "a"]);
+    assert_same(pair, &["EVAL", "return 1", "x"]);
+    assert_same(pair, &["EVAL", "return 1", "-1"]);
+    assert_same(pair, &["EVAL", "return 1"]);
+    assert_same(pair, &["SCRIPT", "NOPE"]);
 }
 
 /// Tests only the embedded node. Redis would keep running these scripts, and reply BUSY to other clients.
-fn scripts_that_do_not_end_are_ended() {
-    let mut pair = Pair::start(Resp::V2);
+fn endless_scripts_are_killed() {
+    let mut pair = ServerPair::start(Resp::V2);
     let node = &mut pair.embedded;
     for script in [
         "while true do end",
@@ -256,23 +256,23 @@ fn scripts_that_do_not_end_are_ended() {
         "local function f() return f() end; return f()",
         "redis.call('set', 'kept', 1); while true do end",
     ] {
-        let answer = node.ask(&["EVAL", script, "0"]);
+        let reply = node.request(&["EVAL", script, "0"]);
         assert!(
-            matches!(&answer, Answer::Error(text) if text.starts_with("ERR Script killed")),
-            "{script}: {answer:?}"
+            matches!(&reply, RedisReply::Error(text) if text.starts_with("ERR Script killed")),
+            "{script}: {reply:?}"
         );
     }
-    assert_eq!(node.ask(&["GET", "kept"]), Answer::Bulk(b"1".to_vec()), "what was done stays done");
+    assert_eq!(node.request(&["GET", "kept"]), RedisReply::Bulk(b"1".to_vec()), "what was done stays done");
     for script in [
         "local t = {}; while true do t[#t + 1] = string.rep('x', 1000000) .. #t end",
         "return string.rep('x', 1000000000)",
         "local function f() return 1 + f() end; return f()",
     ] {
-        let answer = node.ask(&["EVAL", script, "0"]);
-        assert!(matches!(&answer, Answer::Error(_)), "{script}: {answer:?}");
+        let reply = node.request(&["EVAL", script, "0"]);
+        assert!(matches!(&reply, RedisReply::Error(_)), "{script}: {reply:?}");
     }
     // A table that contains itself is truncated at the depth limit.
-    let answer = node.ask(&["EVAL", "local t = {}; t[1] = t; return t", "0"]);
-    assert!(matches!(answer, Answer::Array(_)), "{answer:?}");
-    assert_eq!(node.ask(&["EVAL", "return 1", "0"]), Answer::Int(1), "and the node goes on");
+    let reply = node.request(&["EVAL", "local t = {}; t[1] = t; return t", "0"]);
+    assert!(matches!(reply, RedisReply::Array(_)), "{reply:?}");
+    assert_eq!(node.request(&["EVAL", "return 1", "0"]), RedisReply::Int(1), "and the node goes on");
 }

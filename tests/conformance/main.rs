@@ -19,8 +19,8 @@ mod lua;
 mod pair;
 mod protocol;
 mod redis_cli;
-mod reference;
 mod sequence;
+mod specification;
 mod version;
 mod waitlist;
 mod wire;
@@ -34,7 +34,7 @@ fn main() {
         lua::tests(),
         protocol::tests(),
         expiry::tests(),
-        reference::tests(),
+        specification::tests(),
         index::tests(),
         waitlist::tests(),
         redis_cli::tests(),

@@ -7,10 +7,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Options, RedisServer};
 use crate::version::reworded;
-use crate::wire::{Answer, Resp, Wire, encode};
+use crate::wire::{Client, RedisReply, Resp, encode};
 
 /// How far the two servers' TTLs for one key may differ, in milliseconds. It allows for a busy machine.
-pub(crate) const SLACK: i64 = 15_000;
+pub(crate) const TTL_TOLERANCE: i64 = 15_000;
 
 /// An embedded node with a runtime of its own.
 pub(crate) struct Embedded {
@@ -37,35 +37,35 @@ impl Embedded {
 }
 
 /// An embedded node and a Redis server, with a connection to each.
-pub(crate) struct Pair {
-    pub(crate) embedded: Wire,
-    pub(crate) real: Wire,
+pub(crate) struct ServerPair {
+    pub(crate) embedded: Client,
+    pub(crate) real: Client,
     /// A part of a script, and the text that replaces it in the requests to Redis.
     pub(crate) edit: Option<(&'static str, String)>,
     node: Embedded,
     server: RedisServer,
 }
 
-impl Pair {
+impl ServerPair {
     pub(crate) fn start(resp: Resp) -> Self {
         let (node, server) = (Embedded::start(), RedisServer::with(Options::new().append_only(false)));
-        let embedded = Wire::connect(node.address()).upgrade(resp);
-        let real = Wire::connect(server.addr()).upgrade(resp);
+        let embedded = Client::connect(node.address()).upgrade(resp);
+        let real = Client::connect(server.addr()).upgrade(resp);
         Self { embedded, real, edit: None, node, server }
     }
 
     /// New connections to the same nodes.
-    pub(crate) fn connect(&self) -> (Wire, Wire) {
-        (Wire::connect(self.node.address()), Wire::connect(self.server.addr()))
+    pub(crate) fn connect(&self) -> (Client, Client) {
+        (Client::connect(self.node.address()), Client::connect(self.server.addr()))
     }
 
     /// Sends one request to both servers. Returns the embedded node's reply, then that of Redis.
-    pub(crate) fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> (Answer, Answer) {
-        self.ask_all(&[words]).remove(0)
+    pub(crate) fn request<W: AsRef<[u8]>>(&mut self, words: &[W]) -> (RedisReply, RedisReply) {
+        self.request_all(&[words]).remove(0)
     }
 
     /// Sends the requests to both servers as one pipeline.
-    pub(crate) fn ask_all<W: AsRef<[u8]>>(&mut self, requests: &[&[W]]) -> Vec<(Answer, Answer)> {
+    pub(crate) fn request_all<W: AsRef<[u8]>>(&mut self, requests: &[&[W]]) -> Vec<(RedisReply, RedisReply)> {
         for (wire, edit) in [(&mut self.embedded, None), (&mut self.real, self.edit.as_ref())] {
             let mut bytes = Vec::new();
             for words in requests {
@@ -91,13 +91,13 @@ impl Pair {
     /// Deletes all keys and scripts on both servers.
     pub(crate) fn reset(&mut self) {
         for words in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"]] {
-            let (embedded, real) = self.ask(words);
-            assert_eq!((embedded, real), (Answer::Status("OK".into()), Answer::Status("OK".into())));
+            let (embedded, real) = self.request(words);
+            assert_eq!((embedded, real), (RedisReply::Status("OK".into()), RedisReply::Status("OK".into())));
         }
     }
 }
 
 /// Whether two `PTTL` replies are equal, apart from the time between the requests.
-pub(crate) fn same_life(one: i64, other: i64) -> bool {
-    one == other || (one > 0 && other > 0 && (one - other).abs() < SLACK)
+pub(crate) fn same_ttl(one: i64, other: i64) -> bool {
+    one == other || (one > 0 && other > 0 && (one - other).abs() < TTL_TOLERANCE)
 }

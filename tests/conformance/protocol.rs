@@ -1,22 +1,22 @@
 //! Compares the wire protocol, authentication and subscriptions.
 
-use crate::pair::Pair;
+use crate::pair::ServerPair;
 use crate::support::{Live, live_tests};
 use crate::version::only_with_redis_7_0;
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![sync: admin_commands_agree, a_subscriber_hears_the_same];
+    let mut tests = live_tests![sync: admin_commands_agree, subscribers_receive_the_same_messages];
     tests.extend(only_with_redis_7_0(live_tests![sync:
         bytes_agree,
-        passwords_are_asked_for_in_the_same_words,
-        greetings_agree,
+        authentication_replies_agree,
+        hello_replies_agree,
     ]));
     tests
 }
 
 /// Raw inputs to which both servers must reply with the same bytes.
-const RAW: &[&str] = &[
+const RAW_INPUTS: &[&str] = &[
     "*1\r\n$4\r\nPING\r\n*2\r\n$4\r\nPING\r\n$2\r\nhi\r\n",
     "*1\r\n*1\r\n$4\r\nping\r\n",
     "*x\r\nPING\r\n",
@@ -28,7 +28,7 @@ const RAW: &[&str] = &[
     "*3\r\n$3\r\nset\r\n$3\r\na b\r\n$4\r\n\r\n'\"\r\n*2\r\n$3\r\nget\r\n$3\r\na b\r\n",
 ];
 
-/// Like [`RAW`], but with one request per line, and spaces between its words.
+/// Like [`RAW_INPUTS`], but with one request per line, and spaces between its words.
 const CONVERSATIONS: &[&str] = &[
     "PING",
     "foo a b\nFOO\nget\nset a",
@@ -59,23 +59,25 @@ fn requests(conversation: &str) -> String {
 fn without_id(text: &str) -> String {
     let mut parts = text.split("\r\n$2\r\nid\r\n");
     let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |told, part| told + " (id) " + part.split_once("\r\n").map_or("", |(_, rest)| rest))
+    parts.fold(first, |received, part| {
+        received + " (id) " + part.split_once("\r\n").map_or("", |(_, rest)| rest)
+    })
 }
 
 fn bytes_agree() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let conversations = CONVERSATIONS.iter().map(|conversation| requests(conversation));
-    for conversation in RAW.iter().map(|raw| (*raw).to_owned()).chain(conversations) {
+    for conversation in RAW_INPUTS.iter().map(|raw| (*raw).to_owned()).chain(conversations) {
         pair.reset();
-        pair.ask(&["HSET", "l", "f", "x"]);
+        pair.request(&["HSET", "l", "f", "x"]);
         let (mut embedded, mut real) = pair.connect();
-        let (embedded, real) = (embedded.converse(&conversation), real.converse(&conversation));
+        let (embedded, real) = (embedded.exchange_raw(&conversation), real.exchange_raw(&conversation));
         assert_eq!(without_id(&embedded), without_id(&real), "{conversation:?}: embedded node, Redis");
     }
 }
 
 fn admin_commands_agree() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     for line in [
         "AUTH foo",
         "AUTH a b",
@@ -94,44 +96,44 @@ fn admin_commands_agree() {
         "SUBSCRIBE",
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let (embedded, real) = pair.ask(&words);
+        let (embedded, real) = pair.request(&words);
         assert_eq!(embedded, real, "{line}: embedded node, Redis");
     }
 }
 
-fn a_subscriber_hears_the_same() {
+fn subscribers_receive_the_same_messages() {
     for resp in [Resp::V2, Resp::V3] {
-        let mut pair = Pair::start(Resp::V2);
+        let mut pair = ServerPair::start(Resp::V2);
         let (embedded, real) = pair.connect();
         let (mut embedded, mut real) = (embedded.upgrade(resp), real.upgrade(resp));
-        let mut both = |words: &[&str], answers: usize| {
-            let told = [&mut embedded, &mut real].map(|wire| {
+        let mut both = |words: &[&str], replies: usize| {
+            let received = [&mut embedded, &mut real].map(|wire| {
                 wire.send(words);
-                (0..answers).map(|_| wire.read()).collect::<Vec<_>>()
+                (0..replies).map(|_| wire.read()).collect::<Vec<_>>()
             });
-            assert_eq!(told[0], told[1], "{words:?} in {resp:?}: embedded node, Redis");
+            assert_eq!(received[0], received[1], "{words:?} in {resp:?}: embedded node, Redis");
         };
         both(&["SUBSCRIBE", "news", "other"], 2);
-        assert_eq!(pair.ask(&["PUBLISH", "news", "hello"]), (Answer::Int(1), Answer::Int(1)));
-        assert_eq!(pair.ask(&["PUBLISH", "other", ""]), (Answer::Int(1), Answer::Int(1)));
-        assert_eq!(pair.ask(&["PUBLISH", "silence", "hello"]), (Answer::Int(0), Answer::Int(0)));
+        assert_eq!(pair.request(&["PUBLISH", "news", "hello"]), (RedisReply::Int(1), RedisReply::Int(1)));
+        assert_eq!(pair.request(&["PUBLISH", "other", ""]), (RedisReply::Int(1), RedisReply::Int(1)));
+        assert_eq!(pair.request(&["PUBLISH", "silence", "hello"]), (RedisReply::Int(0), RedisReply::Int(0)));
         both(&["PING"], 3);
         both(&["UNSUBSCRIBE", "other"], 1);
-        assert_eq!(pair.ask(&["PUBLISH", "news", "again"]), (Answer::Int(1), Answer::Int(1)));
-        assert_eq!(pair.ask(&["PUBLISH", "other", "again"]), (Answer::Int(0), Answer::Int(0)));
+        assert_eq!(pair.request(&["PUBLISH", "news", "again"]), (RedisReply::Int(1), RedisReply::Int(1)));
+        assert_eq!(pair.request(&["PUBLISH", "other", "again"]), (RedisReply::Int(0), RedisReply::Int(0)));
         both(&["PING"], 2);
     }
 }
 
-fn passwords_are_asked_for_in_the_same_words() {
+fn authentication_replies_agree() {
     use crate::pair::Embedded;
     use crate::support::Options;
-    use crate::wire::Wire;
+    use crate::wire::Client;
     use redfence::node::NodeOptions;
 
     let node = Embedded::with(&NodeOptions::new().password("secret"));
     let server = Options::new().append_only(false).password("secret").start();
-    let (mut embedded, mut real) = (Wire::connect(node.address()), Wire::connect(server.addr()));
+    let (mut embedded, mut real) = (Client::connect(node.address()), Client::connect(server.addr()));
     for line in [
         "PING",
         "GET a",
@@ -150,30 +152,30 @@ fn passwords_are_asked_for_in_the_same_words() {
         "PING",
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        assert_eq!(embedded.ask(&words), real.ask(&words), "{line}: embedded node, Redis");
+        assert_eq!(embedded.request(&words), real.request(&words), "{line}: embedded node, Redis");
     }
-    let (mut embedded, mut real) = (Wire::connect(node.address()), Wire::connect(server.addr()));
+    let (mut embedded, mut real) = (Client::connect(node.address()), Client::connect(server.addr()));
     for wire in [&mut embedded, &mut real] {
-        assert!(matches!(wire.ask(&["HELLO", "2", "AUTH", "default", "secret"]), Answer::Array(_)));
-        assert_eq!(wire.ask(&["PING"]), Answer::Status("PONG".to_owned()));
+        assert!(matches!(wire.request(&["HELLO", "2", "AUTH", "default", "secret"]), RedisReply::Array(_)));
+        assert_eq!(wire.request(&["PING"]), RedisReply::Status("PONG".to_owned()));
     }
 }
 
-fn greetings_agree() {
-    let mut pair = Pair::start(Resp::V2);
-    let fields = |answer: Answer| match answer {
-        Answer::Array(items) => items
+fn hello_replies_agree() {
+    let mut pair = ServerPair::start(Resp::V2);
+    let fields = |reply: RedisReply| match reply {
+        RedisReply::Array(items) => items
             .chunks(2)
             .map(|pair| format!("{pair:?}"))
             .filter(|pair| !pair.contains("\"id\""))
             .collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
-    let (embedded, real) = pair.ask(&["HELLO"]);
+    let (embedded, real) = pair.request(&["HELLO"]);
     let (embedded, real) = (fields(embedded), fields(real));
     // The installed server's version may differ from the imitated one.
-    let same = |told: &[String]| {
-        told.iter().filter(|pair| !pair.contains("\"version\"")).cloned().collect::<Vec<_>>()
+    let without_version = |received: &[String]| {
+        received.iter().filter(|pair| !pair.contains("\"version\"")).cloned().collect::<Vec<_>>()
     };
-    assert_eq!(same(&embedded), same(&real));
+    assert_eq!(without_version(&embedded), without_version(&real));
 }

@@ -7,7 +7,7 @@ use crate::pair::Embedded;
 use crate::support::{Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![sync: redis_cli_works, redis_cli_hears_what_is_published];
+    let tests = live_tests![sync: redis_cli_works, redis_cli_receives_published_messages];
     tests.into_iter().map(|test| test.needing(require_redis_cli)).collect()
 }
 
@@ -50,30 +50,30 @@ fn redis_cli_works() {
         redis_cli(&node, &[]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("redis-cli runs");
     child.stdin.take().expect("an input").write_all(b"SET typed 1\nGET typed\nINFO server\n").expect("words");
     let output = child.wait_with_output().expect("an end");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(told.contains("OK\n1\n") && told.contains("redis_mode:standalone"), "{told}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("OK\n1\n") && printed.contains("redis_mode:standalone"), "{printed}");
 }
 
 /// Kills the child process even if the test fails.
-struct Ended(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn redis_cli_hears_what_is_published() {
+fn redis_cli_receives_published_messages() {
     let node = Embedded::start();
-    let mut child = Ended(
+    let mut child = KillOnDrop(
         redis_cli(&node, &["SUBSCRIBE", "news"]).stdout(Stdio::piped()).spawn().expect("redis-cli runs"),
     );
     let mut lines =
         BufReader::new(child.0.stdout.take().expect("an output")).lines().map(|line| line.expect("a line"));
-    let told: Vec<String> = lines.by_ref().take(3).collect();
-    assert_eq!(told, ["subscribe", "news", "1"]);
+    let printed: Vec<String> = lines.by_ref().take(3).collect();
+    assert_eq!(printed, ["subscribe", "news", "1"]);
     check(&node, &["PUBLISH", "news", "hello"], "1");
-    let told: Vec<String> = lines.take(3).collect();
-    assert_eq!(told, ["message", "news", "hello"]);
+    let printed: Vec<String> = lines.take(3).collect();
+    assert_eq!(printed, ["message", "news", "hello"]);
 }

@@ -11,18 +11,18 @@ fn setting(name: &str) -> Option<u64> {
 /// Generates sequences with `draw`, and panics if `run` fails for one. `default_runs` should take a few
 /// seconds.
 pub(crate) fn check<S: Clone + Debug>(
-    normal: u64,
+    default_runs: u64,
     mut draw: impl FnMut(&mut Rng) -> Vec<S>,
     mut run: impl FnMut(&[S]) -> Result<(), String>,
 ) {
     let first = setting("REDFENCE_CONFORMANCE_SEED").unwrap_or(1);
-    let runs = setting("REDFENCE_CONFORMANCE_RUNS").unwrap_or(normal);
+    let runs = setting("REDFENCE_CONFORMANCE_RUNS").unwrap_or(default_runs);
     for seed in first..first.saturating_add(runs) {
         let steps = draw(&mut Rng::with_seed(seed));
         if run(&steps).is_err() {
-            let (steps, problem) = cut_down(steps, &mut run);
-            let told: String = steps.iter().map(|step| format!("  {step:?}\n")).collect();
-            panic!("REDFENCE_CONFORMANCE_SEED={seed} REDFENCE_CONFORMANCE_RUNS=1\n{told}{problem}");
+            let (steps, problem) = shrink(steps, &mut run);
+            let listing: String = steps.iter().map(|step| format!("  {step:?}\n")).collect();
+            panic!("REDFENCE_CONFORMANCE_SEED={seed} REDFENCE_CONFORMANCE_RUNS=1\n{listing}{problem}");
         }
     }
 }
@@ -38,10 +38,7 @@ pub(crate) fn first_difference<S>(
 }
 
 /// Removes each step, from last to first, if the sequence still fails without it.
-fn cut_down<S: Clone>(
-    mut steps: Vec<S>,
-    run: &mut impl FnMut(&[S]) -> Result<(), String>,
-) -> (Vec<S>, String) {
+fn shrink<S: Clone>(mut steps: Vec<S>, run: &mut impl FnMut(&[S]) -> Result<(), String>) -> (Vec<S>, String) {
     let mut problem = "it failed once, and then no more".to_owned();
     for at in (0..steps.len()).rev() {
         let mut fewer = steps.clone();

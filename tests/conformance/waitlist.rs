@@ -6,17 +6,17 @@ use redfence_proto::scripts::NODE_RECORD;
 use redfence_proto::waitlist::scripts::{CHANNEL_PREFIX, LIST_PREFIX, SHOW, TURN_PREFIX, UNORDERED, WAIT};
 
 use crate::calls::Call;
-use crate::pair::Pair;
+use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp, Wire};
+use crate::wire::{Client, RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: the_wait_list_scripts_agree_with_their_specification]
 }
 
 /// TTLs are multiples of this many milliseconds, and are compared after rounding.
-const UNIT: i64 = 600_000;
+const TTL_UNIT: i64 = 600_000;
 
 const LOCK: &str = "lock";
 const OWNERS: [&str; 2] = ["0000000000000000000000000000000a", "0000000000000000000000000000000b"];
@@ -28,15 +28,15 @@ const MEMBERS: [&str; 4] = ["a 1 1200000 0 x", "a 2 1200000 0 ", "a 3 1800000 0 
 type Step = Vec<String>;
 
 fn draw(rng: &mut Rng) -> Vec<Step> {
-    let (turn, unit) = (format!("{TURN_PREFIX}{LOCK}"), UNIT.to_string());
+    let (turn, unit) = (format!("{TURN_PREFIX}{LOCK}"), TTL_UNIT.to_string());
     let step = |_| {
         let (member, owner) = (pick(rng, &MEMBERS), pick(rng, &OWNERS));
         let acquire = ["EVAL", Script::Acquire.text(), "2", LOCK, NODE_RECORD, owner, &unit, "n1", "0"];
         let words = match rng.u8(..24) {
             0..9 => {
-                let (ticket, life) =
+                let (ticket, ttl) =
                     (pick(rng, &["0", "0", "1", "2", "3"]), pick(rng, &["2400000", "3000000"]));
-                vec!["EVAL", WAIT, "1", LOCK, member, ticket, life]
+                vec!["EVAL", WAIT, "1", LOCK, member, ticket, ttl]
             }
             9..11 => vec!["EVAL", WAIT, "1", LOCK, member],
             11..14 => [&acquire[..], &[member]].concat(),
@@ -56,42 +56,48 @@ fn draw(rng: &mut Rng) -> Vec<Step> {
     (0..40).map(step).collect()
 }
 
-fn rounded(answer: Answer) -> Answer {
-    match answer {
-        Answer::Int(number) if number > UNIT / 2 => Answer::Int((number + UNIT / 2) / UNIT * UNIT),
-        Answer::Array(parts) => Answer::Array(parts.into_iter().map(rounded).collect()),
+fn rounded(reply: RedisReply) -> RedisReply {
+    match reply {
+        RedisReply::Int(number) if number > TTL_UNIT / 2 => {
+            RedisReply::Int((number + TTL_UNIT / 2) / TTL_UNIT * TTL_UNIT)
+        }
+        RedisReply::Array(parts) => RedisReply::Array(parts.into_iter().map(rounded).collect()),
         other => other,
     }
 }
 
 /// Runs a step. Returns its reply, the keys afterwards, and the messages that the listener received.
-fn observe(wire: &mut Wire, listener: &mut Wire, step: &Step) -> Vec<Answer> {
+fn observe(wire: &mut Client, listener: &mut Client, step: &Step) -> Vec<RedisReply> {
     let (list, turn) = (format!("{LIST_PREFIX}{LOCK}"), format!("{TURN_PREFIX}{LOCK}"));
-    let mut answer = wire.ask(step);
+    let mut reply = wire.request(step);
     if step[1] == Script::End.text() {
-        answer = Call::script(Script::End, "").comparable(answer);
+        reply = Call::script(Script::End, "").normalize(reply);
     }
-    let mut seen = vec![answer, wire.ask(&["ZRANGE", &list, "0", "-1", "WITHSCORES"])];
-    seen.extend([wire.ask(&["GET", &turn]), wire.ask(&["PTTL", &turn]), wire.ask(&["GET", LOCK])]);
-    wire.ask(&["PUBLISH", &format!("{CHANNEL_PREFIX}a"), "end"]);
-    let is_end = |message: &Answer| matches!(message, Answer::Array(parts) if parts[2] == Answer::Bulk(b"end".to_vec()));
+    let mut seen = vec![reply, wire.request(&["ZRANGE", &list, "0", "-1", "WITHSCORES"])];
+    seen.extend([
+        wire.request(&["GET", &turn]),
+        wire.request(&["PTTL", &turn]),
+        wire.request(&["GET", LOCK]),
+    ]);
+    wire.request(&["PUBLISH", &format!("{CHANNEL_PREFIX}a"), "end"]);
+    let is_end = |message: &RedisReply| matches!(message, RedisReply::Array(parts) if parts[2] == RedisReply::Bulk(b"end".to_vec()));
     seen.extend(std::iter::repeat_with(|| listener.read()).take_while(|message| !is_end(message)));
-    seen.push(wire.ask(&["PTTL", &list]));
+    seen.push(wire.request(&["PTTL", &list]));
     seen.into_iter().map(rounded).collect()
 }
 
 fn the_wait_list_scripts_agree_with_their_specification() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     let (mut embedded, mut real) = pair.connect();
     for listener in [&mut embedded, &mut real] {
-        listener.ask(&["SUBSCRIBE", &format!("{CHANNEL_PREFIX}a")]);
+        listener.request(&["SUBSCRIBE", &format!("{CHANNEL_PREFIX}a")]);
     }
     check(60, draw, |steps| {
-        pair.ask(&["FLUSHALL"]);
+        pair.request(&["FLUSHALL"]);
         for step in ["claim 7", "admit 7 5 1 3 1 checked "] {
             let words =
                 ["EVAL", Script::Join.text(), "1", NODE_RECORD, "upgrade"].into_iter().chain(step.split(' '));
-            pair.ask(&words.collect::<Vec<_>>());
+            pair.request(&words.collect::<Vec<_>>());
         }
         for (index, step) in steps.iter().enumerate() {
             let specified = observe(&mut pair.embedded, &mut embedded, step);

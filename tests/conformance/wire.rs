@@ -12,7 +12,7 @@ use crate::support::DEADLINE;
 
 /// A reply in RESP2 or RESP3.
 #[derive(Clone, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum RedisReply {
     Status(String),
     Error(String),
     Int(i64),
@@ -20,14 +20,14 @@ pub(crate) enum Answer {
     /// A verbatim string of RESP3.
     Text(String),
     Null,
-    Array(Vec<Answer>),
-    Set(Vec<Answer>),
-    Push(Vec<Answer>),
-    Map(Vec<(Answer, Answer)>),
+    Array(Vec<RedisReply>),
+    Set(Vec<RedisReply>),
+    Push(Vec<RedisReply>),
+    Map(Vec<(RedisReply, RedisReply)>),
     Other(String),
 }
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for RedisReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Status(text) => write!(f, "+{text}"),
@@ -45,10 +45,10 @@ impl fmt::Debug for Answer {
     }
 }
 
-impl Answer {
+impl RedisReply {
     /// Sorts sets, maps and key lists, whose order Redis does not specify.
     pub(crate) fn sorted(mut self) -> Self {
-        let key = |answer: &Self| format!("{answer:?}");
+        let key = |reply: &Self| format!("{reply:?}");
         match &mut self {
             Self::Array(items) | Self::Set(items) => items.sort_by_key(key),
             Self::Map(pairs) => pairs.sort_by_key(|(name, _)| key(name)),
@@ -58,7 +58,7 @@ impl Answer {
     }
 }
 
-impl From<Frame2> for Answer {
+impl From<Frame2> for RedisReply {
     fn from(frame: Frame2) -> Self {
         match frame {
             Frame2::SimpleString(text) => Self::Status(String::from_utf8_lossy(&text).into_owned()),
@@ -71,7 +71,7 @@ impl From<Frame2> for Answer {
     }
 }
 
-impl From<Frame3> for Answer {
+impl From<Frame3> for RedisReply {
     fn from(frame: Frame3) -> Self {
         let all = |items: Vec<Frame3>| items.into_iter().map(Self::from).collect();
         match frame {
@@ -110,13 +110,13 @@ pub(crate) fn encode<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>, bytes: 
 }
 
 /// One connection.
-pub(crate) struct Wire {
+pub(crate) struct Client {
     stream: TcpStream,
     buffer: Vec<u8>,
     pub(crate) resp: Resp,
 }
 
-impl Wire {
+impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("a connection");
         stream.set_nodelay(true).expect("a socket option");
@@ -129,7 +129,7 @@ impl Wire {
         if resp == Resp::V3 {
             self.send(&["HELLO", "3"]);
             self.resp = Resp::V3;
-            assert!(matches!(self.read(), Answer::Map(_)), "HELLO 3 is understood");
+            assert!(matches!(self.read(), RedisReply::Map(_)), "HELLO 3 is understood");
         }
         self
     }
@@ -145,23 +145,23 @@ impl Wire {
     }
 
     /// Reads the next reply.
-    pub(crate) fn read(&mut self) -> Answer {
+    pub(crate) fn read(&mut self) -> RedisReply {
         loop {
-            if let Some((answer, used)) = self.decode() {
+            if let Some((reply, used)) = self.decode() {
                 self.buffer.drain(..used);
-                return answer;
+                return reply;
             }
             let mut chunk = [0; 4096];
             match self.stream.read(&mut chunk) {
                 Ok(0) => {
-                    return Answer::Other(format!(
+                    return RedisReply::Other(format!(
                         "closed after {:?}",
                         String::from_utf8_lossy(&self.buffer)
                     ));
                 }
                 Ok(got) => self.buffer.extend(&chunk[..got]),
                 Err(error) => {
-                    return Answer::Other(format!(
+                    return RedisReply::Other(format!(
                         "no answer: {error}, after {:?}",
                         String::from_utf8_lossy(&self.buffer)
                     ));
@@ -170,7 +170,7 @@ impl Wire {
         }
     }
 
-    fn decode(&self) -> Option<(Answer, usize)> {
+    fn decode(&self) -> Option<(RedisReply, usize)> {
         match self.resp {
             Resp::V2 => {
                 resp2::decode(&self.buffer).expect("an answer").map(|(frame, used)| (frame.into(), used))
@@ -181,13 +181,13 @@ impl Wire {
         }
     }
 
-    pub(crate) fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Answer {
+    pub(crate) fn request<W: AsRef<[u8]>>(&mut self, words: &[W]) -> RedisReply {
         self.send(words);
         self.read()
     }
 
     /// Sends raw requests and a final PING. Returns all bytes up to its reply, or until the peer closes.
-    pub(crate) fn converse(&mut self, requests: &str) -> String {
+    pub(crate) fn exchange_raw(&mut self, requests: &str) -> String {
         const LAST: &str = "$8\r\nthe last\r\n";
         self.send_bytes(format!("{requests}*2\r\n$4\r\nPING\r\n{LAST}").as_bytes());
         let mut chunk = [0; 4096];

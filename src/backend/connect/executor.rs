@@ -1,7 +1,7 @@
 //! Chooses the Tokio runtime that serves a client's connections.
 //!
-//! While one runtime uses a client, it serves them itself, which saves two thread switches per request. Once a
-//! second one does, they move to a background thread, so that a blocked runtime cannot stop the others.
+//! While one runtime uses a client, it serves them itself, which saves two thread switches per request. Once
+//! a second one does, they move to a background thread, so that a blocked runtime cannot stop the others.
 
 use std::io;
 use std::sync::OnceLock;
@@ -18,7 +18,7 @@ use crate::sync::Mutex;
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
     /// The only runtime that has used the client so far, apart from those that have shut down.
-    user: Mutex<Option<Handle>>,
+    only_runtime: Mutex<Option<Handle>>,
     background: OnceLock<Handle>,
 }
 
@@ -60,7 +60,7 @@ impl Executor {
             return work.await;
         }
         let (runtime, stop) = (Handle::current(), CancellationToken::new());
-        let _stops = stop.clone().drop_guard();
+        let _cancel_on_drop = stop.clone().drop_guard();
         let output =
             tokio::task::spawn_blocking(move || runtime.block_on(stop.run_until_cancelled(work))).await?;
         output.ok_or(io::ErrorKind::Interrupted)?
@@ -68,11 +68,13 @@ impl Executor {
 
     fn background(&self) -> Option<&Handle> {
         if self.background.get().is_none() {
-            let (current, mut user) = (Handle::try_current().ok()?, self.user.lock());
-            match &*user {
-                Some(user) if user.id() == current.id() => {}
-                Some(user) if !has_shut_down(user) => _ = self.background.set(thread()?),
-                _ => *user = Some(current),
+            let (current, mut only_runtime) = (Handle::try_current().ok()?, self.only_runtime.lock());
+            match &*only_runtime {
+                Some(only_runtime) if only_runtime.id() == current.id() => {}
+                Some(only_runtime) if !has_shut_down(only_runtime) => {
+                    _ = self.background.set(background_runtime()?)
+                }
+                _ => *only_runtime = Some(current),
             }
         }
         self.background.get()
@@ -84,9 +86,9 @@ fn has_shut_down(runtime: &Handle) -> bool {
     matches!(runtime.spawn(async {}).now_or_never(), Some(Err(_)))
 }
 
-/// The runtime of the process's one background thread. It must have no second thread: the Redis driver notes a
-/// request as queued and queues it in one poll, and nothing may run in between (`R10`, `R12`).
-fn thread() -> Option<Handle> {
+/// The runtime of the process's one background thread. It must have no second thread: the Redis driver notes
+/// a request as queued and queues it in one poll, and nothing may run in between (`R10`, `R12`).
+fn background_runtime() -> Option<Handle> {
     static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
     let start = || {
         let (started, handle) = std::sync::mpsc::channel();
@@ -121,8 +123,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_applications_code_may_block() {
-        let executor =
-            std::sync::Arc::new(Executor { background: thread().unwrap().into(), ..Executor::default() });
+        let executor = std::sync::Arc::new(Executor {
+            background: background_runtime().unwrap().into(),
+            ..Executor::default()
+        });
         let blocking = async { Ok(tokio::task::block_in_place(|| 7)) };
         let task = executor.clone().spawn(async move { executor.isolate(blocking).await });
         assert_eq!(task.await.unwrap().unwrap(), 7);

@@ -68,9 +68,11 @@ impl Network {
 
     /// Connects to all of the host's addresses at once, and keeps the first connection.
     pub(crate) async fn tcp(&self, host: &str, port: u16) -> io::Result<(TcpStream, Peer)> {
-        let one = |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
-        let any = |all: Vec<SocketAddr>| select_ok(all.into_iter().map(one)).map_ok(|(first, _)| first);
-        let (stream, peer) = self.connect((host, port), any).await?;
+        let connect_one =
+            |address| Box::pin(TcpStream::connect(address).map_ok(move |stream| (stream, address)));
+        let connect_any =
+            |all: Vec<SocketAddr>| select_ok(all.into_iter().map(connect_one)).map_ok(|(first, _)| first);
+        let (stream, peer) = self.connect((host, port), connect_any).await?;
         stream.set_nodelay(true)?;
         // Probes detect a connection that a firewall has dropped, and keep it from dropping an idle one.
         let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(15));
@@ -98,8 +100,8 @@ impl Network {
         provider: &Arc<dyn CredentialsProvider>,
         address: &str,
     ) -> Result<Credentials, String> {
-        let (provider, asked) = (Arc::clone(provider), address.to_owned());
-        let call = self.executor.isolate(async move { provider.credentials(&asked).await });
+        let (provider, owned_address) = (Arc::clone(provider), address.to_owned());
+        let call = self.executor.isolate(async move { provider.credentials(&owned_address).await });
         let credentials = self.setup.step(Step::Credentials, address, call).await;
         credentials.map_err(|error| format!("cannot get credentials: {error}"))
     }

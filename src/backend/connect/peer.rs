@@ -10,14 +10,14 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::resolver::{Addresses, Answer};
+use super::resolver::{Addresses, LookupResult};
 
 /// How often the name of an open connection is looked up.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A name has moved when so many answers in a row lack the connection's address. One does not suffice, because
-/// a cache can be stale, and some services return only a part of their addresses.
-const MISSES: u32 = 3;
+/// A name has moved when so many answers in a row lack the connection's address. One does not suffice,
+/// because a cache can be stale, and some services return only a part of their addresses.
+const MISSES_UNTIL_MOVED: u32 = 3;
 
 /// Decides whether a connection follows its name. After a refusal it is asked again at each lookup.
 pub(crate) trait MovePolicy: Debug + Send + Sync {
@@ -26,10 +26,10 @@ pub(crate) trait MovePolicy: Debug + Send + Sync {
 
 /// The server of one connection. The default value, for a server without a host name, never moves.
 #[derive(Debug, Default)]
-pub(crate) struct Peer(Option<(Arc<Watch>, AbortOnDropHandle<()>)>);
+pub(crate) struct Peer(Option<(Arc<MoveWatch>, AbortOnDropHandle<()>)>);
 
 #[derive(Debug, Default)]
-struct Watch {
+struct MoveWatch {
     has_moved: AtomicBool,
     policy: OnceLock<Box<dyn MovePolicy>>,
 }
@@ -52,12 +52,12 @@ impl Addresses {
     /// Watches the name for a connection to one of the addresses.
     pub(crate) fn peer(&self, address: SocketAddr) -> Peer {
         let Some(name) = self.name.clone() else { return Peer::default() };
-        let (is_cached, watch) = (self.is_cached, Arc::new(Watch::default()));
+        let (is_cached, watch) = (self.is_cached, Arc::new(MoveWatch::default()));
         let shared = Arc::clone(&watch);
         let task = tokio::spawn(async move {
             let follows =
                 || watch.policy.get().map_or(Box::pin(async { true }) as _, |policy| policy.follows());
-            until_moved(address.ip(), is_cached, |max_age| name.answer(max_age), follows).await;
+            until_moved(address.ip(), is_cached, |max_age| name.resolve(max_age), follows).await;
             tracing::info!(host = name.host, %address, "reconnecting, because the name no longer has this address");
             // With a cached answer, a name that rotates would move again at once.
             name.forget();
@@ -69,23 +69,23 @@ impl Addresses {
 
 /// Returns once the name has moved. Failed lookups are ignored, so that a connection survives an outage of
 /// the name service.
-async fn until_moved<F: Future<Output = Answer>, G: Future<Output = bool>>(
+async fn until_moved<F: Future<Output = LookupResult>, G: Future<Output = bool>>(
     ip: IpAddr,
     is_cached: bool,
-    answer: impl Fn(Duration) -> F,
+    resolve: impl Fn(Duration) -> F,
     follows: impl Fn() -> G,
 ) {
-    let lacks = |all: Vec<SocketAddr>| all.iter().all(|address| address.ip() != ip);
+    let lacks_ip = |all: Vec<SocketAddr>| all.iter().all(|address| address.ip() != ip);
     if !is_cached {
-        sleep(CHECK_EVERY).await;
-    } else if answer(Duration::ZERO).await.is_ok_and(lacks) && follows().await {
+        sleep(LOOKUP_INTERVAL).await;
+    } else if resolve(Duration::ZERO).await.is_ok_and(lacks_ip) && follows().await {
         return;
     }
     let mut misses = 0;
     loop {
-        let next = sleep(CHECK_EVERY);
-        match answer(CHECK_EVERY / 2).await.map(lacks) {
-            Ok(true) if misses + 1 >= MISSES && follows().await => return,
+        let next = sleep(LOOKUP_INTERVAL);
+        match resolve(LOOKUP_INTERVAL / 2).await.map(lacks_ip) {
+            Ok(true) if misses + 1 >= MISSES_UNTIL_MOVED && follows().await => return,
             Ok(true) => misses += 1,
             Ok(false) => misses = 0,
             Err(_) => {}
@@ -102,11 +102,11 @@ mod tests {
     use crate::lease::clock::{Clock, RuntimeClock};
     use crate::proto::Timestamp;
 
-    /// The seconds until a move is seen. Each answer has the address (`+`), lacks it (`-`) or is an error (`!`).
-    /// The policy refuses a move while the next answer is `x`, which also lacks the address.
+    /// The seconds until a move is seen. Each answer has the address (`+`), lacks it (`-`) or is an error
+    /// (`!`). The policy refuses a move while the next answer is `x`, which also lacks the address.
     async fn moves_after(is_cached: bool, answers: &str) -> Option<u64> {
         let (answers, clock) = (std::cell::RefCell::new(answers.chars()), RuntimeClock::start());
-        let answer = |_| {
+        let resolve = |_| {
             std::future::ready(match answers.borrow_mut().next() {
                 Some('!') | None => Err(String::new()),
                 Some(sign) => Ok(vec![([127, 0, 0, u8::from(sign == '+')], 0).into()]),
@@ -114,7 +114,7 @@ mod tests {
         };
         let follows = || std::future::ready(!answers.borrow().as_str().starts_with('x'));
         let moved =
-            timeout(CHECK_EVERY * 100, until_moved([127, 0, 0, 1].into(), is_cached, answer, follows));
+            timeout(LOOKUP_INTERVAL * 100, until_moved([127, 0, 0, 1].into(), is_cached, resolve, follows));
         moved.await.ok().map(|()| clock.now().since(Timestamp::ORIGIN).as_secs())
     }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cached_address_is_left_as_soon_as_the_lookup_disagrees() {
+    async fn a_cached_address_is_dropped_as_soon_as_the_lookup_disagrees() {
         assert_eq!(moves_after(true, "-").await, Some(0));
         assert_eq!(moves_after(true, "+-+").await, None);
     }

@@ -14,29 +14,30 @@ use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
 use crate::sync::Mutex;
 
-/// After waiting this long for a lookup, a connection uses the previous answer, if that is at most `MAX_AGE` old.
-const SLOW: Duration = Duration::from_millis(100);
+/// After waiting this long for a lookup, a connection uses the previous answer, if that is at most `MAX_AGE`
+/// old.
+const USE_CACHE_AFTER: Duration = Duration::from_millis(100);
 const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// A lookup that has taken this long may never end, so another one starts, up to this many for a name.
-const HUNG: Duration = Duration::from_secs(3);
+const HUNG_AFTER: Duration = Duration::from_secs(3);
 const MAX_LOOKUPS: usize = 8;
 
 /// The addresses of a name. The list is never empty, and the ports are zero.
-pub(super) type Answer = Result<Vec<SocketAddr>, String>;
+pub(super) type LookupResult = Result<Vec<SocketAddr>, String>;
 
-type Lookup = Shared<BoxFuture<'static, Answer>>;
+type Lookup = Shared<BoxFuture<'static, LookupResult>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Resolver(Mutex<HashMap<String, Arc<Name>>>);
+pub(crate) struct Resolver(Mutex<HashMap<String, Arc<HostName>>>);
 
 #[derive(Debug)]
-pub(super) struct Name {
+pub(super) struct HostName {
     pub(super) host: String,
     clock: Arc<dyn Clock>,
     /// The unfinished lookups with their start times, oldest first.
     running: Mutex<Vec<(Timestamp, Lookup)>>,
-    latest: Mutex<Option<(Answer, Timestamp)>>,
+    latest: Mutex<Option<(LookupResult, Timestamp)>>,
     /// How long the latest lookup took.
     duration: Mutex<Duration>,
 }
@@ -47,7 +48,7 @@ pub(crate) struct Addresses {
     /// Never empty.
     pub(crate) all: Vec<SocketAddr>,
     /// `None` for an IP address.
-    pub(super) name: Option<Arc<Name>>,
+    pub(super) name: Option<Arc<HostName>>,
     pub(super) is_cached: bool,
 }
 
@@ -69,7 +70,7 @@ impl Resolver {
             return Ok(Addresses { all: vec![(ip, port).into()], name: None, is_cached: false });
         }
         let new = || {
-            Arc::new(Name {
+            Arc::new(HostName {
                 host: host.to_owned(),
                 clock: Arc::clone(clock),
                 running: Mutex::default(),
@@ -79,7 +80,7 @@ impl Resolver {
         };
         let name = Arc::clone(self.0.lock().entry(host.to_owned()).or_insert_with(new));
         let mut lookup = name.look_up();
-        let (answer, is_cached) = match timeout(SLOW, &mut lookup).await {
+        let (answer, is_cached) = match timeout(USE_CACHE_AFTER, &mut lookup).await {
             Ok(answer) => (answer, false),
             Err(_) => match name.cached(MAX_AGE).filter(Result::is_ok) {
                 Some(answer) => (answer, true),
@@ -109,16 +110,16 @@ impl Addresses {
 fn is_outage(error: &str) -> bool {
     ["emporary failure", "could not be resolved at this time", "Try again"]
         .iter()
-        .any(|words| error.contains(words))
+        .any(|message| error.contains(message))
 }
 
-impl Name {
+impl HostName {
     /// Makes the next connection wait for a lookup.
     pub(super) fn forget(&self) {
         *self.latest.lock() = None;
     }
 
-    fn cached(&self, max_age: Duration) -> Option<Answer> {
+    fn cached(&self, max_age: Duration) -> Option<LookupResult> {
         self.latest
             .lock()
             .clone()
@@ -126,7 +127,7 @@ impl Name {
             .map(|(answer, _)| answer)
     }
 
-    pub(super) async fn answer(self: &Arc<Self>, max_age: Duration) -> Answer {
+    pub(super) async fn resolve(self: &Arc<Self>, max_age: Duration) -> LookupResult {
         match self.cached(max_age) {
             Some(answer) => answer,
             None => self.look_up().await,
@@ -134,10 +135,10 @@ impl Name {
     }
 
     /// The first answer of the running lookups, which callers share.
-    fn look_up(self: &Arc<Self>) -> BoxFuture<'static, Answer> {
+    fn look_up(self: &Arc<Self>) -> BoxFuture<'static, LookupResult> {
         let (mut running, now) = (self.running.lock(), self.clock.now());
         if running.len() < MAX_LOOKUPS
-            && running.last().is_none_or(|(started, _)| now.since(*started) >= HUNG)
+            && running.last().is_none_or(|(started, _)| now.since(*started) >= HUNG_AFTER)
         {
             match self.start(now) {
                 Ok(lookup) => running.push((now, lookup)),

@@ -7,31 +7,31 @@ use std::time::Duration;
 /// take effect. Also returns whether `second` was started.
 pub(crate) async fn repeat_once<T, E>(
     first: impl Future<Output = Result<T, E>>,
-    suspicion: Duration,
+    silence_timeout: Duration,
     is_silent: impl FnOnce() -> bool,
     is_broken: impl Fn(&E) -> bool,
     second: impl Future<Output = Result<T, E>>,
 ) -> (Result<T, E>, bool) {
     let (mut first, mut second) = (pin!(first), pin!(second));
-    let early = match tokio::time::timeout(suspicion, &mut first).await {
+    let early = match tokio::time::timeout(silence_timeout, &mut first).await {
         Err(_) if !is_silent() => Ok((&mut first).await),
         early => early,
     };
-    let answer = match early {
+    let reply = match early {
         Ok(Err(error)) if is_broken(&error) => second.await,
-        Ok(answer) => return (answer, false),
+        Ok(reply) => return (reply, false),
         // The server may only be slow, so the first request continues.
         Err(_) => tokio::select! {
             biased;
-            answer = &mut first => match answer {
+            reply = &mut first => match reply {
                 Err(error) if is_broken(&error) => second.await,
-                answer => answer,
+                reply => reply,
             },
-            answer = &mut second => match answer {
+            reply = &mut second => match reply {
                 Err(_) => first.await,
-                answer => answer,
+                reply => reply,
             },
         },
     };
-    (answer, true)
+    (reply, true)
 }

@@ -23,7 +23,7 @@ pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_EXTENSION: Duration = Duration::from_secs(30);
 
 /// A step that is shorter than this is not reported as the cause of a timeout.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Step {
@@ -33,7 +33,7 @@ pub(crate) enum Step {
 }
 
 /// A step, and its host or address.
-type Task = (Step, String);
+type StepId = (Step, String);
 
 #[derive(Debug)]
 pub(crate) struct Setup {
@@ -45,26 +45,26 @@ pub(crate) struct Setup {
 #[derive(Debug, Default)]
 struct State {
     /// The unfinished steps with their start times, oldest first.
-    running: Vec<(Task, Timestamp)>,
+    running: Vec<(StepId, Timestamp)>,
     /// Steps that do not extend a timeout. They failed slowly last time, or they are handshakes with a server
     /// that is known to be quick, and that is therefore down if it takes long.
-    suspect: BTreeSet<Task>,
+    suspect: BTreeSet<StepId>,
     /// The total time during which a step that is not suspect was running, as of `updated_at`.
     extension: Duration,
-    counted: Option<Timestamp>,
+    updated_at: Option<Timestamp>,
 }
 
 impl State {
     fn extends(&self) -> bool {
-        self.running.iter().any(|(task, _)| !self.suspect.contains(task))
+        self.running.iter().any(|(step_id, _)| !self.suspect.contains(step_id))
     }
 }
 
-struct Running<'a>(&'a Setup, (Task, Timestamp));
+struct StepGuard<'a>(&'a Setup, (StepId, Timestamp));
 
-impl Drop for Running<'_> {
+impl Drop for StepGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.counted();
+        let mut state = self.0.updated_state();
         if let Some(index) = state.running.iter().position(|entry| *entry == self.1) {
             state.running.remove(index);
         }
@@ -78,9 +78,9 @@ impl Setup {
     }
 
     /// The state, with its extension up to date. Every change must go through this.
-    fn counted(&self) -> MutexGuard<'_, State> {
+    fn updated_state(&self) -> MutexGuard<'_, State> {
         let (mut state, now) = (self.state.lock(), self.clock.now());
-        if let Some(since) = state.counted.replace(now).filter(|_| state.extends()) {
+        if let Some(since) = state.updated_at.replace(now).filter(|_| state.extends()) {
             state.extension += now.since(since);
         }
         state
@@ -92,17 +92,18 @@ impl Setup {
         subject: &str,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let (task, started) = ((step, subject.to_owned()), self.clock.now());
-        let running = Running(self, (task.clone(), started));
-        self.counted().running.push(running.1.clone());
+        let (step_id, started) = ((step, subject.to_owned()), self.clock.now());
+        let running = StepGuard(self, (step_id.clone(), started));
+        self.updated_state().running.push(running.1.clone());
         let result = timeout(self.limit, work).await;
-        let (is_quick, has_failed) = (self.clock.now().since(started) < SLOW, !matches!(result, Ok(Ok(_))));
+        let (is_quick, has_failed) =
+            (self.clock.now().since(started) < SLOW_THRESHOLD, !matches!(result, Ok(Ok(_))));
         match result.is_err() || if is_quick { step == Step::Tls } else { has_failed } {
-            true => self.counted().suspect.insert(task.clone()),
-            false => self.counted().suspect.remove(&task),
+            true => self.updated_state().suspect.insert(step_id.clone()),
+            false => self.updated_state().suspect.remove(&step_id),
         };
-        let late = || format!("{} took over {:?}", describe(&task), self.limit);
-        result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, late())))
+        let timeout_message = || format!("{} took over {:?}", describe(&step_id), self.limit);
+        result.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, timeout_message())))
     }
 
     /// A timeout that is paused while a step runs.
@@ -111,14 +112,14 @@ impl Setup {
         limit: Duration,
         work: impl Future<Output = T>,
     ) -> Result<T, Elapsed> {
-        let extension = || self.counted().extension;
-        let (mut work, before, mut waited, mut left) = (pin!(work), extension(), Duration::ZERO, limit);
+        let extension = || self.updated_state().extension;
+        let (mut work, before, mut waited, mut remaining) = (pin!(work), extension(), Duration::ZERO, limit);
         loop {
-            let span = left.max(limit / 8);
+            let span = remaining.max(limit / 8);
             let result = timeout(span, &mut work).await;
             waited = waited.saturating_add(span);
-            left = limit.saturating_add(MAX_EXTENSION.min(extension() - before)).saturating_sub(waited);
-            if result.is_ok() || left.is_zero() {
+            remaining = limit.saturating_add(MAX_EXTENSION.min(extension() - before)).saturating_sub(waited);
+            if result.is_ok() || remaining.is_zero() {
                 return result;
             }
         }
@@ -136,16 +137,17 @@ impl Setup {
     /// Names the step that is slow, if there is one.
     pub(crate) fn slow_step(&self) -> Option<String> {
         let state = self.state.lock();
-        let (task, _) = state.running.first().filter(|(_, since)| self.clock.now().since(*since) >= SLOW)?;
-        Some(format!("{} has not finished", describe(task)))
+        let (step_id, _) =
+            state.running.first().filter(|(_, since)| self.clock.now().since(*since) >= SLOW_THRESHOLD)?;
+        Some(format!("{} has not finished", describe(step_id)))
     }
 
     /// Names the step that is running for this host, even if it has only just started.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn pending_for(&self, host: &str) -> Option<String> {
         let state = self.state.lock();
-        let (task, _) = state.running.iter().find(|((_, subject), _)| subject == host)?;
-        Some(format!("{} has not finished", describe(task)))
+        let (step_id, _) = state.running.iter().find(|((_, subject), _)| subject == host)?;
+        Some(format!("{} has not finished", describe(step_id)))
     }
 
     /// Appends the slow step, if there is one, to the message of a timeout.
@@ -154,7 +156,7 @@ impl Setup {
     }
 }
 
-fn describe((step, subject): &Task) -> String {
+fn describe((step, subject): &StepId) -> String {
     match step {
         Step::Lookup => format!("the name lookup of {subject}"),
         Step::Tls => format!("the TLS handshake with {subject}"),
@@ -172,34 +174,34 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Runs a step that takes `seconds`, under a timeout of one second.
-    async fn take(setup: &Setup, step: Step, seconds: u32) -> Result<io::Result<()>, Elapsed> {
+    async fn run_step(setup: &Setup, step: Step, seconds: u32) -> Result<io::Result<()>, Elapsed> {
         setup.timeout(SECOND, setup.step(step, "host", tokio::time::sleep(SECOND * seconds).map(Ok))).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_step_extends_a_wait_until_it_has_timed_out() {
         let setup = Setup::new(SECOND, RuntimeClock::start());
-        take(&setup, Step::Lookup, 5).await.unwrap().unwrap();
-        let error = take(&setup, Step::Lookup, 60).await.unwrap().unwrap_err();
+        run_step(&setup, Step::Lookup, 5).await.unwrap().unwrap();
+        let error = run_step(&setup, Step::Lookup, 60).await.unwrap().unwrap_err();
         assert_eq!(error.to_string(), "the name lookup of host took over 10s");
-        take(&setup, Step::Lookup, 5).await.unwrap_err();
-        take(&setup, Step::Lookup, 0).await.unwrap().unwrap();
-        take(&setup, Step::Lookup, 5).await.unwrap().unwrap();
+        run_step(&setup, Step::Lookup, 5).await.unwrap_err();
+        run_step(&setup, Step::Lookup, 0).await.unwrap().unwrap();
+        run_step(&setup, Step::Lookup, 5).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_server_whose_handshake_was_quick_is_not_waited_for() {
         let setup = Setup::new(SECOND, RuntimeClock::start());
         for seconds in [5, 5, 0] {
-            take(&setup, Step::Tls, seconds).await.unwrap().unwrap();
+            run_step(&setup, Step::Tls, seconds).await.unwrap().unwrap();
         }
-        take(&setup, Step::Tls, 5).await.unwrap_err();
+        run_step(&setup, Step::Tls, 5).await.unwrap_err();
     }
 
     #[tokio::test(start_paused = true)]
     async fn endless_steps_extend_a_wait_by_a_bounded_time() {
         let setup = Setup::new(SECOND, RuntimeClock::start());
-        let endless = async { while take(&setup, Step::Lookup, 5).await.is_ok() {} };
+        let endless = async { while run_step(&setup, Step::Lookup, 5).await.is_ok() {} };
         setup.timeout(SECOND, endless).await.unwrap_err();
         assert_eq!(setup.clock.now().since(Timestamp::ORIGIN), SECOND + MAX_EXTENSION);
     }

@@ -73,13 +73,13 @@ type Outcome<D> = Result<Opened<D>, Failure<<D as Dial>::Error>>;
 pub(crate) struct Slot<D: Dial> {
     pub(crate) dialer: Arc<D>,
     pub(crate) network: Arc<Network>,
-    patience: Duration,
+    attempt_timeout: Duration,
     /// The shortest time that a request has taken. A distant server must not be taken for a silent one.
     round_trip: Mutex<Option<Duration>>,
     state: Mutex<State<D>>,
     /// Signals a change of `state`. It wakes callers in the order of waiting, which keeps simulations
     /// deterministic.
-    news: Notify,
+    changed: Notify,
 }
 
 struct State<D: Dial> {
@@ -95,23 +95,30 @@ struct State<D: Dial> {
 }
 
 struct Attempt {
-    number: u64,
-    _wanted: oneshot::Receiver<()>,
+    id: u64,
+    _cancel_on_drop: oneshot::Receiver<()>,
 }
 
 impl<D: Dial> Slot<D> {
-    pub(crate) fn new(dialer: D, network: Arc<Network>, patience: Duration) -> Arc<Self> {
+    pub(crate) fn new(dialer: D, network: Arc<Network>, attempt_timeout: Duration) -> Arc<Self> {
         let state =
             State { latest: None, outcomes: 0, awaited: None, slow: None, attempts: 0, is_shared: false };
         let (dialer, state) = (Arc::new(dialer), Mutex::new(state));
-        Arc::new(Self { dialer, network, patience, round_trip: Mutex::default(), state, news: Notify::new() })
+        Arc::new(Self {
+            dialer,
+            network,
+            attempt_timeout,
+            round_trip: Mutex::default(),
+            state,
+            changed: Notify::new(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State<D>> {
         let (is_shared, mut state) = (self.network.executor.is_shared(), self.state.lock());
         if is_shared && !std::mem::replace(&mut state.is_shared, true) {
             (state.latest, state.awaited, state.slow) = (None, None, None);
-            self.news.notify_waiters();
+            self.changed.notify_waiters();
         }
         state
     }
@@ -131,21 +138,22 @@ impl<D: Dial> Slot<D> {
 
     /// Drops the connection of this generation, unless it has been replaced. Returns whether it was dropped.
     pub(crate) fn close(&self, generation: u64) -> bool {
-        let is_it = |latest: &mut Outcome<D>| latest.as_ref().is_ok_and(|open| open.generation == generation);
-        self.state.lock().latest.take_if(is_it).is_some()
+        let has_generation =
+            |latest: &mut Outcome<D>| latest.as_ref().is_ok_and(|open| open.generation == generation);
+        self.state.lock().latest.take_if(has_generation).is_some()
     }
 
     /// Returns the open connection, or the outcome of one attempt. Takes at most the attempt timeout.
     pub(crate) async fn attempt(self: &Arc<Self>) -> Outcome<D> {
-        let seen = self.state().outcomes;
+        let outcomes_before = self.state().outcomes;
         loop {
-            let news = self.news.notified();
+            let changed = self.changed.notified();
             let task = {
                 let mut state = self.state();
                 match &state.latest {
                     // Callers that waited for a new connection get it even if it is already unusable for
                     // others.
-                    Some(outcome) if state.outcomes != seen => return outcome.clone(),
+                    Some(outcome) if state.outcomes != outcomes_before => return outcome.clone(),
                     Some(Ok(open)) if self.dialer.is_usable(open) => return Ok(Arc::clone(open)),
                     Some(Ok(_)) => state.latest = None,
                     _ => {}
@@ -157,7 +165,7 @@ impl<D: Dial> Slot<D> {
                 // A runtime that is shutting down drops the task at once.
                 tokio::task::coop::consume_budget().await;
             }
-            news.await;
+            changed.await;
         }
     }
 
@@ -180,29 +188,29 @@ impl<D: Dial> Slot<D> {
     /// does not reply within `silence_timeout`. The caller bounds the wait.
     pub(crate) async fn request<T, F: Future<Output = Result<T, D::Error>>>(
         self: &Arc<Self>,
-        suspicion: Duration,
+        silence_timeout: Duration,
         is_broken: impl Fn(&D::Error) -> bool,
         request: impl Fn(Opened<D>) -> F,
     ) -> Result<T, D::Error> {
         let (clock, request) = (&self.network.clock, &request);
         let send = |open: Opened<D>| async move {
             let sent = clock.now();
-            let answer = request(Arc::clone(&open)).await?;
+            let reply = request(Arc::clone(&open)).await?;
             open.activity.note(clock.now());
             let mut fastest = self.round_trip.lock();
             *fastest = Some(clock.now().since(sent).min(fastest.unwrap_or(Duration::MAX)));
-            Ok(answer)
+            Ok(reply)
         };
-        let anew = Box::pin(async { send(self.connect(self.limit()).await?).await });
-        let Some(open) = self.current() else { return anew.await };
-        let suspicion = suspicion.max(self.round_trip.lock().unwrap_or_default() * 2);
+        let on_new_connection = Box::pin(async { send(self.connect(self.limit()).await?).await });
+        let Some(open) = self.current() else { return on_new_connection.await };
+        let silence_timeout = silence_timeout.max(self.round_trip.lock().unwrap_or_default() * 2);
         let second = async {
             self.close(open.generation);
-            anew.await
+            on_new_connection.await
         };
         repeat_once(
             Box::pin(send(Arc::clone(&open))),
-            suspicion,
+            silence_timeout,
             || open.activity.is_idle(clock.now()),
             is_broken,
             second,
@@ -217,23 +225,23 @@ impl<D: Dial> Slot<D> {
     }
 
     fn limit(&self) -> Duration {
-        self.patience.max(self.network.setup.limit)
+        self.attempt_timeout.max(self.network.setup.limit)
     }
 
     fn start(self: &Arc<Self>, state: &mut State<D>) -> BoxFuture<'static, ()> {
         state.attempts += 1;
-        let (number, (mut wanted, _wanted)) = (state.attempts, oneshot::channel());
-        state.awaited = Some(Attempt { number, _wanted });
+        let (id, (mut cancellation, _cancel_on_drop)) = (state.attempts, oneshot::channel());
+        state.awaited = Some(Attempt { id, _cancel_on_drop });
         // A provider may charge for each call, so one that is busy is asked again at growing intervals.
         let is_due = matches!(&state.latest, Some(Err(Failure { in_a_row: 2 | 4 | 8 | 16, .. })));
-        let dials = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
-        let task = Task { slot: Arc::downgrade(self), number };
+        let should_dial = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
+        let task = AttemptHandle { slot: Arc::downgrade(self), id };
         let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
-        let (patience, limit) = (self.patience, self.limit());
+        let (attempt_timeout, limit) = (self.attempt_timeout, self.limit());
         let attempt = async move {
-            let mut dialing = if dials { dialer.dial() } else { Box::pin(std::future::pending()) };
-            let result = timeout(patience, &mut dialing).await.ok();
-            if task.report(result, dials)
+            let mut dialing = if should_dial { dialer.dial() } else { Box::pin(std::future::pending()) };
+            let result = timeout(attempt_timeout, &mut dialing).await.ok();
+            if task.report(result, should_dial)
                 && let Ok(result) = network.setup.timeout(limit, dialing).await
             {
                 task.report(Some(result), false);
@@ -242,7 +250,7 @@ impl<D: Dial> Slot<D> {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = wanted.closed() => {}
+                () = cancellation.closed() => {}
                 () = attempt => {}
             }
         })
@@ -250,15 +258,15 @@ impl<D: Dial> Slot<D> {
 }
 
 /// An attempt's link to its slot, which it does not keep alive.
-struct Task<D: Dial> {
+struct AttemptHandle<D: Dial> {
     slot: Weak<Slot<D>>,
-    number: u64,
+    id: u64,
 }
 
-impl<D: Dial> Task<D> {
+impl<D: Dial> AttemptHandle<D> {
     /// Removes the attempt from the slot, and tells whether it was the slow one.
-    fn leave(&self, state: &mut State<D>) -> Option<(Attempt, bool)> {
-        let take = |place: &mut Option<Attempt>| place.take_if(|attempt| attempt.number == self.number);
+    fn unregister(&self, state: &mut State<D>) -> Option<(Attempt, bool)> {
+        let take = |held: &mut Option<Attempt>| held.take_if(|attempt| attempt.id == self.id);
         take(&mut state.awaited).zip(Some(false)).or_else(|| take(&mut state.slow).zip(Some(true)))
     }
 
@@ -266,10 +274,10 @@ impl<D: Dial> Task<D> {
     fn report(&self, result: Option<Result<D::Connection, D::Error>>, may_continue: bool) -> bool {
         let Some(slot) = self.slot.upgrade() else { return false };
         let (now, is_timeout, mut state) = (slot.network.clock.now(), result.is_none(), slot.state());
-        let Some((attempt, was_slow)) = self.leave(&mut state) else { return false };
+        let Some((attempt, was_slow)) = self.unregister(&mut state) else { return false };
         state.outcomes += 1;
         let previous = state.latest.take().and_then(Result::err);
-        state.latest = Some(match result.unwrap_or_else(|| Err(slot.timed_out(slot.patience))) {
+        state.latest = Some(match result.unwrap_or_else(|| Err(slot.timed_out(slot.attempt_timeout))) {
             Ok(connection) => {
                 let open =
                     Open { connection, generation: state.outcomes, since: now, activity: Activity::new(now) };
@@ -287,13 +295,13 @@ impl<D: Dial> Task<D> {
         if continues {
             state.slow = Some(attempt);
         }
-        slot.news.notify_waiters();
+        slot.changed.notify_waiters();
         continues
     }
 }
 
 /// A task also ends with its runtime, or by a panic in a provider or a connector.
-impl<D: Dial> Drop for Task<D> {
+impl<D: Dial> Drop for AttemptHandle<D> {
     fn drop(&mut self) {
         let Some(slot) = self.slot.upgrade() else { return };
         if std::thread::panicking() {
@@ -301,8 +309,8 @@ impl<D: Dial> Drop for Task<D> {
                 Some(Err(slot.dialer.timed_out("a panic ended the attempt to connect".to_owned()))),
                 false,
             );
-        } else if self.leave(&mut slot.state.lock()).is_some() {
-            slot.news.notify_waiters();
+        } else if self.unregister(&mut slot.state.lock()).is_some() {
+            slot.changed.notify_waiters();
         }
     }
 }

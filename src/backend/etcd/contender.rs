@@ -26,56 +26,66 @@ use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
 /// A watch can fail silently, so the queue is also read at this interval.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct EtcdContender {
     members: Arc<Members>,
-    folder: String,
+    key_prefix: String,
     key: String,
     owner: String,
     /// Chosen by the client, so that a grant whose reply was lost can be revoked.
     lease: i64,
     ttl: Ttl,
     /// The request to create the key has been sent, so the key may exist.
-    lined_up: AtomicBool,
+    key_requested: AtomicBool,
     /// The key's create revision; 0 until it is known.
     revision: AtomicI64,
     /// The result of enqueuing, which saves `wait_until_first` its first read.
-    seen: Mutex<Option<Look>>,
+    pending_view: Mutex<Option<QueueView>>,
 }
 
 /// This contender's key and its predecessor, read in one transaction.
 #[derive(Debug)]
-struct Look {
+struct QueueView {
     /// The store's revision at the time of the read.
     revision: i64,
-    mine: Option<KeyValue>,
+    own_key: Option<KeyValue>,
     /// The last key that was created before ours, or the first key if ours was not created.
-    before: Option<KeyValue>,
+    predecessor: Option<KeyValue>,
 }
 
 impl EtcdContender {
-    pub(super) fn new(members: Arc<Members>, folder: String, owner: Owner, lease: i64, ttl: Ttl) -> Self {
-        let key = format!("{folder}{lease:016x}");
-        let (owner, lined_up, revision) = (owner.to_string(), AtomicBool::new(false), AtomicI64::new(0));
-        Self { members, folder, key, owner, lease, ttl, lined_up, revision, seen: Mutex::default() }
+    pub(super) fn new(members: Arc<Members>, key_prefix: String, owner: Owner, lease: i64, ttl: Ttl) -> Self {
+        let key = format!("{key_prefix}{lease:016x}");
+        let (owner, key_requested, revision) = (owner.to_string(), AtomicBool::new(false), AtomicI64::new(0));
+        Self {
+            members,
+            key_prefix,
+            key,
+            owner,
+            lease,
+            ttl,
+            key_requested,
+            revision,
+            pending_view: Mutex::default(),
+        }
     }
 
     /// Creates the lease, and returns the TTL that etcd granted.
-    async fn grant(&self, end: Timestamp) -> Result<Duration, Failed> {
+    async fn grant(&self, deadline: Timestamp) -> Result<Duration, Failed> {
         let (lease, seconds) = (self.lease, self.ttl.as_millis().div_ceil(1000));
         let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
         let options = LeaseGrantOptions::new().with_id(lease);
         let granted = self
             .members
-            .ask_until(end, move |mut etcd| {
+            .send_until(deadline, move |mut etcd| {
                 let options = options.clone();
                 async move {
                     match etcd.lease_grant(seconds, Some(options)).await {
                         Ok(granted) => Ok(granted.ttl()),
                         // An earlier copy of the request succeeded, but its reply has not arrived.
-                        Err(error) if is_there_already(&error) => {
+                        Err(error) if lease_already_exists(&error) => {
                             Ok(etcd.lease_time_to_live(lease, None).await?.granted_ttl())
                         }
                         Err(error) => Err(error),
@@ -87,9 +97,9 @@ impl EtcdContender {
     }
 
     /// Creates the key unless it exists, and reads the queue in the same transaction.
-    async fn line_up(&self, mode: WaitMode, end: Timestamp) -> Result<Look, Failed> {
+    async fn enqueue(&self, mode: WaitMode, deadline: Timestamp) -> Result<QueueView, Failed> {
         let absent = Compare::create_revision(self.key.as_str(), CompareOp::Equal, 0);
-        let free = Compare::create_revision(self.folder.as_str(), CompareOp::Equal, 0).with_prefix();
+        let free = Compare::create_revision(self.key_prefix.as_str(), CompareOp::Equal, 0).with_prefix();
         let condition = match mode {
             WaitMode::Queue => absent,
             WaitMode::OnlyIfFree => free,
@@ -97,58 +107,59 @@ impl EtcdContender {
         let options = PutOptions::new().with_lease(self.lease);
         let put = TxnOp::put(self.key.as_str(), self.owner.as_str(), Some(options));
         // After the put, the two newest keys are ours and its predecessor.
-        let newest = TxnOp::get(self.folder.as_str(), Some(newest(2)));
-        let (mine, first) =
-            (TxnOp::get(self.key.as_str(), None), TxnOp::get(self.folder.as_str(), Some(oldest())));
-        let txn = Txn::new().when([condition]).and_then([put, newest]).or_else([mine, first]);
-        self.lined_up.store(true, Ordering::Release);
-        let done = self.members.ask_until(end, move |mut etcd| {
+        let newest = TxnOp::get(self.key_prefix.as_str(), Some(newest(2)));
+        let (own_key, first) =
+            (TxnOp::get(self.key.as_str(), None), TxnOp::get(self.key_prefix.as_str(), Some(oldest())));
+        let txn = Txn::new().when([condition]).and_then([put, newest]).or_else([own_key, first]);
+        self.key_requested.store(true, Ordering::Release);
+        let response = self.members.send_until(deadline, move |mut etcd| {
             let txn = txn.clone();
             async move { etcd.txn(txn).await }
         });
-        let done = done.await?;
-        let look = self.read(&done);
-        self.revision.store(look.mine.as_ref().map_or(0, KeyValue::create_revision), Ordering::Release);
-        match look.mine {
+        let response = response.await?;
+        let view = self.parse_view(&response);
+        self.revision.store(view.own_key.as_ref().map_or(0, KeyValue::create_revision), Ordering::Release);
+        match view.own_key {
             // An earlier copy of the request created the key, so the predecessor has not been read yet.
-            Some(_) if !done.succeeded() => self.look(end).await,
-            _ => Ok(look),
+            Some(_) if !response.succeeded() => self.read_queue(deadline).await,
+            _ => Ok(view),
         }
     }
 
     /// Reads our key and its predecessor. The key's create revision must be known.
-    async fn look(&self, end: Timestamp) -> Result<Look, Failed> {
+    async fn read_queue(&self, deadline: Timestamp) -> Result<QueueView, Failed> {
         let revision = self.revision.load(Ordering::Acquire);
-        let before = newest(1).with_max_create_revision(revision - 1);
-        let before = TxnOp::get(self.folder.as_str(), Some(before));
-        let txn = Txn::new().and_then([TxnOp::get(self.key.as_str(), None), before]);
-        let seen = self.members.ask_until(end, move |mut etcd| {
+        let predecessor = newest(1).with_max_create_revision(revision - 1);
+        let predecessor = TxnOp::get(self.key_prefix.as_str(), Some(predecessor));
+        let txn = Txn::new().and_then([TxnOp::get(self.key.as_str(), None), predecessor]);
+        let response = self.members.send_until(deadline, move |mut etcd| {
             let txn = txn.clone();
             async move { etcd.txn(txn).await }
         });
-        Ok(self.read(&seen.await?))
+        Ok(self.parse_view(&response.await?))
     }
 
     /// Separates our key from the other one that a transaction read.
-    fn read(&self, done: &TxnResponse) -> Look {
-        let mut keys = keys(done);
-        let mine = keys.iter().position(|key| key.key() == self.key.as_bytes());
-        let mine = mine.map(|index| keys.remove(index));
-        Look { revision: revision(done), mine, before: keys.pop() }
+    fn parse_view(&self, response: &TxnResponse) -> QueueView {
+        let mut keys = keys(response);
+        let own_key = keys.iter().position(|key| key.key() == self.key.as_bytes());
+        let own_key = own_key.map(|index| keys.remove(index));
+        QueueView { revision: revision(response), own_key, predecessor: keys.pop() }
     }
 
     /// Fails if waiting for the key before ours is futile: without a lease it never expires.
-    fn check_predecessor(&self, look: &Look) -> Result<(), QueueError> {
-        let Some(stray) = look.before.as_ref().filter(|key| key.lease() == 0) else { return Ok(()) };
+    fn check_predecessor(&self, view: &QueueView) -> Result<(), QueueError> {
+        let Some(stray) = view.predecessor.as_ref().filter(|key| key.lease() == 0) else { return Ok(()) };
         let key = String::from_utf8_lossy(stray.key());
         let why = format!("{key:?} has no lease, and blocks the lock until it is deleted");
-        Err(QueueError::Failed(self.members.unanimous(NodeError::NotALock(why))))
+        Err(QueueError::Failed(self.members.report_for_all(NodeError::NotALock(why))))
     }
 
     /// Fails with [`QueueError::Gone`] if the key no longer exists. The read is linearizable.
-    async fn confirm(&self, end: Timestamp) -> Result<(), QueueError> {
-        let read =
-            self.members.ask_until(end, |mut etcd| async move { etcd.get(self.key.as_str(), None).await });
+    async fn check_key_exists(&self, deadline: Timestamp) -> Result<(), QueueError> {
+        let read = self
+            .members
+            .send_until(deadline, |mut etcd| async move { etcd.get(self.key.as_str(), None).await });
         let (read, revision) = (read.await.map_err(failed)?, self.revision.load(Ordering::Acquire));
         match read.kvs().first() {
             Some(key) if key.create_revision() == revision => Ok(()),
@@ -168,11 +179,11 @@ impl EtcdContender {
     }
 
     /// Waits until one of the keys has changed, or the watch has failed.
-    async fn change(&self, after: i64, other: Option<&[u8]>) {
+    async fn wait_for_change(&self, after: i64, other: Option<&[u8]>) {
         let Ok(Ok(mut stream)) =
             tokio::time::timeout(self.members.node_timeout(), self.watch(after, other)).await
         else {
-            return tokio::time::sleep(self.pause()).await;
+            return tokio::time::sleep(self.retry_delay()).await;
         };
         while let Ok(Some(message)) = stream.message().await {
             if message.canceled() || !message.events().is_empty() {
@@ -180,11 +191,11 @@ impl EtcdContender {
             }
         }
         // The stream is broken. The pause prevents a busy loop if the member breaks every stream at once.
-        tokio::time::sleep(self.pause() / 10).await;
+        tokio::time::sleep(self.retry_delay() / 10).await;
     }
 
-    fn pause(&self) -> Duration {
-        self.members.node_timeout().min(LOOK_AGAIN)
+    fn retry_delay(&self) -> Duration {
+        self.members.node_timeout().min(POLL_INTERVAL)
     }
 }
 
@@ -193,137 +204,141 @@ impl Contender for EtcdContender {
     const LIVENESS: Liveness = Liveness::Lease;
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
-        let mut end = self.members.end(limit);
-        let granted = match self.grant(end).await {
+        let mut deadline = self.members.deadline(limit);
+        let granted = match self.grant(deadline).await {
             // A caller with a time limit retries by itself.
             Err(_) if limit == Duration::MAX && self.members.reconnect().await => {
-                end = self.members.end(limit);
-                self.grant(end).await
+                deadline = self.members.deadline(limit);
+                self.grant(deadline).await
             }
             granted => granted,
         };
         let granted = granted.map_err(failed)?;
-        let look = self.line_up(mode, end).await.map_err(failed)?;
-        let Some(mine) = &look.mine else {
+        let view = self.enqueue(mode, deadline).await.map_err(failed)?;
+        let Some(own_key) = &view.own_key else {
             return match mode {
                 WaitMode::OnlyIfFree => {
                     // A lease without a key blocks no waiter. If revoking fails, it expires.
-                    let _ = self.revoke(end).await;
-                    self.check_predecessor(&look).map(|()| None)
+                    let _ = self.revoke(deadline).await;
+                    self.check_predecessor(&view).map(|()| None)
                 }
                 WaitMode::Queue => Err(QueueError::Gone),
             };
         };
-        self.check_predecessor(&look)?;
-        let token = FencingToken::from_wire(u64::try_from(mine.create_revision()).unwrap_or(0));
-        let first = look.before.is_none();
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(look);
+        self.check_predecessor(&view)?;
+        let token = FencingToken::from_wire(u64::try_from(own_key.create_revision()).unwrap_or(0));
+        let first = view.predecessor.is_none();
+        *self.pending_view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
         Ok(Some(Enqueued { token, granted, first }))
     }
 
-    async fn turn(&self) -> Result<(), QueueError> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner).take();
+    async fn wait_until_first(&self) -> Result<(), QueueError> {
+        let mut pending_view = self.pending_view.lock().unwrap_or_else(PoisonError::into_inner).take();
         loop {
-            let look = match seen.take() {
-                Some(look) => look,
-                None => self.look(self.members.end(Duration::MAX)).await.map_err(failed)?,
+            let view = match pending_view.take() {
+                Some(view) => view,
+                None => self.read_queue(self.members.deadline(Duration::MAX)).await.map_err(failed)?,
             };
-            self.check_predecessor(&look)?;
-            let before = match (look.mine, look.before) {
+            self.check_predecessor(&view)?;
+            let predecessor = match (view.own_key, view.predecessor) {
                 (None, _) => return Err(QueueError::Gone),
                 (Some(_), None) => return Ok(()),
-                (Some(_), Some(before)) => before,
+                (Some(_), Some(predecessor)) => predecessor,
             };
-            let mut change = pin!(self.change(look.revision, Some(before.key())));
-            while tokio::time::timeout(LOOK_AGAIN, &mut change).await.is_err() {
-                let now = self.look(self.members.end(Duration::MAX)).await.map_err(failed)?;
-                let still = now.before.as_ref().map(KeyValue::create_revision);
-                if now.mine.is_none() || still != Some(before.create_revision()) {
-                    seen = Some(now);
+            let mut change = pin!(self.wait_for_change(view.revision, Some(predecessor.key())));
+            while tokio::time::timeout(POLL_INTERVAL, &mut change).await.is_err() {
+                let current = self.read_queue(self.members.deadline(Duration::MAX)).await.map_err(failed)?;
+                let current_predecessor = current.predecessor.as_ref().map(KeyValue::create_revision);
+                if current.own_key.is_none() || current_predecessor != Some(predecessor.create_revision()) {
+                    pending_view = Some(current);
                     break;
                 }
             }
         }
     }
 
-    async fn sign(&self, label: &Label) {
+    async fn write_label(&self, label: &Label) {
         let revision = self.revision.load(Ordering::Acquire);
-        let mine = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
+        let own_key = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
         let options = PutOptions::new().with_lease(self.lease);
-        let put = TxnOp::put(self.key.as_str(), names::signed(&self.owner, label), Some(options));
-        let txn = Txn::new().when([mine]).and_then([put]);
-        let done = self.members.ask(move |mut etcd| {
+        let put = TxnOp::put(self.key.as_str(), names::labeled_value(&self.owner, label), Some(options));
+        let txn = Txn::new().when([own_key]).and_then([put]);
+        let response = self.members.send(move |mut etcd| {
             let txn = txn.clone();
             async move { etcd.txn(txn).await }
         });
-        if let Err(failed) = done.await {
+        if let Err(failed) = response.await {
             tracing::debug!(nodes = %failed.report(), "no label");
         }
     }
 
     /// A lease outlives its deleted key, so a keep-alive alone does not show that the lock is held.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let end = self.members.end(limit);
-        let alive = async { keep_alive(&self.members, self.lease, end).await.map_err(gone_or_failed) };
-        try_join(alive, self.confirm(end)).await.map(drop)
+        let deadline = self.members.deadline(limit);
+        let alive = async { keep_alive(&self.members, self.lease, deadline).await.map_err(gone_or_failed) };
+        try_join(alive, self.check_key_exists(deadline)).await.map(drop)
     }
 
-    async fn gone(&self) {
+    async fn wait_until_gone(&self) {
         loop {
-            match self.look(self.members.end(Duration::MAX)).await {
-                Ok(look) if look.mine.is_none() => return,
-                Ok(look) => {
+            match self.read_queue(self.members.deadline(Duration::MAX)).await {
+                Ok(view) if view.own_key.is_none() => return,
+                Ok(view) => {
                     // A watch on a partitioned member stays open and silent.
-                    let _ = tokio::time::timeout(LOOK_AGAIN, self.change(look.revision, None)).await;
+                    let _ =
+                        tokio::time::timeout(POLL_INTERVAL, self.wait_for_change(view.revision, None)).await;
                 }
                 // A failed read does not show that the key is gone.
-                Err(_) => tokio::time::sleep(self.pause()).await,
+                Err(_) => tokio::time::sleep(self.retry_delay()).await,
             }
         }
     }
 
     async fn leave(&self) -> Result<bool, QueueError> {
-        if !self.lined_up.load(Ordering::Acquire) {
+        if !self.key_requested.load(Ordering::Acquire) {
             // At most a lease exists. It blocks no waiter, and `clean_up` revokes it.
             return Ok(false);
         }
         // Comparing the create revision keeps a repeated or late request from deleting a newer key. If the
         // revision never reached us (0), revoking the lease removes the key instead.
         let revision = self.revision.load(Ordering::Acquire);
-        let mine = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
-        let txn = Txn::new().when([mine]).and_then([TxnOp::delete(self.key.as_str(), None)]);
+        let own_key = Compare::create_revision(self.key.as_str(), CompareOp::Equal, revision);
+        let txn = Txn::new().when([own_key]).and_then([TxnOp::delete(self.key.as_str(), None)]);
         if revision != 0 {
-            let done = self.members.remove(move |mut etcd| {
+            let response = self.members.remove(move |mut etcd| {
                 let txn = txn.clone();
                 async move { Ok(etcd.txn(txn).await?.succeeded()) }
             });
-            return done.await.map_err(failed);
+            return response.await.map_err(failed);
         }
-        match self.revoke(self.members.end(Duration::MAX)).await {
+        match self.revoke(self.members.deadline(Duration::MAX)).await {
             Ok(()) => Ok(false),
             Err(failed) if failed.is_not_found() => Ok(false),
             Err(failed) => Err(QueueError::Failed(failed.report())),
         }
     }
 
-    async fn tidy(&self) {
-        let _ = self.revoke(self.members.end(Duration::MAX)).await;
+    async fn clean_up(&self) {
+        let _ = self.revoke(self.members.deadline(Duration::MAX)).await;
     }
 }
 
 impl EtcdContender {
-    async fn revoke(&self, end: Timestamp) -> Result<(), Failed> {
+    async fn revoke(&self, deadline: Timestamp) -> Result<(), Failed> {
         let lease = self.lease;
         let revoked =
-            self.members.ask_until(end, move |mut etcd| async move { etcd.lease_revoke(lease).await });
+            self.members.send_until(deadline, move |mut etcd| async move { etcd.lease_revoke(lease).await });
         revoked.await.map(drop)
     }
 }
 
 /// Sends one keep-alive, and waits for its confirmation.
-pub(super) async fn keep_alive(members: &Members, lease: i64, end: Timestamp) -> Result<(), Failed> {
+pub(super) async fn keep_alive(members: &Members, lease: i64, deadline: Timestamp) -> Result<(), Failed> {
     // Each call uses a new stream, so the reply cannot belong to an earlier keep-alive.
-    members.ask_until(end, move |mut etcd| async move { etcd.lease_keep_alive(lease).await }).await.map(drop)
+    members
+        .send_until(deadline, move |mut etcd| async move { etcd.lease_keep_alive(lease).await })
+        .await
+        .map(drop)
 }
 
 /// Selects the `count` newest keys of a queue, newest first.
@@ -337,20 +352,20 @@ pub(super) fn oldest() -> GetOptions {
 }
 
 /// The store's revision when the transaction ran.
-fn revision(done: &TxnResponse) -> i64 {
-    done.header().map_or(0, |header| header.revision())
+fn revision(response: &TxnResponse) -> i64 {
+    response.header().map_or(0, |header| header.revision())
 }
 
 /// All keys that a transaction read, in the order of its operations.
-fn keys(done: &TxnResponse) -> Vec<KeyValue> {
-    let read = done.op_responses().into_iter().filter_map(|response| match response {
+fn keys(response: &TxnResponse) -> Vec<KeyValue> {
+    let read = response.op_responses().into_iter().filter_map(|operation| match operation {
         TxnOpResponse::Get(mut list) => Some(list.take_kvs()),
         _ => None,
     });
     read.flatten().collect()
 }
 
-fn is_there_already(error: &etcd_client::Error) -> bool {
+fn lease_already_exists(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().contains("lease already exists"))
 }
 

@@ -9,24 +9,24 @@ use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Endpoint, Uri};
 
-use super::errors::Trouble;
+use super::errors::MemberError;
 use crate::backend::config::BackendConfig;
 use crate::backend::connect::{Dial, Network, Open, Peer};
 use crate::backend::connector::ByteStream;
-use crate::backend::queue::endpoint::{Form, split};
+use crate::backend::queue::endpoint::{AddressFormat, split};
 use crate::backend::tls::{self, Verify};
 use crate::credentials::{Credentials, CredentialsProvider};
 use crate::lease::error::ConfigError;
 use crate::lease::report::NodeError;
 
-const FORM: Form = Form {
+const ADDRESS_FORMAT: AddressFormat = AddressFormat {
     backend: "etcd",
     expected: "http://[user:password@]host:port, or https://..; write a comma in a password as %2C",
 };
 
 /// The interval of pings while a request is open. Members close a connection that pings more often than every
 /// 5 s.
-const PING: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Dialer {
     /// The URL without credentials.
@@ -35,7 +35,7 @@ pub(super) struct Dialer {
     server: String,
     pub(super) network: Arc<Network>,
     /// How long to wait for the reply to a ping, and before starting a second attempt to connect.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The user in the URL.
     user: Option<String>,
     credentials: Option<Arc<dyn CredentialsProvider>>,
@@ -49,7 +49,7 @@ pub(super) struct Connection {
 
 impl Dialer {
     pub(super) fn new(
-        place: usize,
+        position: usize,
         url: &str,
         config: &BackendConfig,
         network: Arc<Network>,
@@ -57,14 +57,14 @@ impl Dialer {
         let url = url.trim();
         let (scheme, rest) = match url.split_once("://") {
             Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
-            Some(_) => return Err(FORM.bad(place, "not http:// or https://")),
-            None => return Err(FORM.bad(place, "no scheme")),
+            Some(_) => return Err(ADDRESS_FORMAT.invalid(position, "not http:// or https://")),
+            None => return Err(ADDRESS_FORMAT.invalid(position, "no scheme")),
         };
         let (user, rest) = match rest.rsplit_once('@') {
             Some((user, rest)) => (Some(user), rest),
             None => (None, rest),
         };
-        let server = FORM.host_and_port(place, rest.strip_suffix('/').unwrap_or(rest), None)?;
+        let server = ADDRESS_FORMAT.host_and_port(position, rest.strip_suffix('/').unwrap_or(rest), None)?;
         let address = format!("{scheme}://{server}");
         let (user, password) = match user.and_then(|user| user.split_once(':')) {
             Some((name, password)) => (Some(decoded(name)), Some(Credentials::new(decoded(password)))),
@@ -72,17 +72,21 @@ impl Dialer {
         };
         let credentials = config.credentials.clone().or_else(|| Some(Arc::new(password?)));
         if user.is_some() && credentials.is_none() {
-            return Err(FORM.bad(place, "no password"));
+            return Err(ADDRESS_FORMAT.invalid(position, "no password"));
         }
         let tls = match scheme {
-            "https" => Some(tls::Client::new(&config.tls).map_err(|reason| FORM.bad(place, &reason))?),
+            "https" => Some(
+                tls::Client::new(&config.tls).map_err(|reason| ADDRESS_FORMAT.invalid(position, &reason))?,
+            ),
             _ if config.tls.is_given() => {
-                return Err(FORM.bad(place, "TLS certificates are given, so it must be https://"));
+                return Err(
+                    ADDRESS_FORMAT.invalid(position, "TLS certificates are given, so it must be https://")
+                );
             }
             _ => None,
         };
-        let patience = config.node_timeout.clamp(Duration::from_millis(200), PING);
-        Ok(Self { address, server, network, patience, user, credentials, tls })
+        let timeout = config.node_timeout.clamp(Duration::from_millis(200), PING_INTERVAL);
+        Ok(Self { address, server, network, timeout, user, credentials, tls })
     }
 
     /// Whether connecting involves a name lookup or TLS.
@@ -103,13 +107,13 @@ impl Dialer {
         let (stream, peer) = self.stream().await?;
         // The channel must not reconnect by itself.
         let mut stream = Some(TokioIo::new(stream));
-        let once = tower::service_fn(move |_: Uri| {
+        let single_use_connector = tower::service_fn(move |_: Uri| {
             std::future::ready(stream.take().ok_or("the connection has ended"))
         });
         // With https here, a build of tonic that has TLS would add a second layer.
         let endpoint = Endpoint::from_static("http://etcd").origin(self.address.parse()?);
-        let endpoint = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(self.patience);
-        let channel = Channel::Tonic(endpoint.connect_with_connector(once).await?);
+        let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(self.timeout);
+        let channel = Channel::Tonic(endpoint.connect_with_connector(single_use_connector).await?);
         let mut options = ConnectOptions::new();
         if let Some(provider) = &self.credentials {
             let credentials =
@@ -124,18 +128,18 @@ impl Dialer {
 
 impl Dial for Dialer {
     type Connection = Connection;
-    type Error = Trouble;
+    type Error = MemberError;
 
-    fn dial(&self) -> BoxFuture<'_, Result<Connection, Trouble>> {
-        Box::pin(async move { self.open().await.map_err(|error| Trouble::of(&error)) })
+    fn dial(&self) -> BoxFuture<'_, Result<Connection, MemberError>> {
+        Box::pin(async move { self.open().await.map_err(|error| MemberError::of(&error)) })
     }
 
     fn is_usable(&self, open: &Open<Connection>) -> bool {
         !open.peer.has_moved()
     }
 
-    fn timed_out(&self, message: String) -> Trouble {
-        Trouble::Local(NodeError::Unreachable(message))
+    fn timed_out(&self, message: String) -> MemberError {
+        MemberError::Local(NodeError::Unreachable(message))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::lease::report::NodeError;
 
 /// An error from one member, classified by whether to try the others.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Trouble {
+pub(super) enum MemberError {
     /// The lease does not exist. Every member would report the same.
     NotFound(NodeError),
     /// Every member would refuse as well.
@@ -37,7 +37,7 @@ mod code {
 
 /// The messages of rustls for a failed handshake, on either side. They are matched as text, because h2 and
 /// hyper do not always preserve the error value.
-const TLS: [&str; 5] = [
+const TLS_ERROR_MESSAGES: [&str; 5] = [
     "invalid peer certificate",
     "received fatal alert",
     "received corrupt message",
@@ -45,13 +45,15 @@ const TLS: [&str; 5] = [
     "TLS",
 ];
 
-impl From<Trouble> for NodeError {
-    fn from((Trouble::NotFound(error) | Trouble::Refusal(error) | Trouble::Local(error)): Trouble) -> Self {
+impl From<MemberError> for NodeError {
+    fn from(
+        (MemberError::NotFound(error) | MemberError::Refusal(error) | MemberError::Local(error)): MemberError,
+    ) -> Self {
         error
     }
 }
 
-impl Trouble {
+impl MemberError {
     pub(super) fn of(error: &Error) -> Self {
         match error {
             Error::GRpcStatus(status) => {
@@ -74,21 +76,23 @@ impl Trouble {
     fn of_status(status: i32, text: String) -> Self {
         // Errors of the transport or of a proxy lack this prefix.
         let by_etcd = text.starts_with("etcdserver: ");
-        let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
+        let contains_any = |phrases: &[&str]| phrases.iter().any(|phrases| text.contains(phrases));
         match status {
             // A proxy in front of a stopped member also closes the connection, so a retry may help.
-            _ if !by_etcd && says(&["tls handshake eof"]) => {
+            _ if !by_etcd && contains_any(&["tls handshake eof"]) => {
                 let text = "connection closed during the TLS handshake: the server is starting, or does \
                             not use TLS";
                 Self::Local(NodeError::Unreachable(text.to_owned()))
             }
-            _ if !by_etcd && says(&TLS) => Self::Local(NodeError::Tls(text)),
+            _ if !by_etcd && contains_any(&TLS_ERROR_MESSAGES) => Self::Local(NodeError::Tls(text)),
             // A user has just been modified. The next connection requests a new authentication token.
-            code::INVALID_ARGUMENT if says(&["auth store is old"]) => Self::Local(NodeError::Other(text)),
-            code::INVALID_ARGUMENT if says(&["authentication failed", "user name"]) => {
+            code::INVALID_ARGUMENT if contains_any(&["auth store is old"]) => {
+                Self::Local(NodeError::Other(text))
+            }
+            code::INVALID_ARGUMENT if contains_any(&["authentication failed", "user name"]) => {
                 Self::Refusal(NodeError::Authentication(text))
             }
-            code::FAILED_PRECONDITION if says(&["authentication is not enabled"]) => {
+            code::FAILED_PRECONDITION if contains_any(&["authentication is not enabled"]) => {
                 Self::Refusal(NodeError::Unsupported(format!("{text}, and the URL names a user")))
             }
             code::UNAUTHENTICATED => Self::Refusal(NodeError::Authentication(text)),
@@ -96,7 +100,7 @@ impl Trouble {
             code::NOT_FOUND => Self::NotFound(NodeError::Other(text)),
             code::DATA_LOSS => Self::Refusal(NodeError::Damaged(text)),
             // Lasts until an operator frees space and clears the alarm.
-            code::RESOURCE_EXHAUSTED if says(&["space exceeded"]) => {
+            code::RESOURCE_EXHAUSTED if contains_any(&["space exceeded"]) => {
                 Self::Refusal(NodeError::Unsupported(text))
             }
             code::INVALID_ARGUMENT | code::OUT_OF_RANGE | code::UNIMPLEMENTED => {
@@ -118,13 +122,13 @@ impl Trouble {
 fn with_causes(message: &str, mut cause: Option<&(dyn std::error::Error + 'static)>) -> String {
     let mut text = message.to_owned();
     while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
+        let cause_text = error.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         // `io::Error::source` skips the wrapped error.
-        let within = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause = within.map_or_else(|| error.source(), |within| Some(within as _));
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        cause = inner.map_or_else(|| error.source(), |inner| Some(inner as _));
     }
     text
 }
@@ -135,15 +139,15 @@ mod tests {
 
     /// Whether a retry can help, and whether every member would report the same error.
     fn verdict(status: i32, text: &str) -> (&'static str, bool) {
-        let (everywhere, error) = match Trouble::of_status(status, text.to_owned()) {
-            Trouble::NotFound(error) | Trouble::Refusal(error) => (true, error),
-            Trouble::Local(error) => (false, error),
+        let (everywhere, error) = match MemberError::of_status(status, text.to_owned()) {
+            MemberError::NotFound(error) | MemberError::Refusal(error) => (true, error),
+            MemberError::Local(error) => (false, error),
         };
         (if error.is_permanent() { "change" } else { "retry" }, everywhere)
     }
 
     #[test]
-    fn every_status_is_either_worth_another_try_or_something_to_change() {
+    fn every_status_is_classified_as_transient_or_permanent() {
         let table = [
             (0, "", "retry", false),
             (1, "the watcher was cancelled", "retry", false),
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_told_once_and_those_within_an_io_error_too() {
+    fn each_cause_appears_once_even_inside_an_io_error() {
         let cause = io::Error::other(io::Error::other("invalid peer certificate"));
         assert_eq!(with_causes("transport error", Some(&cause)), "transport error: invalid peer certificate");
     }

@@ -15,10 +15,10 @@ use futures_util::future::{TryFutureExt, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::dialer::{Connection, Dialer, share_user};
-use super::errors::Trouble;
+use super::errors::MemberError;
 use crate::backend::config::BackendConfig;
 use crate::backend::connect::{Connecting, Executor, Network, Open, Slot};
-use crate::backend::queue::endpoint::Form;
+use crate::backend::queue::endpoint::AddressFormat;
 use crate::backend::queue::first_error;
 use crate::lease::clock::Clock;
 use crate::lease::error::ConfigError;
@@ -39,11 +39,11 @@ pub(super) struct Members {
 struct Member(Arc<Slot<Dialer>>);
 
 /// A request that was sent to one member. A report lists only these members.
-struct Asked {
+struct SentRequest {
     index: usize,
     since: Timestamp,
     /// `None` while the member has not replied.
-    said: Option<NodeError>,
+    reported_error: Option<NodeError>,
 }
 
 /// The request succeeded on no member.
@@ -59,10 +59,10 @@ impl Members {
         let network = || Network::new(node_timeout, Arc::clone(&executor), Arc::clone(&clock));
         let mut all: Vec<_> = (1..)
             .zip(&config.etcd)
-            .map(|(place, url)| Dialer::new(place, &url.0, config, network()))
+            .map(|(position, url)| Dialer::new(position, &url.0, config, network()))
             .collect::<Result<_, _>>()?;
         let addresses: Vec<_> = all.iter().map(|member| member.address.clone()).collect();
-        Form::distinct(&addresses)?;
+        AddressFormat::check_distinct(&addresses)?;
         share_user(&mut all);
         let has_slow_steps = config.credentials.is_some() || all.iter().any(Dialer::has_slow_steps);
         let all = all.into_iter().map(Member::new).collect();
@@ -88,17 +88,19 @@ impl Members {
             self.preferred.store(index, Ordering::Relaxed);
             return Ok(());
         }
-        let asked = |(index, member): (usize, &Member)| {
+        let sent = |(index, member): (usize, &Member)| {
             let failure = member.0.failure().filter(|failure| failure.at >= since);
-            Asked { index, since, said: failure.map(|failure| failure.error.into()) }
+            SentRequest { index, since, reported_error: failure.map(|failure| failure.error.into()) }
         };
-        Err(self.report(self.all.iter().enumerate().map(asked).collect(), limit))
+        Err(self.report(self.all.iter().enumerate().map(sent).collect(), limit))
     }
 
     pub(super) fn connect_to(&self, member: usize) -> Option<(&Network, Connecting<'_>)> {
         let dialer = &self.all.get(member)?.0.dialer;
-        let stream =
-            dialer.stream().map_ok(|(stream, _)| stream).map_err(|error| Trouble::of(&error.into()).into());
+        let stream = dialer
+            .stream()
+            .map_ok(|(stream, _)| stream)
+            .map_err(|error| MemberError::of(&error.into()).into());
         Some((&dialer.network, Box::pin(stream)))
     }
 
@@ -107,7 +109,7 @@ impl Members {
     }
 
     /// The deadline of a request that starts now: after `limit`, but at most the node timeout.
-    pub(super) fn end(&self, limit: Duration) -> Timestamp {
+    pub(super) fn deadline(&self, limit: Duration) -> Timestamp {
         self.clock.now() + limit.min(self.node_timeout)
     }
 
@@ -118,104 +120,104 @@ impl Members {
     }
 
     /// Sends a request, and waits for at most the node timeout.
-    pub(super) async fn ask<T, F>(&self, question: impl Fn(Client) -> F) -> Result<T, Failed>
+    pub(super) async fn send<T, F>(&self, request: impl Fn(Client) -> F) -> Result<T, Failed>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.ask_until(self.end(Duration::MAX), question).await
+        self.send_until(self.deadline(Duration::MAX), request).await
     }
 
     /// Sends a removal, and returns whether the entry existed. Fails if that is unknown, because an
     /// unanswered copy of the request may have removed it.
-    pub(super) async fn remove<F>(&self, question: impl Fn(Client) -> F) -> Result<bool, Failed>
+    pub(super) async fn remove<F>(&self, request: impl Fn(Client) -> F) -> Result<bool, Failed>
     where
         F: Future<Output = Result<bool, Error>>,
     {
         let copies = AtomicUsize::new(0);
         let counted = |client| {
             copies.fetch_add(1, Ordering::Relaxed);
-            question(client)
+            request(client)
         };
         let was_there =
-            self.ask(counted).await.or_else(|failed| failed.not_found.then_some(false).ok_or(failed))?;
+            self.send(counted).await.or_else(|failed| failed.not_found.then_some(false).ok_or(failed))?;
         if was_there || copies.into_inner() == 1 {
             return Ok(was_there);
         }
         let lost =
             NodeError::NoAnswer("the entry is gone, but the reply to the first try was lost".to_owned());
-        Err(Failed { report: self.unanimous(lost), not_found: false })
+        Err(Failed { report: self.report_for_all(lost), not_found: false })
     }
 
     /// Tries the members until one replies or the deadline passes. Dropping the future cancels the open
     /// requests.
-    pub(super) async fn ask_until<T, F>(
+    pub(super) async fn send_until<T, F>(
         &self,
-        end: Timestamp,
-        question: impl Fn(Client) -> F,
+        deadline: Timestamp,
+        request: impl Fn(Client) -> F,
     ) -> Result<T, Failed>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let first = self.preferred.load(Ordering::Relaxed);
         let order = (0..self.all.len()).map(|step| (first + step) % self.all.len());
-        let mut asked: Vec<Asked> = Vec::new();
+        let mut sent: Vec<SentRequest> = Vec::new();
         let mut open = FuturesUnordered::new();
         // Each member gets an equal share of the time before the next is tried too. The last gets the
         // remainder.
-        let time = end.since(self.clock.now());
-        let share = time / u32::try_from(self.all.len()).unwrap_or(1);
+        let budget = deadline.since(self.clock.now());
+        let share = budget / u32::try_from(self.all.len()).unwrap_or(1);
         for index in order {
-            asked.push(Asked { index, since: self.clock.now(), said: None });
-            let question = &question;
-            open.push(async move { (index, self.all[index].ask(self.node_timeout / 2, question).await) });
-            let until = if asked.len() == self.all.len() { end } else { self.clock.now() + share };
-            while let Some((index, answer)) = self.before(until, open.next()).await {
+            sent.push(SentRequest { index, since: self.clock.now(), reported_error: None });
+            let request = &request;
+            open.push(async move { (index, self.all[index].send(self.node_timeout / 2, request).await) });
+            let until = if sent.len() == self.all.len() { deadline } else { self.clock.now() + share };
+            while let Some((index, answer)) = self.next_until(until, open.next()).await {
                 let (not_found, refused, error) = match answer {
                     Ok(answer) => {
                         self.preferred.store(index, Ordering::Relaxed);
                         return Ok(answer);
                     }
-                    Err(Trouble::NotFound(error)) => (true, true, error),
-                    Err(Trouble::Refusal(error)) => (false, true, error),
-                    Err(Trouble::Local(error)) => (false, false, error),
+                    Err(MemberError::NotFound(error)) => (true, true, error),
+                    Err(MemberError::Refusal(error)) => (false, true, error),
+                    Err(MemberError::Local(error)) => (false, false, error),
                 };
-                if let Some(asked) = asked.iter_mut().find(|asked| asked.index == index) {
-                    asked.said = Some(error);
+                if let Some(sent) = sent.iter_mut().find(|sent| sent.index == index) {
+                    sent.reported_error = Some(error);
                 }
                 if refused {
-                    return Err(Failed { report: self.report(asked, time), not_found });
+                    return Err(Failed { report: self.report(sent, budget), not_found });
                 }
             }
         }
         drop(open);
-        for mute in asked.iter().filter(|asked| asked.said.is_none()) {
-            self.all[mute.index].hang_up();
+        for unanswered in sent.iter().filter(|sent| sent.reported_error.is_none()) {
+            self.all[unanswered.index].disconnect();
         }
-        Err(Failed { report: self.report(asked, time), not_found: false })
+        Err(Failed { report: self.report(sent, budget), not_found: false })
     }
 
     /// The outcome at each member that was tried, in the configured order. A missing reply counts as a
     /// failure only if the request had at least half of the node timeout.
-    fn report(&self, mut asked: Vec<Asked>, time: Duration) -> Report {
+    fn report(&self, mut sent: Vec<SentRequest>, budget: Duration) -> Report {
         let now = self.clock.now();
-        asked.sort_by_key(|asked| asked.index);
-        let line = |Asked { index, since, said }| {
+        sent.sort_by_key(|sent| sent.index);
+        let node_report = |SentRequest { index, since, reported_error }| {
             let delay = || self.all[index].0.network.setup.slow_step().map(NodeError::Unreachable);
-            let answer = match said.or_else(delay) {
+            let answer = match reported_error.or_else(delay) {
                 Some(error) => NodeAnswer::Failed(error),
-                None if time < self.node_timeout / 2 => NodeAnswer::Silent,
+                None if budget < self.node_timeout / 2 => NodeAnswer::Silent,
                 None => {
-                    let nothing = format!("timed out after {}ms", now.since(since).as_millis());
-                    NodeAnswer::Failed(NodeError::NoAnswer(nothing))
+                    let message = format!("timed out after {}ms", now.since(since).as_millis());
+                    NodeAnswer::Failed(NodeError::NoAnswer(message))
                 }
             };
             NodeReport { node: NodeId::new(index), address: self.all[index].0.dialer.address.clone(), answer }
         };
-        asked.into_iter().map(line).collect()
+        sent.into_iter().map(node_report).collect()
     }
 
     /// Awaits `next`, or returns `None` at `until`.
-    async fn before<T>(&self, until: Timestamp, next: impl Future<Output = Option<T>>) -> Option<T> {
+    async fn next_until<T>(&self, until: Timestamp, next: impl Future<Output = Option<T>>) -> Option<T> {
         tokio::select! {
             biased;
             next = next => next,
@@ -228,11 +230,11 @@ impl Members {
         let index = self.preferred.load(Ordering::Relaxed);
         let open = self.all[index].0.connect(self.node_timeout).await;
         open.map(|open| open.client.clone())
-            .map_err(|trouble| Error::Internal(NodeError::from(trouble).to_string()))
+            .map_err(|member_error| Error::Internal(NodeError::from(member_error).to_string()))
     }
 
     /// Reports an error in the stored data, which is the same on every member.
-    pub(super) fn unanimous(&self, error: NodeError) -> Report {
+    pub(super) fn report_for_all(&self, error: NodeError) -> Report {
         let (address, answer) = (self.addresses().join(","), NodeAnswer::Failed(error));
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
@@ -240,36 +242,37 @@ impl Members {
 
 impl Member {
     fn new(dialer: Dialer) -> Self {
-        let (network, patience) = (Arc::clone(&dialer.network), dialer.patience);
-        Self(Slot::new(dialer, network, patience))
+        let (network, timeout) = (Arc::clone(&dialer.network), dialer.timeout);
+        Self(Slot::new(dialer, network, timeout))
     }
 
-    async fn ask<T, F: Future<Output = Result<T, Error>>>(
+    async fn send<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        suspicion: Duration,
-        question: impl Fn(Client) -> F,
-    ) -> Result<T, Trouble> {
+        silence_timeout: Duration,
+        request: impl Fn(Client) -> F,
+    ) -> Result<T, MemberError> {
         // The client renews its token with the password that it was opened with, which may be outdated.
-        let is_outdated =
-            |trouble: &Trouble| matches!(trouble, Trouble::Refusal(NodeError::Authentication(_)));
-        let is_broken = |trouble: &Trouble| match trouble {
-            Trouble::Local(NodeError::NoAnswer(_) | NodeError::Unreachable(_)) => true,
-            _ => is_outdated(trouble),
+        let is_outdated = |member_error: &MemberError| {
+            matches!(member_error, MemberError::Refusal(NodeError::Authentication(_)))
+        };
+        let is_broken = |member_error: &MemberError| match member_error {
+            MemberError::Local(NodeError::NoAnswer(_) | NodeError::Unreachable(_)) => true,
+            _ => is_outdated(member_error),
         };
         let send = |open: Arc<Open<Connection>>| {
-            question(open.client.clone()).map_err(move |error| {
-                let trouble = Trouble::of(&error);
-                if matches!(trouble, Trouble::Local(_)) || is_outdated(&trouble) {
+            request(open.client.clone()).map_err(move |error| {
+                let member_error = MemberError::of(&error);
+                if matches!(member_error, MemberError::Local(_)) || is_outdated(&member_error) {
                     self.0.close(open.generation);
                 }
-                trouble
+                member_error
             })
         };
-        self.0.request(suspicion, is_broken, send).await
+        self.0.request(silence_timeout, is_broken, send).await
     }
 
     /// Closes the connection, so that the next request opens a new one.
-    fn hang_up(&self) {
+    fn disconnect(&self) {
         self.0.current().map(|open| self.0.close(open.generation));
     }
 }
@@ -289,7 +292,7 @@ impl Failed {
         self.report
     }
 
-    pub(super) fn into_first(self) -> NodeError {
+    pub(super) fn into_first_error(self) -> NodeError {
         first_error(self.report)
     }
 }

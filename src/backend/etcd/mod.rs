@@ -28,7 +28,7 @@ use crate::lease::{Capabilities, Inspection};
 use crate::proto::{Drift, Owner, Ttl};
 
 /// Keys per response. With the longest names they take under 2 MiB, and gRPC accepts 4 MiB.
-const PAGE: i64 = 500;
+const PAGE_SIZE: i64 = 500;
 
 /// Creates the etcd back end, without connecting.
 pub(super) fn queue(
@@ -70,7 +70,7 @@ impl Etcd {
 
     async fn get(&self, key: &[u8], options: GetOptions) -> Result<GetResponse, NodeError> {
         let read = || {
-            self.members.ask(|mut etcd| {
+            self.members.send(|mut etcd| {
                 let options = options.clone();
                 async move { etcd.get(key, Some(options)).await }
             })
@@ -79,15 +79,16 @@ impl Etcd {
             Err(_) if self.members.reconnect().await => read().await,
             read => read,
         }
-        .map_err(members::Failed::into_first)
+        .map_err(members::Failed::into_first_error)
     }
 
     /// The keys under a prefix that ends with a slash, by name. The pages are not one snapshot.
-    async fn keys(&self, folder: &str) -> Result<Vec<KeyValue>, NodeError> {
+    async fn keys(&self, key_prefix: &str) -> Result<Vec<KeyValue>, NodeError> {
         // '0' is the byte after '/'.
-        let page =
-            GetOptions::new().with_range(format!("{}0", folder.trim_end_matches('/'))).with_limit(PAGE);
-        let (mut keys, mut from) = (Vec::new(), folder.as_bytes().to_vec());
+        let page = GetOptions::new()
+            .with_range(format!("{}0", key_prefix.trim_end_matches('/')))
+            .with_limit(PAGE_SIZE);
+        let (mut keys, mut from) = (Vec::new(), key_prefix.as_bytes().to_vec());
         loop {
             let mut read = self.get(&from, page.clone()).await?;
             keys.append(&mut read.take_kvs());
@@ -98,14 +99,14 @@ impl Etcd {
         }
     }
 
-    async fn first(&self, queue: &str) -> Result<Option<KeyValue>, NodeError> {
-        Ok(self.get(folder(queue).as_bytes(), contender::oldest()).await?.take_kvs().pop())
+    async fn first_key(&self, queue: &str) -> Result<Option<KeyValue>, NodeError> {
+        Ok(self.get(key_prefix(queue).as_bytes(), contender::oldest()).await?.take_kvs().pop())
     }
 
-    async fn life(&self, lease: i64) -> Result<LeaseTimeToLiveResponse, NodeError> {
-        let life =
-            self.members.ask(move |mut etcd| async move { etcd.lease_time_to_live(lease, None).await });
-        life.await.map_err(members::Failed::into_first)
+    async fn time_to_live(&self, lease: i64) -> Result<LeaseTimeToLiveResponse, NodeError> {
+        let time_to_live =
+            self.members.send(move |mut etcd| async move { etcd.lease_time_to_live(lease, None).await });
+        time_to_live.await.map_err(members::Failed::into_first_error)
     }
 }
 
@@ -117,7 +118,7 @@ impl Service for Etcd {
         // must be positive: zero would ask etcd to choose.
         #[expect(clippy::cast_possible_truncation, reason = "as many random bits as a lease id has")]
         let lease = (self.entropy.owner().to_bits() as i64 & i64::MAX).max(1);
-        EtcdContender::new(Arc::clone(&self.members), folder(queue), owner, lease, ttl)
+        EtcdContender::new(Arc::clone(&self.members), key_prefix(queue), owner, lease, ttl)
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -142,48 +143,49 @@ impl Service for Etcd {
     }
 
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let Some(first) = self.first(queue).await? else {
+        let Some(first) = self.first_key(queue).await? else {
             return Ok(Inspection::free());
         };
-        let life = self.life(first.lease()).await?;
-        let remaining = u64::try_from(life.ttl()).ok().map(Duration::from_secs);
+        let time_to_live = self.time_to_live(first.lease()).await?;
+        let remaining = u64::try_from(time_to_live.ttl()).ok().map(Duration::from_secs);
         Ok(Inspection { remaining, ..holder(&first) })
     }
 
     /// A full database refuses a transaction with a put in either branch. This branch is never taken.
     async fn check_writable(&self, queue: &str) -> Result<(), NodeError> {
-        let transaction = &Txn::new().or_else([TxnOp::put(folder(queue), "", None)]);
-        let checked = self.members.ask(move |mut etcd| async move { etcd.txn(transaction.clone()).await });
-        checked.await.map(drop).map_err(members::Failed::into_first)
+        let transaction = &Txn::new().or_else([TxnOp::put(key_prefix(queue), "", None)]);
+        let checked = self.members.send(move |mut etcd| async move { etcd.txn(transaction.clone()).await });
+        checked.await.map(drop).map_err(members::Failed::into_first_error)
     }
 
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
-        let keys = self.keys(&folder(queue)).await?;
+        let keys = self.keys(&key_prefix(queue)).await?;
         let Some(key) = keys.iter().find(|key| belongs_to(key, owner)) else { return Ok(false) };
         let lease = key.lease();
         // A lease of ours has one key, so this removes that key and nothing else.
         let revoked =
             self.members.remove(move |mut etcd| async move { etcd.lease_revoke(lease).await.map(|_| true) });
-        revoked.await.map_err(members::Failed::into_first)
+        revoked.await.map_err(members::Failed::into_first_error)
     }
 
     async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {
-        let first = match self.first(queue).await {
+        let first = match self.first_key(queue).await {
             Ok(Some(key)) if belongs_to(&key, owner) => key,
             Ok(_) => return ExtendOutcome::NotFirst,
             Err(error) => return ExtendOutcome::Failed(error),
         };
-        let granted = match self.life(first.lease()).await {
-            Ok(life) => Duration::from_secs(u64::try_from(life.granted_ttl()).unwrap_or(0)),
+        let granted = match self.time_to_live(first.lease()).await {
+            Ok(time_to_live) => Duration::from_secs(u64::try_from(time_to_live.granted_ttl()).unwrap_or(0)),
             Err(error) => return ExtendOutcome::Failed(error),
         };
         if ttl > granted {
             return ExtendOutcome::Shorter { granted };
         }
-        match contender::keep_alive(&self.members, first.lease(), self.members.end(Duration::MAX)).await {
+        match contender::keep_alive(&self.members, first.lease(), self.members.deadline(Duration::MAX)).await
+        {
             Ok(()) => ExtendOutcome::Done,
             Err(failed) if failed.is_not_found() => ExtendOutcome::NotFirst,
-            Err(failed) => ExtendOutcome::Failed(failed.into_first()),
+            Err(failed) => ExtendOutcome::Failed(failed.into_first_error()),
         }
     }
 }
@@ -203,6 +205,6 @@ fn belongs_to(key: &KeyValue, owner: Owner) -> bool {
 }
 
 /// The prefix of a queue's keys.
-fn folder(queue: &str) -> String {
+fn key_prefix(queue: &str) -> String {
     format!("{}/{queue}/", names::ROOT)
 }

@@ -20,8 +20,8 @@ impl Audit {
         Self { address, done: AtomicBool::new(false) }
     }
 
-    /// Runs a query that reads one row. The check shares its message, and so needs no round trip of its own.
-    pub(super) async fn along_with(&self, client: &Client, query: &str) -> Result<Option<Row>, Error> {
+    /// Runs a query that reads one row. The settings query is appended to it, which saves a round trip.
+    pub(super) async fn query_with_audit(&self, client: &Client, query: &str) -> Result<Option<Row>, Error> {
         if !self.done.load(Ordering::Relaxed) && Risk::is_logged() {
             match client.simple_query(&format!("{query}; {SETTINGS}")).await.map(rows) {
                 Ok(mut rows) => {

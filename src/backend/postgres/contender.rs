@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::errors;
-use super::link::{Link, Terms};
-use super::request::{Argument, Encoded, EntryId, call, flag};
+use super::link::{Link, WaitLimits};
+use super::request::{Argument, Encoded, EntryId, boolean_result, call};
 use super::watches::{Interest, Watches};
 use crate::backend::queue::{Contender, QueueError};
 use crate::lease::Label;
@@ -40,16 +40,20 @@ impl PostgresContender {
     }
 
     /// Calls a function that takes the entry and returns a boolean.
-    async fn ask(&self, function: &'static str, terms: Terms) -> Result<Option<bool>, QueueError> {
+    async fn call_on_entry(
+        &self,
+        function: &'static str,
+        limits: WaitLimits,
+    ) -> Result<Option<bool>, QueueError> {
         let query = self.call(function, [Argument::Number(self.entry()?.token)]);
-        Ok(flag(&self.link.query(terms, &query).await.map_err(|error| self.failed(error))?))
+        Ok(boolean_result(&self.link.query(limits, &query).await.map_err(|error| self.failed(error))?))
     }
 
     /// The limits for a poll or a renewal. Waiting for a busy connection must not use much of the entry's
     /// TTL.
-    fn upkeep(&self, limit: Duration) -> Terms {
-        let terms = self.link.upkeep();
-        Terms { limit, sharing: terms.sharing.min(self.ttl.as_duration() / 8), ..terms }
+    fn renewal_limits(&self, limit: Duration) -> WaitLimits {
+        let limits = self.link.renewal_limits();
+        WaitLimits { limit, reuse_wait: limits.reuse_wait.min(self.ttl.as_duration() / 8), ..limits }
     }
 
     fn entry(&self) -> Result<EntryId, QueueError> {
@@ -81,37 +85,41 @@ impl Contender for PostgresContender {
         self.enqueue(mode, limit).await.map_err(|error| self.failed(error))
     }
 
-    async fn turn(&self) -> Result<(), QueueError> {
+    async fn wait_until_first(&self) -> Result<(), QueueError> {
         // Registered before the first read, so that no notification is missed.
-        let watch = self.watches.watch(self.entry()?, &self.queue, Interest::Turn);
-        while !self.ask("look", self.upkeep(Duration::MAX)).await?.ok_or(QueueError::Gone)? {
+        let watch = self.watches.watch(self.entry()?, &self.queue, Interest::FirstInQueue);
+        while !self
+            .call_on_entry("look", self.renewal_limits(Duration::MAX))
+            .await?
+            .ok_or(QueueError::Gone)?
+        {
             watch.woken().await;
         }
         Ok(())
     }
 
-    async fn sign(&self, label: &Label) {
+    async fn write_label(&self, label: &Label) {
         let Ok(entry) = self.entry() else { return };
         let label = Encoded::new(&label.written());
         let query = self.call("sign", [Argument::Number(entry.token), Argument::Text(&label)]);
-        if let Err(error) = self.link.query(self.link.upkeep(), &query).await {
+        if let Err(error) = self.link.query(self.link.renewal_limits(), &query).await {
             tracing::debug!(%error, "no label");
         }
     }
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        match self.ask("renew", self.upkeep(limit)).await? {
+        match self.call_on_entry("renew", self.renewal_limits(limit)).await? {
             Some(true) => Ok(()),
             Some(false) | None => Err(QueueError::Gone),
         }
     }
 
-    async fn gone(&self) {
+    async fn wait_until_gone(&self) {
         let Ok(entry) = self.entry() else { return };
         let watch = self.watches.watch(entry, &self.queue, Interest::Loss);
         loop {
             watch.woken().await;
-            if matches!(self.ask("look", self.upkeep(Duration::MAX)).await, Ok(None)) {
+            if matches!(self.call_on_entry("look", self.renewal_limits(Duration::MAX)).await, Ok(None)) {
                 return;
             }
         }
@@ -119,17 +127,17 @@ impl Contender for PostgresContender {
 
     async fn leave(&self) -> Result<bool, QueueError> {
         if self.entry.get().is_some() {
-            return Ok(self.ask("leave", self.link.leaving()).await? == Some(true));
+            return Ok(self.call_on_entry("leave", self.link.release_limits()).await? == Some(true));
         }
         if !self.sent.load(Ordering::Acquire) {
             return Ok(false);
         }
         let disown = self.call("disown", [Argument::Number(self.ttl.as_millis())]);
-        self.link.query(self.link.leaving(), &disown).await.map_err(|error| self.failed(error))?;
-        let withdrawn = self.link.query(self.link.leaving(), &self.call("withdraw", [])).await;
-        Ok(flag(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
+        self.link.query(self.link.release_limits(), &disown).await.map_err(|error| self.failed(error))?;
+        let withdrawn = self.link.query(self.link.release_limits(), &self.call("withdraw", [])).await;
+        Ok(boolean_result(&withdrawn.map_err(|error| self.failed(error))?) == Some(true))
     }
 
     /// `leave` has deleted the only row, so nothing remains.
-    async fn tidy(&self) {}
+    async fn clean_up(&self) {}
 }

@@ -15,9 +15,10 @@ use crate::lease::report::NodeError;
 use crate::lease::risk::Risk;
 
 /// How long a test notification may take.
-const DELIVERY: Duration = Duration::from_secs(2);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Other roles' start times are null without `pg_read_all_stats`. Autovacuum has no user and holds nothing back.
+/// Other roles' start times are null without `pg_read_all_stats`. Autovacuum has no user and holds nothing
+/// back.
 const OLDEST_TRANSACTION: &str = "SELECT pid, usename, application_name,
     greatest(age(backend_xmin), age(backend_xid)) AS age, extract(epoch FROM now() - xact_start)::int8
     FROM pg_stat_activity WHERE datname = current_database() AND usename IS NOT NULL AND pid <> pg_backend_pid()
@@ -32,7 +33,8 @@ pub struct PostgresDeployment {
     pub version: String,
     /// Whether commits are flushed to disk.
     pub fsync: bool,
-    /// The value of `synchronous_commit` for the lock's role. The lock's own transactions raise `off` to `on`.
+    /// The value of `synchronous_commit` for the lock's role. The lock's own transactions raise `off` to
+    /// `on`.
     pub synchronous_commit: String,
     /// The number of connected standbys.
     pub standbys: usize,
@@ -48,7 +50,8 @@ pub struct PostgresDeployment {
     pub has_schema: bool,
 }
 
-/// An open transaction. Until it ends, the rows of locks that were released since its start are not reclaimed.
+/// An open transaction. Until it ends, the rows of locks that were released since its start are not
+/// reclaimed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PostgresTransaction {
@@ -74,7 +77,7 @@ impl PostgresDeployment {
 
 pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, NodeError> {
     let limit = link.setup_timeout();
-    let late = |_| NodeError::NoAnswer(format!("timed out after {limit:?}"));
+    let timed_out = |_| NodeError::NoAnswer(format!("timed out after {limit:?}"));
     let failed = |error| errors::of_statement(&error);
     let examining = async {
         let session = link.connector().dial(None).await.map_err(|error| errors::of_connection(&error))?;
@@ -100,7 +103,7 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             // The test must not wait for a synchronous standby that is down.
             let notify = "SET LOCAL synchronous_commit = off; NOTIFY redfence_lock";
             session.client.batch_execute(notify).await.map_err(failed)?;
-            notifications = listener.hears(DELIVERY).await;
+            notifications = listener.receives_within(NOTIFICATION_TIMEOUT).await;
         }
         let version = settings.text(0).and_then(|text| text.split(' ').next()).unwrap_or_default().to_owned();
         let (synchronous_commit, pooled) = (settings.get(2)?, listener.is_none());
@@ -116,5 +119,5 @@ pub(super) async fn examine(link: &Arc<Link>) -> Result<PostgresDeployment, Node
             has_schema,
         })
     };
-    timeout(limit, examining).await.map_err(late)?
+    timeout(limit, examining).await.map_err(timed_out)?
 }

@@ -24,19 +24,20 @@ const MAX_SHARING: Duration = Duration::from_millis(500);
 
 /// The time limits of one request.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct WaitLimits {
     /// The caller's overall timeout.
     pub(super) limit: Duration,
     /// Whether connecting has the setup timeout, instead of counting towards the node timeout. If so, an idle
     /// connection is tested first.
     pub(super) may_connect: bool,
     /// How long to wait for the pool's only connection before opening a second one.
-    pub(super) sharing: Duration,
+    pub(super) reuse_wait: Duration,
 }
 
-impl Terms {
+impl WaitLimits {
     /// The limits for a write that may be the first request of its process.
-    pub(super) const FIRST: Self = Self { limit: Duration::MAX, may_connect: true, sharing: Duration::ZERO };
+    pub(super) const FIRST_WRITE: Self =
+        Self { limit: Duration::MAX, may_connect: true, reuse_wait: Duration::ZERO };
 }
 
 pub(super) struct Link {
@@ -46,7 +47,7 @@ pub(super) struct Link {
     /// One permit for each connection. It bounds the work that continues in the background.
     connections: Arc<Semaphore>,
     /// Limits enqueuing to half of the connections, so that many new waiters do not delay renewals.
-    entrances: Semaphore,
+    enqueue_permits: Semaphore,
     /// One permit, held by the request that uses the pool's only connection.
     only_connection: Arc<Semaphore>,
     /// The schema was seen, with a version that this client knows.
@@ -64,7 +65,7 @@ pub(super) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// Whether a request creates a missing schema, or returns no rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Missing {
+enum IfSchemaMissing {
     Create,
     Skip,
 }
@@ -77,7 +78,7 @@ impl Link {
             pool,
             timeout,
             connections: Arc::new(Semaphore::new(size)),
-            entrances: Semaphore::new(size.div_ceil(2)),
+            enqueue_permits: Semaphore::new(size.div_ceil(2)),
             only_connection: Arc::new(Semaphore::new(1)),
             has_schema: AtomicBool::new(false),
         }
@@ -87,34 +88,42 @@ impl Link {
         self.pool.manager()
     }
 
-    /// The time for connecting and creating the schema. That takes many round trips, so it continues after the
-    /// request that began it has timed out.
+    /// The time for connecting and creating the schema. That takes many round trips, so it continues after
+    /// the request that began it has timed out.
     pub(super) fn setup_timeout(&self) -> Duration {
         self.connector().network.setup.limit
     }
 
     /// The limits for a read, which may be the first request of its process, or share a waiter's connection.
-    pub(super) fn reading(&self) -> Terms {
-        Terms { sharing: self.timeout.max(MAX_SHARING).min(SETUP_TIMEOUT / 2), ..Terms::FIRST }
+    pub(super) fn read_limits(&self) -> WaitLimits {
+        WaitLimits {
+            reuse_wait: self.timeout.max(MAX_SHARING).min(SETUP_TIMEOUT / 2),
+            ..WaitLimits::FIRST_WRITE
+        }
     }
 
     /// The limits for the polls and renewals of an entry, which are repeated if they fail.
-    pub(super) fn upkeep(&self) -> Terms {
-        Terms { sharing: (self.timeout / 2).min(MAX_SHARING), ..self.leaving() }
+    pub(super) fn renewal_limits(&self) -> WaitLimits {
+        WaitLimits { reuse_wait: (self.timeout / 2).min(MAX_SHARING), ..self.release_limits() }
     }
 
     /// The limits for the removal of an entry, which is repeated if it fails.
-    pub(super) fn leaving(&self) -> Terms {
-        Terms { may_connect: false, ..Terms::FIRST }
+    pub(super) fn release_limits(&self) -> WaitLimits {
+        WaitLimits { may_connect: false, ..WaitLimits::FIRST_WRITE }
     }
 
     /// Runs a query as one transaction. Returns no rows if the schema does not exist.
-    pub(super) async fn query(self: &Arc<Self>, terms: Terms, query: &str) -> Result<Vec<Row>, NodeError> {
+    pub(super) async fn query(
+        self: &Arc<Self>,
+        limits: WaitLimits,
+        query: &str,
+    ) -> Result<Vec<Row>, NodeError> {
         let (link, query) = (Arc::clone(self), query.to_owned());
-        let request = async move { link.run(&query, terms, Missing::Skip, &AtomicBool::new(false)).await };
+        let request =
+            async move { link.run(&query, limits, IfSchemaMissing::Skip, &AtomicBool::new(false)).await };
         // On the caller's runtime, the renewals of a blocked runtime could occupy the whole pool. `enter` can
         // occupy only half of it.
-        self.within(terms, self.connector().network.executor.run(Box::pin(request))).await
+        self.within(limits, self.connector().network.executor.run(Box::pin(request))).await
     }
 
     /// Opens the pool's first connection within the caller's deadline. An attempt that does not queue has no
@@ -123,12 +132,15 @@ impl Link {
         if limit == Duration::MAX || self.pool.status().size > 0 {
             return Ok(());
         }
-        let terms = Terms { limit, ..Terms::FIRST };
+        let limits = WaitLimits { limit, ..WaitLimits::FIRST_WRITE };
         let opening = async {
-            let (_entrance, permits) = (self.entrances.acquire().await, self.permits(terms).await?);
-            to_the_end(Arc::clone(self).connect(permits, terms, Missing::Create)).await.map(|_| Vec::new())
+            let (_enqueue_permit, permits) =
+                (self.enqueue_permits.acquire().await, self.permits(limits).await?);
+            to_the_end(Arc::clone(self).connect(permits, limits, IfSchemaMissing::Create))
+                .await
+                .map(|_| Vec::new())
         };
-        Box::pin(self.within(terms, opening)).await.map(drop)
+        Box::pin(self.within(limits, opening)).await.map(drop)
     }
 
     pub(super) fn report(&self, error: NodeError) -> Report {
@@ -137,9 +149,9 @@ impl Link {
     }
 
     /// A pooled connection to a primary. The caller bounds the wait.
-    pub(super) async fn lend(&self) -> Result<(Object<Connector>, Permits), NodeError> {
-        let permits = self.permits(self.reading()).await?;
-        Ok((self.primary(self.reading()).await?, permits))
+    pub(super) async fn borrow_connection(&self) -> Result<(Object<Connector>, Permits), NodeError> {
+        let permits = self.permits(self.read_limits()).await?;
+        Ok((self.primary(self.read_limits()).await?, permits))
     }
 
     /// Runs the query that adds an entry, and creates the schema if necessary. `sent` is set before the
@@ -150,44 +162,45 @@ impl Link {
         query: &str,
         sent: &AtomicBool,
     ) -> Result<Vec<Row>, NodeError> {
-        let terms = Terms { limit, ..Terms::FIRST };
+        let limits = WaitLimits { limit, ..WaitLimits::FIRST_WRITE };
         let entering = async {
-            let _permit = self.entrances.acquire().await;
-            self.run(query, terms, Missing::Create, sent).await
+            let _permit = self.enqueue_permits.acquire().await;
+            self.run(query, limits, IfSchemaMissing::Create, sent).await
         };
-        self.within(terms, entering).await
+        self.within(limits, entering).await
     }
 
     async fn within(
         &self,
-        terms: Terms,
+        limits: WaitLimits,
         request: impl Future<Output = Result<Vec<Row>, NodeError>>,
     ) -> Result<Vec<Row>, NodeError> {
-        let connecting = if terms.may_connect { self.setup_timeout() } else { Duration::ZERO };
-        let limit = terms.limit.min(self.timeout + connecting);
-        let late = |_| NodeError::NoAnswer(self.connector().explain(format!("timed out after {limit:.1?}")));
+        let connecting = if limits.may_connect { self.setup_timeout() } else { Duration::ZERO };
+        let limit = limits.limit.min(self.timeout + connecting);
+        let timed_out =
+            |_| NodeError::NoAnswer(self.connector().explain(format!("timed out after {limit:.1?}")));
         let request = std::pin::pin!(request);
-        let reply = match terms.may_connect {
+        let reply = match limits.may_connect {
             true => {
-                timeout(terms.limit, self.connector().network.setup.timeout(limit, request)).await.flatten()
+                timeout(limits.limit, self.connector().network.setup.timeout(limit, request)).await.flatten()
             }
             false => timeout(limit, request).await,
         };
-        reply.map_err(late)?
+        reply.map_err(timed_out)?
     }
 
     fn run<'a>(
         self: &'a Arc<Self>,
         query: &'a str,
-        terms: Terms,
-        missing: Missing,
+        limits: WaitLimits,
+        missing: IfSchemaMissing,
         sent: &'a AtomicBool,
     ) -> BoxFuture<'a, Result<Vec<Row>, NodeError>> {
         Box::pin(async move {
             let mut may_repeat = true;
             loop {
-                let permits = self.permits(terms).await?;
-                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, terms, missing)).await?
+                let permits = self.permits(limits).await?;
+                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, limits, missing)).await?
                 else {
                     return Ok(Vec::new());
                 };
@@ -209,19 +222,20 @@ impl Link {
         })
     }
 
-    async fn permits(&self, terms: Terms) -> Result<Permits, NodeError> {
+    async fn permits(&self, limits: WaitLimits) -> Result<Permits, NodeError> {
         let only = Arc::clone(&self.only_connection);
-        let only = match terms.sharing.is_zero() || self.pool.status().size > 1 {
+        let only = match limits.reuse_wait.is_zero() || self.pool.status().size > 1 {
             true => only.try_acquire_owned().ok(),
-            false => timeout(terms.sharing, only.acquire_owned()).await.ok().and_then(Result::ok),
+            false => timeout(limits.reuse_wait, only.acquire_owned()).await.ok().and_then(Result::ok),
         };
         let permit = Arc::clone(&self.connections).acquire_owned().await;
         Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, only))
     }
 
-    async fn primary(&self, terms: Terms) -> Result<Object<Connector>, NodeError> {
-        let suspicion = terms.may_connect.then_some(self.timeout);
-        let session = checkout(&self.pool, suspicion).await.map_err(|error| errors::of_connection(&error))?;
+    async fn primary(&self, limits: WaitLimits) -> Result<Object<Connector>, NodeError> {
+        let idle_check_timeout = limits.may_connect.then_some(self.timeout);
+        let session =
+            checkout(&self.pool, idle_check_timeout).await.map_err(|error| errors::of_connection(&error))?;
         if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
     }
 
@@ -229,19 +243,19 @@ impl Link {
     async fn connect(
         self: Arc<Self>,
         permits: Permits,
-        terms: Terms,
-        missing: Missing,
+        limits: WaitLimits,
+        missing: IfSchemaMissing,
     ) -> Result<Option<Connection>, NodeError> {
         let limit = self.setup_timeout();
         let connecting = async {
-            let session = self.primary(terms).await?;
+            let session = self.primary(limits).await?;
             if self.has_schema.load(Ordering::Acquire) {
                 return Ok::<_, NodeError>(Some(session));
             }
             let mut in_use = InUse(None);
             let client = &in_use.0.insert(session).client;
             let exists = schema::exists(client, &self.audit).await?;
-            if !exists && missing == Missing::Skip {
+            if !exists && missing == IfSchemaMissing::Skip {
                 drop(in_use.0.take());
                 return Ok(None);
             }
@@ -251,9 +265,10 @@ impl Link {
             self.has_schema.store(true, Ordering::Release);
             Ok(in_use.0.take())
         };
-        let late =
+        let timed_out =
             |_| NodeError::Unreachable(self.connector().explain(format!("no connection within {limit:?}")));
-        let session = self.connector().network.setup.timeout(limit, connecting).await.map_err(late)??;
+        let session =
+            self.connector().network.setup.timeout(limit, connecting).await.map_err(timed_out)??;
         Ok(session.map(|session| Connection { session, _permits: permits }))
     }
 

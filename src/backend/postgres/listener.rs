@@ -32,14 +32,15 @@ impl Listener {
         let (connector, limit) = (link.connector(), link.setup_timeout());
         let failed = |error| errors::of_statement(&error);
         let opening = async {
-            let (session, _permits) = link.lend().await?;
+            let (session, _permits) = link.borrow_connection().await?;
             let mut in_use = InUse(None);
             let session = in_use.0.insert(session);
             let direct =
                 session.client.query_typed_one(IS_DIRECT, &[(&connector.application, Type::TEXT)]).await;
             let mut listener = None;
             if direct.and_then(|row| row.try_get::<_, bool>(0)).map_err(failed)? {
-                // Without its receiver the connection is closed, and the next attempt takes another one.
+                // If an earlier listener took the receiver, this error closes the connection, and the next
+                // attempt uses another one.
                 let taken = || NodeError::Other("the connection's notifications are in use".to_owned());
                 listener = Some(Self { inbox: session.notifications.take().ok_or_else(taken)? });
                 session.client.batch_execute("LISTEN redfence_lock").await.map_err(failed)?;
@@ -47,8 +48,8 @@ impl Listener {
             drop(in_use.0.take());
             Ok(listener)
         };
-        let late = |_| NodeError::Unreachable(format!("no connection within {limit:?}"));
-        timeout(limit, opening).await.map_err(late)?
+        let timed_out = |_| NodeError::Unreachable(format!("no connection within {limit:?}"));
+        timeout(limit, opening).await.map_err(timed_out)?
     }
 
     /// The next entry that has reached the head of its queue, or `None` if the connection has ended.
@@ -61,7 +62,7 @@ impl Listener {
     }
 
     /// Whether any notification arrives within `limit`.
-    pub(super) async fn hears(&mut self, limit: Duration) -> bool {
+    pub(super) async fn receives_within(&mut self, limit: Duration) -> bool {
         matches!(timeout(limit, self.inbox.recv()).await, Ok(Some(_)))
     }
 }

@@ -25,8 +25,8 @@ use futures_util::future::BoxFuture;
 use self::contender::PostgresContender;
 pub use self::deployment::{PostgresDeployment, PostgresTransaction};
 pub use self::durability::PostgresReplication;
-use self::link::{Link, Terms};
-use self::request::{Argument, Encoded, Row, call, flag};
+use self::link::{Link, WaitLimits};
+use self::request::{Argument, Encoded, Row, boolean_result, call};
 use self::watches::Watches;
 use super::config::BackendConfig;
 use super::queue::{ExtendOutcome, Queue, Service, Settings, names};
@@ -98,7 +98,7 @@ impl Postgres {
     /// The holder of one queue, or with null, those of all queues.
     async fn holders(&self, queue: Argument<'_>) -> Result<Vec<Holder>, NodeError> {
         self.link
-            .query(self.link.reading(), &call("holders", &[queue]))
+            .query(self.link.read_limits(), &call("holders", &[queue]))
             .await?
             .iter()
             .map(Holder::read)
@@ -114,7 +114,8 @@ impl Postgres {
             return Ok(ExtendOutcome::Shorter { granted: holder.ttl });
         }
         let arguments = [Argument::Text(queue), Argument::Owner(owner), Argument::Number(holder.token)];
-        let renewed = flag(&self.link.query(Terms::FIRST, &call("renew", &arguments)).await?);
+        let renewed =
+            boolean_result(&self.link.query(WaitLimits::FIRST_WRITE, &call("renew", &arguments)).await?);
         Ok(if renewed == Some(true) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
     }
 }
@@ -146,13 +147,13 @@ impl Service for Postgres {
 
     async fn check_writable(&self, queue: &str) -> Result<(), NodeError> {
         let query = call("start", &[Argument::Text(&Encoded::queue(queue))]);
-        self.link.query(self.link.reading(), &query).await.map(drop)
+        self.link.query(self.link.read_limits(), &query).await.map(drop)
     }
 
     async fn evict(&self, queue: &str, owner: Owner) -> Result<bool, NodeError> {
         let queue = Encoded::queue(queue);
         let query = call("leave", &[Argument::Text(&queue), Argument::Owner(owner), Argument::Null]);
-        Ok(flag(&self.link.query(Terms::FIRST, &query).await?) == Some(true))
+        Ok(boolean_result(&self.link.query(WaitLimits::FIRST_WRITE, &query).await?) == Some(true))
     }
 
     async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {

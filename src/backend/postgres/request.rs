@@ -103,7 +103,7 @@ pub(super) fn rows(reply: Vec<SimpleQueryMessage>) -> Vec<Row> {
 }
 
 /// The result of a function that returns a boolean; `None` for null, or if the schema does not exist.
-pub(super) fn flag(rows: &[Row]) -> Option<bool> {
+pub(super) fn boolean_result(rows: &[Row]) -> Option<bool> {
     rows.first().filter(|row| row.text(0).is_some()).map(|row| row.is_true(0))
 }
 

@@ -23,7 +23,7 @@ pub(super) const EXISTS: &str =
 
 /// Whether the schema exists. Fails if a newer release created it.
 pub(super) async fn exists(client: &Client, audit: &Audit) -> Result<bool, NodeError> {
-    let reply = audit.along_with(client, &format!("SELECT {EXISTS}")).await;
+    let reply = audit.query_with_audit(client, &format!("SELECT {EXISTS}")).await;
     let row = reply.map_err(|error| errors::of_statement(&error))?.ok_or_else(errors::unexpected_reply)?;
     if row.is_true(0) {
         check_version(client).await?;
@@ -32,7 +32,7 @@ pub(super) async fn exists(client: &Client, audit: &Audit) -> Result<bool, NodeE
 }
 
 async fn check_version(client: &Client) -> Result<(), NodeError> {
-    match ask(client, "SELECT version FROM redfence_lock.version").await?.get(0)? {
+    match query_row(client, "SELECT version FROM redfence_lock.version").await?.get(0)? {
         VERSION => Ok(()),
         found => Err(NodeError::NewerFormat(format!(
             "the schema redfence_lock has version {found}, and this client knows version {VERSION}"
@@ -65,7 +65,7 @@ pub(super) async fn create(client: &Client, limit: Duration) -> Result<(), NodeE
     check_version(client).await
 }
 
-async fn ask(client: &Client, query: &str) -> Result<Row, NodeError> {
+async fn query_row(client: &Client, query: &str) -> Result<Row, NodeError> {
     let reply = client.simple_query(query).await.map_err(|error| errors::of_statement(&error))?;
     rows(reply).pop().ok_or_else(errors::unexpected_reply)
 }

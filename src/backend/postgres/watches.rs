@@ -20,34 +20,34 @@ use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
 
 /// Without notifications, the pause between polls grows from the first to the second of these.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
+const MIN_PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(50);
 
 /// The pause between polls while notifications work. Polling is still needed, because an expiry sends no
 /// notification.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_WITH_NOTIFICATIONS: Duration = Duration::from_millis(500);
 
 /// How often all entries are polled. The polls in between cover the first waiter of each queue.
-const FULL_POLL: Duration = Duration::from_secs(1);
+const FULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of entries in one query.
-const BATCH: usize = 1000;
+const BATCH_SIZE: usize = 1000;
 
 /// The pause before the listener reconnects doubles from the first to the second of these.
-const RECONNECT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
 /// What a contender waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Interest {
     /// Its entry is first, or gone.
-    Turn,
+    FirstInQueue,
     /// Its entry is gone.
     Loss,
 }
 
 #[derive(Debug)]
 pub(super) struct Watches {
-    shared: Arc<Shared>,
+    registry: Arc<WatchRegistry>,
     poller: Task,
     listener: Task,
 }
@@ -56,14 +56,14 @@ pub(super) struct Watches {
 type Task = Mutex<Option<(AbortOnDropHandle<()>, bool)>>;
 
 #[derive(Debug)]
-struct Shared {
+struct WatchRegistry {
     link: Arc<Link>,
     clock: Arc<dyn Clock>,
     watchers: Mutex<BTreeMap<EntryId, Arc<Watcher>>>,
     /// Asks the poller to poll soon.
-    hurry: Notify,
+    poll_soon: Notify,
     /// Tells the listener that there is a waiter.
-    wanted: Notify,
+    waiter_added: Notify,
     listening: AtomicBool,
 }
 
@@ -76,36 +76,36 @@ struct Watcher {
 
 /// A registration, which ends on drop.
 pub(super) struct Watch<'a> {
-    shared: &'a Shared,
+    registry: &'a WatchRegistry,
     entry: EntryId,
     watcher: Arc<Watcher>,
 }
 
 impl Watches {
     pub(super) fn new(link: Arc<Link>, clock: Arc<dyn Clock>) -> Self {
-        let (watchers, hurry, wanted, listening) = Default::default();
-        let shared = Arc::new(Shared { link, clock, watchers, hurry, wanted, listening });
-        Self { shared, poller: Task::default(), listener: Task::default() }
+        let (watchers, poll_soon, waiter_added, listening) = Default::default();
+        let registry = Arc::new(WatchRegistry { link, clock, watchers, poll_soon, waiter_added, listening });
+        Self { registry, poller: Task::default(), listener: Task::default() }
     }
 
     pub(super) fn watch(&self, entry: EntryId, queue: &Encoded, interest: Interest) -> Watch<'_> {
-        let shared = &self.shared;
+        let registry = &self.registry;
         let watcher = Arc::new(Watcher { queue: queue.clone(), interest, wake: Notify::new() });
         let was_idle = {
-            let mut watchers = shared.watchers();
+            let mut watchers = registry.watchers();
             watchers.insert(entry, Arc::clone(&watcher));
             watchers.len() == 1
         };
-        if was_idle || (interest == Interest::Turn && !shared.listening.load(Ordering::Acquire)) {
-            shared.hurry.notify_one();
+        if was_idle || (interest == Interest::FirstInQueue && !registry.listening.load(Ordering::Acquire)) {
+            registry.poll_soon.notify_one();
         }
-        let executor = &shared.link.connector().network.executor;
-        keep_running(executor, &self.poller, || Arc::clone(shared).poll());
-        if interest == Interest::Turn {
-            shared.wanted.notify_one();
-            keep_running(executor, &self.listener, || Arc::clone(shared).listen());
+        let executor = &registry.link.connector().network.executor;
+        keep_running(executor, &self.poller, || Arc::clone(registry).poll());
+        if interest == Interest::FirstInQueue {
+            registry.waiter_added.notify_one();
+            keep_running(executor, &self.listener, || Arc::clone(registry).listen());
         }
-        Watch { shared, entry, watcher }
+        Watch { registry, entry, watcher }
     }
 }
 
@@ -131,11 +131,11 @@ impl Watch<'_> {
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        self.shared.watchers().remove(&self.entry);
+        self.registry.watchers().remove(&self.entry);
     }
 }
 
-impl Shared {
+impl WatchRegistry {
     fn watchers(&self) -> MutexGuard<'_, BTreeMap<EntryId, Arc<Watcher>>> {
         self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -147,20 +147,23 @@ impl Shared {
     }
 
     async fn poll(self: Arc<Self>) {
-        let (mut pause, mut full_at) = (SHORTEST_PAUSE, self.clock.now() + FULL_POLL);
+        let (mut pause, mut next_full_poll) = (MIN_PAUSE, self.clock.now() + FULL_POLL_INTERVAL);
         loop {
             while self.watchers().is_empty() {
-                self.hurry.notified().await;
-                (pause, full_at) = (SHORTEST_PAUSE, self.clock.now() + FULL_POLL);
+                self.poll_soon.notified().await;
+                (pause, next_full_poll) = (MIN_PAUSE, self.clock.now() + FULL_POLL_INTERVAL);
             }
             let is_polling = !self.listening.load(Ordering::Acquire) && !self.first_waiters().is_empty();
-            if timeout(if is_polling { pause } else { PAUSE }, self.hurry.notified()).await.is_ok() {
-                pause = SHORTEST_PAUSE;
+            if timeout(if is_polling { pause } else { PAUSE_WITH_NOTIFICATIONS }, self.poll_soon.notified())
+                .await
+                .is_ok()
+            {
+                pause = MIN_PAUSE;
                 sleep(pause).await;
             }
             // The pause grows slowly, because each waiter's delay lengthens the wait of all behind it.
             pause = (pause * 17 / 16).min(PAUSE_WITHOUT_NOTIFICATIONS);
-            let is_full = self.clock.now() >= full_at;
+            let is_full = self.clock.now() >= next_full_poll;
             let entries = if is_full { self.all() } else { self.first_waiters() };
             if let Err(error) = self.wake_those_due(&entries).await {
                 tracing::debug!(%error, "cannot poll PostgreSQL");
@@ -169,7 +172,7 @@ impl Shared {
                 pause = PAUSE_WITHOUT_NOTIFICATIONS;
             }
             if is_full {
-                full_at = self.clock.now() + FULL_POLL;
+                next_full_poll = self.clock.now() + FULL_POLL_INTERVAL;
             }
         }
     }
@@ -182,18 +185,19 @@ impl Shared {
     fn first_waiters(&self) -> Vec<(EntryId, Interest)> {
         let watchers = self.watchers();
         let mut queues = BTreeSet::new();
-        let waiters = watchers.iter().filter(|(_, watcher)| watcher.interest == Interest::Turn);
+        let waiters = watchers.iter().filter(|(_, watcher)| watcher.interest == Interest::FirstInQueue);
         let first = waiters.filter(|&(_, watcher)| queues.insert(&watcher.queue));
         first.map(|(entry, watcher)| (*entry, watcher.interest)).collect()
     }
 
     async fn wake_those_due(&self, entries: &[(EntryId, Interest)]) -> Result<(), NodeError> {
-        for batch in entries.chunks(BATCH) {
+        for batch in entries.chunks(BATCH_SIZE) {
             let slots = batch.iter().map(|(entry, _)| entry.slot).collect();
             let tokens = batch.iter().map(|(entry, _)| entry.token).collect();
-            let waiting = batch.iter().map(|(_, interest)| u64::from(*interest == Interest::Turn)).collect();
+            let waiting =
+                batch.iter().map(|(_, interest)| u64::from(*interest == Interest::FirstInQueue)).collect();
             let query = call("poll", &[slots, tokens, waiting].map(Argument::Numbers));
-            for row in self.link.query(self.link.upkeep(), &query).await? {
+            for row in self.link.query(self.link.renewal_limits(), &query).await? {
                 self.wake(EntryId { slot: row.get(0)?, token: row.get(1)? });
             }
         }
@@ -201,11 +205,11 @@ impl Shared {
     }
 
     async fn listen(self: Arc<Self>) {
-        let mut pause = RECONNECT.0;
+        let mut pause = RECONNECT_BACKOFF.0;
         loop {
             self.set_listening(false);
             while self.first_waiters().is_empty() {
-                self.wanted.notified().await;
+                self.waiter_added.notified().await;
             }
             match Listener::open(&self.link).await {
                 Ok(Some(mut listener)) => {
@@ -214,7 +218,7 @@ impl Shared {
                         self.wake(entry);
                     }
                     self.set_listening(false);
-                    pause = RECONNECT.0;
+                    pause = RECONNECT_BACKOFF.0;
                 }
                 Ok(None) => {
                     tracing::debug!("polling, because a pooler delivers no notifications");
@@ -223,14 +227,14 @@ impl Shared {
                 Err(error) => tracing::debug!(%error, "polling until notifications arrive again"),
             }
             sleep(pause).await;
-            pause = (pause * 2).min(RECONNECT.1);
+            pause = (pause * 2).min(RECONNECT_BACKOFF.1);
         }
     }
 
     /// Polls soon after listening starts or stops, because a notification may have been missed.
     fn set_listening(&self, listening: bool) {
         if self.listening.swap(listening, Ordering::AcqRel) != listening {
-            self.hurry.notify_one();
+            self.poll_soon.notify_one();
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tracing::{Instrument, Span};
 
-use super::service::{Contender, QueueError, is_lasting};
+use super::service::{Contender, QueueError, is_permanent_failure};
 use crate::lease::clock::Clock;
 use crate::lease::error::{ConfigError, ExtendError};
 use crate::lease::recorder::{QueueStep, Recorder};
@@ -30,7 +30,7 @@ use crate::spans::{self, Work};
 
 /// The parameters of one acquisition.
 #[derive(Debug)]
-pub(super) struct Params {
+pub(super) struct AcquisitionParams {
     pub(super) resource: String,
     pub(super) owner: Owner,
     pub(super) config: Config,
@@ -40,7 +40,7 @@ pub(super) struct Params {
     pub(super) label: Option<Arc<str>>,
 }
 
-impl Params {
+impl AcquisitionParams {
     fn record(&self, step: QueueStep<'_>) {
         if let Some(recorder) = &self.recorder {
             recorder.record_queue(self.owner, step);
@@ -62,61 +62,61 @@ pub(super) struct Failed {
 }
 
 /// The caller's channels to a running acquisition. Dropping them cancels it.
-pub(super) struct Running {
+pub(super) struct AcquisitionHandle {
     pub(super) commands: mpsc::UnboundedSender<Box<Command>>,
-    pub(super) verdict: oneshot::Receiver<Result<Lease, Failed>>,
+    pub(super) result: oneshot::Receiver<Result<Lease, Failed>>,
     /// Why the acquisition is still waiting.
-    pub(super) news: mpsc::UnboundedReceiver<Failed>,
+    pub(super) progress: mpsc::UnboundedReceiver<Failed>,
 }
 
 /// The service's reply to a request.
-enum Answer {
+enum Reply {
     Entered(Result<Option<Enqueued>, QueueError>),
-    Turn(Result<(), QueueError>),
+    First(Result<(), QueueError>),
     Renewed(Timestamp, Result<(), QueueError>),
     Gone,
     Left(Result<bool, QueueError>),
 }
 
-type Asking = Pin<Box<dyn Future<Output = Answer> + Send>>;
+type RequestFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 #[derive(Default)]
-struct Open {
+struct PendingRequests {
     /// Adds or removes the queue entry. It is never cancelled, because a partial result could not be cleaned
     /// up.
-    request: Option<Asking>,
-    turn: Option<Asking>,
-    renewal: Option<Asking>,
-    watch: Option<Asking>,
+    request: Option<RequestFuture>,
+    wait_until_first: Option<RequestFuture>,
+    renewal: Option<RequestFuture>,
+    watch: Option<RequestFuture>,
 }
 
-impl Open {
+impl PendingRequests {
     /// Waits for the next reply, and removes its request.
-    async fn next(&mut self) -> Answer {
-        let Self { request, turn, renewal, watch } = self;
+    async fn next(&mut self) -> Reply {
+        let Self { request, wait_until_first, renewal, watch } = self;
         tokio::select! {
             biased;
-            answer = answer(request) => answer,
-            answer = answer(turn) => answer,
-            answer = answer(renewal) => answer,
-            answer = answer(watch) => answer,
+            reply = take_reply(request) => reply,
+            reply = take_reply(wait_until_first) => reply,
+            reply = take_reply(renewal) => reply,
+            reply = take_reply(watch) => reply,
         }
     }
 
     /// Cancels all requests except `request`.
-    fn cut(&mut self) {
-        (self.turn, self.renewal, self.watch) = (None, None, None);
+    fn cancel(&mut self) {
+        (self.wait_until_first, self.renewal, self.watch) = (None, None, None);
     }
 }
 
 /// Waits for the reply to a request, and clears it. Without a request, it never returns.
-async fn answer(open: &mut Option<Asking>) -> Answer {
-    let answer = match open {
-        Some(asking) => asking.await,
+async fn take_reply(in_flight: &mut Option<RequestFuture>) -> Reply {
+    let reply = match in_flight {
+        Some(future) => future.await,
         None => pending().await,
     };
-    *open = None;
-    answer
+    *in_flight = None;
+    reply
 }
 
 /// A caller that waits for an extension.
@@ -126,13 +126,13 @@ struct Extension {
     done: oneshot::Sender<Result<(), ExtendError>>,
 }
 
-enum Woken {
+enum Wakeup {
     Command(Option<Command>),
-    Answer(Answer),
+    Reply(Reply),
     Time,
 }
 
-enum End {
+enum Exit {
     Done,
     /// The holder has called `keep`, so the queue entry stays until its TTL ends.
     Kept,
@@ -140,40 +140,40 @@ enum End {
 
 pub(super) struct Driver<C> {
     contender: Arc<C>,
-    params: Params,
-    campaign: Campaign,
+    params: AcquisitionParams,
+    machine: Campaign,
     start: Timestamp,
     outputs: Vec<Output>,
-    open: Open,
+    in_flight: PendingRequests,
     /// The report of the latest failed request.
-    said: Report,
+    last_failure: Report,
     /// Whether to call [`Contender::clean_up`] at the end.
-    tidy: bool,
+    needs_cleanup: bool,
     /// `None` once the caller has released, kept or dropped the lock.
     commands: Option<mpsc::UnboundedReceiver<Box<Command>>>,
     /// `None` once the acquisition's result has been sent.
-    decided: Option<oneshot::Sender<Result<Lease, Failed>>>,
-    news: mpsc::UnboundedSender<Failed>,
+    result_sender: Option<oneshot::Sender<Result<Lease, Failed>>>,
+    progress: mpsc::UnboundedSender<Failed>,
     lease: Option<Attended>,
     extensions: Vec<Extension>,
     released: Option<oneshot::Sender<ReleaseReport>>,
     work: Work,
     /// When the entry reached the head of the queue, if it had to wait.
-    turn: Option<Timestamp>,
+    first_at: Option<Timestamp>,
     label: Option<Label>,
-    signing: Option<JoinHandle<()>>,
+    label_task: Option<JoinHandle<()>>,
     renewals: u32,
 }
 
 impl<C: Contender> Driver<C> {
     /// Returns the driver, and the caller's channels to it.
-    pub(super) fn start(contender: C, params: Params) -> (Self, Running) {
+    pub(super) fn start(contender: C, params: AcquisitionParams) -> (Self, AcquisitionHandle) {
         let (commands, requests) = mpsc::unbounded_channel();
-        let (decided, verdict) = oneshot::channel();
-        let (news, heard) = mpsc::unbounded_channel();
+        let (result_sender, result) = oneshot::channel();
+        let (progress, progress_receiver) = mpsc::unbounded_channel();
         let start = params.clock.now();
         let mut outputs = Vec::new();
-        let campaign = Campaign::new(&params.config, start, &mut outputs);
+        let machine = Campaign::new(&params.config, start, &mut outputs);
         let (resource, config) = (params.resource.as_str(), &params.config);
         params.record(QueueStep::Start { resource, config, now: start });
         params.record_outputs(&outputs);
@@ -181,32 +181,32 @@ impl<C: Contender> Driver<C> {
         let driver = Self {
             contender: Arc::new(contender),
             params,
-            campaign,
+            machine,
             start,
             outputs,
-            open: Open::default(),
-            said: Report::default(),
-            tidy: false,
+            in_flight: PendingRequests::default(),
+            last_failure: Report::default(),
+            needs_cleanup: false,
             commands: Some(requests),
-            decided: Some(decided),
-            news,
+            result_sender: Some(result_sender),
+            progress,
             lease: None,
             extensions: Vec::new(),
             released: None,
             work,
-            turn: None,
+            first_at: None,
             label: None,
-            signing: None,
+            label_task: None,
             renewals: 0,
         };
-        (driver, Running { commands, verdict, news: heard })
+        (driver, AcquisitionHandle { commands, result, progress: progress_receiver })
     }
 
     pub(super) async fn run(mut self) {
-        if matches!(self.serve().await, End::Kept) {
+        if matches!(self.serve().await, Exit::Kept) {
             // Finish writing the label, because the holder's program may exit right after `keep`.
-            if let Some(signing) = self.signing.take() {
-                let _ = signing.await;
+            if let Some(label_task) = self.label_task.take() {
+                let _ = label_task.await;
             }
             // A portable lease has taken over, so the entry must outlast this driver's validity.
             if self.lease.as_ref().is_some_and(|lease| lease.lost_reason() == Some(LostReason::Released)) {
@@ -217,49 +217,49 @@ impl<C: Contender> Driver<C> {
         }
     }
 
-    async fn serve(&mut self) -> End {
+    async fn serve(&mut self) -> Exit {
         loop {
-            self.follow();
-            if self.campaign.is_done() {
-                if self.tidy {
-                    self.contender.tidy().await;
+            self.perform_outputs();
+            if self.machine.is_done() {
+                if self.needs_cleanup {
+                    self.contender.clean_up().await;
                 }
-                return End::Done;
+                return Exit::Done;
             }
             match self.wait().await {
-                Woken::Answer(answer) => self.answered(answer),
-                Woken::Time => self.handle(Input::Wake),
-                Woken::Command(Some(Command::Extend { ttl, done, span })) => {
+                Wakeup::Reply(reply) => self.handle_reply(reply),
+                Wakeup::Time => self.handle(Input::Wake),
+                Wakeup::Command(Some(Command::Extend { ttl, done, span })) => {
                     self.work.ask(span);
                     let ttl = ttl.as_duration();
                     let asked = self.params.clock.now();
                     self.extensions.push(Extension { asked, ttl, done });
                     self.handle_at(asked, Input::Extend { ttl });
                 }
-                Woken::Command(Some(Command::Release { done, span })) => {
+                Wakeup::Command(Some(Command::Release { done, span })) => {
                     self.released = Some(done);
                     self.work.ask(span);
-                    self.let_go();
+                    self.release();
                 }
-                Woken::Command(Some(Command::Keep)) => {
+                Wakeup::Command(Some(Command::Keep)) => {
                     tracing::info!(
                         resource = self.params.resource,
                         owner = self.params.owner.short(),
                         "kept"
                     );
                     self.commands = None;
-                    self.open.cut();
+                    self.in_flight.cancel();
                     self.handle(Input::Keep);
-                    return End::Kept;
+                    return Exit::Kept;
                 }
-                Woken::Command(Some(Command::LetGo(_)) | None) => self.let_go(),
+                Wakeup::Command(Some(Command::LetGo(_)) | None) => self.release(),
             }
         }
     }
 
-    async fn wait(&mut self) -> Woken {
+    async fn wait(&mut self) -> Wakeup {
         let now = self.params.clock.now();
-        let wake = self.campaign.poll_timeout(&self.params.config);
+        let wake = self.machine.poll_timeout(&self.params.config);
         let sleep = async {
             match wake {
                 Some(at) => self.params.clock.sleep(at.since(now)).await,
@@ -274,9 +274,9 @@ impl<C: Contender> Driver<C> {
         };
         tokio::select! {
             biased;
-            command = command => Woken::Command(command),
-            answer = self.open.next() => Woken::Answer(answer),
-            () = sleep => Woken::Time,
+            command = command => Wakeup::Command(command),
+            reply = self.in_flight.next() => Wakeup::Reply(reply),
+            () = sleep => Wakeup::Time,
         }
     }
 
@@ -287,82 +287,84 @@ impl<C: Contender> Driver<C> {
     fn handle_at(&mut self, now: Timestamp, input: Input) {
         self.params.record(QueueStep::Input { now, input });
         let before = self.outputs.len();
-        self.campaign.handle(&self.params.config, now, input, &mut self.outputs);
+        self.machine.handle(&self.params.config, now, input, &mut self.outputs);
         self.params.record_outputs(&self.outputs[before..]);
     }
 
     /// Writes the holder's label in the background.
-    fn sign(&mut self) {
+    fn write_label(&mut self) {
         let Some(text) = &self.params.label else { return };
         let label = self.label.get_or_insert_with(|| Label::new(text, self.params.clock.unix_micros()));
         let (label, contender) = (label.clone(), Arc::clone(&self.contender));
-        self.signing = Some(tokio::spawn(async move { contender.sign(&label).await }));
+        self.label_task = Some(tokio::spawn(async move { contender.write_label(&label).await }));
     }
 
     /// The time that the caller still waits for the acquisition, which limits a request that starts now.
     fn limit(&self) -> Duration {
         match self.params.config.until {
-            Some(until) if self.decided.is_some() => until.since(self.params.clock.now()),
+            Some(until) if self.result_sender.is_some() => until.since(self.params.clock.now()),
             _ => Duration::MAX,
         }
     }
 
-    fn follow(&mut self) {
+    fn perform_outputs(&mut self) {
         let limit = self.limit();
         for output in std::mem::take(&mut self.outputs) {
             let contender = Arc::clone(&self.contender);
             match output {
                 Output::Enter(mode) => {
-                    let asking = async move { contender.enter(mode, limit).await };
-                    let asking = self.request("enter", asking);
-                    self.open.request = Some(Box::pin(async move { Answer::Entered(asking.await) }));
+                    let future = async move { contender.enter(mode, limit).await };
+                    let future = self.instrumented("enter", future);
+                    self.in_flight.request = Some(Box::pin(async move { Reply::Entered(future.await) }));
                 }
                 Output::AwaitTurn => {
-                    self.open.turn = Some(Box::pin(async move { Answer::Turn(contender.turn().await) }));
+                    self.in_flight.wait_until_first =
+                        Some(Box::pin(async move { Reply::First(contender.wait_until_first().await) }));
                 }
                 Output::Renew { asked } => {
-                    self.begin(spans::extend);
-                    let asking = self.request("renew", async move { contender.renew(limit).await });
-                    self.open.renewal = Some(Box::pin(async move { Answer::Renewed(asked, asking.await) }));
+                    self.begin_span(spans::extend);
+                    let future = self.instrumented("renew", async move { contender.renew(limit).await });
+                    self.in_flight.renewal =
+                        Some(Box::pin(async move { Reply::Renewed(asked, future.await) }));
                 }
                 Output::Watch => {
-                    self.open.watch = Some(Box::pin(async move {
-                        contender.gone().await;
-                        Answer::Gone
+                    self.in_flight.watch = Some(Box::pin(async move {
+                        contender.wait_until_gone().await;
+                        Reply::Gone
                     }));
                 }
                 Output::Leave => {
-                    self.open.cut();
-                    self.begin(spans::release);
-                    let asking = self.request("leave", async move { contender.leave().await });
-                    self.open.request = Some(Box::pin(async move { Answer::Left(asking.await) }));
+                    self.in_flight.cancel();
+                    self.begin_span(spans::release);
+                    let future = self.instrumented("leave", async move { contender.leave().await });
+                    self.in_flight.request = Some(Box::pin(async move { Reply::Left(future.await) }));
                 }
-                Output::Tidy => self.tidy = true,
-                Output::Event(event) => self.work.span().clone().in_scope(|| self.tell(event)),
+                Output::Tidy => self.needs_cleanup = true,
+                Output::Event(event) => self.work.span().clone().in_scope(|| self.handle_event(event)),
             }
         }
         self.work.settle();
     }
 
     /// Starts the tracing span of an extension or a release, if the lock has been acquired.
-    fn begin(&mut self, span: fn(&str, Owner) -> Span) {
+    fn begin_span(&mut self, span: fn(&str, Owner) -> Span) {
         if self.lease.is_some() {
             self.work.begin(|| span(&self.params.resource, self.params.owner));
         }
     }
 
     /// Adds a tracing span and metrics to one request.
-    fn request<T, F: Future<Output = Result<T, QueueError>> + Send>(
+    fn instrumented<T, F: Future<Output = Result<T, QueueError>> + Send>(
         &self,
         name: &'static str,
-        asking: F,
+        future: F,
     ) -> impl Future<Output = Result<T, QueueError>> + Send + use<C, T, F> {
         let span = self.work.span().in_scope(|| spans::request(C::SERVICE, C::SERVICE, name));
         #[cfg(feature = "metrics")]
         let (clock, asked) = (Arc::clone(&self.params.clock), self.params.clock.now());
         async move {
-            let answer = asking.await;
-            let error = failure(&answer);
+            let reply = future.await;
+            let error = error_kind(&reply);
             if let Some(error) = error {
                 spans::fail(&Span::current(), error);
             }
@@ -371,69 +373,69 @@ impl<C: Contender> Driver<C> {
                 Some(error) => crate::metrics::failed(C::SERVICE, NodeId::new(0), error),
                 None => crate::metrics::answered(C::SERVICE, NodeId::new(0), clock.now().since(asked)),
             }
-            answer
+            reply
         }
         .instrument(span)
     }
 
-    fn answered(&mut self, answer: Answer) {
-        if matches!(answer, Answer::Turn(Ok(()))) {
-            self.turn = Some(self.params.clock.now());
+    fn handle_reply(&mut self, reply: Reply) {
+        if matches!(reply, Reply::First(Ok(()))) {
+            self.first_at = Some(self.params.clock.now());
         }
-        let input = match answer {
-            Answer::Entered(answer) => Input::Entered(self.heard(answer)),
-            Answer::Turn(answer) => Input::Turn(self.heard(answer)),
-            Answer::Renewed(asked, answer) => Input::Renewed { asked, answer: self.heard(answer) },
-            Answer::Gone => Input::Gone,
-            Answer::Left(answer) => Input::Left(self.heard(answer)),
+        let input = match reply {
+            Reply::Entered(reply) => Input::Entered(self.convert_reply(reply)),
+            Reply::First(reply) => Input::Turn(self.convert_reply(reply)),
+            Reply::Renewed(asked, reply) => Input::Renewed { asked, answer: self.convert_reply(reply) },
+            Reply::Gone => Input::Gone,
+            Reply::Left(reply) => Input::Left(self.convert_reply(reply)),
         };
         self.handle(input);
         let (resource, owner) = (self.params.resource.as_str(), self.params.owner.short());
         tracing::debug!(resource, owner, answer = %input, "service answered");
-        if matches!(input, Input::Left(Err(Fault::Failed))) && self.campaign.is_done() {
+        if matches!(input, Input::Left(Err(Fault::Failed))) && self.machine.is_done() {
             tracing::warn!(
                 resource,
                 owner,
-                nodes = %self.said,
+                nodes = %self.last_failure,
                 "cannot remove the queue entry; it expires with its TTL"
             );
         }
-        self.report(input);
+        self.report_progress(input);
     }
 
     /// Reports to a waiting caller why it still waits. A permanent error ends the acquisition.
-    fn report(&mut self, input: Input) {
+    fn report_progress(&mut self, input: Input) {
         let reason = match input {
-            _ if self.decided.is_none() => return,
+            _ if self.result_sender.is_none() => return,
             Input::Entered(Ok(_)) | Input::Renewed { answer: Ok(()), .. } => AcquireFailure::Contended,
             Input::Turn(Err(Fault::Failed)) | Input::Renewed { answer: Err(Fault::Failed), .. } => {
                 AcquireFailure::Unavailable
             }
             _ => return,
         };
-        let failed = Failed { reason, report: self.said.clone() };
-        if reason == AcquireFailure::Unavailable && is_lasting(&self.said) {
-            self.decide(Err(failed));
-            self.let_go();
+        let failed = Failed { reason, report: self.last_failure.clone() };
+        if reason == AcquireFailure::Unavailable && is_permanent_failure(&self.last_failure) {
+            self.send_result(Err(failed));
+            self.release();
         } else {
             // The caller may have gone.
-            let _ = self.news.send(failed);
+            let _ = self.progress.send(failed);
         }
     }
 
     /// Converts a reply for the state machine, and keeps a failure's report for the caller.
-    fn heard<T>(&mut self, answer: Result<T, QueueError>) -> Result<T, Fault> {
-        answer.map_err(|error| match error {
+    fn convert_reply<T>(&mut self, reply: Result<T, QueueError>) -> Result<T, Fault> {
+        reply.map_err(|error| match error {
             QueueError::Gone => Fault::Gone,
             QueueError::Failed(report) => {
-                self.said = report;
+                self.last_failure = report;
                 Fault::Failed
             }
         })
     }
 
     /// Releases the lock or leaves the queue, and accepts no further commands.
-    fn let_go(&mut self) {
+    fn release(&mut self) {
         self.commands = None;
         if let Some(lease) = &self.lease {
             lease.lose(LostReason::Released);
@@ -442,7 +444,7 @@ impl<C: Contender> Driver<C> {
     }
 
     /// Logs an event, and passes it to the caller.
-    fn tell(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let (resource, owner) = (self.params.resource.as_str(), self.params.owner.short());
         let clock = &self.params.clock;
         let elapsed = clock.now().since(self.start);
@@ -450,8 +452,8 @@ impl<C: Contender> Driver<C> {
             Event::Acquired { token, valid_until, cap } => {
                 let validity = valid_until.since(clock.now());
                 tracing::info!(resource, owner, token = token.get(), ?validity, ?elapsed, "acquired");
-                if let Some(turn) = self.turn {
-                    let handoff = clock.now().since(turn);
+                if let Some(first_at) = self.first_at {
+                    let handoff = clock.now().since(first_at);
                     tracing::debug!(resource, owner, ?handoff, "taken over");
                     metered!(handed_off(C::SERVICE, handoff));
                 }
@@ -459,11 +461,11 @@ impl<C: Contender> Driver<C> {
                 let lease = Lease::new(resource, self.params.owner, Some(token), valid_until, cap, clock);
                 self.lease = Some(Attended::new(lease.clone()));
                 self.work.end("acquired");
-                self.decide(Ok(lease));
-                self.sign();
+                self.send_result(Ok(lease));
+                self.write_label();
             }
             Event::Failed(reason) => {
-                tracing::info!(resource, owner, %reason, ?elapsed, nodes = %self.said, "not acquired");
+                tracing::info!(resource, owner, %reason, ?elapsed, nodes = %self.last_failure, "not acquired");
                 self.work.end(match reason {
                     AcquireFailure::Contended => "contended",
                     AcquireFailure::PlaceLost => "place_lost",
@@ -471,8 +473,8 @@ impl<C: Contender> Driver<C> {
                     AcquireFailure::ValidityExhausted { .. } => "too_slow",
                     AcquireFailure::GivenUp => "cancelled",
                 });
-                let report = self.said.clone();
-                self.decide(Err(Failed { reason, report }));
+                let report = self.last_failure.clone();
+                self.send_result(Err(Failed { reason, report }));
             }
             Event::Extended { asked, valid_until } => {
                 let validity = valid_until.since(clock.now());
@@ -481,18 +483,18 @@ impl<C: Contender> Driver<C> {
                 if let Some(lease) = &self.lease {
                     lease.prolong(valid_until);
                 }
-                self.serve_extensions(asked, |_| Ok(()));
+                self.complete_extensions(asked, |_| Ok(()));
                 // The write of a label can fail or be lost in a crash, and an election's observers need it.
                 self.renewals = self.renewals.saturating_add(1);
                 if self.renewals.is_power_of_two() {
-                    self.sign();
+                    self.write_label();
                 }
             }
             Event::NotExtended { asked, reason } => {
                 if reason == ExtendFailure::Unavailable {
-                    tracing::warn!(resource, owner, nodes = %self.said, "not extended");
+                    tracing::warn!(resource, owner, nodes = %self.last_failure, "not extended");
                     if let Some(lease) = &self.lease {
-                        lease.refused(self.said.clone());
+                        lease.refused(self.last_failure.clone());
                     }
                 }
                 let outcome = match reason {
@@ -503,7 +505,7 @@ impl<C: Contender> Driver<C> {
                 self.work.end(outcome);
                 #[cfg(feature = "metrics")]
                 self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
-                self.serve_extensions(asked, |driver| Err(driver.not_extended(reason)));
+                self.complete_extensions(asked, |driver| Err(driver.not_extended(reason)));
             }
             Event::TooLong { granted } => {
                 if let Some(Extension { ttl: asked, done, .. }) = self.extensions.pop() {
@@ -521,7 +523,7 @@ impl<C: Contender> Driver<C> {
                 tracing::info!(resource, owner, %outcome, "released");
                 self.work.end(spans::released(outcome));
                 let is_unknown = outcome == ReleaseOutcome::Unknown;
-                let report = if is_unknown { self.said.clone() } else { Report::default() };
+                let report = if is_unknown { self.last_failure.clone() } else { Report::default() };
                 if let Some(done) = self.released.take() {
                     let _ = done.send(ReleaseReport { outcome, report });
                 }
@@ -531,14 +533,14 @@ impl<C: Contender> Driver<C> {
 
     /// A failed send needs no handling: if the caller has gone, its closed command channel triggers the
     /// release.
-    fn decide(&mut self, verdict: Result<Lease, Failed>) {
-        if let Some(decided) = self.decided.take() {
-            let _ = decided.send(verdict);
+    fn send_result(&mut self, result: Result<Lease, Failed>) {
+        if let Some(result_sender) = self.result_sender.take() {
+            let _ = result_sender.send(result);
         }
     }
 
     /// Completes the extensions that were requested at or before `asked`.
-    fn serve_extensions(&mut self, asked: Timestamp, outcome: impl Fn(&Self) -> Result<(), ExtendError>) {
+    fn complete_extensions(&mut self, asked: Timestamp, outcome: impl Fn(&Self) -> Result<(), ExtendError>) {
         let (in_time, later) =
             std::mem::take(&mut self.extensions).into_iter().partition(|extension| extension.asked <= asked);
         self.extensions = later;
@@ -556,15 +558,15 @@ impl<C: Contender> Driver<C> {
             (ExtendFailure::Lost(reason), lost) => ExtendError::Lost(lost.unwrap_or(reason)),
             (ExtendFailure::Unavailable, _) => {
                 let remaining = self.lease.as_ref().map(|lease| lease.remaining()).unwrap_or_default();
-                ExtendError::NoQuorum { remaining, report: self.said.clone() }
+                ExtendError::NoQuorum { remaining, report: self.last_failure.clone() }
             }
         }
     }
 }
 
 /// The kind of error, for spans and metrics. A missing queue entry is a regular reply, and no error.
-fn failure<T>(answer: &Result<T, QueueError>) -> Option<&'static str> {
-    let Err(QueueError::Failed(report)) = answer else { return None };
+fn error_kind<T>(reply: &Result<T, QueueError>) -> Option<&'static str> {
+    let Err(QueueError::Failed(report)) = reply else { return None };
     let mut errors = report.iter().filter_map(|node| match &node.answer {
         NodeAnswer::Failed(error) => Some(error.kind()),
         _ => None,

@@ -5,30 +5,30 @@ use crate::proto::tally::MAX_NODES;
 
 /// How the addresses of one service are written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Form {
+pub(crate) struct AddressFormat {
     pub(crate) backend: &'static str,
     pub(crate) expected: &'static str,
 }
 
-/// The parts of what [`Form::host_and_port`] returns. An IPv6 address loses its brackets.
+/// The parts of what [`AddressFormat::host_and_port`] returns. An IPv6 address loses its brackets.
 pub(crate) fn split(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }
 
-impl Form {
+impl AddressFormat {
     /// The error for an invalid address. `position` is its position in the list, starting at 1.
-    pub(crate) fn bad(self, place: usize, reason: &str) -> ConfigError {
+    pub(crate) fn invalid(self, position: usize, reason: &str) -> ConfigError {
         let (backend, expected) = (self.backend, self.expected);
-        ConfigError::BadEndpoint { backend, place, reason: reason.to_owned(), expected }
+        ConfigError::BadEndpoint { backend, place: position, reason: reason.to_owned(), expected }
     }
 
     /// Parses the address at `position` into `host:port`. The port is optional if there is a default.
     pub(crate) fn host_and_port(
         self,
-        place: usize,
+        position: usize,
         text: &str,
-        usual: Option<u16>,
+        default_port: Option<u16>,
     ) -> Result<String, ConfigError> {
         let (host, port) = match text.rsplit_once(':') {
             // In an IPv6 address without a port, the last colon is inside the brackets.
@@ -36,23 +36,23 @@ impl Form {
             _ => (text, None),
         };
         if host.is_empty() {
-            return Err(self.bad(place, "no host"));
+            return Err(self.invalid(position, "no host"));
         }
         if host.contains(|c: char| c.is_whitespace() || "/?#@".contains(c)) {
-            return Err(self.bad(place, "not a host name"));
+            return Err(self.invalid(position, "not a host name"));
         }
-        let port = match (port, usual) {
+        let port = match (port, default_port) {
             (Some(port), _) => port.parse::<u16>().ok().filter(|port| *port > 0),
-            (None, usual) => usual,
+            (None, default_port) => default_port,
         };
         match port {
             Some(port) => Ok(format!("{host}:{port}")),
-            None => Err(self.bad(place, "no port")),
+            None => Err(self.invalid(position, "no port")),
         }
     }
 
     /// Rejects duplicates, and more addresses than a report can hold.
-    pub(crate) fn distinct(addresses: &[String]) -> Result<(), ConfigError> {
+    pub(crate) fn check_distinct(addresses: &[String]) -> Result<(), ConfigError> {
         if addresses.len() > MAX_NODES {
             return Err(ConfigError::TooManyNodes { given: addresses.len(), max: MAX_NODES });
         }
@@ -70,11 +70,11 @@ impl Form {
 mod tests {
     use super::*;
 
-    const FORM: Form = Form { backend: "test", expected: "host:port" };
+    const ADDRESS_FORMAT: AddressFormat = AddressFormat { backend: "test", expected: "host:port" };
 
     #[test]
-    fn a_host_and_a_port_or_an_error_that_shows_no_password() {
-        let read = |text, usual| FORM.host_and_port(1, text, usual);
+    fn addresses_are_parsed_and_errors_show_no_password() {
+        let read = |text, default_port| ADDRESS_FORMAT.host_and_port(1, text, default_port);
         assert_eq!(read("a:1", None).unwrap(), "a:1");
         assert_eq!(read("a", Some(2181)).unwrap(), "a:2181");
         assert_eq!(read("[::1]:5", None).unwrap(), "[::1]:5");

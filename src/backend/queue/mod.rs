@@ -28,8 +28,8 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, try_join_all};
 use tokio_util::task::TaskTracker;
 
-use self::driver::{Driver, Failed, Params, Running};
-use self::service::is_lasting;
+use self::driver::{AcquisitionHandle, AcquisitionParams, Driver, Failed};
+use self::service::is_permanent_failure;
 pub(crate) use self::service::{Contender, ExtendOutcome, QueueError, Service, first_error};
 use super::{AcquireOptions, Wait};
 use crate::backend::write_check::WriteCheck;
@@ -47,7 +47,8 @@ use crate::proto::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
 
 /// The backoff for failed requests. It is short, so that an unanswered release succeeds within a second of
 /// reconnecting.
-const RETRY: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
+const RETRY_BACKOFF: Backoff =
+    Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(500) };
 
 /// The attempts to remove an entry that has its own lease, in addition to those that fit into its TTL. After
 /// that, the entry is left to expire.
@@ -104,7 +105,7 @@ impl<S: Service> Queue<S> {
         }
         let owner = options.owner(self.settings.entropy.as_ref());
         let contender = self.service.contender(&self.queue(&options.resource), owner, options.ttl);
-        let params = Params {
+        let params = AcquisitionParams {
             resource: options.resource.clone(),
             owner,
             config: self.config(options, wait, start),
@@ -114,17 +115,17 @@ impl<S: Service> Queue<S> {
         };
         let (driver, running) = Driver::start(contender, params);
         self.tasks.spawn(driver.run());
-        let Running { commands, mut verdict, mut news } = running;
-        let verdict = loop {
+        let AcquisitionHandle { commands, mut result, mut progress } = running;
+        let result = loop {
             tokio::select! {
                 biased;
-                verdict = &mut verdict => break verdict,
-                Some(failed) = news.recv() => {
+                result = &mut result => break result,
+                Some(failed) = progress.recv() => {
                     options.latest_error.set(self.error(options, failed, clock.now().since(start)));
                 }
             }
         };
-        match verdict {
+        match result {
             Ok(Ok(lease)) => Ok(LeaseHandle { lease, commands: Box::new(commands), releases: None }),
             Ok(Err(failed)) => Err(self.error(options, failed, clock.now().since(start))),
             Err(_) => Err(AcquireError::Shutdown),
@@ -132,7 +133,7 @@ impl<S: Service> Queue<S> {
     }
 
     fn config(&self, options: &AcquireOptions, wait: Wait, start: Timestamp) -> Config {
-        let rounds = options.ttl.as_duration().as_millis() / RETRY.max.as_millis();
+        let rounds = options.ttl.as_duration().as_millis() / RETRY_BACKOFF.max.as_millis();
         Config {
             wait: if wait == Wait::No { WaitMode::OnlyIfFree } else { WaitMode::Queue },
             until: match wait {
@@ -142,7 +143,7 @@ impl<S: Service> Queue<S> {
             extend: options.extend,
             liveness: S::Contender::LIVENESS,
             drift: self.settings.drift,
-            retry: RETRY,
+            retry: RETRY_BACKOFF,
             leave_rounds: LEAVE_ROUNDS.saturating_add(u32::try_from(rounds).unwrap_or(u32::MAX)),
             watch_after: WATCH_AFTER,
             mutants: self.settings.mutants,
@@ -154,24 +155,24 @@ impl<S: Service> Queue<S> {
         self.tasks.wait().await;
     }
 
-    pub(crate) async fn inspect(&self, resource: &str) -> Report<Result<Inspection, NodeError>> {
-        let answer = self.connected(self.service.inspect(&self.queue(resource))).await;
+    pub(crate) async fn inspect(&self, lock_name: &str) -> Report<Result<Inspection, NodeError>> {
+        let answer = self.after_connecting(self.service.inspect(&self.queue(lock_name))).await;
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
     pub(crate) async fn inspect_for_writing(
         &self,
-        resource: &str,
+        lock_name: &str,
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let mut seen = self.inspect(resource).await;
-        if seen.is_ready()
-            && let Err(error) = self.service.check_writable(&self.queue(resource)).await
+        let mut inspection = self.inspect(lock_name).await;
+        if inspection.is_ready()
+            && let Err(error) = self.service.check_writable(&self.queue(lock_name)).await
             && (check == WriteCheck::User || !matches!(error, NodeError::Denied(_)))
         {
-            seen.set(NodeId::new(0), Err(error));
+            inspection.set(NodeId::new(0), Err(error));
         }
-        seen
+        inspection
     }
 
     pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
@@ -182,7 +183,7 @@ impl<S: Service> Queue<S> {
             Ok::<_, NodeError>(holder.map_or(Sighting::Free, taken))
         };
         let mut survey = Survey::new(size, Quorum::of(1));
-        if let Ok(sightings) = self.connected(try_join_all(locks.map(read))).await {
+        if let Ok(sightings) = self.after_connecting(try_join_all(locks.map(read))).await {
             survey.note(sightings);
         }
         survey
@@ -191,18 +192,20 @@ impl<S: Service> Queue<S> {
     /// Lists the held locks under this client's prefix.
     pub(crate) async fn list(&self) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
         let prefix = &self.settings.prefix;
-        let ours = |(queue, seen): (String, Inspection)| {
+        let under_prefix = |(queue, inspection): (String, Inspection)| {
             let name = names::decoded(&queue)?;
-            Some((name.strip_prefix(prefix.as_str())?.to_owned(), seen))
+            Some((name.strip_prefix(prefix.as_str())?.to_owned(), inspection))
         };
-        let answer =
-            self.connected(self.service.list()).await.map(|all| all.into_iter().filter_map(ours).collect());
+        let answer = self
+            .after_connecting(self.service.list())
+            .await
+            .map(|all| all.into_iter().filter_map(under_prefix).collect());
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
-    pub(crate) async fn evict(&self, resource: &str, owner: Owner) -> Report {
-        let done = self.connected(self.service.evict(&self.queue(resource), owner)).await;
-        self.said(match done {
+    pub(crate) async fn evict(&self, lock_name: &str, owner: Owner) -> Report {
+        let done = self.after_connecting(self.service.evict(&self.queue(lock_name), owner)).await;
+        self.single_report(match done {
             Ok(true) => NodeAnswer::Released,
             Ok(false) => NodeAnswer::NotMine,
             Err(error) => NodeAnswer::Failed(error),
@@ -211,13 +214,14 @@ impl<S: Service> Queue<S> {
 
     pub(crate) async fn prolong(
         &self,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         ttl: Ttl,
         backend: &'static str,
     ) -> Result<Report, ConfigError> {
         let asked = ttl.as_duration();
-        let outcome = self.connected(self.service.prolong(&self.queue(resource), owner, asked).map(Ok)).await;
+        let outcome =
+            self.after_connecting(self.service.prolong(&self.queue(lock_name), owner, asked).map(Ok)).await;
         let answer = match outcome.unwrap_or_else(ExtendOutcome::Failed) {
             ExtendOutcome::Done => NodeAnswer::Extended,
             ExtendOutcome::NotFirst => NodeAnswer::NotMine,
@@ -228,7 +232,7 @@ impl<S: Service> Queue<S> {
                 return Err(ConfigError::Unsupported { what, backend });
             }
         };
-        Ok(self.said(answer))
+        Ok(self.single_report(answer))
     }
 
     /// All endpoints as one address. The service reaches agreement internally, so reports show it as one
@@ -237,7 +241,7 @@ impl<S: Service> Queue<S> {
         self.service.endpoints().join(",")
     }
 
-    async fn connected<T>(
+    async fn after_connecting<T>(
         &self,
         request: impl Future<Output = Result<T, NodeError>>,
     ) -> Result<T, NodeError> {
@@ -245,11 +249,11 @@ impl<S: Service> Queue<S> {
         request.await
     }
 
-    fn queue(&self, resource: &str) -> String {
-        names::encoded(&format!("{}{resource}", self.settings.prefix))
+    fn queue(&self, lock_name: &str) -> String {
+        names::encoded(&format!("{}{lock_name}", self.settings.prefix))
     }
 
-    fn said(&self, answer: NodeAnswer) -> Report {
+    fn single_report(&self, answer: NodeAnswer) -> Report {
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
@@ -260,11 +264,11 @@ impl<S: Service> Queue<S> {
         let Failed { reason, report } = failed;
         match reason {
             AcquireFailure::Contended => {
-                let report = self.said(NodeAnswer::Taken { remaining: None });
+                let report = self.single_report(NodeAnswer::Taken { remaining: None });
                 AcquireError::Contended { resource, waited, attempts, report }
             }
             AcquireFailure::PlaceLost => AcquireError::PlaceLost { resource, waited },
-            AcquireFailure::Unavailable if is_lasting(&report) => {
+            AcquireFailure::Unavailable if is_permanent_failure(&report) => {
                 AcquireError::Unusable { resource, needed, nodes, report }
             }
             AcquireFailure::Unavailable => {
@@ -275,7 +279,7 @@ impl<S: Service> Queue<S> {
                 ttl: granted,
                 elapsed: waited,
                 drift: margin,
-                report: self.said(NodeAnswer::Silent),
+                report: self.single_report(NodeAnswer::Silent),
             },
             AcquireFailure::GivenUp => AcquireError::Shutdown,
         }

@@ -46,7 +46,7 @@ pub(crate) fn decoded(text: &str) -> Option<String> {
 }
 
 /// The value of an entry with a label: the owner value, then the label on a second line.
-pub(crate) fn signed(owner: &str, label: &Label) -> String {
+pub(crate) fn labeled_value(owner: &str, label: &Label) -> String {
     format!("{owner}\n{}", label.written())
 }
 
@@ -75,7 +75,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn no_name_is_another_or_within_another() {
+    fn encoded_names_are_distinct_path_segments() {
         // B92: names that another lock library confused with each other.
         let names = ["a", "a/b", "a-b", "a__lock__", "a%2Fb", "a.b", "..", ".", "A", "ä", "a b", "a\0", "%"];
         let encoded: HashSet<_> = names.iter().map(|name| encoded(name)).collect();
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn an_owner_is_read_with_and_without_a_label() {
         let label = Label::new("backup on db-7", 5_000);
-        assert_eq!(owner(signed("a1", &label).as_bytes()), ("a1".to_owned(), Some(label)));
+        assert_eq!(owner(labeled_value("a1", &label).as_bytes()), ("a1".to_owned(), Some(label)));
         assert_eq!(owner(b"a1"), ("a1".to_owned(), None));
     }
 }

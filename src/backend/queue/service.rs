@@ -47,8 +47,8 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
     /// The configured addresses, without credentials.
     fn endpoints(&self) -> Vec<String>;
 
-    /// Waits for at most `limit` for the name lookups, TLS and credentials that a first request needs, so that they
-    /// count neither towards its timeout nor towards a lease's validity.
+    /// Waits for at most `limit` for the name lookups, TLS and credentials that a first request needs, so
+    /// that they count neither towards its timeout nor towards a lease's validity.
     fn connect(
         &self,
         _ttl: Option<Ttl>,
@@ -93,16 +93,16 @@ pub(crate) trait Contender: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Option<Enqueued>, QueueError>> + Send;
 
     /// Waits until the entry is at the head of the queue. Cancel-safe.
-    fn turn(&self) -> impl Future<Output = Result<(), QueueError>> + Send;
+    fn wait_until_first(&self) -> impl Future<Output = Result<(), QueueError>> + Send;
 
     /// Stores the holder's label in the entry. A failure does not affect the lock.
-    fn sign(&self, label: &Label) -> impl Future<Output = ()> + Send;
+    fn write_label(&self, label: &Label) -> impl Future<Output = ()> + Send;
 
     /// Sends a keep-alive, and waits for the service to confirm it.
     fn renew(&self, limit: Duration) -> impl Future<Output = Result<(), QueueError>> + Send;
 
     /// Returns only when the entry is known to be gone.
-    fn gone(&self) -> impl Future<Output = ()> + Send;
+    fn wait_until_gone(&self) -> impl Future<Output = ()> + Send;
 
     /// Removes the entry, even if the outcome of `enter` is unknown. Returns whether it existed. Safe to
     /// repeat.
@@ -110,12 +110,12 @@ pub(crate) trait Contender: Send + Sync + 'static {
 
     /// Frees what remains after `leave`, such as an etcd lease. That blocks no waiter, and expires if this
     /// fails.
-    fn tidy(&self) -> impl Future<Output = ()> + Send;
+    fn clean_up(&self) -> impl Future<Output = ()> + Send;
 }
 
 /// Whether a retry is futile. The members share their state, so one permanent error suffices. A TLS error
 /// concerns one connection, and counts only if every member in the report has one.
-pub(super) fn is_lasting(report: &Report) -> bool {
+pub(super) fn is_permanent_failure(report: &Report) -> bool {
     let is_tls = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(_)));
     let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(error) if error.is_permanent());
     report.count(|answer| refuses(answer) && !is_tls(answer)) > 0
@@ -123,9 +123,9 @@ pub(super) fn is_lasting(report: &Report) -> bool {
 }
 
 pub(crate) fn first_error(report: Report) -> NodeError {
-    let said = report.into_iter().find_map(|said| match said.answer {
+    let error = report.into_iter().find_map(|node| match node.answer {
         NodeAnswer::Failed(error) => Some(error),
         _ => None,
     });
-    said.unwrap_or_else(|| NodeError::NoAnswer("no member has answered".to_owned()))
+    error.unwrap_or_else(|| NodeError::NoAnswer("no member has answered".to_owned()))
 }

@@ -24,11 +24,11 @@ use redfence_testing::CampaignReplay;
 const TTL: Duration = Duration::from_secs(10);
 
 /// How long the scripted service takes to add an entry, and to time out.
-const ENTERING: Duration = Duration::from_millis(100);
+const ENTER_LATENCY: Duration = Duration::from_millis(100);
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often a sleeping timer reads the clock, as the timers of `SystemClock` do.
-const SLICE: Duration = Duration::from_millis(800);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Asserts that `expected` has passed since `since`, to the millisecond that timers round up to.
 #[track_caller]
@@ -39,13 +39,13 @@ fn assert_took(since: Instant, expected: Duration) {
 
 /// Tokio's paused clock, with simulated suspends.
 #[derive(Clone, Debug)]
-struct Virtual {
+struct VirtualClock {
     origin: Instant,
     /// Seconds for which the machine was suspended. Timers do not count them.
     suspended: Arc<AtomicU64>,
 }
 
-impl Clock for Virtual {
+impl Clock for VirtualClock {
     fn now(&self) -> Timestamp {
         let suspended = Duration::from_secs(self.suspended.load(Ordering::Relaxed));
         Timestamp::ORIGIN + self.origin.elapsed() + suspended
@@ -55,7 +55,7 @@ impl Clock for Virtual {
         let (clock, until) = (self.clone(), self.now() + span);
         Box::pin(async move {
             while clock.now() < until {
-                sleep(until.since(clock.now()).min(SLICE)).await;
+                sleep(until.since(clock.now()).min(CLOCK_CHECK_INTERVAL)).await;
             }
         })
     }
@@ -80,11 +80,11 @@ struct Script {
 }
 
 #[derive(Clone, Debug)]
-struct Scripted(Arc<Script>);
+struct ScriptedService(Arc<Script>);
 
-impl Scripted {
+impl ScriptedService {
     /// Succeeds, or times out if the service is silent.
-    async fn answer(&self, limit: Duration) -> Result<(), QueueError> {
+    async fn reply(&self, limit: Duration) -> Result<(), QueueError> {
         if !*self.0.silent.lock().unwrap() {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl Scripted {
     }
 }
 
-impl Service for Scripted {
+impl Service for ScriptedService {
     type Contender = Self;
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
@@ -121,20 +121,20 @@ impl Service for Scripted {
     }
 }
 
-impl Contender for Scripted {
+impl Contender for ScriptedService {
     const SERVICE: &'static str = "scripted";
     const LIVENESS: Liveness = Liveness::Lease;
 
-    async fn sign(&self, _: &Label) {}
+    async fn write_label(&self, _: &Label) {}
 
     async fn enter(&self, _: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         self.0.entered.fetch_add(1, Ordering::Relaxed);
-        self.answer(limit).await?;
-        sleep(ENTERING).await;
+        self.reply(limit).await?;
+        sleep(ENTER_LATENCY).await;
         Ok(Some(Enqueued { token: FencingToken::from_wire(7), granted: TTL, first: !self.0.queued }))
     }
 
-    async fn turn(&self) -> Result<(), QueueError> {
+    async fn wait_until_first(&self) -> Result<(), QueueError> {
         tokio::select! {
             biased;
             () = self.0.gone.notified() => Err(QueueError::Gone),
@@ -143,29 +143,29 @@ impl Contender for Scripted {
     }
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        self.answer(limit).await?;
+        self.reply(limit).await?;
         self.0.renewed.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn gone(&self) {
+    async fn wait_until_gone(&self) {
         self.0.gone.notified().await;
     }
 
     async fn leave(&self) -> Result<bool, QueueError> {
-        self.answer(Duration::MAX).await?;
+        self.reply(Duration::MAX).await?;
         self.0.left.fetch_add(1, Ordering::Relaxed);
         Ok(true)
     }
 
-    async fn tidy(&self) {}
+    async fn clean_up(&self) {}
 }
 
 /// Replays each state machine's inputs as they are recorded.
 #[derive(Debug, Default)]
-struct Again(CampaignReplay);
+struct ReplayRecorder(CampaignReplay);
 
-impl Recorder for Again {
+impl Recorder for ReplayRecorder {
     fn record(&self, _: Owner, step: Step<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
@@ -179,19 +179,19 @@ impl Recorder for Again {
     }
 }
 
-struct Stage {
+struct Fixture {
     script: Arc<Script>,
-    clock: Virtual,
-    again: Arc<Again>,
-    locks: Arc<Queue<Scripted>>,
+    clock: VirtualClock,
+    replay: Arc<ReplayRecorder>,
+    locks: Arc<Queue<ScriptedService>>,
 }
 
-impl Stage {
+impl Fixture {
     fn new(queued: bool) -> Self {
         let script = Arc::new(Script { queued, ..Script::default() });
-        let again = Arc::new(Again::default());
-        let recorder: Arc<dyn Recorder> = Arc::clone(&again) as _;
-        let clock = Virtual { origin: Instant::now(), suspended: Arc::default() };
+        let replay = Arc::new(ReplayRecorder::default());
+        let recorder: Arc<dyn Recorder> = Arc::clone(&replay) as _;
+        let clock = VirtualClock { origin: Instant::now(), suspended: Arc::default() };
         let settings = Settings {
             recorder: Some(recorder),
             mutants: Mutants::NONE,
@@ -207,8 +207,8 @@ impl Stage {
                 min_ttl: Duration::from_millis(1),
             },
         };
-        let locks = Arc::new(Queue::new(Scripted(Arc::clone(&script)), settings));
-        Self { script, clock, again, locks }
+        let locks = Arc::new(Queue::new(ScriptedService(Arc::clone(&script)), settings));
+        Self { script, clock, replay, locks }
     }
 
     async fn acquire(&self, extend: bool, wait: Wait) -> Result<LockGuard, AcquireError> {
@@ -234,7 +234,7 @@ impl Stage {
         *self.script.silent.lock().unwrap() = on;
     }
 
-    fn left(&self) -> u32 {
+    fn removals(&self) -> u32 {
         self.script.left.load(Ordering::Relaxed)
     }
 
@@ -244,165 +244,165 @@ impl Stage {
 }
 
 /// Every test ends by checking that a replay of the recorded inputs gave the same outputs.
-impl Drop for Stage {
+impl Drop for Fixture {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            let (campaigns, inputs) = self.again.0.conclude();
-            assert!(campaigns > 0 && inputs > 0, "nothing was recorded");
+            let (acquisitions, inputs) = self.replay.0.conclude();
+            assert!(acquisitions > 0 && inputs > 0, "nothing was recorded");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_falls_silent_costs_the_lock_at_its_own_deadline() {
-    let stage = Stage::new(false);
-    let guard = stage.acquire(true, Wait::No).await.unwrap();
+async fn a_lock_on_a_silent_service_expires_at_its_local_deadline() {
+    let fixture = Fixture::new(false);
+    let guard = fixture.acquire(true, Wait::No).await.unwrap();
     sleep(TTL * 2).await;
     assert!(guard.is_held(), "it is renewed");
-    stage.silence(true);
+    fixture.silence(true);
     let (since, left) = (Instant::now(), guard.remaining());
     assert_eq!(guard.lost().await, LostReason::Expired);
     assert!(left < TTL, "{left:?}");
     assert_took(since, left);
     // An expired lease stays lost when the service returns.
-    stage.silence(false);
+    fixture.silence(false);
     sleep(TTL).await;
     assert!(!guard.is_held());
     drop(guard);
-    stage.drained().await;
-    assert_eq!(stage.left(), 1);
+    fixture.drained().await;
+    assert_eq!(fixture.removals(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn validity_counts_from_before_a_renewal_was_sent() {
-    let stage = Stage::new(false);
-    let guard = stage.acquire(false, Wait::No).await.unwrap();
+    let fixture = Fixture::new(false);
+    let guard = fixture.acquire(false, Wait::No).await.unwrap();
     assert!(guard.remaining() < TTL - Duration::from_millis(100), "entering took 100ms");
     sleep(TTL / 2).await;
     let left = guard.extend(TTL).await.unwrap();
     assert!(left > TTL * 9 / 10 && left < TTL, "{left:?}");
     let longer = guard.extend(TTL * 2).await.unwrap_err();
     assert!(matches!(longer, ExtendError::Config(ConfigError::TtlFixed { .. })), "{longer}");
-    stage.silence(true);
+    fixture.silence(true);
     let silent = guard.extend(TTL).await.unwrap_err();
     assert!(matches!(silent, ExtendError::NoQuorum { remaining, .. } if remaining > TTL / 2), "{silent}");
     assert!(guard.is_held(), "what was promised before still holds");
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_extension_the_place_is_given_up_when_its_ttl_is_over() {
-    let stage = Stage::new(false);
-    let guard = stage.acquire(false, Wait::No).await.unwrap();
+async fn without_extension_the_entry_is_removed_when_its_ttl_ends() {
+    let fixture = Fixture::new(false);
+    let guard = fixture.acquire(false, Wait::No).await.unwrap();
     assert_eq!(guard.lost().await, LostReason::Expired);
-    assert_eq!(stage.left(), 0, "the TTL is longer than validity");
+    assert_eq!(fixture.removals(), 0, "the TTL is longer than validity");
     sleep(Duration::from_secs(1)).await;
-    assert_eq!((stage.left(), stage.script.renewed.load(Ordering::Relaxed)), (1, 0));
+    assert_eq!((fixture.removals(), fixture.script.renewed.load(Ordering::Relaxed)), (1, 0));
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_goes_while_it_enters_leaves_nothing() {
-    let stage = Stage::new(false);
-    let acquiring = stage.acquire(true, Wait::ForEver);
+async fn a_caller_cancelled_while_enqueuing_leaves_no_entry() {
+    let fixture = Fixture::new(false);
+    let acquiring = fixture.acquire(true, Wait::ForEver);
     assert!(timeout(Duration::from_millis(50), acquiring).await.is_err());
-    stage.drained().await;
-    assert_eq!((stage.script.entered.load(Ordering::Relaxed), stage.left()), (1, 1));
+    fixture.drained().await;
+    assert_eq!((fixture.script.entered.load(Ordering::Relaxed), fixture.removals()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_renews_and_its_time_in_the_queue_is_not_the_holders() {
-    let stage = Stage::new(true);
-    let waiting = async { stage.acquire(false, Wait::ForEver).await.unwrap() };
-    let turn = async {
+async fn a_waiter_renews_so_that_waiting_does_not_use_up_its_validity() {
+    let fixture = Fixture::new(true);
+    let waiting = async { fixture.acquire(false, Wait::ForEver).await.unwrap() };
+    let become_first = async {
         sleep(TTL * 3).await;
-        stage.script.first.notify_one();
+        fixture.script.first.notify_one();
     };
-    let (guard, ()) = tokio::join!(waiting, turn);
-    assert!(stage.script.renewed.load(Ordering::Relaxed) >= 8);
+    let (guard, ()) = tokio::join!(waiting, become_first);
+    assert!(fixture.script.renewed.load(Ordering::Relaxed) >= 8);
     assert!(guard.remaining() > TTL / 2, "{:?}", guard.remaining());
 }
 
 #[tokio::test(start_paused = true)]
-async fn b84_a_waiter_whose_place_is_gone_is_told_and_not_served() {
-    let stage = Stage::new(true);
+async fn b84_a_waiter_whose_entry_is_gone_gets_an_error_and_no_lock() {
+    let fixture = Fixture::new(true);
     let gone = async {
         sleep(Duration::from_secs(1)).await;
-        stage.script.gone.notify_one();
+        fixture.script.gone.notify_one();
         // The entry is gone, so this must not grant the lock.
-        stage.script.first.notify_one();
+        fixture.script.first.notify_one();
     };
-    let (acquired, ()) = tokio::join!(stage.acquire(false, Wait::ForEver), gone);
+    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::ForEver), gone);
     assert!(matches!(acquired, Err(AcquireError::PlaceLost { .. })), "{acquired:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_that_cannot_be_confirmed_is_not_taken() {
+async fn a_first_entry_without_a_confirmed_keep_alive_gets_no_lock() {
     // B82: the entry becomes first, but no keep-alive has been confirmed for a whole TTL.
-    let stage = Stage::new(true);
-    let turn = async {
+    let fixture = Fixture::new(true);
+    let become_first = async {
         sleep(Duration::from_secs(1)).await;
-        stage.silence(true);
+        fixture.silence(true);
         sleep(TTL).await;
-        stage.script.first.notify_one();
+        fixture.script.first.notify_one();
     };
-    let (acquired, ()) = tokio::join!(stage.acquire(false, Wait::ForEver), turn);
+    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::ForEver), become_first);
     assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_that_is_over_says_whether_the_lock_was_held_or_the_service_away() {
-    let stage = Stage::new(true);
+async fn a_timeout_distinguishes_contention_from_an_outage() {
+    let fixture = Fixture::new(true);
     let since = Instant::now();
-    let held = stage.acquire(false, Wait::AtMost(TTL)).await.unwrap_err();
+    let held = fixture.acquire(false, Wait::AtMost(TTL)).await.unwrap_err();
     assert_took(since, TTL);
     assert!(matches!(held, AcquireError::Contended { .. }), "{held}");
     let silence = async {
         sleep(Duration::from_secs(1)).await;
-        stage.silence(true);
+        fixture.silence(true);
     };
-    let (away, ()) = tokio::join!(stage.acquire(false, Wait::AtMost(TTL)), silence);
-    assert!(matches!(away, Err(AcquireError::NoQuorum { .. })), "{away:?}");
+    let (outage, ()) = tokio::join!(fixture.acquire(false, Wait::AtMost(TTL)), silence);
+    assert!(matches!(outage, Err(AcquireError::NoQuorum { .. })), "{outage:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn b90_a_release_is_repeated_until_the_service_has_confirmed_it() {
-    let stage = Stage::new(false);
-    let guard = stage.acquire(false, Wait::No).await.unwrap();
-    stage.silence(true);
+    let fixture = Fixture::new(false);
+    let guard = fixture.acquire(false, Wait::No).await.unwrap();
+    fixture.silence(true);
     let since = Instant::now();
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Unknown);
     assert_took(since, NODE_TIMEOUT);
     sleep(TTL * 3).await;
-    assert_eq!(stage.left(), 0);
-    stage.silence(false);
+    assert_eq!(fixture.removals(), 0);
+    fixture.silence(false);
     let since = Instant::now();
-    stage.drained().await;
+    fixture.drained().await;
     assert!(since.elapsed() <= Duration::from_secs(1), "{:?}", since.elapsed());
-    assert_eq!(stage.left(), 1);
+    assert_eq!(fixture.removals(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_confirmation_that_does_not_come_costs_no_more_than_the_wait() {
-    let stage = Stage::new(true);
+async fn an_unanswered_keep_alive_does_not_outlast_the_callers_timeout() {
+    let fixture = Fixture::new(true);
     // The entry becomes first just before its first keep-alive is due, so the grant needs an extra one.
-    let turn = async {
+    let become_first = async {
         sleep(TTL * 3 / 10).await;
-        stage.silence(true);
-        stage.script.first.notify_one();
+        fixture.silence(true);
+        fixture.script.first.notify_one();
     };
     let wait = TTL * 3 / 10 + Duration::from_millis(50);
     let since = Instant::now();
-    let (acquired, ()) = tokio::join!(stage.acquire(false, Wait::AtMost(wait)), turn);
+    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::AtMost(wait)), become_first);
     assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");
     assert!(since.elapsed() <= wait + Duration::from_millis(2), "{:?}", since.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_place_that_is_gone_is_a_loss_at_once() {
-    let stage = Stage::new(false);
-    let guard = stage.acquire(true, Wait::No).await.unwrap();
+async fn a_deleted_entry_loses_the_lock_at_once() {
+    let fixture = Fixture::new(false);
+    let guard = fixture.acquire(true, Wait::No).await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    stage.script.gone.notify_one();
+    fixture.script.gone.notify_one();
     let since = Instant::now();
     assert_eq!(guard.lost().await, LostReason::QuorumGone);
     assert!(since.elapsed() < Duration::from_millis(10));
@@ -410,42 +410,42 @@ async fn a_place_that_is_gone_is_a_loss_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_at_a_silent_service_ends_with_the_node_timeout_or_the_wait() {
-    let stage = Stage::new(false);
-    stage.silence(true);
+    let fixture = Fixture::new(false);
+    fixture.silence(true);
     let short = NODE_TIMEOUT / 5;
     for (wait, expected) in [(Wait::No, NODE_TIMEOUT), (Wait::AtMost(short), short)] {
         let since = Instant::now();
-        let error = stage.acquire(false, wait).await.unwrap_err();
+        let error = fixture.acquire(false, wait).await.unwrap_err();
         assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
         assert_took(since, expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn automatic_extension_ends_at_the_longest_hold() {
-    let stage = Stage::new(false);
+async fn automatic_extension_ends_at_max_hold() {
+    let fixture = Fixture::new(false);
     let since = Instant::now();
-    let guard = stage.acquire(true, Wait::No).await.unwrap();
+    let guard = fixture.acquire(true, Wait::No).await.unwrap();
     assert_eq!(guard.lost().await, LostReason::MaxHold);
-    assert_took(since, ENTERING + TTL * 10);
+    assert_took(since, ENTER_LATENCY + TTL * 10);
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_a_suspend_a_hold_and_a_wait_end_at_the_next_reading_of_the_clock() {
     for (queued, extend) in [(false, false), (false, true), (true, false)] {
-        let stage = Stage::new(queued);
+        let fixture = Fixture::new(queued);
         let end = async {
-            if let Ok(guard) = stage.acquire(extend, Wait::AtMost(TTL)).await {
+            if let Ok(guard) = fixture.acquire(extend, Wait::AtMost(TTL)).await {
                 assert_eq!(guard.lost().await, LostReason::Expired);
             }
             Instant::now()
         };
         let suspend = async {
             sleep(TTL / 10).await;
-            stage.clock.suspended.store(TTL.as_secs() * 2, Ordering::Relaxed);
+            fixture.clock.suspended.store(TTL.as_secs() * 2, Ordering::Relaxed);
             Instant::now()
         };
         let (ended, resumed) = tokio::join!(end, suspend);
-        assert!((resumed..=resumed + SLICE).contains(&ended), "{:?}", ended - resumed);
+        assert!((resumed..=resumed + CLOCK_CHECK_INTERVAL).contains(&ended), "{:?}", ended - resumed);
     }
 }

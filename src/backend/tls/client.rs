@@ -15,10 +15,10 @@ use crate::sync::Mutex;
 pub(crate) struct Client {
     settings: Arc<Tls>,
     /// The latest valid contents of the files, and what was built from them.
-    latest: Arc<Mutex<(Tls, Built)>>,
+    latest: Arc<Mutex<(Tls, ConfigAndTrust)>>,
 }
 
-type Built = (ClientConfig, Arc<Trust>);
+type ConfigAndTrust = (ClientConfig, Arc<Trust>);
 
 impl Client {
     /// Reads and validates the files.
@@ -41,12 +41,12 @@ impl Client {
 
     /// Like [`config`](Self::config), from the files as they were last read.
     pub(crate) fn last_config(&self, verify: Verify) -> ClientConfig {
-        verifying(self.latest.lock().1.clone(), verify)
+        with_verification(self.latest.lock().1.clone(), verify)
     }
 
     /// Whether no authority was named and the system has none.
     #[allow(dead_code, reason = "not every feature set uses it")]
-    pub(crate) fn trusts_nobody(&self) -> bool {
+    pub(crate) fn has_no_authorities(&self) -> bool {
         let (_, (_, trust)) = &*self.latest.lock();
         trust.is_empty()
     }
@@ -65,7 +65,7 @@ impl Client {
     }
 }
 
-fn build(settings: &Tls) -> Result<Built, String> {
+fn build(settings: &Tls) -> Result<ConfigAndTrust, String> {
     let provider = crypto::provider()?;
     let named = settings.authorities()?;
     let system = match named.is_none() || settings.keeps_system_authorities {
@@ -86,7 +86,7 @@ fn build(settings: &Tls) -> Result<Built, String> {
     Ok((config, trust))
 }
 
-fn verifying((mut config, trust): Built, verify: Verify) -> ClientConfig {
+fn with_verification((mut config, trust): ConfigAndTrust, verify: Verify) -> ClientConfig {
     if verify != Verify::Host {
         // A resumed session is not verified again, so it must not pass between different checks.
         config.resumption = rustls::client::Resumption::disabled();

@@ -84,7 +84,8 @@ impl Trust {
 
     /// Name constraints are not applied to a Common Name, so it does not count where there are any.
     fn constrains_names(&self, intermediates: &[CertificateDer<'_>]) -> bool {
-        let constrains = |issuer| parse(issuer).ok().is_none_or(|issuer| has::<NameConstraints>(&issuer));
+        let constrains =
+            |issuer| parse(issuer).ok().is_none_or(|issuer| has_extension::<NameConstraints>(&issuer));
         self.private.roots.iter().any(|root| root.name_constraints.is_some())
             || intermediates.iter().any(constrains)
     }
@@ -159,7 +160,7 @@ fn parse(certificate: &CertificateDer<'_>) -> Result<TbsCertificate, Error> {
     Ok(Certificate::from_der(certificate).or(Err(CertificateError::BadEncoding))?.tbs_certificate)
 }
 
-fn has<Extension: AssociatedOid>(certificate: &TbsCertificate) -> bool {
+fn has_extension<Extension: AssociatedOid>(certificate: &TbsCertificate) -> bool {
     certificate.extensions.iter().flatten().any(|extension| extension.extn_id == Extension::OID)
 }
 
@@ -182,7 +183,8 @@ fn has_common_name(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let is_address = host.parse::<std::net::IpAddr>().is_ok();
     let wildcard = host.split_once('.').filter(|_| !is_address).map(|(_, domain)| format!("*.{domain}"));
     let matches = |form: &str| name.value.value().eq_ignore_ascii_case(form.as_bytes());
-    !has::<SubjectAltName>(&certificate) && (matches(host) || wildcard.as_deref().is_some_and(matches))
+    !has_extension::<SubjectAltName>(&certificate)
+        && (matches(host) || wildcard.as_deref().is_some_and(matches))
 }
 
 #[cfg(test)]
@@ -196,14 +198,15 @@ mod tests {
         named: &[&Issued],
         system: &[&Issued],
         verify: Verify,
-        shown: &Issued,
+        presented: &Issued,
         host: &str,
     ) -> Result<(), String> {
         let der = |all: &[&Issued]| all.iter().map(|issued| issued.der.clone().into()).collect();
         let algorithms = crate::backend::crypto::provider().unwrap().signature_verification_algorithms;
         let trust = Arc::new(Trust::new(der(named), der(system), algorithms).unwrap());
-        let (shown, host) = (shown.der.clone().into(), ServerName::try_from(host).unwrap());
-        let verdict = Verifier { trust, verify }.verify_server_cert(&shown, &[], &host, &[], UnixTime::now());
+        let (presented, host) = (presented.der.clone().into(), ServerName::try_from(host).unwrap());
+        let verdict =
+            Verifier { trust, verify }.verify_server_cert(&presented, &[], &host, &[], UnixTime::now());
         verdict.map(drop).map_err(|error| error.to_string())
     }
 
@@ -220,7 +223,7 @@ mod tests {
 
     #[test]
     fn each_mode_checks_what_it_promises() {
-        let (authority, stranger) = (Issued::authority("ours", &[]), Issued::authority("theirs", &[]));
+        let (authority, unrelated) = (Issued::authority("ours", &[]), Issued::authority("theirs", &[]));
         let server = authority.sign("server", &["db.example"]);
         let or = |name: &str| Verify::HostOr(vec!["other.example".to_owned(), name.to_owned()]);
         // Accepted under: a named authority, the system's, both kinds at once, an unrelated one.
@@ -237,8 +240,8 @@ mod tests {
             let trusted: [(&[&Issued], &[&Issued]); 4] = [
                 (&[&authority], &[]),
                 (&[], &[&authority]),
-                (&[&stranger], &[&authority]),
-                (&[&stranger], &[]),
+                (&[&unrelated], &[&authority]),
+                (&[&unrelated], &[]),
             ];
             let accepted =
                 trusted.map(|(named, system)| verdict(named, system, verify.clone(), &server, host).is_ok());

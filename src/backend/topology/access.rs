@@ -168,17 +168,17 @@ pub(crate) fn tls_error(_: &RedisError) -> Option<NodeError> {
 
 /// A stream that is lent to the client library, which does not preserve the cause of a failed read.
 #[derive(Clone)]
-pub(crate) struct Lent(Arc<Mutex<Shared>>);
+pub(crate) struct Lent(Arc<Mutex<StreamState>>);
 
-struct Shared {
+struct StreamState {
     stream: Box<dyn ByteStream>,
     /// The first read that failed in the TLS layer.
-    rejection: Option<io::Error>,
+    tls_failure: Option<io::Error>,
 }
 
 impl Lent {
     pub(crate) fn new(stream: Box<dyn ByteStream>) -> Self {
-        Self(Arc::new(Mutex::new(Shared { stream, rejection: None })))
+        Self(Arc::new(Mutex::new(StreamState { stream, tls_failure: None })))
     }
 
     /// The connection, and the future that drives it.
@@ -196,10 +196,10 @@ impl Lent {
         // TLS 1.3 rejects a client certificate after the handshake, and a write can fail before the alert
         // has been read.
         let encrypts = matches!(server, ConnectionAddr::TcpTls { .. });
-        if encrypts && error.is_io_error() && self.shared().rejection.is_none() {
+        if encrypts && error.is_io_error() && self.state().tls_failure.is_none() {
             let _ = self.read_u8().await;
         }
-        Err(self.shared().rejection.take().filter(|_| encrypts).map_or(error, RedisError::from))
+        Err(self.state().tls_failure.take().filter(|_| encrypts).map_or(error, RedisError::from))
     }
 
     /// The stream, once the connection and its driver have been dropped.
@@ -207,7 +207,7 @@ impl Lent {
         Some(Arc::into_inner(self.0)?.into_inner().unwrap_or_else(PoisonError::into_inner).stream)
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn state(&self) -> MutexGuard<'_, StreamState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -218,11 +218,11 @@ impl AsyncRead for Lent {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let shared = &mut *self.shared();
+        let shared = &mut *self.state();
         Pin::new(&mut shared.stream).poll_read(context, buffer).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => {
                 let copy = io::Error::new(error.kind(), error.to_string());
-                shared.rejection.get_or_insert(error);
+                shared.tls_failure.get_or_insert(error);
                 copy
             }
             _ => error,
@@ -232,14 +232,14 @@ impl AsyncRead for Lent {
 
 impl AsyncWrite for Lent {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.shared().stream).poll_write(context, bytes)
+        Pin::new(&mut self.state().stream).poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.shared().stream).poll_flush(context)
+        Pin::new(&mut self.state().stream).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.shared().stream).poll_shutdown(context)
+        Pin::new(&mut self.state().stream).poll_shutdown(context)
     }
 }

@@ -14,19 +14,19 @@ use crate::lease::report::NodeError;
 const MAX_PRIMARIES: usize = 9;
 
 /// One entry of `CLUSTER SLOTS`.
-struct Range {
+struct SlotRange {
     slots: std::ops::RangeInclusive<usize>,
     primary: Server,
     replicas: Vec<ConnectionAddr>,
 }
 
-pub(super) async fn ask(
+pub(super) async fn query(
     connections: &Connections,
     member: &ConnectionAddr,
     slot: usize,
 ) -> Result<View, NodeError> {
-    let answer = connections.ask::<Vec<Vec<Value>>>(member, redis::cmd("CLUSTER").arg("SLOTS")).await;
-    let (_, entries) = answer.map_err(|error| match failure(member, &error) {
+    let reply = connections.query::<Vec<Vec<Value>>>(member, redis::cmd("CLUSTER").arg("SLOTS")).await;
+    let (_, entries) = reply.map_err(|error| match failure(member, &error) {
         failure
             if matches!(failure, NodeError::Unsupported(_))
                 || error.to_string().contains("support disabled") =>
@@ -42,7 +42,7 @@ pub(super) async fn ask(
         return Err(NodeError::Unreachable(format!("{member} knows no server for slot {slot}")));
     };
     let mut primaries = vec![&ours.primary];
-    for Range { primary, .. } in &ranges {
+    for SlotRange { primary, .. } in &ranges {
         if primaries.len() < MAX_PRIMARIES && !primaries.iter().any(|listed| listed.is(primary)) {
             primaries.push(primary);
         }
@@ -51,20 +51,20 @@ pub(super) async fn ask(
     Ok(View::Primary(ours.primary.clone(), Members { primaries, replicas: ours.replicas.clone() }))
 }
 
-fn range(connections: &Connections, asked: &ConnectionAddr, entry: &[Value]) -> Option<Range> {
+fn range(connections: &Connections, queried: &ConnectionAddr, entry: &[Value]) -> Option<SlotRange> {
     let [Value::Int(first), Value::Int(last), primary, replicas @ ..] = entry else { return None };
-    let (ConnectionAddr::Tcp(asked, _) | ConnectionAddr::TcpTls { host: asked, .. }) = asked else {
+    let (ConnectionAddr::Tcp(queried, _) | ConnectionAddr::TcpTls { host: queried, .. }) = queried else {
         return None;
     };
     let server = |node: &Value| {
         let [host, Value::Int(port), rest @ ..] = node.as_sequence()? else { return None };
         // An empty or null host stands for the one that was asked.
         let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
-        let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| asked.clone());
+        let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| queried.clone());
         let id = rest.first().and_then(|id| redis::from_redis_value_ref(id).ok()).unwrap_or_default();
         Some(Server { address: connections.address(host, u16::try_from(*port).ok()?), id })
     };
-    Some(Range {
+    Some(SlotRange {
         slots: usize::try_from(*first).ok()?..=usize::try_from(*last).ok()?,
         primary: server(primary)?,
         replicas: replicas.iter().filter_map(server).map(|replica| replica.address).collect(),

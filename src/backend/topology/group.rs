@@ -18,7 +18,7 @@ use crate::proto::namespace::hash_tag;
 use crate::proto::scripts::Slot;
 
 /// How long the remaining members may take once enough have named a primary.
-const GRACE: Duration = Duration::from_millis(50);
+const GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// A Sentinel group or a cluster.
 pub(crate) struct Group {
@@ -27,13 +27,13 @@ pub(crate) struct Group {
     /// On a cluster, the slot of all keys.
     slot: usize,
     /// The members in the latest slot map. They keep discovery working if those in the URL fail.
-    learned: Mutex<Members>,
+    known_members: Mutex<Members>,
     pub(super) connections: Connections,
 }
 
 type Election = election::Election<ConnectionAddr, Members>;
 
-struct Found {
+struct FoundPrimary {
     primary: Server,
     /// Whether it is the server that was to be confirmed.
     is_known: bool,
@@ -50,7 +50,7 @@ impl Group {
                 connections: Connections::new(target.clone(), access.clone()),
                 access,
                 slot,
-                learned: Mutex::default(),
+                known_members: Mutex::default(),
             })
         })
     }
@@ -86,25 +86,25 @@ impl Group {
     fn find<'a>(
         &'a self,
         known: Option<&'a Server>,
-    ) -> BoxFuture<'a, Result<Result<Found, NodeError>, NodeError>> {
+    ) -> BoxFuture<'a, Result<Result<FoundPrimary, NodeError>, NodeError>> {
         Box::pin(async move {
             let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
             let Members { primaries, replicas } =
-                self.learned.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                self.known_members.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let electorate = match self.target.topology {
                 Topology::Sentinel => Electorate::Sentinels,
                 _ => Electorate::Cluster,
             };
             let purpose = if known.is_some() { Purpose::Confirmation } else { Purpose::Discovery };
             let mut election = Election::new(electorate, purpose, &seeds, &primaries, &replicas);
-            let error = self.gather(&mut election, known).await;
+            let error = self.collect_views(&mut election, known).await;
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
-                    *self.learned.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
+                    *self.known_members.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
                     let members = [&seeds, &detail.primaries, &detail.replicas];
                     self.connections.retain(|address| members.iter().any(|list| list.contains(address)));
                     let is_known = known.is_some_and(|known| election.are_one(known, primary));
-                    return Ok(Ok(Found { primary: primary.clone(), is_known, by_majority }));
+                    return Ok(Ok(FoundPrimary { primary: primary.clone(), is_known, by_majority }));
                 }
                 Err(Undecided::Silence) => return Err(error),
                 Err(Undecided::Failover) => "a failover is under way".to_owned(),
@@ -118,20 +118,20 @@ impl Group {
 
     /// Passes the views that arrive in time to `election`. Returns an error of another member, preferably a
     /// permanent one, or else a timeout.
-    async fn gather(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
-        let ask = |member: ConnectionAddr| async move {
+    async fn collect_views(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
+        let query = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
-                Topology::Sentinel => sentinel::ask(&self.connections, &member, known).await,
-                _ => cluster::ask(&self.connections, &member, self.slot)
+                Topology::Sentinel => sentinel::query(&self.connections, &member, known).await,
+                _ => cluster::query(&self.connections, &member, self.slot)
                     .await
                     .map(|view| (String::new(), view)),
             };
             (member, view)
         };
-        let mut open: FuturesUnordered<_> = election.members().iter().cloned().map(ask).collect();
-        let patience = if known.is_some() { self.access.confirmation } else { self.access.patience };
+        let mut open: FuturesUnordered<_> = election.members().iter().cloned().map(query).collect();
+        let limit = if known.is_some() { self.access.confirmation } else { self.access.patience };
         let mut error = None::<NodeError>;
-        let mut note = |(address, view): (ConnectionAddr, Result<(String, View), NodeError>)| {
+        let mut record = |(address, view): (ConnectionAddr, Result<(String, View), NodeError>)| {
             match view {
                 Ok((id, view)) => election.hear(Server { address, id }, view),
                 Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => error = Some(new),
@@ -139,25 +139,25 @@ impl Group {
             }
             election.has_enough()
         };
-        let asking = async {
-            while open.next().await.is_some_and(|answer| !note(answer)) {}
+        let querying = async {
+            while open.next().await.is_some_and(|reply| !record(reply)) {}
             let rest = async {
-                while let Some(answer) = open.next().await {
-                    note(answer);
+                while let Some(reply) = open.next().await {
+                    record(reply);
                 }
             };
-            let _ = tokio::time::timeout(GRACE, rest).await;
+            let _ = tokio::time::timeout(GRACE_PERIOD, rest).await;
         };
         let setup = &self.access.network.setup;
         let _ = match known {
-            Some(_) => tokio::time::timeout(patience, asking).await,
-            None => setup.timeout(patience, asking).await,
+            Some(_) => tokio::time::timeout(limit, querying).await,
+            None => setup.timeout(limit, querying).await,
         };
-        let silence = || {
+        let timed_out = || {
             NodeError::Unreachable(with_tls_hint(
-                setup.explain(format!("no primary was found within {patience:?}")),
+                setup.explain(format!("no primary was found within {limit:?}")),
             ))
         };
-        error.unwrap_or_else(silence)
+        error.unwrap_or_else(timed_out)
     }
 }

@@ -35,9 +35,9 @@ struct Member {
 }
 
 /// Closes a connection that has not answered, so that one that hangs is not used again.
-struct Unanswered<'a>(&'a Slot<Dialer>, Option<u64>);
+struct CloseOnDrop<'a>(&'a Slot<Dialer>, Option<u64>);
 
-impl Drop for Unanswered<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.1.map(|generation| self.0.close(generation));
     }
@@ -49,7 +49,7 @@ impl Connections {
     }
 
     /// Sends a command that changes nothing. Also returns the member's ID. The caller bounds the wait.
-    pub(super) async fn ask<T: FromRedisValue>(
+    pub(super) async fn query<T: FromRedisValue>(
         &self,
         address: &ConnectionAddr,
         command: &Cmd,
@@ -87,7 +87,7 @@ impl Connections {
         Box::pin(async move {
             let slot = &slot;
             let send = |member: Arc<Open<Member>>| async move {
-                let mut unanswered = Unanswered(slot, Some(member.generation));
+                let mut unanswered = CloseOnDrop(slot, Some(member.generation));
                 let value = command.query_async(&mut member.server.connection.clone()).await?;
                 unanswered.1.take();
                 Ok((member.id.clone(), value))

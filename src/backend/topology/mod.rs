@@ -1,4 +1,5 @@
-//! Redis deployments whose primary can change: Sentinel groups and clusters. The lock and the store share this.
+//! Redis deployments whose primary can change: Sentinel groups and clusters. The lock and the store share
+//! this.
 //!
 //! `url` parses their addresses, and `access` connects to a server. `group` finds the primary, from what
 //! `sentinel` and `cluster` learn through the connections of `members`. `replicas` decides for one connection

@@ -22,7 +22,7 @@ use crate::proto::Timestamp;
 use crate::proto::replication::{Replication, Verdict, Wait};
 
 /// How often a connection that is in use counts the replicas.
-const OBSERVE_EVERY: Duration = Duration::from_secs(1);
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Replicas {
     group: Option<Arc<Group>>,
@@ -32,9 +32,9 @@ pub(crate) struct Replicas {
     timeout: Duration,
     clock: Arc<dyn Clock>,
     /// When the replicas were last counted, in microseconds; `u64::MAX` before the first time.
-    observed: AtomicU64,
+    observed_at: AtomicU64,
     /// The number of `WAIT` commands that have been started.
-    started: AtomicU64,
+    waits_started: AtomicU64,
     state: Mutex<State>,
     failure: OnceLock<NodeError>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Replicas {
 struct State {
     replication: Replication,
     /// The sequence number of the latest completed `WAIT`.
-    counted: u64,
+    last_completed_wait: u64,
 }
 
 impl fmt::Debug for Replicas {
@@ -66,9 +66,9 @@ impl Replicas {
             wait: target.wait,
             timeout,
             clock,
-            observed: AtomicU64::new(u64::MAX),
-            started: AtomicU64::new(0),
-            state: Mutex::new(State { replication: Replication::new(target.wait), counted: 0 }),
+            observed_at: AtomicU64::new(u64::MAX),
+            waits_started: AtomicU64::new(0),
+            state: Mutex::new(State { replication: Replication::new(target.wait), last_completed_wait: 0 }),
             failure: OnceLock::new(),
         })
     }
@@ -93,10 +93,10 @@ impl Replicas {
 
     /// Fails if the server has been replaced. It asks at most once a second.
     pub(crate) async fn follow(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
-        if self.group.is_some() && self.age().is_none_or(|age| age >= OBSERVE_EVERY) {
+        if self.group.is_some() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
             let mut state = self.state.lock().await;
-            if !self.has_failed() && self.age().is_none_or(|age| age >= OBSERVE_EVERY) {
-                self.note(self.observe(&mut state.replication, connection).await);
+            if !self.has_failed() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
+                self.record_failure(self.observe(&mut state.replication, connection).await);
             }
         }
         self.outcome()
@@ -105,23 +105,23 @@ impl Replicas {
     /// Succeeds once the writes that this connection has completed are sufficiently replicated. Concurrent
     /// callers share one `WAIT`.
     pub(crate) async fn acknowledge(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
-        let arrived = self.started.load(Ordering::Acquire);
+        let started_before = self.waits_started.load(Ordering::Acquire);
         self.follow(connection).await?;
         let mut state = self.state.lock().await;
-        if state.counted <= arrived && !self.has_failed() {
-            let number = self.started.fetch_add(1, Ordering::AcqRel) + 1;
-            self.note(self.wait(&mut state.replication, connection).await);
-            state.counted = number;
+        if state.last_completed_wait <= started_before && !self.has_failed() {
+            let sequence = self.waits_started.fetch_add(1, Ordering::AcqRel) + 1;
+            self.record_failure(self.wait(&mut state.replication, connection).await);
+            state.last_completed_wait = sequence;
         }
         self.outcome()
     }
 
     fn age(&self) -> Option<Duration> {
-        let observed = self.observed.load(Ordering::Acquire);
-        (observed != u64::MAX).then(|| self.clock.now().since(Timestamp::from_micros(observed)))
+        let observed_at = self.observed_at.load(Ordering::Acquire);
+        (observed_at != u64::MAX).then(|| self.clock.now().since(Timestamp::from_micros(observed_at)))
     }
 
-    fn note(&self, result: Result<(), NodeError>) {
+    fn record_failure(&self, result: Result<(), NodeError>) {
         if let Err(error) = result {
             tracing::info!(primary = %self.primary.address, %error, "leaving this primary");
             let _ = self.failure.set(error);
@@ -150,7 +150,7 @@ impl Replicas {
             self.confirm().await?;
             replication.confirmed(&offsets, None);
         }
-        self.observed.store(now.as_micros(), Ordering::Release);
+        self.observed_at.store(now.as_micros(), Ordering::Release);
         Ok(())
     }
 

@@ -10,13 +10,13 @@ use crate::backend::redis_error::Fault;
 use crate::lease::report::NodeError;
 
 /// The fields of a reply to `SENTINEL MASTER`.
-type Entry = HashMap<String, String>;
+type PrimaryState = HashMap<String, String>;
 
 /// The Sentinel's own ID, which may be empty, and its view.
 ///
 /// The client library's discovery is not used: it returns the old primary throughout a planned failover, and
 /// it has its own TLS verification.
-pub(super) async fn ask(
+pub(super) async fn query(
     connections: &Connections,
     sentinel: &ConnectionAddr,
     known: Option<&Server>,
@@ -43,19 +43,19 @@ pub(super) async fn ask(
 pub(super) async fn primary_state(
     connections: &Connections,
     sentinel: &ConnectionAddr,
-) -> Result<(String, Entry), NodeError> {
-    let answer = connections
-        .ask(sentinel, redis::cmd("SENTINEL").arg("MASTER").arg(&connections.target.service))
+) -> Result<(String, PrimaryState), NodeError> {
+    let reply = connections
+        .query(sentinel, redis::cmd("SENTINEL").arg("MASTER").arg(&connections.target.service))
         .await;
-    answer.map_err(|error| refusal(connections, sentinel, &error))
+    reply.map_err(|error| refusal(connections, sentinel, &error))
 }
 
 async fn is_primary(connections: &Connections, address: &ConnectionAddr) -> Result<bool, Fault> {
-    match connections.ask(address, &redis::cmd("ROLE")).await {
+    match connections.query(address, &redis::cmd("ROLE")).await {
         Ok((_, role)) => Ok(matches!(role, Role::Primary { .. })),
         // With ?wait=0 a user needs no right to ROLE.
         Err(Fault::Redis(error)) if error.code().is_some() => {
-            let info = connections.ask::<InfoDict>(address, redis::cmd("INFO").arg("replication")).await;
+            let info = connections.query::<InfoDict>(address, redis::cmd("INFO").arg("replication")).await;
             let (_, info) = info.or(Err(error))?;
             Ok(info.get::<String>("role").as_deref() == Some("master"))
         }

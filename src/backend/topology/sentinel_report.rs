@@ -23,14 +23,14 @@ pub struct SentinelReport {
 impl SentinelReport {
     pub(crate) async fn of(group: &Group, timeout: Duration) -> Vec<Self> {
         let down_after = async |sentinel: &ConnectionAddr| {
-            let late = |_| NodeError::NoAnswer(format!("timed out after {timeout:?}"));
+            let timed_out = |_| NodeError::NoAnswer(format!("timed out after {timeout:?}"));
             let (_, state) = group
                 .access
                 .network
                 .setup
                 .timeout(timeout, primary_state(&group.connections, sentinel))
                 .await
-                .map_err(late)??;
+                .map_err(timed_out)??;
             let millis = state.get("down-after-milliseconds").and_then(|millis| millis.parse().ok());
             millis.map(Duration::from_millis).ok_or_else(|| NodeError::Other("unexpected reply".to_owned()))
         };

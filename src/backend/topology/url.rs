@@ -119,8 +119,8 @@ impl Target {
     }
 }
 
-/// Rejoins the hosts of Sentinel and Cluster URLs in a list that was split at every comma, so that each entry is
-/// one node. [`LockBuilder::nodes`](crate::LockBuilder::nodes) does this itself.
+/// Rejoins the hosts of Sentinel and Cluster URLs in a list that was split at every comma, so that each entry
+/// is one node. [`LockBuilder::nodes`](crate::LockBuilder::nodes) does this itself.
 pub fn regroup_urls(entries: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
     let mut urls: Vec<String> = Vec::new();
     for entry in entries {

@@ -15,7 +15,7 @@ use crate::backend::queue::endpoint::split;
 use crate::lease::report::NodeError;
 
 /// Opening a session takes a connection, a quorum write, and perhaps a search for a running server.
-const OPEN_AT_LEAST: Duration = Duration::from_secs(2);
+const MIN_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens a session whose requested timeout is `class`.
 pub(super) async fn open(
@@ -68,7 +68,7 @@ async fn connect_to(
         biased;
         root = connect(servers.join(",")) => root,
         Some(root) = second, if servers.len() > 1 => Ok(root),
-        () = tokio::time::sleep((node_timeout * 2).max(OPEN_AT_LEAST) + lookup * 2) => Err(Error::Timeout),
+        () = tokio::time::sleep((node_timeout * 2).max(MIN_OPEN_TIMEOUT) + lookup * 2) => Err(Error::Timeout),
     }
 }
 
@@ -100,13 +100,13 @@ pub(super) async fn probe(network: &Network, server: &str) -> Option<NodeError> 
         Ok((stream, _)) => stream,
         Err(error) => return Some(NodeError::Unreachable(error.to_string())),
     };
-    let mut answer = String::new();
-    let spoken = async {
+    let mut reply = String::new();
+    let exchange = async {
         stream.write_all(b"srvr").await?;
-        stream.read_to_string(&mut answer).await
+        stream.read_to_string(&mut reply).await
     };
-    match spoken.await {
-        Ok(1..) if answer.contains("not currently serving") => {
+    match exchange.await {
+        Ok(1..) if reply.contains("not currently serving") => {
             Some(NodeError::Other("the server is not serving requests: it has no quorum".to_owned()))
         }
         Ok(1..) => None,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use zookeeper_client::{Acls, CreateMode, Error, Stat};
 
 use super::errors::is_connection_loss;
-use super::session::{Session, repeated};
+use super::session::{Session, retry_on_connection_loss};
 use super::sessions::Sessions;
 use super::znodes::{Znode, in_order};
 use crate::backend::queue::{Contender, QueueError, names};
@@ -21,41 +21,41 @@ use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
 /// A watch can fail silently, so the watched znodes are also read at this interval.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct ZooKeeperContender {
     sessions: Arc<Sessions>,
-    folder: String,
+    queue_path: String,
     owner: String,
     ttl: Ttl,
     session: OnceLock<Arc<Session>>,
     /// The znode's path, once it is known.
     path: OnceLock<String>,
     /// The znode's data once it has a label. Each renewal writes it again.
-    signed: OnceLock<String>,
+    labeled_value: OnceLock<String>,
     /// The predecessor's path when the znode was created, which saves `wait_until_first` its first read.
-    before: Mutex<Option<String>>,
+    predecessor: Mutex<Option<String>>,
 }
 
 /// Why a wait ended before the znode was first in its queue.
-enum Stopped {
+enum WaitError {
     /// The znode at this path is ahead in the queue and belongs to no session, so it never expires.
-    Stray(String),
+    PersistentZnode(String),
     Failed(Error),
 }
 
-impl From<Error> for Stopped {
+impl From<Error> for WaitError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
 }
 
 impl ZooKeeperContender {
-    pub(super) fn new(sessions: Arc<Sessions>, folder: String, owner: Owner, ttl: Ttl) -> Self {
+    pub(super) fn new(sessions: Arc<Sessions>, queue_path: String, owner: Owner, ttl: Ttl) -> Self {
         let owner = owner.to_string();
-        let (session, path, before) = (OnceLock::new(), OnceLock::new(), Mutex::default());
-        Self { sessions, folder, owner, ttl, session, path, signed: OnceLock::new(), before }
+        let (session, path, predecessor) = (OnceLock::new(), OnceLock::new(), Mutex::default());
+        Self { sessions, queue_path, owner, ttl, session, path, labeled_value: OnceLock::new(), predecessor }
     }
 
     /// The session that owns the znode.
@@ -64,52 +64,57 @@ impl ZooKeeperContender {
     }
 
     /// Creates the znode, and the folders above it where they are missing.
-    async fn create(&self, session: &Session, end: Timestamp) -> Result<Stat, Error> {
-        let prefix = format!("{}/{}-", self.folder, self.owner);
+    async fn create(&self, session: &Session, deadline: Timestamp) -> Result<Stat, Error> {
+        let prefix = format!("{}/{}-", self.queue_path, self.owner);
         let mode = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
         loop {
             let created = session.client.create(&prefix, self.owner.as_bytes(), &mode);
-            match self.sessions.within(end, created).await {
+            match self.sessions.within(deadline, created).await {
                 Ok((stat, sequence)) => {
                     let _ = self.path.set(format!("{prefix}{sequence}"));
                     return Ok(stat);
                 }
-                Err(Error::NoNode) => match self.sessions.within(end, self.make_folder(session)).await {
-                    Err(Error::NoNode) => self.sessions.within(end, session.create_chroot()).await?,
-                    made => made?,
-                },
+                Err(Error::NoNode) => {
+                    match self.sessions.within(deadline, self.create_queue_path(session)).await {
+                        Err(Error::NoNode) => self.sessions.within(deadline, session.create_chroot()).await?,
+                        made => made?,
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Creates the queue's parent znodes as containers, which the servers remove once they are empty.
-    async fn make_folder(&self, session: &Session) -> Result<(), Error> {
+    async fn create_queue_path(&self, session: &Session) -> Result<(), Error> {
         let container = CreateMode::Container.with_acls(Acls::anyone_all());
-        match session.client.mkdir(&self.folder, &container).await {
+        match session.client.mkdir(&self.queue_path, &container).await {
             // Servers before 3.5 have no containers.
             Err(Error::Unimplemented) => {
                 let plain = CreateMode::Persistent.with_acls(Acls::anyone_all());
-                session.client.mkdir(&self.folder, &plain).await
+                session.client.mkdir(&self.queue_path, &plain).await
             }
             made => made,
         }
     }
 
-    async fn list(&self, session: &Session, end: Timestamp) -> Result<Vec<Znode>, Error> {
-        Ok(in_order(&self.folder, self.sessions.within(end, session.children(&self.folder)).await?))
+    async fn list(&self, session: &Session, deadline: Timestamp) -> Result<Vec<Znode>, Error> {
+        Ok(in_order(
+            &self.queue_path,
+            self.sessions.within(deadline, session.children(&self.queue_path)).await?,
+        ))
     }
 
     /// Looks for our znode after its creation got no reply.
     ///
     /// After a `sync`, a listing shows every write of this session. Requests are served in order, and the
     /// leader refuses one that a previous server forwards late, because the session has moved.
-    async fn find(&self, session: &Session, end: Timestamp) -> Result<Option<Znode>, Error> {
-        match self.sessions.within(end, session.client.sync(&self.folder)).await {
+    async fn find(&self, session: &Session, deadline: Timestamp) -> Result<Option<Znode>, Error> {
+        match self.sessions.within(deadline, session.client.sync(&self.queue_path)).await {
             Ok(()) | Err(Error::NoNode) => {}
             Err(error) => return Err(error),
         }
-        let znodes = self.list(session, end).await?;
+        let znodes = self.list(session, deadline).await?;
         Ok(znodes.into_iter().find(|znode| znode.owner == self.owner))
     }
 
@@ -117,28 +122,35 @@ impl ZooKeeperContender {
     ///
     /// It watches their children, although they have none: unlike a data watch, that fires on deletion but
     /// not on each renewal.
-    async fn change(&self, session: &Session, mine: &str, before: &str) -> Result<(), Stopped> {
-        let end = || self.sessions.end(Duration::MAX);
-        let (_, own) = self.sessions.within(end(), session.client.list_and_watch_children(mine)).await?;
-        let other = self.sessions.within(end(), session.client.get_and_watch_children(before)).await;
+    async fn wait_for_change(
+        &self,
+        session: &Session,
+        own_path: &str,
+        predecessor: &str,
+    ) -> Result<(), WaitError> {
+        let deadline = || self.sessions.deadline(Duration::MAX);
+        let (_, own) =
+            self.sessions.within(deadline(), session.client.list_and_watch_children(own_path)).await?;
+        let other =
+            self.sessions.within(deadline(), session.client.get_and_watch_children(predecessor)).await;
         let (_, stat, other) = match other {
             Err(Error::NoNode) => return Ok(()),
             other => other?,
         };
         if stat.ephemeral_owner == 0 {
-            return Err(Stopped::Stray(before.to_owned()));
+            return Err(WaitError::PersistentZnode(predecessor.to_owned()));
         }
-        let (mut own, mut other, mut over) =
-            (pin!(own.changed()), pin!(other.changed()), pin!(session.over()));
+        let (mut own, mut other, mut ended) =
+            (pin!(own.changed()), pin!(other.changed()), pin!(session.ended()));
         loop {
             tokio::select! {
                 _ = &mut own => return Ok(()),
                 _ = &mut other => return Ok(()),
-                () = &mut over => return Ok(()),
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = &mut ended => return Ok(()),
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            for path in [mine, before] {
-                if self.sessions.within(end(), session.client.check_stat(path)).await?.is_none() {
+            for path in [own_path, predecessor] {
+                if self.sessions.within(deadline(), session.client.check_stat(path)).await?.is_none() {
                     return Ok(());
                 }
             }
@@ -147,57 +159,63 @@ impl ZooKeeperContender {
 
     /// Waits until our znode is first. A listing contains every waiter, so it is read only when our znode or
     /// its predecessor goes, and not when a waiter arrives.
-    async fn next(&self, session: &Session) -> Result<(), Stopped> {
-        let mine = self.path.get().ok_or(Error::NoNode)?;
-        let mut seen = self.before.lock().unwrap_or_else(PoisonError::into_inner).take();
+    async fn wait_for_predecessors(&self, session: &Session) -> Result<(), WaitError> {
+        let own_path = self.path.get().ok_or(Error::NoNode)?;
+        let mut known_predecessor = self.predecessor.lock().unwrap_or_else(PoisonError::into_inner).take();
         loop {
-            let before = match seen.take() {
-                Some(before) => before,
+            let predecessor = match known_predecessor.take() {
+                Some(predecessor) => predecessor,
                 None => {
-                    let znodes = self.list(session, self.sessions.end(Duration::MAX)).await?;
-                    let place = znodes.iter().position(|znode| znode.path == *mine).ok_or(Error::NoNode)?;
-                    match place.checked_sub(1) {
-                        Some(before) => znodes[before].path.clone(),
+                    let znodes = self.list(session, self.sessions.deadline(Duration::MAX)).await?;
+                    let position =
+                        znodes.iter().position(|znode| znode.path == *own_path).ok_or(Error::NoNode)?;
+                    match position.checked_sub(1) {
+                        Some(predecessor) => znodes[predecessor].path.clone(),
                         None => return Ok(()),
                     }
                 }
             };
-            self.change(session, mine, &before).await?;
+            self.wait_for_change(session, own_path, &predecessor).await?;
         }
     }
 
     /// Fails if the queue's first znode never expires.
-    async fn reject_stray(&self, session: &Session, first: &Znode, end: Timestamp) -> Result<(), QueueError> {
-        match self.sessions.within(end, session.client.check_stat(&first.path)).await {
-            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(self.stray(&first.path)),
+    async fn reject_persistent(
+        &self,
+        session: &Session,
+        first: &Znode,
+        deadline: Timestamp,
+    ) -> Result<(), QueueError> {
+        match self.sessions.within(deadline, session.client.check_stat(&first.path)).await {
+            Ok(Some(stat)) if stat.ephemeral_owner == 0 => Err(self.persistent_znode_error(&first.path)),
             _ => Ok(()),
         }
     }
 
-    fn stray(&self, path: &str) -> QueueError {
+    fn persistent_znode_error(&self, path: &str) -> QueueError {
         let path = self.sessions.absolute(path);
         let why = format!("{path:?} is not ephemeral, and blocks the lock until it is deleted");
-        self.sessions.unanimous(NodeError::NotALock(why))
+        self.sessions.report_for_all(NodeError::NotALock(why))
     }
 
     /// Classifies an error during `enter`. There is no entry to lose yet, so an ended session is an ordinary
     /// failure.
-    async fn not_entered(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
-        match self.error(session, error.clone(), end).await {
-            QueueError::Gone => self.sessions.failed(&error, &self.folder, end).await,
+    async fn enter_error(&self, session: &Arc<Session>, error: Error, deadline: Timestamp) -> QueueError {
+        match self.error(session, error.clone(), deadline).await {
+            QueueError::Gone => self.sessions.failed(&error, &self.queue_path, deadline).await,
             failed => failed,
         }
     }
 
     /// Decides whether an error means that the entry is gone, and records a failure in the session.
-    async fn error(&self, session: &Arc<Session>, error: Error, end: Timestamp) -> QueueError {
+    async fn error(&self, session: &Arc<Session>, error: Error, deadline: Timestamp) -> QueueError {
         match error {
             Error::SessionExpired | Error::ClientClosed | Error::SessionMoved => return QueueError::Gone,
             Error::UnexpectedError(_) => self.sessions.retire(session),
-            _ if session.is_over() => return QueueError::Gone,
+            _ if session.has_ended() => return QueueError::Gone,
             _ => session.note_failure(),
         }
-        self.sessions.failed(&error, &self.folder, end).await
+        self.sessions.failed(&error, &self.queue_path, deadline).await
     }
 }
 
@@ -207,96 +225,96 @@ impl Contender for ZooKeeperContender {
     const LIVENESS: Liveness = Liveness::Session;
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
-        let end = self.sessions.end(limit);
-        let mut session = self.sessions.get(self.ttl, end).await?;
+        let deadline = self.sessions.deadline(limit);
+        let mut session = self.sessions.get(self.ttl, deadline).await?;
         if mode == WaitMode::OnlyIfFree || session.is_suspect() {
             let names;
-            (session, names) = match self.sessions.first_read(session, &self.folder, end).await {
+            (session, names) = match self.sessions.first_read(session, &self.queue_path, deadline).await {
                 Ok(listed) => listed,
-                Err(error) => return Err(self.sessions.failed(&error, &self.folder, end).await),
+                Err(error) => return Err(self.sessions.failed(&error, &self.queue_path, deadline).await),
             };
             if mode == WaitMode::OnlyIfFree
-                && let Some(first) = in_order(&self.folder, names).first()
+                && let Some(first) = in_order(&self.queue_path, names).first()
             {
-                return self.reject_stray(&session, first, end).await.map(|()| None);
+                return self.reject_persistent(&session, first, deadline).await.map(|()| None);
             }
         }
         let session = self.session.get_or_init(|| session);
-        let stat = match self.create(session, end).await {
+        let stat = match self.create(session, deadline).await {
             Ok(stat) => stat,
-            Err(error) => return Err(self.not_entered(session, error, end).await),
+            Err(error) => return Err(self.enter_error(session, error, deadline).await),
         };
         if stat.ephemeral_owner != session.client.session_id().0 {
             return Err(QueueError::Gone);
         }
-        let znodes = match self.list(session, end).await {
+        let znodes = match self.list(session, deadline).await {
             Ok(znodes) => znodes,
-            Err(error) => return Err(self.not_entered(session, error, end).await),
+            Err(error) => return Err(self.enter_error(session, error, deadline).await),
         };
-        let place = znodes.iter().position(|znode| znode.owner == self.owner).ok_or(QueueError::Gone)?;
-        if place > 0 && mode == WaitMode::OnlyIfFree {
+        let position = znodes.iter().position(|znode| znode.owner == self.owner).ok_or(QueueError::Gone)?;
+        if position > 0 && mode == WaitMode::OnlyIfFree {
             // Another client entered the queue after our listing.
             self.leave().await?;
             return Ok(None);
         }
         let token = FencingToken::from_wire(u64::try_from(stat.czxid).unwrap_or(0));
-        let before = place.checked_sub(1).map(|before| znodes[before].path.clone());
-        *self.before.lock().unwrap_or_else(PoisonError::into_inner) = before;
+        let predecessor = position.checked_sub(1).map(|predecessor| znodes[predecessor].path.clone());
+        *self.predecessor.lock().unwrap_or_else(PoisonError::into_inner) = predecessor;
         Ok(Some(Enqueued {
             token,
             granted: session.timeout().granted(self.ttl.as_duration()),
-            first: place == 0,
+            first: position == 0,
         }))
     }
 
-    async fn turn(&self) -> Result<(), QueueError> {
+    async fn wait_until_first(&self) -> Result<(), QueueError> {
         let session = self.session()?;
-        match self.next(session).await {
+        match self.wait_for_predecessors(session).await {
             Ok(()) => Ok(()),
-            Err(Stopped::Stray(path)) => Err(self.stray(&path)),
-            Err(Stopped::Failed(Error::NoNode)) => Err(QueueError::Gone),
-            Err(Stopped::Failed(error)) => {
-                Err(self.error(session, error, self.sessions.end(Duration::MAX)).await)
+            Err(WaitError::PersistentZnode(path)) => Err(self.persistent_znode_error(&path)),
+            Err(WaitError::Failed(Error::NoNode)) => Err(QueueError::Gone),
+            Err(WaitError::Failed(error)) => {
+                Err(self.error(session, error, self.sessions.deadline(Duration::MAX)).await)
             }
         }
     }
 
-    async fn sign(&self, label: &Label) {
+    async fn write_label(&self, label: &Label) {
         let (Ok(session), Some(path)) = (self.session(), self.path.get()) else { return };
-        let text = self.signed.get_or_init(|| names::signed(&self.owner, label));
+        let text = self.labeled_value.get_or_init(|| names::labeled_value(&self.owner, label));
         let done = session.client.set_data(path, text.as_bytes(), None);
-        if let Err(error) = self.sessions.within(self.sessions.end(Duration::MAX), done).await {
+        if let Err(error) = self.sessions.within(self.sessions.deadline(Duration::MAX), done).await {
             tracing::debug!(%error, "no label");
         }
     }
 
     /// Renews with a write, because a partitioned server would still answer reads.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let (session, end) = (self.session()?, self.sessions.end(limit));
+        let (session, deadline) = (self.session()?, self.sessions.deadline(limit));
         let path = self.path.get().ok_or(QueueError::Gone)?;
-        let text = self.signed.get().unwrap_or(&self.owner);
-        let written = repeated(|| session.client.set_data(path, text.as_bytes(), None));
-        match self.sessions.within(end, written).await {
+        let text = self.labeled_value.get().unwrap_or(&self.owner);
+        let written = retry_on_connection_loss(|| session.client.set_data(path, text.as_bytes(), None));
+        match self.sessions.within(deadline, written).await {
             Ok(stat) if stat.ephemeral_owner == session.client.session_id().0 => Ok(()),
             Ok(_) | Err(Error::NoNode) => Err(QueueError::Gone),
-            Err(error) => Err(self.error(session, error, end).await),
+            Err(error) => Err(self.error(session, error, deadline).await),
         }
     }
 
-    async fn gone(&self) {
+    async fn wait_until_gone(&self) {
         let (Ok(session), Some(path)) = (self.session(), self.path.get()) else { return };
         loop {
             match session.client.list_and_watch_children(path).await {
                 Ok((_, watcher)) => tokio::select! {
                     _ = watcher.changed() => {}
-                    () = session.over() => return,
+                    () = session.ended() => return,
                 },
                 Err(Error::NoNode) => return,
-                Err(_) if session.is_over() => return,
+                Err(_) if session.has_ended() => return,
                 // A failed read does not show that the znode is gone.
                 Err(_) => {
                     session.connected().await;
-                    self.sessions.clock().sleep(self.sessions.node_timeout().min(LOOK_AGAIN) / 10).await;
+                    self.sessions.clock().sleep(self.sessions.node_timeout().min(POLL_INTERVAL) / 10).await;
                 }
             }
         }
@@ -305,13 +323,13 @@ impl Contender for ZooKeeperContender {
     async fn leave(&self) -> Result<bool, QueueError> {
         // Without a session nothing was ever created.
         let Some(session) = self.session.get() else { return Ok(false) };
-        let end = self.sessions.end(Duration::MAX);
+        let deadline = self.sessions.deadline(Duration::MAX);
         let path = match self.path.get() {
             Some(path) => path.clone(),
-            None => match self.find(session, end).await {
+            None => match self.find(session, deadline).await {
                 Ok(Some(znode)) => znode.path,
                 Ok(None) => return Ok(false),
-                Err(error) => return Err(self.error(session, error, end).await),
+                Err(error) => return Err(self.error(session, error, deadline).await),
             },
         };
         let deleted = async {
@@ -323,12 +341,12 @@ impl Contender for ZooKeeperContender {
                 reply => reply,
             }
         };
-        match self.sessions.within(end, deleted).await {
+        match self.sessions.within(deadline, deleted).await {
             Ok(()) => Ok(true),
             Err(Error::NoNode) => Ok(false),
-            Err(error) => Err(self.error(session, error, end).await),
+            Err(error) => Err(self.error(session, error, deadline).await),
         }
     }
 
-    async fn tidy(&self) {}
+    async fn clean_up(&self) {}
 }

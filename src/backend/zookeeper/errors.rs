@@ -5,7 +5,7 @@ use zookeeper_client::Error;
 use crate::lease::report::NodeError;
 
 /// `path` is the znode or chroot that the request concerned.
-pub(super) fn node_error(error: &Error, place: &str) -> NodeError {
+pub(super) fn node_error(error: &Error, path: &str) -> NodeError {
     let text = error.to_string();
     match error {
         Error::NoHosts => NodeError::Unreachable("no server could be reached".to_owned()),
@@ -16,11 +16,11 @@ pub(super) fn node_error(error: &Error, place: &str) -> NodeError {
         | Error::SessionMoved
         | Error::ClientClosed
         | Error::Custom(_) => NodeError::NoAnswer(text),
-        Error::NoAuth | Error::InvalidAcl => NodeError::Denied(format!("{text} at {place}")),
+        Error::NoAuth | Error::InvalidAcl => NodeError::Denied(format!("{text} at {path}")),
         Error::AuthFailed => NodeError::Unsupported(
             "the server requires SASL authentication, which redfence does not support".to_owned(),
         ),
-        Error::NoChildrenForEphemerals => NodeError::Damaged(format!("{text}: above {place}")),
+        Error::NoChildrenForEphemerals => NodeError::Damaged(format!("{text}: above {path}")),
         // The server is too old, or is not ZooKeeper.
         Error::Unimplemented
         | Error::BadArguments(_)
@@ -42,8 +42,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_is_either_worth_another_try_or_something_to_change() {
-        let retry = [
+    fn every_error_is_classified_as_transient_or_permanent() {
+        let transient = [
             Error::NoHosts,
             Error::Timeout,
             Error::ConnectionLoss,
@@ -63,7 +63,7 @@ mod tests {
             Error::UnexpectedErrorCode(-999),
             Error::UnexpectedError("odd".to_owned()),
         ];
-        let change = [
+        let permanent = [
             Error::NoAuth,
             Error::InvalidAcl,
             Error::AuthFailed,
@@ -73,10 +73,10 @@ mod tests {
             Error::MarshallingError,
             Error::UnmarshalError { entity: "reply", reason: &"short" },
         ];
-        for (errors, expected) in [(&retry[..], false), (&change[..], true)] {
+        for (errors, expected) in [(&transient[..], false), (&permanent[..], true)] {
             for error in errors {
-                let told = node_error(error, "/redfence/a");
-                assert_eq!(told.is_permanent(), expected, "{error:?}: {told}");
+                let classified = node_error(error, "/redfence/a");
+                assert_eq!(classified.is_permanent(), expected, "{error:?}: {classified}");
             }
         }
         assert!(node_error(&Error::NoAuth, "/redfence/a").to_string().contains("/redfence/a"));

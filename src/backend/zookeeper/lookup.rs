@@ -1,8 +1,8 @@
 //! Chooses the addresses of a new session.
 //!
 //! The client library looks a name up for each connection, within its short connection timeout. That lets a
-//! session follow a member to a new address, so it receives the names unless their lookups are too slow. A name
-//! whose lookup hangs would cost that timeout and a thread at each attempt, so it is left out.
+//! session follow a member to a new address, so it receives the names unless their lookups are too slow. A
+//! name whose lookup hangs would cost that timeout and a thread at each attempt, so it is left out.
 
 use std::io;
 use std::time::Duration;
@@ -15,8 +15,9 @@ use crate::backend::queue::endpoint::split;
 /// The longest lookup that is left to the client library.
 pub(super) const MAX_LOOKUP: Duration = Duration::from_secs(2);
 
-/// How long the next lookup may take once half have succeeded. The resolver falls back on an earlier answer sooner.
-const GRACE: Duration = Duration::from_millis(150);
+/// How long the next lookup may take once half have succeeded. The resolver falls back on an earlier answer
+/// sooner.
+const GRACE_PERIOD: Duration = Duration::from_millis(150);
 
 /// The members that a session can connect to.
 #[derive(Debug, Default)]
@@ -71,8 +72,9 @@ impl Members {
     }
 }
 
-/// The servers whose lookups do not hang, with their answers. A name that does not exist stays, because its member
-/// may be restarting. An unfinished lookup is left out only if it `hangs` and a majority has succeeded.
+/// The servers whose lookups do not hang, with their answers. A name that does not exist stays, because its
+/// member may be restarting. An unfinished lookup is left out only if it `hangs` and a majority has
+/// succeeded.
 async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
     servers: &'a [String],
     resolve: impl Fn(&'a str) -> F,
@@ -86,7 +88,7 @@ async fn without_hung<'a, T, F: Future<Output = io::Result<T>>>(
     }
     let (mut kept, mut found) = (Vec::new(), 0);
     loop {
-        let limit = if found < servers.len().div_ceil(2) { Duration::MAX } else { GRACE };
+        let limit = if found < servers.len().div_ceil(2) { Duration::MAX } else { GRACE_PERIOD };
         let Ok(Some((server, answer))) = tokio::time::timeout(limit, lookups.next()).await else { break };
         unfinished.retain(|other| *other != server);
         found += usize::from(answer.is_ok());

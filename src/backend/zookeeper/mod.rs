@@ -32,7 +32,7 @@ use self::sessions::Sessions;
 use self::znodes::{Znode, in_order};
 use super::config::BackendConfig;
 use super::connect::{Connecting, Network};
-use super::queue::endpoint::Form;
+use super::queue::endpoint::AddressFormat;
 use super::queue::{ExtendOutcome, Queue, QueueError, Service, Settings, first_error, names};
 use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
@@ -40,12 +40,13 @@ use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection};
 use crate::proto::{Drift, Owner, Ttl};
 
-const FORM: Form = Form { backend: "zookeeper", expected: "host[:port][,host[:port]..][/chroot]" };
+const ADDRESS_FORMAT: AddressFormat =
+    AddressFormat { backend: "zookeeper", expected: "host[:port][,host[:port]..][/chroot]" };
 
-const PORT: u16 = 2181;
+const DEFAULT_PORT: u16 = 2181;
 
 /// Selects the session for calls that hold no lock, such as `inspect`.
-const LOOKING: Ttl = match Ttl::from_millis(10_000) {
+const INSPECTION_TTL: Ttl = match Ttl::from_millis(10_000) {
     Some(ttl) => ttl,
     None => Ttl::MAX,
 };
@@ -73,7 +74,7 @@ pub(crate) struct ZooKeeper {
 
 impl ZooKeeper {
     fn new(connect: &str, node_timeout: Duration, clock: Arc<dyn Clock>) -> Result<Self, ConfigError> {
-        let (servers, chroot) = read(connect)?;
+        let (servers, chroot) = parse_connect_string(connect)?;
         Ok(Self { sessions: Arc::new(Sessions::new(servers, &chroot, node_timeout, clock)) })
     }
 
@@ -95,16 +96,20 @@ impl ZooKeeper {
 
     /// The children of a znode, and the session for the rest of the call.
     async fn children(&self, path: &str) -> Result<(Arc<Session>, Vec<String>), NodeError> {
-        let session = self.sessions.get(LOOKING, self.sessions.end(Duration::MAX)).await.map_err(first)?;
-        let listed = self.sessions.first_read(session, path, self.sessions.end(Duration::MAX)).await;
+        let session = self
+            .sessions
+            .get(INSPECTION_TTL, self.sessions.deadline(Duration::MAX))
+            .await
+            .map_err(to_node_error)?;
+        let listed = self.sessions.first_read(session, path, self.sessions.deadline(Duration::MAX)).await;
         listed.map_err(|error| node_error(&error, &self.sessions.absolute(path)))
     }
 
     /// The znodes of a queue in order, and the session for the rest of the call.
     async fn znodes(&self, queue: &str) -> Result<(Arc<Session>, Vec<Znode>), NodeError> {
-        let folder = folder(queue);
-        let (session, names) = self.children(&folder).await?;
-        Ok((session, in_order(&folder, names)))
+        let queue_path = queue_path(queue);
+        let (session, names) = self.children(&queue_path).await?;
+        Ok((session, in_order(&queue_path, names)))
     }
 }
 
@@ -112,7 +117,7 @@ impl Service for ZooKeeper {
     type Contender = ZooKeeperContender;
 
     fn contender(&self, queue: &str, owner: Owner, ttl: Ttl) -> ZooKeeperContender {
-        ZooKeeperContender::new(Arc::clone(&self.sessions), folder(queue), owner, ttl)
+        ZooKeeperContender::new(Arc::clone(&self.sessions), queue_path(queue), owner, ttl)
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -120,16 +125,16 @@ impl Service for ZooKeeper {
     }
 
     async fn connect(&self, ttl: Option<Ttl>, limit: Duration) -> Result<(), Report> {
-        self.sessions.connect(ttl.unwrap_or(LOOKING), limit).await
+        self.sessions.connect(ttl.unwrap_or(INSPECTION_TTL), limit).await
     }
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
         let (_, queues) = self.children(&format!("/{}", names::ROOT)).await?;
         let mut held = Vec::new();
         for queue in queues {
-            let seen = self.inspect(&queue).await?;
-            if seen.holder.is_some() {
-                held.push((queue, seen));
+            let inspection = self.inspect(&queue).await?;
+            if inspection.holder.is_some() {
+                held.push((queue, inspection));
             }
         }
         Ok(held)
@@ -138,8 +143,8 @@ impl Service for ZooKeeper {
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
         let (session, znodes) = self.znodes(queue).await?;
         for znode in znodes {
-            let end = self.sessions.end(Duration::MAX);
-            match self.sessions.within(end, session.client.get_data(&znode.path)).await {
+            let deadline = self.sessions.deadline(Duration::MAX);
+            match self.sessions.within(deadline, session.client.get_data(&znode.path)).await {
                 Ok((data, stat)) => {
                     let path = self.sessions.absolute(&znode.path);
                     return Ok(names::holder(&path, &data, stat.ephemeral_owner != 0, stat.czxid));
@@ -156,8 +161,8 @@ impl Service for ZooKeeper {
         let owner = owner.to_string();
         let (session, znodes) = self.znodes(queue).await?;
         let Some(znode) = znodes.into_iter().find(|znode| znode.owner == owner) else { return Ok(false) };
-        let end = self.sessions.end(Duration::MAX);
-        match self.sessions.within(end, session.client.delete(&znode.path, None)).await {
+        let deadline = self.sessions.deadline(Duration::MAX);
+        match self.sessions.within(deadline, session.client.delete(&znode.path, None)).await {
             Ok(()) => Ok(true),
             Err(Error::NoNode) => Ok(false),
             Err(error) => Err(node_error(&error, &self.sessions.absolute(&znode.path))),
@@ -170,26 +175,26 @@ impl Service for ZooKeeper {
 }
 
 /// The znode that holds a queue.
-fn folder(queue: &str) -> String {
+fn queue_path(queue: &str) -> String {
     format!("/{}/{queue}", names::ROOT)
 }
 
-fn first(trouble: QueueError) -> NodeError {
-    match trouble {
+fn to_node_error(error: QueueError) -> NodeError {
+    match error {
         QueueError::Gone => NodeError::NoAnswer("the session has ended".to_owned()),
         QueueError::Failed(report) => first_error(report),
     }
 }
 
 /// Splits a connection string into the servers and the chroot.
-fn read(connect: &str) -> Result<(Vec<String>, String), ConfigError> {
+fn parse_connect_string(connect: &str) -> Result<(Vec<String>, String), ConfigError> {
     let connect = connect.trim();
     // The client library's TLS would add a second cryptography library, and does not report why a handshake
     // failed.
     let asks_for_tls = |server: &str| ["tls://", "ssl://"].iter().any(|scheme| server.contains(scheme));
-    if let Some(place) = connect.split(',').position(asks_for_tls) {
+    if let Some(position) = connect.split(',').position(asks_for_tls) {
         let reason = "TLS to ZooKeeper is not supported: use a network that you trust, or a tunnel";
-        return Err(FORM.bad(place + 1, reason));
+        return Err(ADDRESS_FORMAT.invalid(position + 1, reason));
     }
     let (servers, chroot) = match connect.find('/') {
         Some(slash) => connect.split_at(slash),
@@ -198,14 +203,14 @@ fn read(connect: &str) -> Result<(Vec<String>, String), ConfigError> {
     let servers: Vec<_> = servers
         .split(',')
         .zip(1..)
-        .map(|(server, place)| FORM.host_and_port(place, server.trim(), Some(PORT)))
+        .map(|(server, position)| ADDRESS_FORMAT.host_and_port(position, server.trim(), Some(DEFAULT_PORT)))
         .collect::<Result<_, _>>()?;
-    Form::distinct(&servers)?;
+    AddressFormat::check_distinct(&servers)?;
     let chroot = chroot.strip_suffix('/').unwrap_or(chroot);
-    let steps = chroot.split('/').skip(1);
-    for step in steps {
-        if matches!(step, "" | "." | "..") || step.contains(char::is_control) {
-            return Err(FORM.bad(servers.len(), "the chroot is not a valid znode path"));
+    let segments = chroot.split('/').skip(1);
+    for segment in segments {
+        if matches!(segment, "" | "." | "..") || segment.contains(char::is_control) {
+            return Err(ADDRESS_FORMAT.invalid(servers.len(), "the chroot is not a valid znode path"));
         }
     }
     Ok((servers, chroot.to_owned()))
@@ -219,18 +224,21 @@ mod tests {
     #[test]
     fn a_connect_string_is_servers_and_perhaps_a_chroot() {
         let servers = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        assert_eq!(read("a").unwrap(), (servers(&["a:2181"]), String::new()));
-        assert_eq!(read(" a:1, b:2/locks/x/ ").unwrap(), (servers(&["a:1", "b:2"]), "/locks/x".to_owned()));
+        assert_eq!(parse_connect_string("a").unwrap(), (servers(&["a:2181"]), String::new()));
+        assert_eq!(
+            parse_connect_string(" a:1, b:2/locks/x/ ").unwrap(),
+            (servers(&["a:1", "b:2"]), "/locks/x".to_owned())
+        );
         for wrong in ["", ",", "a,,b", "a:1//x", "a:1/x/../y", "a:0", "a b"] {
-            assert!(matches!(read(wrong), Err(ConfigError::BadEndpoint { .. })), "{wrong:?}");
+            assert!(matches!(parse_connect_string(wrong), Err(ConfigError::BadEndpoint { .. })), "{wrong:?}");
         }
-        assert!(matches!(read("a,a:2181"), Err(ConfigError::DuplicateNode { .. })));
+        assert!(matches!(parse_connect_string("a,a:2181"), Err(ConfigError::DuplicateNode { .. })));
     }
 
     #[test]
     fn the_shortest_ttl_leaves_validity() {
         let drift = Drift::default();
-        let least = ZooKeeper::capabilities(drift).min_ttl;
-        assert!(Liveness::Session.margin(least, drift) < least);
+        let min_ttl = ZooKeeper::capabilities(drift).min_ttl;
+        assert!(Liveness::Session.margin(min_ttl, drift) < min_ttl);
     }
 }

@@ -43,7 +43,7 @@ impl Session {
 
     /// The children of a znode. A missing znode has none.
     pub(super) async fn children(&self, path: &str) -> Result<Vec<String>, Error> {
-        let names = match repeated(|| self.client.list_children(path)).await {
+        let names = match retry_on_connection_loss(|| self.client.list_children(path)).await {
             Err(Error::NoNode) => Vec::new(),
             names => names?,
         };
@@ -73,13 +73,14 @@ impl Session {
     }
 
     /// Whether the client library has seen the session end.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         self.client.state().is_terminated()
     }
 
-    /// Whether new calls may use it. The client does not tell which member it is connected to, so no name may have moved.
+    /// Whether new calls may use it. The client does not tell which member it is connected to, so no name may
+    /// have moved.
     pub(super) fn is_usable(&self) -> bool {
-        !self.is_over() && !self.members.has_moved()
+        !self.has_ended() && !self.members.has_moved()
     }
 
     pub(super) fn timeout(&self) -> Negotiated {
@@ -92,9 +93,9 @@ impl Session {
     }
 
     /// Returns when the session has ended.
-    pub(super) async fn over(&self) {
+    pub(super) async fn ended(&self) {
         let mut watcher = self.client.state_watcher();
-        if self.is_over() {
+        if self.has_ended() {
             return;
         }
         while !watcher.changed().await.is_terminated() {}
@@ -110,7 +111,7 @@ impl Session {
 }
 
 /// Sends an idempotent request, and once more on the session's next connection if this one is lost.
-pub(super) async fn repeated<T, F>(request: impl Fn() -> F) -> Result<T, Error>
+pub(super) async fn retry_on_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {

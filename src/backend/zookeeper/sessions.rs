@@ -79,7 +79,7 @@ impl Sessions {
     }
 
     /// The deadline of a request that starts now: after `limit`, but at most the node timeout.
-    pub(super) fn end(&self, limit: Duration) -> Timestamp {
+    pub(super) fn deadline(&self, limit: Duration) -> Timestamp {
         self.clock.now() + limit.min(self.node_timeout)
     }
 
@@ -91,11 +91,13 @@ impl Sessions {
         let (class, started) = (timeouts::class(ttl.as_duration()), self.clock.now());
         let opened = tokio::time::timeout(limit, Box::pin(self.prepare(class))).await;
         let Err(error) = opened.unwrap_or(Err(Error::Timeout)) else { return Ok(()) };
-        Err(self.report(&error, "", self.end(limit.saturating_sub(self.clock.now().since(started)))).await)
+        Err(self
+            .report(&error, "", self.deadline(limit.saturating_sub(self.clock.now().since(started))))
+            .await)
     }
 
-    /// The node timeout of a call leaves no room for a slow lookup, so a session with slow names is tested here,
-    /// and replaced if it is dead.
+    /// The node timeout of a call leaves no room for a slow lookup, so a session with slow names is tested
+    /// here, and replaced if it is dead.
     async fn prepare(&self, class: Duration) -> Result<(), Error> {
         let opening = || self.pools().current().session(class, || self.attempt(class));
         let session = self.with_lookups(opening()).await?;
@@ -113,12 +115,12 @@ impl Sessions {
     }
 
     /// Returns a session for this TTL that is not known to have ended.
-    pub(super) async fn get(&self, ttl: Ttl, end: Timestamp) -> Result<Arc<Session>, QueueError> {
+    pub(super) async fn get(&self, ttl: Ttl, deadline: Timestamp) -> Result<Arc<Session>, QueueError> {
         let class = timeouts::class(ttl.as_duration());
         let opening = self.pools().current().session(class, || self.attempt(class));
-        match self.within(end, opening).await {
+        match self.within(deadline, opening).await {
             Ok(session) => Ok(session),
-            Err(error) => Err(self.failed(&error, "", end).await),
+            Err(error) => Err(self.failed(&error, "", deadline).await),
         }
     }
 
@@ -129,24 +131,24 @@ impl Sessions {
         &self,
         session: Arc<Session>,
         path: &str,
-        end: Timestamp,
+        deadline: Timestamp,
     ) -> Result<Listed, Error> {
-        self.within(end, self.read_or_replace(session, path)).await
+        self.within(deadline, self.read_or_replace(session, path)).await
     }
 
     async fn read_or_replace(&self, session: Arc<Session>, path: &str) -> Result<Listed, Error> {
-        let elsewhere = async {
+        let on_spare = async {
             session.silent_for(self.node_timeout / 5).await;
             self.read_on_spare(&session, path).await
         };
         let reply = tokio::select! {
             biased;
             reply = session.children(path) => reply,
-            Ok(listed) = elsewhere => return Ok(listed),
+            Ok(listed) = on_spare => return Ok(listed),
         };
         match reply {
             Err(error)
-                if session.is_over()
+                if session.has_ended()
                     || is_connection_loss(&error)
                     || matches!(error, Error::UnexpectedError(_)) =>
             {
@@ -183,11 +185,11 @@ impl Sessions {
     /// A request that times out may still be executed.
     pub(super) async fn within<T>(
         &self,
-        end: Timestamp,
+        deadline: Timestamp,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let left = end.since(self.clock.now()) * 4 / 5;
-        tokio::time::timeout(left, request).await.unwrap_or(Err(Error::Timeout))
+        let remaining = deadline.since(self.clock.now()) * 4 / 5;
+        tokio::time::timeout(remaining, request).await.unwrap_or(Err(Error::Timeout))
     }
 
     /// A path including the chroot, as other tools take it.
@@ -196,54 +198,55 @@ impl Sessions {
     }
 
     /// An error that every server would report.
-    pub(super) fn unanimous(&self, error: NodeError) -> QueueError {
-        QueueError::Failed(self.of_all(error))
+    pub(super) fn report_for_all(&self, error: NodeError) -> QueueError {
+        QueueError::Failed(self.ensemble_report(error))
     }
 
-    fn of_all(&self, error: NodeError) -> Report {
+    fn ensemble_report(&self, error: NodeError) -> Report {
         let (address, answer) = (self.connect.clone(), NodeAnswer::Failed(error));
         Report::from_iter([NodeReport { node: NodeId::new(0), address, answer }])
     }
 
     /// Builds the report for an error about `path`. The client library does not say which server it used, so
     /// an error reply is attributed to the whole ensemble. Without a reply, each server is probed.
-    pub(super) async fn failed(&self, error: &Error, place: &str, end: Timestamp) -> QueueError {
-        QueueError::Failed(self.report(error, place, end).await)
+    pub(super) async fn failed(&self, error: &Error, path: &str, deadline: Timestamp) -> QueueError {
+        QueueError::Failed(self.report(error, path, deadline).await)
     }
 
-    async fn report(&self, error: &Error, place: &str, end: Timestamp) -> Report {
-        let error = node_error(error, &self.absolute(place));
+    async fn report(&self, error: &Error, path: &str, deadline: Timestamp) -> Report {
+        let error = node_error(error, &self.absolute(path));
         if !matches!(error, NodeError::Unreachable(_) | NodeError::NoAnswer(_)) {
-            return self.of_all(error);
+            return self.ensemble_report(error);
         }
-        let limit = end.since(self.clock.now()).min(self.node_timeout / 5);
-        let heard = self.servers.iter().map(|server| async move {
+        let limit = deadline.since(self.clock.now()).min(self.node_timeout / 5);
+        let probes = self.servers.iter().map(|server| async move {
             let mut probing = Box::pin(probe(&self.network, server));
-            let said = tokio::time::timeout(limit, &mut probing).await;
-            said.or_else(|late| {
+            let probed = tokio::time::timeout(limit, &mut probing).await;
+            probed.or_else(|elapsed| {
                 self.network
                     .setup
                     .pending_for(split(server).0)
                     .map(|step| Some(NodeError::Unreachable(step)))
-                    .ok_or(late)
+                    .ok_or(elapsed)
             })
         });
-        let said = join_all(heard).await;
+        let probed = join_all(probes).await;
         // A probe that the caller's deadline cut short does not show that the server has failed.
-        let mute = match limit < self.node_timeout / 10 {
+        let no_reply = match limit < self.node_timeout / 10 {
             true => NodeAnswer::Silent,
             false => NodeAnswer::Failed(NodeError::NoAnswer(
                 "the server accepts connections but does not respond".to_owned(),
             )),
         };
-        let line = |(index, (address, said)): (usize, (&String, Result<Option<NodeError>, _>))| NodeReport {
-            node: NodeId::new(index),
-            address: address.clone(),
-            answer: match said {
-                Ok(said) => NodeAnswer::Failed(said.unwrap_or_else(|| error.clone())),
-                Err(Elapsed { .. }) => mute.clone(),
-            },
-        };
-        self.servers.iter().zip(said).enumerate().map(line).collect()
+        let node_report =
+            |(index, (address, probed)): (usize, (&String, Result<Option<NodeError>, _>))| NodeReport {
+                node: NodeId::new(index),
+                address: address.clone(),
+                answer: match probed {
+                    Ok(probed) => NodeAnswer::Failed(probed.unwrap_or_else(|| error.clone())),
+                    Err(Elapsed { .. }) => no_reply.clone(),
+                },
+            };
+        self.servers.iter().zip(probed).enumerate().map(node_report).collect()
     }
 }

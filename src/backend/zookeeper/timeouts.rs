@@ -7,15 +7,15 @@
 use std::time::Duration;
 
 /// The classes from 10 ms to 100 ms, which repeat for each power of ten. Neighbors differ by at most half.
-const STEPS: [u64; 7] = [10, 15, 20, 30, 40, 60, 80];
+const BASE_CLASSES_MS: [u64; 7] = [10, 15, 20, 30, 40, 60, 80];
 
 /// The longest timeout that the protocol can express.
-const LONGEST: Duration = Duration::from_millis(i32::MAX as u64);
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// The session timeout to request for a TTL.
 pub(super) fn class(ttl: Duration) -> Duration {
-    let classes = (0..8).flat_map(|power| STEPS.map(|step| step * 10_u64.pow(power)));
-    classes.map(Duration::from_millis).find(|class| *class >= ttl).unwrap_or(LONGEST)
+    let classes = (0..8).flat_map(|power| BASE_CLASSES_MS.map(|step| step * 10_u64.pow(power)));
+    classes.map(Duration::from_millis).find(|class| *class >= ttl).unwrap_or(MAX_SESSION_TIMEOUT)
 }
 
 /// How long a member may be silent before the session moves to another. `None` if the client's default,

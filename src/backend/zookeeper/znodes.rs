@@ -9,12 +9,12 @@ pub(super) struct Znode {
 }
 
 /// The znodes of a queue, starting with the holder. Children without a sequence number are ignored.
-pub(super) fn in_order(folder: &str, names: Vec<String>) -> Vec<Znode> {
+pub(super) fn in_order(queue_path: &str, names: Vec<String>) -> Vec<Znode> {
     let mut znodes: Vec<_> = names
         .into_iter()
         .filter_map(|name| {
             let (owner, sequence) = split(&name)?;
-            Some(Znode { path: format!("{folder}/{name}"), owner: owner.to_owned(), sequence })
+            Some(Znode { path: format!("{queue_path}/{name}"), owner: owner.to_owned(), sequence })
         })
         .collect();
     // Sequence numbers wrap to negative values. Those in one queue are close together, so sort by wrapping
@@ -54,10 +54,10 @@ mod tests {
         };
         // The server lists children in any order.
         assert_eq!(owners(vec!["a-0000000007".to_owned(), "b-0000000003".to_owned()]), "ba");
-        for turn in 0..names.len() {
+        for rotation in 0..names.len() {
             let mut list: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-            list.rotate_left(turn);
-            assert_eq!(owners(list), "abcd", "rotated by {turn}");
+            list.rotate_left(rotation);
+            assert_eq!(owners(list), "abcd", "rotated by {rotation}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Server commands: `INFO` and `TIME`.
 
 use crate::node::dispatch::Call;
-use crate::node::reply::{Fault, Reply};
+use crate::node::reply::{ErrorReply, Reply};
 use crate::node::state::{REDIS_VERSION, State};
 
 type Section = (&'static str, fn(&State) -> Vec<(&'static str, String)>);
@@ -31,13 +31,13 @@ fn replication(state: &State) -> Vec<(&'static str, String)> {
     ]
 }
 
-pub(super) fn info(call: &mut Call<'_>) -> Result<Reply, Fault> {
-    let asked: Vec<String> = (1..call.args.len()).map(|at| call.word(at)).collect();
-    let everything = asked.is_empty()
-        || asked.iter().any(|word| matches!(word.as_str(), "all" | "default" | "everything"));
+pub(super) fn info(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
+    let requested: Vec<String> = (1..call.args.len()).map(|at| call.word(at)).collect();
+    let everything = requested.is_empty()
+        || requested.iter().any(|word| matches!(word.as_str(), "all" | "default" | "everything"));
     let mut text = String::new();
     for (name, fields) in SECTIONS {
-        if everything || asked.contains(&name.to_ascii_lowercase()) {
+        if everything || requested.contains(&name.to_ascii_lowercase()) {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
@@ -51,7 +51,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Result<Reply, Fault> {
 }
 
 /// Returns seconds and microseconds, from the clock by which keys expire.
-pub(super) fn time(call: &mut Call<'_>) -> Result<Reply, Fault> {
+pub(super) fn time(call: &mut Call<'_>) -> Result<Reply, ErrorReply> {
     let now = call.now();
     let (seconds, micros) = (now / 1_000, now % 1_000 * 1_000);
     Ok(Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(micros.to_string())]))

@@ -1,16 +1,16 @@
 //! Every command that the node implements, with its users and its purpose.
 
 use super::{connection, hashes, keys, pubsub, scripting, server, sorted_sets, strings, transactions};
-use crate::node::dispatch::flag::{AT_ONCE, NO_AUTH, NO_SCRIPT, SUBSCRIBED};
-use crate::node::dispatch::{Command, Need, Run};
+use crate::node::dispatch::flag::{NO_AUTH, NO_SCRIPT, NOT_QUEUED, SUBSCRIBED};
+use crate::node::dispatch::{Command, Handler, NeededBy};
 
-use Need::{Clients, Lock, Log, Scripts, Store, Tests};
+use NeededBy::{Clients, Lock, Log, Scripts, Store, Tests};
 
 const fn row(
     name: &'static str,
     arity: i64,
-    run: Run,
-    needed_by: &'static [Need],
+    run: Handler,
+    needed_by: &'static [NeededBy],
     purpose: &'static str,
 ) -> Command {
     Command { name, arity, flags: 0, run, needed_by, purpose }
@@ -63,14 +63,14 @@ pub(super) const TABLE: &[Command] = &[
     row("script|flush", 2, scripting::flush, &[Tests], "forget all scripts, as a restart does")
         .flags(NO_SCRIPT),
     row("multi", 1, transactions::multi, &[Store], "forget a value and its name together")
-        .flags(NO_SCRIPT | AT_ONCE),
-    row("exec", 1, transactions::exec, &[Store], "the end of the same").flags(NO_SCRIPT | AT_ONCE),
+        .flags(NO_SCRIPT | NOT_QUEUED),
+    row("exec", 1, transactions::exec, &[Store], "the end of the same").flags(NO_SCRIPT | NOT_QUEUED),
     row("hello", -1, connection::hello, &[Lock, Store], "choose the version of the protocol")
         .flags(NO_SCRIPT | NO_AUTH),
     row("auth", -2, connection::auth, &[Clients], "give the password").flags(NO_SCRIPT | NO_AUTH),
     row("ping", -1, connection::ping, &[Clients, Tests], "see whether a node answers").flags(SUBSCRIBED),
     row("quit", -1, connection::quit, &[Tests], "end a connection")
-        .flags(NO_SCRIPT | NO_AUTH | SUBSCRIBED | AT_ONCE),
+        .flags(NO_SCRIPT | NO_AUTH | SUBSCRIBED | NOT_QUEUED),
     row("info", -1, server::info, &[Scripts, Clients, Tests], "tell the lives of a node apart"),
     row("time", 1, server::time, &[Lock, Scripts, Store], "measure how far the clock of a node is off"),
 ];
@@ -99,7 +99,7 @@ mod tests {
         include_str!("../../memory/redis/scripts/write.lua"),
     ];
 
-    fn needed_by(need: Need) -> BTreeSet<String> {
+    fn needed_by(need: NeededBy) -> BTreeSet<String> {
         TABLE.iter().filter(|row| row.needed_by.contains(&need)).map(|row| row.name.to_owned()).collect()
     }
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_there_once_and_somebody_needs_it() {
+    fn every_command_is_listed_once_and_has_a_user() {
         let names: BTreeSet<_> = TABLE.iter().map(|row| row.name).collect();
         assert_eq!(names.len(), TABLE.len());
         for row in TABLE {
@@ -157,19 +157,19 @@ mod tests {
 
     #[test]
     fn the_log_holds_what_the_table_says() {
-        let mut space = Keyspace::default();
-        space.note_effects();
-        space.put_string(b"k", b"v", Some(10));
-        space.end_at(b"k", 20);
-        space.put_field(b"h", b"f", b"1").unwrap();
-        space.remove_field(b"h", b"f").unwrap();
-        space.set_score(b"z", b"m", Some(0)).unwrap();
-        space.set_score(b"z", b"m", None).unwrap();
-        space.remove(b"k");
-        space.clear();
-        let effects = space.take_effects();
-        let noted: BTreeSet<_> =
+        let mut keyspace = Keyspace::default();
+        keyspace.record_effects();
+        keyspace.put_string(b"k", b"v", Some(10));
+        keyspace.expire_at(b"k", 20);
+        keyspace.put_field(b"h", b"f", b"1").unwrap();
+        keyspace.remove_field(b"h", b"f").unwrap();
+        keyspace.set_score(b"z", b"m", Some(0)).unwrap();
+        keyspace.set_score(b"z", b"m", None).unwrap();
+        keyspace.remove(b"k");
+        keyspace.clear();
+        let effects = keyspace.take_effects();
+        let recorded: BTreeSet<_> =
             effects.iter().map(|words| String::from_utf8_lossy(&words[0]).to_ascii_lowercase()).collect();
-        assert_eq!(noted, needed_by(Log));
+        assert_eq!(recorded, needed_by(Log));
     }
 }

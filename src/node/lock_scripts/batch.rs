@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::resource::{Resource, tombstone, whole};
 use super::single::{self, Outcome};
+use super::store::{LockStore, parse_u64, tombstone};
 use crate::node::reply::Reply;
 use crate::node::state::State;
 use crate::node::wait_list::WaitList;
@@ -21,33 +21,34 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
     for Member { lock, detail, .. } in &members {
         str::from_utf8(lock).ok()?;
         WaitList::of(state, lock)?;
-        Resource::new(state, lock, record, detail.filter(|_| grants).map_or(&[], |slot| &slot[..]))?;
+        LockStore::new(state, lock, record, detail.filter(|_| grants).map_or(&[], |slot| &slot[..]))?;
     }
     let epoch = match record {
         Some(record) => {
-            let field = |name: &[u8]| state.space.hash(record).ok()??.get(name).cloned();
+            let field = |name: &[u8]| state.keyspace.hash(record).ok()??.get(name).cloned();
             match field(b"vote") {
-                Some(vote) if !(grants && field(b"quarantine").is_some()) => whole(&vote)?,
+                Some(vote) if !(grants && field(b"quarantine").is_some()) => parse_u64(&vote)?,
                 _ => return Some(Ok(Reply::Int(DECLINED))),
             }
         }
         None => 0,
     };
     let (epoch, record) = match batch::required_epoch(script, keys, argv) {
-        Some(required) if whole(required) != Some(epoch) => return Some(Ok(Reply::Int(DECLINED))),
+        Some(required) if parse_u64(required) != Some(epoch) => return Some(Ok(Reply::Int(DECLINED))),
         Some(_) => (0, None),
         None => (epoch, record),
     };
     let mut reply = vec![Reply::bulk(epoch.to_string())];
     for (index, member) in (1..).zip(&members) {
         // A member that fails has changed nothing, so it can be declined.
-        let answer = execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
+        let member_reply =
+            execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
         let usual = match batch::usual(member.operation, epoch) {
-            Some(message::Reply::Mine(stand)) => Reply::bulk(format!("{} {epoch}", stand.number)),
+            Some(message::Reply::Mine(granted)) => Reply::bulk(format!("{} {epoch}", granted.number)),
             _ => Reply::Int(1),
         };
-        if answer != usual {
-            reply.extend([Reply::Int(index), answer]);
+        if member_reply != usual {
+            reply.extend([Reply::Int(index), member_reply]);
         }
     }
     Some(Ok(Reply::Array(reply)))
@@ -60,7 +61,7 @@ fn execute(state: &mut State, member: &Member<'_, Bytes>, record: Option<&Bytes>
     match member.operation {
         Operation::Request(Request::Acquire { owner, ttl, hint }) => {
             let turn = [TURN_PREFIX.as_bytes(), member.lock].concat();
-            if state.space.contains(&turn) || state.space.contains(&tombstone(owner)) {
+            if state.keyspace.contains(&turn) || state.keyspace.contains(&tombstone(owner)) {
                 return None;
             }
             let argv = [word(&owner), word(&ttl.as_millis()), member.detail?.clone(), word(&hint)];

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::resource::{CHECKED, Resource, TRUSTED, whole};
-use crate::node::reply::{Fault, Reply};
+use super::store::{CHECKED, LockStore, TRUSTED, parse_u64};
+use crate::node::reply::{ErrorReply, Reply};
 use crate::node::state::State;
 use crate::proto::lua::QUARANTINE;
 use crate::proto::message::{MAX_NUMBER, Request, Terms};
@@ -13,14 +13,14 @@ use crate::proto::validity::Ttl;
 
 /// Runs the join script. Returns `None`, which leaves it to Lua, for unusual arguments or while an older node
 /// record is being converted.
-pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<Result<Reply, Fault>> {
-    let tells_history = matches!(step, [name] if name == "history");
-    let step = if step.is_empty() || tells_history { None } else { Some(parse(step)?) };
-    let now = i64::try_from(state.space.now().checked_mul(1_000)?).ok()?;
-    let quarantine = state.space.left(QUARANTINE.as_bytes());
+pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<Result<Reply, ErrorReply>> {
+    let wants_history = matches!(step, [name] if name == "history");
+    let step = if step.is_empty() || wants_history { None } else { Some(parse(step)?) };
+    let now = i64::try_from(state.keyspace.now().checked_mul(1_000)?).ok()?;
+    let quarantine = state.keyspace.remaining_ttl(QUARANTINE.as_bytes());
     let run_id = state.identity.run_id.to_string();
     let process = format!("{run_id}.");
-    let mut node = Resource::new(state, b"", Some(record), b"")?;
+    let mut node = LockStore::new(state, b"", Some(record), b"")?;
     if node.field(b"scan").is_some() {
         return None;
     }
@@ -43,20 +43,21 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
 
     if let Some((request, recorded)) = step {
         let progress = node.field(b"progress").map_or(&b"0"[..], |progress| progress);
-        let has_lists = node.field(b"conflicts").is_some_and(|conflicts| conflicts == progress);
+        let has_conflict_lists = node.field(b"conflicts").is_some_and(|conflicts| conflicts == progress);
         node.perform(Operation::Request(request)).ok()?;
-        let has_moved = node.record().ok()?.epoch != before;
-        let seats = has_moved || matches!(request, Request::Raise { from, .. } if before == Some(from));
-        if let Some(seating) = recorded.first().filter(|seating| seats && !seating.is_empty()) {
+        let epoch_changed = node.record().ok()?.epoch != before;
+        let updates_seats =
+            epoch_changed || matches!(request, Request::Raise { from, .. } if before == Some(from));
+        if let Some(seating) = recorded.first().filter(|seating| updates_seats && !seating.is_empty()) {
             node.put(b"seating", seating);
         }
-        if let Some(lineage) = recorded.get(1).filter(|_| seats) {
+        if let Some(lineage) = recorded.get(1).filter(|_| updates_seats) {
             node.put(b"lineage", lineage);
         }
-        if has_moved && before.is_none() && has_lists {
+        if epoch_changed && before.is_none() && has_conflict_lists {
             node.put(b"conflicts", b"0");
         }
-        if has_moved && before.is_none() && quarantine != -2 {
+        if epoch_changed && before.is_none() && quarantine != -2 {
             node.put(b"quarantine", b"1");
         }
     }
@@ -67,7 +68,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     reply.extend(["seating", "progress", "scan"].map(field));
     let time = if node.field(b"vote").is_some() { 0 } else { now };
     reply.extend([Reply::Int(quarantine.saturating_add(1).max(0)), Reply::Int(time), Reply::bulk(events)]);
-    if tells_history {
+    if wants_history {
         let is_same_process = node.field(b"process").is_some_and(|process| process == run_id.as_bytes());
         reply.extend([field("lineage"), Reply::Int(is_same_process.into())]);
     }
@@ -76,7 +77,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
 
 /// Parses the arguments of a join step. Returns its request, and the seats and lineage to record.
 fn parse(step: &[Bytes]) -> Option<(Request, &[Bytes])> {
-    let number = |text: &Bytes| whole(text).filter(|number| *number <= MAX_NUMBER);
+    let number = |text: &Bytes| parse_u64(text).filter(|number| *number <= MAX_NUMBER);
     let (name, rest) = step.split_first()?;
     Some(match (&name[..], rest) {
         (b"claim", [epoch, ..]) => (Request::Claim { epoch: number(epoch)? }, &[][..]),

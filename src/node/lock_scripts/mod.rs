@@ -7,8 +7,8 @@
 
 mod batch;
 mod join;
-mod resource;
 mod single;
+mod store;
 #[cfg(test)]
 mod tests;
 
@@ -25,23 +25,23 @@ use crate::proto::mutant::Mutants;
 use crate::proto::waitlist::scripts::WAIT;
 
 #[derive(Clone, Copy)]
-enum Known {
+enum KnownScript {
     Lock(Script),
     Wait,
 }
 
-static BY_DIGEST: LazyLock<HashMap<String, Known>> = LazyLock::new(|| {
-    let all = Script::ALL.map(|script| (script.text(), Known::Lock(script)));
+static BY_DIGEST: LazyLock<HashMap<String, KnownScript>> = LazyLock::new(|| {
+    let all = Script::ALL.map(|script| (script.text(), KnownScript::Lock(script)));
     let digest = |(text, known)| (sha1_smol::Sha1::from(text).digest().to_string(), known);
-    all.into_iter().chain([(WAIT, Known::Wait)]).map(digest).collect()
+    all.into_iter().chain([(WAIT, KnownScript::Wait)]).map(digest).collect()
 });
 
 /// Runs a script if it is one of the lock's and the specification can express the call.
 pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     let script = match (*BY_DIGEST.get(digest)?, keys) {
-        (Known::Lock(script), _) => script,
-        (Known::Wait, [lock]) => return WaitList::of(state, lock)?.wait(argv).map(Ok),
-        (Known::Wait, _) => return None,
+        (KnownScript::Lock(script), _) => script,
+        (KnownScript::Wait, [lock]) => return WaitList::of(state, lock)?.wait(argv).map(Ok),
+        (KnownScript::Wait, _) => return None,
     };
     match script.member() {
         Some(_) => batch::run(state, script, keys, argv),
@@ -58,5 +58,6 @@ pub(crate) fn mutated(mutants: Mutants, digest: &str) -> Option<String> {
         "page-without-vote" => ("step == 'read' and record.vote == epoch", "step ~= 'write'"),
         _ => return None,
     };
-    matches!(BY_DIGEST.get(digest)?, Known::Lock(Script::Copy)).then(|| Script::Copy.text().replace(from, to))
+    matches!(BY_DIGEST.get(digest)?, KnownScript::Lock(Script::Copy))
+        .then(|| Script::Copy.text().replace(from, to))
 }

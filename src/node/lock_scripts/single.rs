@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::join;
-use super::resource::{self, Resource, whole};
-use crate::node::reply::{Fault, Reply};
+use super::store::{self, LockStore, parse_u64};
+use crate::node::reply::{ErrorReply, Reply};
 use crate::node::state::State;
 use crate::node::wait_list::WaitList;
 use crate::proto::lua::Script;
@@ -15,44 +15,50 @@ use crate::proto::waitlist;
 use crate::proto::waitlist::scripts::UNORDERED;
 
 /// A script's reply. `None` means that nothing has changed, and that the call must run as Lua.
-pub(super) type Outcome = Option<Result<Reply, Fault>>;
+pub(super) type Outcome = Option<Result<Reply, ErrorReply>>;
 
 pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
     match (script, keys, argv) {
-        (Script::Acquire, [lock, record], [who, life, slot, hint, entry @ ..]) => {
-            let (owner, ttl) = (owner(who)?, ttl(life)?);
+        (Script::Acquire, [lock, record], [owner_arg, ttl_arg, slot, hint, entry @ ..]) => {
+            let (owner, ttl) = (owner(owner_arg)?, ttl(ttl_arg)?);
             let operation = match &hint[..] {
                 b"-1" => Operation::Restore { owner, ttl },
-                hint => Operation::Request(Request::Acquire { owner, ttl, hint: whole(hint)? }),
+                hint => Operation::Request(Request::Acquire { owner, ttl, hint: parse_u64(hint)? }),
             };
             acquire(state, [lock, record, slot], operation, entry.first())
         }
-        (Script::Confirm, [lock, record], [who, number, slot]) => {
-            let request = Request::Confirm { owner: owner(who)?, number: whole(number)? };
-            Some(answer(&mut Resource::new(state, lock, Some(record), slot)?, Operation::Request(request)))
+        (Script::Confirm, [lock, record], [owner_arg, number, slot]) => {
+            let request = Request::Confirm { owner: owner(owner_arg)?, number: parse_u64(number)? };
+            Some(perform_and_encode(
+                &mut LockStore::new(state, lock, Some(record), slot)?,
+                Operation::Request(request),
+            ))
         }
-        (Script::Extend, [lock], [who, life]) => {
-            let request = Request::Extend { owner: owner(who)?, ttl: ttl(life)? };
-            Some(answer(&mut Resource::new(state, lock, None, b"")?, Operation::Request(request)))
+        (Script::Extend, [lock], [owner_arg, ttl_arg]) => {
+            let request = Request::Extend { owner: owner(owner_arg)?, ttl: ttl(ttl_arg)? };
+            Some(perform_and_encode(
+                &mut LockStore::new(state, lock, None, b"")?,
+                Operation::Request(request),
+            ))
         }
-        (Script::Renew, [lock, record], [who, life]) => {
-            let operation = Operation::Renew { owner: owner(who)?, ttl: ttl(life)? };
-            Some(answer(&mut Resource::new(state, lock, Some(record), b"")?, operation))
+        (Script::Renew, [lock, record], [owner_arg, ttl_arg]) => {
+            let operation = Operation::Renew { owner: owner(owner_arg)?, ttl: ttl(ttl_arg)? };
+            Some(perform_and_encode(&mut LockStore::new(state, lock, Some(record), b"")?, operation))
         }
-        (Script::Release, [lock], [who, channel, notice]) => {
-            let operation = Operation::Request(Request::Release { owner: owner(who)? });
+        (Script::Release, [lock], [owner_arg, channel, notice]) => {
+            let operation = Operation::Request(Request::Release { owner: owner(owner_arg)? });
             release(state, lock, None, operation, [channel, notice])
         }
-        (Script::End, [lock, record @ ..], [who, channel, notice, life, ending, unless]) => {
+        (Script::End, [lock, record @ ..], [owner_arg, channel, notice, ttl_arg, ending, unless]) => {
             let (record, unless) = match &unless[..] {
                 b"classic" => (None, None),
                 b"always" => (Some(record.first()?), None),
-                epoch => (Some(record.first()?), Some(whole(epoch)?)),
+                epoch => (Some(record.first()?), Some(parse_u64(epoch)?)),
             };
             let ending = [Ending::Released, Ending::Broken].into_iter().find(|one| ending == one.as_str())?;
-            let (owner, tombstone) = (owner(who)?, Tombstone { ending, ttl: ttl(life)?, unless });
+            let (owner, tombstone) = (owner(owner_arg)?, Tombstone { ending, ttl: ttl(ttl_arg)?, unless });
             // If the tombstone's key has another type, Lua produces the error.
-            state.space.string(&resource::tombstone(owner)).ok()?;
+            state.keyspace.string(&store::tombstone(owner)).ok()?;
             release(state, lock, record, Operation::End { owner, tombstone }, [channel, notice])
         }
         (Script::Join, [record], [mode, step @ ..]) if mode == "upgrade" || mode == "keep" => {
@@ -71,12 +77,12 @@ fn acquire(
 ) -> Outcome {
     let is_ordered = entry.is_none_or(|entry| entry != UNORDERED);
     if is_ordered {
-        let votes = state.space.hash(record).ok()?.is_some_and(|record| record.contains_key(&b"vote"[..]));
+        let votes = state.keyspace.hash(record).ok()?.is_some_and(|record| record.contains_key(&b"vote"[..]));
         if let Some(refusal) = WaitList::of(state, lock)?.refusal(entry).filter(|_| votes) {
             return Some(Ok(refusal));
         }
     }
-    let outcome = answer(&mut Resource::new(state, lock, Some(record), slot)?, operation);
+    let outcome = perform_and_encode(&mut LockStore::new(state, lock, Some(record), slot)?, operation);
     if let (Ok(Reply::Bulk(_)), Some(entry), true) = (&outcome, entry, is_ordered)
         && let Some(mut list) = WaitList::of(state, lock)
     {
@@ -94,9 +100,9 @@ fn release(
     [channel, notice]: [&Bytes; 2],
 ) -> Outcome {
     WaitList::of(state, lock)?;
-    let mut resource = Resource::new(state, lock, record, b"")?;
-    let outcome = answer(&mut resource, operation);
-    if resource.has_released {
+    let mut store = LockStore::new(state, lock, record, b"")?;
+    let outcome = perform_and_encode(&mut store, operation);
+    if store.has_released {
         state.bus.publish(channel, notice);
         if let Some(mut list) = WaitList::of(state, lock) {
             list.detail = notice;
@@ -107,20 +113,20 @@ fn release(
 }
 
 /// Performs an operation, and encodes its reply as the script does.
-fn answer(resource: &mut Resource<'_>, operation: Operation) -> Result<Reply, Fault> {
+fn perform_and_encode(store: &mut LockStore<'_>, operation: Operation) -> Result<Reply, ErrorReply> {
     let ints = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Int).collect());
-    let is_plain = matches!(
+    let replies_with_integer = matches!(
         operation,
         Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. }
     );
-    Ok(match resource.perform(operation)? {
-        message::Reply::Mine(stand) => Reply::bulk(format!("{} {}", stand.number, stand.epoch)),
+    Ok(match store.perform(operation)? {
+        message::Reply::Mine(vote) => Reply::bulk(format!("{} {}", vote.number, vote.epoch)),
         message::Reply::Taken { number } => {
-            let is_own = operation.owner().is_some_and(|owner| resource.is_held_by(owner));
-            ints(&[0, i64::try_from(number).unwrap_or(i64::MAX), resource.left(), is_own.into()])
+            let is_own = operation.owner().is_some_and(|owner| store.is_held_by(owner));
+            ints(&[0, i64::try_from(number).unwrap_or(i64::MAX), store.remaining_ttl(), is_own.into()])
         }
-        message::Reply::NotMine if is_plain => Reply::Int(0),
-        message::Reply::Extended | message::Reply::Released if is_plain => Reply::Int(1),
+        message::Reply::NotMine if replies_with_integer => Reply::Int(0),
+        message::Reply::Extended | message::Reply::Released if replies_with_integer => Reply::Int(1),
         message::Reply::NotMine => ints(&[0]),
         message::Reply::Empty => ints(&[-1]),
         message::Reply::Released => ints(&[-2]),
@@ -134,5 +140,5 @@ fn owner(text: &[u8]) -> Option<Owner> {
 }
 
 fn ttl(text: &[u8]) -> Option<Ttl> {
-    Ttl::from_millis(whole(text)?)
+    Ttl::from_millis(parse_u64(text)?)
 }

@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::node::reply::Reply;
-use crate::node::state::{Identity, Names};
+use crate::node::state::{IdGenerator, Identity};
 use crate::proto::lua::INDEX;
 use crate::proto::scripts::NODE_RECORD;
 use crate::proto::waitlist::scripts::UNORDERED;
 
 const OWNER: &str = "0000000000000000000000000000000a";
-const BOTH: [&str; 2] = ["res", NODE_RECORD];
+const LOCK_AND_RECORD: [&str; 2] = ["res", NODE_RECORD];
 
-fn ask(state: &mut State, script: Script, keys: &[&str], argv: &[&str]) -> Outcome {
+fn call_script(state: &mut State, script: Script, keys: &[&str], argv: &[&str]) -> Outcome {
     let bytes = |words: &[&str]| -> Vec<_> { words.iter().map(|word| word.to_string().into()).collect() };
     let digest = sha1_smol::Sha1::from(script.text()).digest().to_string();
     run(state, &digest, &bytes(keys), &bytes(argv))
@@ -18,40 +18,48 @@ fn ask(state: &mut State, script: Script, keys: &[&str], argv: &[&str]) -> Outco
 
 /// A node that votes in epoch 7, with counters at 5.
 fn voter() -> State {
-    let (run_id, replid, names) = ("a".into(), "b".into(), Names::from_seed(0));
-    let mut state = State::new(Identity { run_id, replid, names, password: None, durable: false });
+    let (run_id, replid, ids) = ("a".into(), "b".into(), IdGenerator::from_seed(0));
+    let mut state = State::new(Identity { run_id, replid, ids, password: None, durable: false });
     for step in ["", "claim 6", "begin 6", "admit 6 5 9 3 50 checked 0", "raise 6 7 0", "forget 6"] {
         let argv: Vec<_> = ["upgrade"].into_iter().chain(step.split_whitespace()).collect();
-        assert!(matches!(ask(&mut state, Script::Join, &[NODE_RECORD], &argv), Some(Ok(_))), "{step}");
+        assert!(
+            matches!(call_script(&mut state, Script::Join, &[NODE_RECORD], &argv), Some(Ok(_))),
+            "{step}"
+        );
     }
     state
 }
 
 #[test]
-fn the_reference_answers_what_this_library_asks() {
+fn the_specification_handles_the_calls_of_this_library() {
     let mut state = voter();
     let mut check = |script, keys: &[&str], argv: &[&str], expected: Reply| {
-        assert_eq!(ask(&mut state, script, keys, argv), Some(Ok(expected)), "{script:?} {argv:?}");
+        assert_eq!(call_script(&mut state, script, keys, argv), Some(Ok(expected)), "{script:?} {argv:?}");
     };
     let ints = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Int).collect());
-    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], Reply::bulk("6 7"));
-    check(Script::Confirm, &BOTH, &[OWNER, "8", "n1"], Reply::bulk("8 7"));
-    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], ints(&[0, 8, 100, 1]));
+    check(Script::Acquire, &LOCK_AND_RECORD, &[OWNER, "100", "n1", "0"], Reply::bulk("6 7"));
+    check(Script::Confirm, &LOCK_AND_RECORD, &[OWNER, "8", "n1"], Reply::bulk("8 7"));
+    check(Script::Acquire, &LOCK_AND_RECORD, &[OWNER, "100", "n1", "0"], ints(&[0, 8, 100, 1]));
     check(Script::Extend, &["res"], &[OWNER, "200"], Reply::Int(1));
-    check(Script::Renew, &BOTH, &[OWNER, "300"], Reply::bulk("300 7"));
+    check(Script::Renew, &LOCK_AND_RECORD, &[OWNER, "300"], Reply::bulk("300 7"));
     check(Script::Release, &["res"], &[OWNER, "channel", "8"], Reply::Int(1));
-    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "-1", UNORDERED], Reply::bulk("9 7"));
-    check(Script::End, &BOTH, &[OWNER, "channel", "9", "100", "broken", "always"], Reply::bulk("100 7"));
-    check(Script::End, &BOTH, &[OWNER, "channel", "9", "100", "released", "7"], Reply::Int(0));
-    check(Script::Renew, &BOTH, &[OWNER, "300"], ints(&[-2]));
-    check(Script::Acquire, &BOTH, &[OWNER, "100", "n1", "0"], ints(&[0]));
+    check(Script::Acquire, &LOCK_AND_RECORD, &[OWNER, "100", "n1", "-1", UNORDERED], Reply::bulk("9 7"));
+    check(
+        Script::End,
+        &LOCK_AND_RECORD,
+        &[OWNER, "channel", "9", "100", "broken", "always"],
+        Reply::bulk("100 7"),
+    );
+    check(Script::End, &LOCK_AND_RECORD, &[OWNER, "channel", "9", "100", "released", "7"], Reply::Int(0));
+    check(Script::Renew, &LOCK_AND_RECORD, &[OWNER, "300"], ints(&[-2]));
+    check(Script::Acquire, &LOCK_AND_RECORD, &[OWNER, "100", "n1", "0"], ints(&[0]));
 }
 
 #[test]
-fn the_reference_answers_batches() {
+fn the_specification_handles_batches() {
     let mut state = voter();
     let mut check = |script, keys: &[&str], argv: &[&str], expected: &[Reply]| {
-        assert_eq!(ask(&mut state, script, keys, argv), Some(Ok(Reply::Array(expected.to_vec()))));
+        assert_eq!(call_script(&mut state, script, keys, argv), Some(Ok(Reply::Array(expected.to_vec()))));
     };
     let (keys, epoch) = (["x", "y", NODE_RECORD], Reply::bulk("7"));
     let grants = [OWNER, OWNER, "n1", "n1", "6", "100"];
@@ -62,20 +70,20 @@ fn the_reference_answers_batches() {
 }
 
 #[test]
-fn what_the_reference_cannot_express_is_left_to_lua() {
+fn calls_that_the_specification_cannot_express_are_left_to_lua() {
     let usual = [OWNER, "100", "n1", "0"];
     for argv in
         [&["me", "100", "n1", "0"][..], &[OWNER, "0", "n1", "0"], &[OWNER, "100", "n1", "1e3"], &usual[..3]]
     {
-        assert_eq!(ask(&mut voter(), Script::Acquire, &BOTH, argv), None, "{argv:?}");
+        assert_eq!(call_script(&mut voter(), Script::Acquire, &LOCK_AND_RECORD, argv), None, "{argv:?}");
     }
     for keys in [["k", "k"], [INDEX, NODE_RECORD]] {
-        assert_eq!(ask(&mut voter(), Script::Acquire, &keys, &usual), None, "{keys:?}");
+        assert_eq!(call_script(&mut voter(), Script::Acquire, &keys, &usual), None, "{keys:?}");
     }
     for (field, data) in [("vote", "1.5"), ("high", "x"), ("version", "2"), ("longest", "50")] {
         let mut state = voter();
-        state.space.put_field(NODE_RECORD.as_bytes(), field.as_bytes(), data.as_bytes()).unwrap();
-        assert_eq!(ask(&mut state, Script::Acquire, &BOTH, &usual), None, "{field}");
-        assert_eq!(ask(&mut state, Script::Join, &[NODE_RECORD], &["upgrade"]), None, "{field}");
+        state.keyspace.put_field(NODE_RECORD.as_bytes(), field.as_bytes(), data.as_bytes()).unwrap();
+        assert_eq!(call_script(&mut state, Script::Acquire, &LOCK_AND_RECORD, &usual), None, "{field}");
+        assert_eq!(call_script(&mut state, Script::Join, &[NODE_RECORD], &["upgrade"]), None, "{field}");
     }
 }

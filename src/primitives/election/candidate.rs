@@ -10,7 +10,7 @@ use crate::proto::FencingToken;
 use crate::proto::leadership::{Candidacy, Input, Step};
 use crate::proto::memory::Fence;
 
-pub(super) const NO_TOKENS: ConfigError =
+pub(super) const CLASSIC_MODE_ERROR: ConfigError =
     ConfigError::Unsupported { what: "leader election in classic mode", backend: "redlock" };
 
 /// A participant in an [`Election`](super::Election), for programs that run their own loop.
@@ -56,7 +56,7 @@ impl Candidate {
                 (Step::Acquire, _) => self.acquire().await?,
                 (Step::Lead, Some((guard, term))) if guard.is_held() => return Ok(term.clone()),
                 (Step::Lead, _) => Input::Lost,
-                _ => self.wind_up().await.0,
+                _ => self.end_term_step().await.0,
             };
             self.machine.handle(input);
         }
@@ -71,14 +71,15 @@ impl Candidate {
         self.machine.handle(Input::Resign);
         let mut released = None;
         while self.machine.step() != Step::Idle {
-            let (input, report) = self.wind_up().await;
+            let (input, report) = self.end_term_step().await;
             self.machine.handle(input);
             released = report;
         }
         released
     }
 
-    /// Ends the term without a release, for work that cannot be stopped. The lock stays held until its TTL ends.
+    /// Ends the term without a release, for work that cannot be stopped. The lock stays held until its TTL
+    /// ends.
     pub fn keep(self) {
         if let Some((guard, term)) = self.held {
             term.stop.cancel();
@@ -88,7 +89,7 @@ impl Candidate {
 
     async fn acquire(&mut self) -> Result<Input, AcquireError> {
         let guard = self.request.clone().acquire().await?;
-        let (token, fence) = guard.token().zip(guard.fence()).ok_or(NO_TOKENS)?;
+        let (token, fence) = guard.token().zip(guard.fence()).ok_or(CLASSIC_MODE_ERROR)?;
         let (lease, stop) = (guard.lease().clone(), guard.cancellation_token());
         let valid = lease.is_held();
         self.held = Some((guard, Term { lease, token, fence, stop, tasks: TaskTracker::new() }));
@@ -96,7 +97,7 @@ impl Candidate {
     }
 
     /// Performs [`Step::StopWork`] or [`Step::Release`].
-    async fn wind_up(&mut self) -> (Input, Option<ReleaseReport>) {
+    async fn end_term_step(&mut self) -> (Input, Option<ReleaseReport>) {
         if self.machine.step() == Step::StopWork {
             if let Some((_, term)) = &self.held {
                 term.stop.cancel();

@@ -112,7 +112,7 @@ impl Election {
     fn check(&self) -> Result<(), ConfigError> {
         self.locks.checked(&self.name)?;
         match self.locks.mode() {
-            Mode::Classic => Err(candidate::NO_TOKENS),
+            Mode::Classic => Err(candidate::CLASSIC_MODE_ERROR),
             Mode::Fenced => Ok(()),
         }
     }

@@ -43,8 +43,8 @@ pub struct Leader {
 ///
 /// It polls, so it can miss a term that is shorter than the [interval](Election::poll_interval).
 ///
-/// A watch and its clones share one poll: after its first read, each uses the reads of the others. Await or drop
-/// every call of [`changed`](Self::changed), because a suspended read delays the clones.
+/// A watch and its clones share one poll: after its first read, each uses the reads of the others. Await or
+/// drop every call of [`changed`](Self::changed), because a suspended read delays the clones.
 ///
 /// ```no_run
 /// # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::AcquireError> {
@@ -96,8 +96,8 @@ impl LeaderWatch {
     /// Returns the current leader on the first call, and afterwards waits for a change. It never returns a
     /// term after a newer one. Cancel-safe.
     ///
-    /// `None` means that no leader is known. While the nodes cannot be read, the first call waits, and a later
-    /// call returns `None` once the last leader's lock would have expired.
+    /// `None` means that no leader is known. While the nodes cannot be read, the first call waits, and a
+    /// later call returns `None` once the last leader's lock would have expired.
     ///
     /// # Errors
     /// Only those that are not [retryable](AcquireError::is_retryable), such as a wrong password.
@@ -120,7 +120,8 @@ impl LeaderWatch {
         }
     }
 
-    /// Returns a poll that started after this call, so that it is newer than anything that the caller has seen.
+    /// Returns a poll that started after this call, so that it is newer than anything that the caller has
+    /// seen.
     async fn next_poll(&self) -> Poll {
         let Some(due) = self.next_read else { return Poll::of(&self.election).await };
         let clock = self.election.locks.clock();
@@ -141,18 +142,18 @@ async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, Acquir
     election.check()?;
     let Election { locks, name, .. } = election;
     let (start, quorum) = (locks.clock().now(), locks.quorum());
-    let seen = locks.inspect(name).await?;
-    let lock = Overview::of(&seen, quorum);
+    let inspection = locks.inspect(name).await?;
+    let lock = Overview::of(&inspection, quorum);
     if matches!(lock.state, LockState::Held | LockState::Free) {
-        let native = seen.iter().find_map(|node| node.answer.as_ref().ok()?.number);
+        let native = inspection.iter().find_map(|node| node.answer.as_ref().ok()?.number);
         let native = native.filter(|_| locks.capabilities().native_token).map(FencingToken::from_wire);
         let leader = lock.label.and_then(|label| {
             Some(Leader { token: native.or(label.token)?, value: label.text, since: label.since })
         });
         return Ok(leader.map(|leader| (leader, start + lock.remaining.unwrap_or_default())));
     }
-    let refusals = seen.count(|answer| answer.as_ref().is_err_and(|error| error.is_permanent()));
-    let failures = seen.into_iter().filter_map(|NodeReport { node, address, answer }| {
+    let refusals = inspection.count(|answer| answer.as_ref().is_err_and(|error| error.is_permanent()));
+    let failures = inspection.into_iter().filter_map(|NodeReport { node, address, answer }| {
         Some(NodeReport { node, address, answer: NodeAnswer::Failed(answer.err()?) })
     });
     let (resource, report) = (name.clone(), Report::from_iter(failures));

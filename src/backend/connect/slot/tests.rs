@@ -10,14 +10,14 @@ use crate::lease::clock::RuntimeClock;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Attempt `n` takes `seconds[n]`, and yields `n` as its connection.
-struct Script {
+struct ScriptedDialer {
     seconds: &'static [u32],
     step: Option<Step>,
     network: Arc<Network>,
     dials: AtomicU64,
 }
 
-impl Dial for Script {
+impl Dial for ScriptedDialer {
     type Connection = u64;
     type Error = String;
 
@@ -42,9 +42,13 @@ impl Dial for Script {
     }
 }
 
-fn slot(seconds: &'static [u32], step: Option<Step>) -> Arc<Slot<Script>> {
+fn slot(seconds: &'static [u32], step: Option<Step>) -> Arc<Slot<ScriptedDialer>> {
     let network = Network::new(SECOND, Arc::default(), RuntimeClock::start());
-    Slot::new(Script { seconds, step, network: Arc::clone(&network), dials: 0.into() }, network, SECOND)
+    Slot::new(
+        ScriptedDialer { seconds, step, network: Arc::clone(&network), dials: 0.into() },
+        network,
+        SECOND,
+    )
 }
 
 #[tokio::test(start_paused = true)]

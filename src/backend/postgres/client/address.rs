@@ -16,7 +16,7 @@ use crate::backend::tls::Tls;
 const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// Parameters that the client library reads as libpq does, with its names for them.
-const PASSED: [(&str, &str); 11] = [
+const FORWARDED_PARAMETERS: [(&str, &str); 11] = [
     ("user", "user"),
     ("dbname", "dbname"),
     ("options", "options"),
@@ -31,7 +31,7 @@ const PASSED: [(&str, &str); 11] = [
 ];
 
 /// Parameters that can demand what this client cannot do, with the values that do not.
-const LIMITED: [(&str, &[&str]); 10] = [
+const RESTRICTED_PARAMETERS: [(&str, &[&str]); 10] = [
     ("gssencmode", &["disable", "prefer"]),
     ("min_protocol_version", &["3.0"]),
     ("replication", &["0", "false", "no", "off"]),
@@ -49,8 +49,8 @@ pub(super) struct Address {
     /// One configuration per host. Never empty.
     pub(super) hosts: Vec<Config>,
     pub(super) encryption: Encryption,
-    /// See [`Settings::other_user`].
-    pub(super) other_user: Option<String>,
+    /// See [`Settings::fallback_user`].
+    pub(super) fallback_user: Option<String>,
     pub(super) passfile: Option<PathBuf>,
     pub(super) schema: Option<String>,
     pub(super) pool_size: Option<usize>,
@@ -63,7 +63,7 @@ impl Address {
         let settings = Settings::read(text, variables)?;
         let all = &settings.all;
         refuse_unsupported(all)?;
-        let mut hosts = hosts(all, &common(all)?)?;
+        let mut hosts = hosts(all, &shared_config(all)?)?;
         let encryption = match hosts.iter().all(is_socket) {
             true => Encryption::NONE,
             false => Encryption::new(&settings, tls, hosts.iter().all(is_local))?,
@@ -81,7 +81,7 @@ impl Address {
         Ok(Self {
             hosts,
             encryption,
-            other_user: settings.other_user.clone(),
+            fallback_user: settings.fallback_user.clone(),
             passfile: passfile.or_else(|| Some(settings.home.as_ref()?.join(".pgpass"))),
             schema: schema.map(str::to_owned),
             pool_size: number(all, "pool_size")?,
@@ -91,7 +91,7 @@ impl Address {
 }
 
 fn refuse_unsupported(all: &Parameters) -> Result<(), String> {
-    for (name, accepted) in LIMITED {
+    for (name, accepted) in RESTRICTED_PARAMETERS {
         if all.get(name).is_some_and(|value| !accepted.iter().any(|it| it.eq_ignore_ascii_case(value))) {
             return Err(match accepted {
                 [] => format!("the libpq parameter {name} is not supported; remove it"),
@@ -103,11 +103,11 @@ fn refuse_unsupported(all: &Parameters) -> Result<(), String> {
 }
 
 /// The part of the configuration that all hosts share.
-fn common(all: &Parameters) -> Result<Config, String> {
+fn shared_config(all: &Parameters) -> Result<Config, String> {
     let (mut pairs, mut config) = (String::new(), Config::new());
-    for (name, theirs) in PASSED {
+    for (name, library_name) in FORWARDED_PARAMETERS {
         let Some(value) = all.get(name) else { continue };
-        pairs += &format!("{theirs}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
+        pairs += &format!("{library_name}='{}' ", value.replace('\\', r"\\").replace('\'', r"\'"));
         config = pairs.parse().map_err(|_| invalid(name))?;
     }
     all.bytes("password").map(|password| config.password(password));
@@ -115,7 +115,7 @@ fn common(all: &Parameters) -> Result<Config, String> {
     config.application_name(application.unwrap_or("redfence"));
     match number::<i64>(all, "tcp_user_timeout")?.unwrap_or(0) {
         ..=0 => &mut config,
-        // libpq counts milliseconds, and 0.3.0 counted seconds.
+        // libpq counts milliseconds. Small values are seconds, for URLs written for release 0.3.0.
         seconds @ ..1000 => config.tcp_user_timeout(Duration::from_secs(seconds.cast_unsigned())),
         millis => config.tcp_user_timeout(Duration::from_millis(millis.cast_unsigned())),
     };
@@ -128,14 +128,14 @@ fn common(all: &Parameters) -> Result<Config, String> {
     Ok(config)
 }
 
-fn hosts(all: &Parameters, common: &Config) -> Result<Vec<Config>, String> {
+fn hosts(all: &Parameters, shared_config: &Config) -> Result<Vec<Config>, String> {
     let (names, addresses, ports) = (all.list("host"), all.list("hostaddr"), all.list("port"));
     let count = names.len().max(addresses.len()).max(1);
     if !lengths_fit([names.len(), addresses.len(), ports.len()]) {
         return Err("the lists of host, hostaddr and port have different lengths".to_owned());
     }
     let host = |index: usize| {
-        let mut config = common.clone();
+        let mut config = shared_config.clone();
         let [name, address, port] =
             [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
                 .map(|element| element.copied().filter(|element| !element.is_empty()));

@@ -9,18 +9,19 @@ use tokio::time::timeout;
 use super::ConnectError;
 use super::pool::{Connector, NotOpened, Pool};
 
-/// An idle connection, or else a new one. With `suspicion`, one that has been unused for a while must first answer
-/// within that time, because a statement that is lost on it would have an unknown outcome. The caller bounds the wait.
+/// An idle connection, or else a new one. With `idle_check_timeout`, one that has been unused for a while
+/// must first answer within that time, because a statement that is lost on it would have an unknown outcome.
+/// The caller bounds the wait.
 pub(crate) async fn checkout(
     pool: &Pool,
-    suspicion: Option<Duration>,
+    idle_check_timeout: Option<Duration>,
 ) -> Result<Object<Connector>, ConnectError> {
     let network = &pool.manager().network;
     loop {
         let session = network.executor.run(Box::pin(get(pool.clone()))).await?;
         let is_idle = session.activity.is_idle(network.clock.now());
-        if let Some(suspicion) = suspicion.filter(|_| is_idle)
-            && !matches!(timeout(suspicion, session.client.check_connection()).await, Ok(Ok(())))
+        if let Some(idle_check_timeout) = idle_check_timeout.filter(|_| is_idle)
+            && !matches!(timeout(idle_check_timeout, session.client.check_connection()).await, Ok(Ok(())))
         {
             // The pool is LIFO, so its other idle connections have been unused for at least as long.
             drop(Object::take(session));

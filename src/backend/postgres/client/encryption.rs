@@ -22,66 +22,74 @@ pub(super) struct Encryption {
     pub(super) mode: SslMode,
     /// What to try if the server refuses `first`.
     second: Option<(Tls, Verify)>,
-    sends_name: bool,
+    enable_sni: bool,
 }
 
 impl Encryption {
     /// For Unix sockets, which never use TLS.
     pub(super) const NONE: Self =
-        Self { first: None, mode: SslMode::Disable, second: None, sends_name: true };
+        Self { first: None, mode: SslMode::Disable, second: None, enable_sni: true };
 
     /// `given` has the certificates from outside the string, which the string overrides.
     pub(super) fn new(settings: &Settings, given: &Tls, is_local: bool) -> Result<Self, String> {
-        let Settings { written, all, is_pinned, .. } = settings;
-        let sends_name = all.get("sslsni") != Some("0");
-        let (mode, is_waived) = match all.get("sslmode").unwrap_or("prefer") {
+        let Settings { explicit, all, url_names_host, .. } = settings;
+        let enable_sni = all.get("sslsni") != Some("0");
+        let (mode, allows_plain_text) = match all.get("sslmode").unwrap_or("prefer") {
             // The variable may be meant for another server, so one that offers TLS still gets it.
-            "disable" if *is_pinned && !written.has("sslmode") => ("prefer", true),
+            "disable" if *url_names_host && !explicit.has("sslmode") => ("prefer", true),
             "disable" => return Ok(Self::NONE),
             mode => (mode, false),
         };
-        let named = files(written, given.clone());
-        let ambient = ambient(settings, &named);
-        let is_asked = named.is_given() || ["sslrootcert", "sslcert"].iter().any(|name| written.has(name));
+        let named = files(explicit, given.clone());
+        let with_environment = with_environment(settings, &named);
+        let has_tls_files =
+            named.is_given() || ["sslrootcert", "sslcert"].iter().any(|name| explicit.has(name));
         let verify = match mode {
             "verify-full" => Verify::Host,
             // A variable must not take the host name out of the checks of a URL's own certificates.
-            "verify-ca" if *is_pinned && !written.has("sslmode") && written.has("sslrootcert") => {
+            "verify-ca" if *url_names_host && !explicit.has("sslmode") && explicit.has("sslrootcert") => {
                 Verify::Host
             }
             "verify-ca" => Verify::Chain,
             "no-verify" => Verify::Nothing,
-            "allow" | "prefer" | "require" if is_asked || !is_local => Verify::Host,
-            "require" if !*is_pinned || written.has("sslmode") || all.has("sslrootcert") => Verify::Host,
+            "allow" | "prefer" | "require" if has_tls_files || !is_local => Verify::Host,
+            "require" if !*url_names_host || explicit.has("sslmode") || all.has("sslrootcert") => {
+                Verify::Host
+            }
             // Release 0.3.0 ignored `PGSSLMODE` and reached this local server, whatever its certificate.
             // Verifying would break such URLs.
             "require" => Verify::Nothing,
             "allow" | "prefer" if all.get("channel_binding") == Some("require") => Verify::Nothing,
             "allow" | "prefer" => {
-                return Ok(Self { second: Some((ambient, Verify::Nothing)), sends_name, ..Self::NONE });
+                return Ok(Self {
+                    second: Some((with_environment, Verify::Nothing)),
+                    enable_sni,
+                    ..Self::NONE
+                });
             }
             _ => {
                 let modes = "disable, allow, prefer, require, verify-ca, verify-full or no-verify";
                 return Err(format!("sslmode: it must be {modes}"));
             }
         };
-        let has_identity = ambient.identity.is_some() || ambient.identity_files.is_some();
-        if !has_identity && (written.has("sslcert") || written.has("sslkey")) && !omits_identity(all) {
+        let has_identity = with_environment.identity.is_some() || with_environment.identity_files.is_some();
+        if !has_identity && (explicit.has("sslcert") || explicit.has("sslkey")) && !omits_identity(all) {
             return Err("sslcert and sslkey must be given together".to_owned());
         }
-        let load = |tls: &Tls| Client::new(tls).map_err(|why| format!("{}: {why}", source(tls, &why)));
-        let client = match load(&ambient) {
-            Err(error) if *is_pinned => {
+        let load =
+            |tls: &Tls| Client::new(tls).map_err(|why| format!("{}: {why}", failed_parameter(tls, &why)));
+        let client = match load(&with_environment) {
+            Err(error) if *url_names_host => {
                 let client = load(&named)?;
                 tracing::warn!(error, "ignoring the TLS files that the PostgreSQL URL does not name");
                 client
             }
             loaded => loaded?,
         };
-        let needs_tls = is_asked
+        let needs_tls = has_tls_files
             || all.get("channel_binding") == Some("require")
             || all.get("sslnegotiation") == Some("direct");
-        let mode = match (is_waived, needs_tls) {
+        let mode = match (allows_plain_text, needs_tls) {
             (false, _) => SslMode::Require,
             (true, true) => {
                 tracing::warn!("PGSSLMODE is ignored, because the other PostgreSQL settings require TLS");
@@ -95,14 +103,14 @@ impl Encryption {
                 SslMode::Prefer
             }
         };
-        if mode == SslMode::Require && verify != Verify::Nothing && client.trusts_nobody() {
+        if mode == SslMode::Require && verify != Verify::Nothing && client.has_no_authorities() {
             let problem = "TLS: this system has no trusted CA certificates";
             return Err(format!("{problem}; install them (Debian: ca-certificates), or {ADVICE}"));
         }
         // A client certificate that the environment holds for another server must not lock this URL out.
-        let second = (*is_pinned && ambient.identity_files != named.identity_files)
-            .then(|| (Tls { identity_files: named.identity_files, ..ambient }, verify.clone()));
-        Ok(Self { first: Some((client, verify)), mode, second, sends_name })
+        let second = (*url_names_host && with_environment.identity_files != named.identity_files)
+            .then(|| (Tls { identity_files: named.identity_files, ..with_environment }, verify.clone()));
+        Ok(Self { first: Some((client, verify)), mode, second, enable_sni })
     }
 
     /// The connector for a first attempt.
@@ -119,7 +127,7 @@ impl Encryption {
     }
 
     fn connector(&self, mut config: rustls::ClientConfig) -> MakeRustlsConnect {
-        config.enable_sni = self.sends_name;
+        config.enable_sni = self.enable_sni;
         // `sslnegotiation=direct` requires it, and libpq always sends it.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         MakeRustlsConnect::new(config)
@@ -138,7 +146,7 @@ fn files(parameters: &Parameters, mut tls: Tls) -> Tls {
 }
 
 /// Completes `named` from the environment variables and `~/.postgresql`.
-fn ambient(settings: &Settings, named: &Tls) -> Tls {
+fn with_environment(settings: &Settings, named: &Tls) -> Tls {
     let file = |parameter, default: &str| {
         let default =
             || Some(settings.home.as_ref()?.join(".postgresql").join(default)).filter(|it| it.exists());
@@ -150,7 +158,7 @@ fn ambient(settings: &Settings, named: &Tls) -> Tls {
         && settings.all.get("sslrootcert") != Some("system")
     {
         tls.authority_file = file("sslrootcert", "root.crt");
-        tls.keeps_system_authorities |= settings.is_pinned;
+        tls.keeps_system_authorities |= settings.url_names_host;
     }
     if omits_identity(&settings.all) {
         (tls.identity, tls.identity_files) = (None, None);
@@ -165,7 +173,7 @@ fn omits_identity(parameters: &Parameters) -> bool {
 }
 
 /// The parameter that an error of [`Client::new`] is about.
-fn source(tls: &Tls, error: &str) -> &'static str {
+fn failed_parameter(tls: &Tls, error: &str) -> &'static str {
     let names = |file: &PathBuf| error.starts_with(&format!("{}:", file.display()));
     match tls.authority_file.as_ref().is_some_and(names) || error.contains("TLS authority") {
         true => "sslrootcert",

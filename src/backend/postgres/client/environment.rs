@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use super::parameters::{KNOWN, Parameters, after_scheme};
+use super::parameters::{KNOWN_PARAMETERS, Parameters, after_scheme};
 
 /// Looks up an environment variable that is not empty.
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -17,40 +17,42 @@ pub(super) fn variable(name: &str) -> Option<String> {
 /// A connection string with its defaults.
 pub(super) struct Settings {
     /// The parameters in the connection string and its service file.
-    pub(super) written: Parameters,
+    pub(super) explicit: Parameters,
     /// `explicit`, and the environment variables that apply.
     pub(super) all: Parameters,
     /// Whether the connection string is a URL that names a host.
-    pub(super) is_pinned: bool,
+    pub(super) url_names_host: bool,
     /// `PGUSER`, if it applies only after the server has refused the operating system's user.
-    pub(super) other_user: Option<String>,
+    pub(super) fallback_user: Option<String>,
     pub(super) home: Option<PathBuf>,
 }
 
 impl Settings {
     pub(super) fn read(text: &str, variables: Variables<'_>) -> Result<Self, String> {
-        let mut written = Parameters::parse(text)?;
-        let has_host = written.has("host") || written.has("hostaddr");
-        let is_pinned = after_scheme(text).is_some() && has_host && !written.has("service");
+        let mut explicit = Parameters::parse(text)?;
+        let has_host = explicit.has("host") || explicit.has("hostaddr");
+        let url_names_host = after_scheme(text).is_some() && has_host && !explicit.has("service");
         let home = variables("HOME").map(PathBuf::from).or_else(std::env::home_dir);
-        let service = written.get("service").map(str::to_owned);
-        if let Some(name) = service.or_else(|| variables("PGSERVICE").filter(|_| !is_pinned)) {
+        let service = explicit.get("service").map(str::to_owned);
+        if let Some(name) = service.or_else(|| variables("PGSERVICE").filter(|_| !url_names_host)) {
             let own = variables("PGSERVICEFILE").map(PathBuf::from);
             let own = own.or_else(|| Some(home.as_ref()?.join(".pg_service.conf")));
             let system =
                 variables("PGSYSCONFDIR").map(|folder| PathBuf::from(folder).join("pg_service.conf"));
-            written.fill(service_named(&name, own.into_iter().chain(system))?);
+            explicit.fill_defaults(service_named(&name, own.into_iter().chain(system))?);
         }
-        let (mut all, mut other_user) = (written.clone(), None);
-        for (name, variable) in KNOWN.iter().filter(|(name, it)| !it.is_empty() && !written.has(name)) {
+        let (mut all, mut fallback_user) = (explicit.clone(), None);
+        for (name, variable) in
+            KNOWN_PARAMETERS.iter().filter(|(name, it)| !it.is_empty() && !explicit.has(name))
+        {
             let Some(value) = variables(variable) else { continue };
             match (*name, value.as_str()) {
-                _ if !is_pinned => all.set(name, value)?,
+                _ if !url_names_host => all.set(name, value)?,
                 ("password" | "passfile" | "application_name" | "sslrootcert" | "sslcert" | "sslkey", _)
                 | ("sslmode", "disable" | "require" | "verify-ca" | "verify-full") => all.set(name, value)?,
                 ("connect_timeout", seconds) if seconds.parse::<i64>().is_ok() => all.set(name, value)?,
                 // Without a database in the URL, the user name would also select the database.
-                ("user", _) if written.has("dbname") => other_user = Some(value),
+                ("user", _) if explicit.has("dbname") => fallback_user = Some(value),
                 ("port", "5432") | ("sslmode", "prefer") | ("gssencmode", "disable" | "prefer") => {}
                 _ => tracing::warn!(
                     "{variable} is ignored, because the PostgreSQL URL names a host; put {name} in the URL"
@@ -61,7 +63,7 @@ impl Settings {
         if all.is_empty() {
             return Err("no host or database is given, in the URL or in PGHOST or PGDATABASE".to_owned());
         }
-        Ok(Self { written, all, is_pinned, other_user, home })
+        Ok(Self { explicit, all, url_names_host, fallback_user, home })
     }
 }
 
@@ -85,7 +87,7 @@ fn service_named(name: &str, files: impl Iterator<Item = PathBuf>) -> Result<Par
                 Some((name, value)) => one.set(name, value),
             };
             set.map_err(|why| format!("{}, line {number}: {why}", file.display()))?;
-            service.fill(one);
+            service.fill_defaults(one);
         }
         return Ok(service);
     }
@@ -100,10 +102,13 @@ mod tests {
     fn variables_cannot_redirect_a_url_that_names_a_host() {
         let everything = |name: &str| Some(if name == "PGSSLMODE" { "no-verify" } else { "1" }.to_owned());
         let taken = |text| {
-            let Settings { written, all, other_user, .. } = Settings::read(text, &everything).expect(text);
-            let names =
-                KNOWN.iter().map(|(name, _)| *name).filter(|name| all.has(name) && !written.has(name));
-            (names.collect::<Vec<_>>().join(" "), other_user.is_some())
+            let Settings { explicit, all, fallback_user, .. } =
+                Settings::read(text, &everything).expect(text);
+            let names = KNOWN_PARAMETERS
+                .iter()
+                .map(|(name, _)| *name)
+                .filter(|name| all.has(name) && !explicit.has(name));
+            (names.collect::<Vec<_>>().join(" "), fallback_user.is_some())
         };
         let harmless = "application_name connect_timeout passfile password sslcert sslkey sslrootcert";
         assert_eq!(taken("postgres://db"), (harmless.to_owned(), false));

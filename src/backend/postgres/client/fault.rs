@@ -24,7 +24,7 @@ impl ConnectError {
     }
 
     /// A failure that lasts until the configuration changes.
-    pub(crate) fn lasting(problem: impl Into<String>) -> Self {
+    pub(crate) fn permanent(problem: impl Into<String>) -> Self {
         Self { verdict: Verdict::Never, source: problem.into().into() }
     }
 }
@@ -50,7 +50,7 @@ impl From<Error> for ConnectError {
         }
         // This message comes from PgBouncer.
         if text.contains("unsupported startup parameter") {
-            return Self::lasting(format!(
+            return Self::permanent(format!(
                 "the pooler refuses options ({text}); remove them, and select a store with schema=NAME"
             ));
         }
@@ -63,8 +63,8 @@ pub(crate) fn classify(error: &Error) -> Option<Verdict> {
     match error.code().map(SqlState::code) {
         // PgBouncer has one code for all its errors.
         Some("08P01") if in_full(error).contains("authentication failed") => Some(Verdict::Denied),
-        Some(code) => said_by_server(code),
-        None => said_by_client(error),
+        Some(code) => classify_sqlstate(code),
+        None => classify_client_error(error),
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn is_rollback(error: &Error) -> bool {
 
 /// Each request is one transaction, so an error means that it was rolled back. Returns `None` if the server
 /// itself does not know the outcome.
-fn said_by_server(code: &str) -> Option<Verdict> {
+fn classify_sqlstate(code: &str) -> Option<Verdict> {
     Some(match code {
         // "Statement completion unknown", "transaction resolution unknown".
         "40003" | "08007" => return None,
@@ -99,7 +99,7 @@ fn said_by_server(code: &str) -> Option<Verdict> {
 }
 
 /// The client library exposes the kind of an error only in its message.
-fn said_by_client(error: &Error) -> Option<Verdict> {
+fn classify_client_error(error: &Error) -> Option<Verdict> {
     match error.to_string().as_str() {
         // None of the URL's hosts is a primary at the moment.
         _ if in_full(error).contains("does not allow writes") => Some(Verdict::Later),
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_class_of_answers_has_its_meaning() {
+    fn every_sqlstate_class_has_the_right_verdict() {
         use Verdict::{Denied, Later, Never};
         let table = [
             (Some(Denied), "28000 28P01 42501"),
@@ -137,7 +137,7 @@ mod tests {
         ];
         for (meaning, codes) in table {
             for code in codes.split(' ') {
-                assert_eq!(said_by_server(code), meaning, "{code}");
+                assert_eq!(classify_sqlstate(code), meaning, "{code}");
             }
         }
     }

@@ -9,22 +9,22 @@ use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
 use crate::backend::connect::{Network, Step};
 
-pub(super) struct Timed<T> {
+pub(super) struct TimedTls<T> {
     pub(super) tls: T,
     pub(super) network: Arc<Network>,
     pub(super) address: String,
 }
 
-impl<T: MakeTlsConnect<Socket>> MakeTlsConnect<Socket> for Timed<T>
+impl<T: MakeTlsConnect<Socket>> MakeTlsConnect<Socket> for TimedTls<T>
 where
-    Timed<T::TlsConnect>: TlsConnect<Socket, Stream = T::Stream>,
+    TimedTls<T::TlsConnect>: TlsConnect<Socket, Stream = T::Stream>,
 {
     type Stream = T::Stream;
-    type TlsConnect = Timed<T::TlsConnect>;
+    type TlsConnect = TimedTls<T::TlsConnect>;
     type Error = T::Error;
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Self::TlsConnect, T::Error> {
-        Ok(Timed {
+        Ok(TimedTls {
             tls: self.tls.make_tls_connect(host)?,
             network: Arc::clone(&self.network),
             address: self.address.clone(),
@@ -32,7 +32,7 @@ where
     }
 }
 
-impl<T: TlsConnect<Socket, Error = io::Error, Future: Send + 'static>> TlsConnect<Socket> for Timed<T> {
+impl<T: TlsConnect<Socket, Error = io::Error, Future: Send + 'static>> TlsConnect<Socket> for TimedTls<T> {
     type Stream = T::Stream;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<T::Stream>>;

@@ -73,8 +73,8 @@ impl Hosts {
             }
         };
         loop {
-            if let Some(turn) = untried.next() {
-                attempts.push(attempt(turn % count, false));
+            if let Some(position) = untried.next() {
+                attempts.push(attempt(position % count, false));
             }
             let Ok(Some((index, result))) = tokio::time::timeout(HEAD_START, attempts.next()).await else {
                 continue;

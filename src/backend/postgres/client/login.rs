@@ -14,7 +14,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::address::{default_host, is_socket};
 use super::encryption::Encryption;
-use super::handshake::Timed;
+use super::handshake::TimedTls;
 use super::hosts::{address, host_and_port};
 use super::{ConnectError, passfile};
 use crate::backend::connect::{Network, Peer};
@@ -28,9 +28,9 @@ pub(super) struct Login {
     pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(super) passfile: Option<PathBuf>,
     /// The user to try if the server refuses the operating system's.
-    pub(super) other_user: Option<String>,
-    /// A login as `other_user` has succeeded.
-    pub(super) needs_other_user: AtomicBool,
+    pub(super) fallback_user: Option<String>,
+    /// A login as `fallback_user` has succeeded.
+    pub(super) needs_fallback_user: AtomicBool,
 }
 
 pub(super) struct Opened {
@@ -54,10 +54,10 @@ impl Login {
                 config.user(user);
             }
         }
-        let Some(user) = self.other_user.as_ref().filter(|_| config.get_user().is_none()) else {
+        let Some(user) = self.fallback_user.as_ref().filter(|_| config.get_user().is_none()) else {
             return self.connect(self.with_password(config).await).await;
         };
-        if !self.needs_other_user.load(Ordering::Relaxed) {
+        if !self.needs_fallback_user.load(Ordering::Relaxed) {
             match self.connect(config.clone()).await {
                 Err(error) if error.verdict == Verdict::Denied || is_refused(&error) => {}
                 result => return result,
@@ -65,7 +65,7 @@ impl Login {
         }
         config.user(user);
         let opened = self.connect(self.with_password(config).await).await?;
-        self.needs_other_user.store(true, Ordering::Relaxed);
+        self.needs_fallback_user.store(true, Ordering::Relaxed);
         Ok(opened)
     }
 
@@ -133,7 +133,7 @@ impl Login {
     }
 
     async fn dial(&self, config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Opened, ConnectError> {
-        let timed = |tls| Timed { tls, network: Arc::clone(&self.network), address: address(config) };
+        let timed = |tls| TimedTls { tls, network: Arc::clone(&self.network), address: address(config) };
         let (client, messages) = match tls.clone() {
             Some(tls) => dial_with(config, timed(tls)).await?,
             None => dial_with(config, NoTls).await?,
@@ -144,9 +144,10 @@ impl Login {
 
 /// Whether `pg_hba.conf` or a pooler turned the connection away before asking for a password.
 fn is_refused(error: &ConnectError) -> bool {
-    let said = error.source.downcast_ref::<Error>().and_then(Error::as_db_error);
-    said.is_some_and(|said| {
-        *said.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION || said.message() == "SSL required"
+    let db_error = error.source.downcast_ref::<Error>().and_then(Error::as_db_error);
+    db_error.is_some_and(|db_error| {
+        *db_error.code() == SqlState::INVALID_AUTHORIZATION_SPECIFICATION
+            || db_error.message() == "SSL required"
     })
 }
 

@@ -9,12 +9,12 @@ mod fault;
 mod handshake;
 mod hosts;
 mod login;
-mod opening;
 mod options;
 mod overridden;
 mod parameters;
 mod passfile;
 mod pool;
+mod throttle;
 
 pub(crate) use checkout::{InUse, checkout, to_the_end};
 pub(crate) use fault::{ConnectError, classify, is_rollback};

@@ -1,7 +1,7 @@
 //! Checks the hosts of a URL that libpq would not use.
 //!
-//! In libpq, `postgres://a/db?host=b` and `?host=a&host=b` mean only `b`. In `tokio-postgres` and in redfence up
-//! to 0.4.0, they mean `a` and then `b`. If both are primaries, either choice would grant locks that other
+//! In libpq, `postgres://a/db?host=b` and `?host=a&host=b` mean only `b`. In `tokio-postgres` and in redfence
+//! up to 0.4.0, they mean `a` and then `b`. If both are primaries, either choice would grant locks that other
 //! clients hold, so the connection is refused.
 
 use std::sync::{Mutex, PoisonError};
@@ -16,23 +16,23 @@ use super::parameters::Parameters;
 use crate::backend::fault::{Verdict, in_full};
 
 /// How long a silent host, which may be a failed standby, delays the first connection.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const ADVICE: &str = "remove one of them from the URL, or separate the hosts of one cluster with commas";
 
-pub(super) struct Overridden {
+pub(super) struct OverriddenHosts {
     /// The hosts that libpq uses. Empty if it uses all.
-    kept: Vec<Config>,
+    libpq_hosts: Vec<Config>,
     /// The primary that last passed the check.
     accepted: Mutex<Option<String>>,
 }
 
-impl Overridden {
+impl OverriddenHosts {
     /// `hosts` were read from `url`.
     pub(super) fn new(url: &str, hosts: &[Config]) -> Self {
         let count = Parameters::parse(url).map_or(0, |parameters| parameters.overridden);
-        let kept = hosts.get(count..).filter(|_| count > 0).unwrap_or_default().to_vec();
-        Self { kept, accepted: Mutex::default() }
+        let libpq_hosts = hosts.get(count..).filter(|_| count > 0).unwrap_or_default().to_vec();
+        Self { libpq_hosts, accepted: Mutex::default() }
     }
 
     /// [`Hosts::connect`] with the check. `primary` identifies a connection's server, unless it is read-only.
@@ -56,15 +56,15 @@ impl Overridden {
         let Some(host) = overridden.filter(|_| ours.is_some() && *accepted() != ours) else {
             return Ok(connection);
         };
-        let kept = Hosts::new(self.kept.clone());
-        let problem = format!("the URL leads to {host}, but psql would use {}", kept.addresses());
+        let libpq_hosts = Hosts::new(self.libpq_hosts.clone());
+        let problem = format!("the URL leads to {host}, but psql would use {}", libpq_hosts.addresses());
         // A Unix socket does not lead to a failed standby, but may belong to a proxy that is still starting.
-        let must_answer = self.kept.iter().all(is_socket);
-        let patience = if must_answer { Duration::MAX } else { PATIENCE };
-        match tokio::time::timeout(patience, kept.connect(&dial)).await {
+        let must_answer = self.libpq_hosts.iter().all(is_socket);
+        let limit = if must_answer { Duration::MAX } else { CHECK_TIMEOUT };
+        match tokio::time::timeout(limit, libpq_hosts.connect(&dial)).await {
             Ok(Ok(theirs)) if primary(&theirs) == ours => {}
             Ok(Ok(theirs)) if primary(&theirs).is_some() => {
-                return Err(ConnectError::lasting(format!("{problem}, which is another server; {ADVICE}")));
+                return Err(ConnectError::permanent(format!("{problem}, which is another server; {ADVICE}")));
             }
             Ok(Err(error)) if must_answer && error.verdict == Verdict::Later => {
                 let cause = in_full(&*error.source);
@@ -77,9 +77,10 @@ impl Overridden {
     }
 
     fn contains(&self, host: &Config) -> bool {
-        let is_same =
-            |kept: &Config| address(kept) == address(host) && kept.get_hostaddrs() == host.get_hostaddrs();
-        !self.kept.is_empty() && !self.kept.iter().any(is_same)
+        let is_same = |libpq_hosts: &Config| {
+            address(libpq_hosts) == address(host) && libpq_hosts.get_hostaddrs() == host.get_hostaddrs()
+        };
+        !self.libpq_hosts.is_empty() && !self.libpq_hosts.iter().any(is_same)
     }
 }
 
@@ -118,7 +119,7 @@ mod tests {
         ] {
             let url = format!("postgres://{url}&sslmode=disable");
             let hosts = Address::read(&url, &Default::default(), &|_| None).unwrap().hosts;
-            let overridden = Overridden::new(&url, &hosts);
+            let overridden = OverriddenHosts::new(&url, &hosts);
             let reached = overridden.connect(&Hosts::new(hosts), dial, Clone::clone).await;
             assert_eq!(
                 reached.map(Option::unwrap).map_err(|error| error.verdict),

@@ -8,11 +8,11 @@ use percent_encoding::percent_decode_str;
 
 use crate::backend::address::check_credentials;
 
-const EXPECTED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, special characters percent-encoded \
+const EXPECTED_FORMAT: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, special characters percent-encoded \
                         (%40 for @), or host=HOST dbname=DATABASE";
 
 /// Every parameter, with its environment variable if it has one.
-pub(super) const KNOWN: &[(&str, &str)] = &[
+pub(super) const KNOWN_PARAMETERS: &[(&str, &str)] = &[
     ("application_name", "PGAPPNAME"),
     ("channel_binding", "PGCHANNELBINDING"),
     ("client_encoding", ""),
@@ -76,7 +76,7 @@ impl Parameters {
         match after_scheme(text) {
             Some(rest) => parameters.read_url(rest)?,
             None if text.contains('=') => parameters.read_pairs(text)?,
-            None => return Err(EXPECTED.to_owned()),
+            None => return Err(EXPECTED_FORMAT.to_owned()),
         }
         Ok(parameters)
     }
@@ -105,7 +105,7 @@ impl Parameters {
     }
 
     /// Takes the missing parameters from `defaults`.
-    pub(super) fn fill(&mut self, defaults: Self) {
+    pub(super) fn fill_defaults(&mut self, defaults: Self) {
         for (name, value) in defaults.values {
             self.values.entry(name).or_insert(value);
         }
@@ -119,11 +119,11 @@ impl Parameters {
             ("keepalives_retries", _) => ("keepalives_count", value),
             _ => (name, value),
         };
-        let Some((name, _)) = KNOWN.iter().find(|(known, _)| *known == name) else {
+        let Some((name, _)) = KNOWN_PARAMETERS.iter().find(|(known, _)| *known == name) else {
             let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
             return Err(match is_word && !name.is_empty() {
                 true => format!("unknown parameter `{name}`; remove it, or correct its name"),
-                false => EXPECTED.to_owned(),
+                false => EXPECTED_FORMAT.to_owned(),
             });
         };
         if *name != "password" && std::str::from_utf8(&value).is_err() {
@@ -135,13 +135,16 @@ impl Parameters {
 
     /// `rest` follows the scheme.
     fn read_url(&mut self, rest: &str) -> Result<(), String> {
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (before_query, query) = rest.split_once('?').unwrap_or((rest, ""));
         let pairs = || query.split_terminator('&').map(|pair| pair.split_once('='));
         // An `@` after the `?` may end a password, unless the query consists of parameters.
         let is_query =
             pairs().all(|pair| pair.is_some_and(|(name, value)| Self::default().set(name, value).is_ok()));
-        check_credentials(&format!("://{}", if is_query { place } else { rest }), &['@', '/', '?', '#'])?;
-        let (authority, database) = place.split_once('/').unwrap_or((place, ""));
+        check_credentials(
+            &format!("://{}", if is_query { before_query } else { rest }),
+            &['@', '/', '?', '#'],
+        )?;
+        let (authority, database) = before_query.split_once('/').unwrap_or((before_query, ""));
         let (credentials, servers) = authority.split_once('@').unwrap_or(("", authority));
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let (mut hosts, mut ports) = (Vec::new(), Vec::new());
@@ -161,7 +164,7 @@ impl Parameters {
         let elements =
             |value: &[u8]| value.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect::<Vec<_>>();
         for pair in pairs() {
-            let (name, value) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED}"))?;
+            let (name, value) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED_FORMAT}"))?;
             let (name, value) = (String::from_utf8_lossy(&decoded(name)).into_owned(), decoded(value));
             match name.as_str() {
                 "host" => {
@@ -174,7 +177,7 @@ impl Parameters {
                     addresses.extend_from_slice(&last_addresses);
                 }
                 "port" => ports.extend(last_ports.insert(elements(&value)).clone()),
-                _ => self.set_after(follows_password, &name, value)?,
+                _ => self.set_hiding_password(follows_password, &name, value)?,
             }
             follows_password = name.ends_with("password");
         }
@@ -203,7 +206,7 @@ impl Parameters {
         let (mut rest, mut follows_password) = (text.trim_ascii_start(), false);
         while !rest.is_empty() {
             let pair = rest.split_once('=').map(|(name, after)| (name.trim_ascii_end(), after));
-            let (name, after) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED}"))?;
+            let (name, after) = pair.ok_or_else(|| format!("a parameter has no value; {EXPECTED_FORMAT}"))?;
             let after = after.trim_ascii_start();
             let is_quoted = after.starts_with('\'');
             let (mut chars, mut value) = (after[usize::from(is_quoted)..].chars(), String::new());
@@ -216,7 +219,7 @@ impl Parameters {
                     _ => break,
                 }
             }
-            self.set_after(follows_password, name, value.into())?;
+            self.set_hiding_password(follows_password, name, value.into())?;
             let after = chars.as_str();
             rest = after.trim_ascii_start();
             let is_closed = is_quoted && rest.len() < after.len();
@@ -226,7 +229,12 @@ impl Parameters {
     }
 
     /// Like `set`, but an error does not quote a name that follows a password, since it may be a part of it.
-    fn set_after(&mut self, follows_password: bool, name: &str, value: Vec<u8>) -> Result<(), String> {
+    fn set_hiding_password(
+        &mut self,
+        follows_password: bool,
+        name: &str,
+        value: Vec<u8>,
+    ) -> Result<(), String> {
         self.set(name, value).map_err(|problem| match follows_password {
             true => {
                 "the parameter after the password is unknown; if it is a part of the password, write %26 for \
@@ -258,11 +266,11 @@ fn host_and_port(server: &str) -> Result<(&str, &str), String> {
         None => server.split_once(':').unwrap_or((server, "")),
         Some(Some((host, ""))) => (host, ""),
         Some(Some((host, rest))) if rest.starts_with(':') => (host, &rest[1..]),
-        Some(_) => return Err(format!("{}; {EXPECTED}", invalid("host"))),
+        Some(_) => return Err(format!("{}; {EXPECTED_FORMAT}", invalid("host"))),
     };
     match decoded(port).iter().all(u8::is_ascii_digit) {
         true => Ok((host, port)),
-        false => Err(format!("{}; {EXPECTED}", invalid("port"))),
+        false => Err(format!("{}; {EXPECTED_FORMAT}", invalid("port"))),
     }
 }
 

@@ -18,8 +18,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::address::Address;
 use super::hosts::Hosts;
 use super::login::{Login, Opened};
-use super::opening::{Opening, Turn};
-use super::overridden::Overridden;
+use super::overridden::OverriddenHosts;
+use super::throttle::{ConnectPermit, ConnectThrottle};
 use super::{ConnectError, environment, options};
 use crate::backend::connect::{Activity, Network, Peer};
 use crate::backend::failover::Primary;
@@ -37,11 +37,11 @@ const STANDBY_LIFETIME: Duration = Duration::from_millis(500);
 
 /// While a caller waits to open a connection, it polls for an idle one, because the pool does not announce a
 /// returned connection. The interval doubles from the first to the second of these.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+const IDLE_POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// Reads the settings that the client relies on. `$1` and `$2` are the search path and the role that
 /// `options` asks for. The search path is set for this statement only, to see whether that changes anything.
-const ABOUT: &str = "WITH actual AS MATERIALIZED (SELECT current_schemas(false) AS schemas),
+const SESSION_SETTINGS: &str = "WITH actual AS MATERIALIZED (SELECT current_schemas(false) AS schemas),
       asked AS MATERIALIZED (
         SELECT schemas, set_config('search_path', coalesce($1, current_setting('search_path')), true) FROM actual)
     SELECT CASE WHEN NOT current_setting('transaction_read_only')::bool
@@ -55,7 +55,7 @@ const ABOUT: &str = "WITH actual AS MATERIALIZED (SELECT current_schemas(false) 
 pub(crate) type Pool = deadpool::managed::Pool<Connector>;
 
 /// Where a connection delivers its notifications. The channel closes when the connection ends.
-type Inbox = UnboundedSender<Notification>;
+type NotificationSender = UnboundedSender<Notification>;
 
 /// A pool for this connection string, which connects on demand. `size` overrides the string, and the string
 /// overrides `tls`. The error shows no password.
@@ -66,14 +66,14 @@ pub(crate) fn pool(
     tls: &Tls,
     request_timeout: Duration,
 ) -> Result<Pool, String> {
-    let Address { hosts, encryption, other_user, passfile, schema, pool_size, pool_idle_timeout } =
+    let Address { hosts, encryption, fallback_user, passfile, schema, pool_size, pool_idle_timeout } =
         Address::read(url, tls, &environment::variable)?;
     let size = size.or(pool_size).unwrap_or(POOL_SIZE);
     if !(1..=MAX_POOL_SIZE).contains(&size) {
         return Err(format!("pool_size must be between 1 and {MAX_POOL_SIZE}"));
     }
     let application = hosts[0].get_application_name().unwrap_or_default().to_owned();
-    let overridden = Overridden::new(url, &hosts);
+    let overridden = OverriddenHosts::new(url, &hosts);
     let hosts = Hosts::new(hosts);
     let network = Network::new(request_timeout, Arc::default(), Arc::<SystemClock>::default());
     let connector = Connector {
@@ -85,11 +85,11 @@ pub(crate) fn pool(
             encryption,
             credentials,
             passfile,
-            other_user,
-            needs_other_user: false.into(),
+            fallback_user,
+            needs_fallback_user: false.into(),
         },
         idle_timeout: pool_idle_timeout.unwrap_or(IDLE_TIMEOUT),
-        opening: Opening::new(Arc::clone(&network)),
+        throttle: ConnectThrottle::new(Arc::clone(&network)),
         network,
         has_warned: Arc::default(),
         pool: Arc::default(),
@@ -116,9 +116,9 @@ pub(crate) enum NotOpened {
 /// or tell which server a connection leads to.
 pub(crate) struct Connector {
     hosts: Hosts,
-    overridden: Overridden,
+    overridden: OverriddenHosts,
     login: Login,
-    opening: Opening,
+    throttle: ConnectThrottle,
     pub(crate) network: Arc<Network>,
     /// The end of a connection has been logged, and none has been opened since.
     has_warned: Arc<AtomicBool>,
@@ -158,14 +158,14 @@ impl Connector {
     }
 
     /// Opens a connection outside the pool. The caller bounds the wait.
-    pub(crate) async fn dial(&self, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
-        self.open(self.opening.turn().await?, inbox).await
+    pub(crate) async fn dial(&self, inbox: Option<&NotificationSender>) -> Result<Session, ConnectError> {
+        self.open(self.throttle.permit().await?, inbox).await
     }
 
     /// Completes the message of a timeout with the step that is slow, and with the last attempt's failure.
     pub(crate) fn explain(&self, timeout: String) -> String {
         let timeout = self.network.setup.explain(timeout);
-        match self.opening.failure() {
+        match self.throttle.failure() {
             Some(cause) => format!("{timeout} (cannot connect: {cause})"),
             None => timeout,
         }
@@ -176,10 +176,14 @@ impl Connector {
         pool.is_some_and(|pool| pool.retain(|_, _| true).retained > 0)
     }
 
-    async fn open(&self, turn: Turn<'_>, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
+    async fn open(
+        &self,
+        permit: ConnectPermit<'_>,
+        inbox: Option<&NotificationSender>,
+    ) -> Result<Session, ConnectError> {
         let dial_host = move |config| self.dial_host(config, inbox);
         let dial = || Box::pin(self.overridden.connect(&self.hosts, dial_host, |it| it.primary_id.clone()));
-        let session = turn.open(&self.name, dial).await?;
+        let session = permit.open(&self.name, dial).await?;
         self.has_warned.store(false, Ordering::Relaxed);
         if let Some(id) = &session.primary_id {
             self.primary.observe(id);
@@ -192,15 +196,22 @@ impl Connector {
         self.primary.give_up(session.primary_id.as_deref(), limit, &|| Box::pin(self.dial(None))).await
     }
 
-    async fn dial_host(&self, config: Config, inbox: Option<&Inbox>) -> Result<Session, ConnectError> {
-        let asked = |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
-        let (search_path, role) = (asked("search_path"), asked("role"));
+    async fn dial_host(
+        &self,
+        config: Config,
+        inbox: Option<&NotificationSender>,
+    ) -> Result<Session, ConnectError> {
+        let requested =
+            |name| options::setting(config.get_options()?, name).filter(|_| self.schema.is_none());
+        let (search_path, role) = (requested("search_path"), requested("role"));
         let Opened { client, messages, tls, peer } = Box::pin(self.login.open(config)).await?;
         let is_open = Arc::new(AtomicBool::new(false));
         let client = ClientWrapper::new(client, self.drive(messages, inbox.cloned(), Arc::clone(&is_open)));
-        let row = client.query_typed_one(ABOUT, &[(&search_path, Type::TEXT), (&role, Type::TEXT)]).await?;
+        let row = client
+            .query_typed_one(SESSION_SETTINGS, &[(&search_path, Type::TEXT), (&role, Type::TEXT)])
+            .await?;
         if !row.try_get::<_, bool>(2)? {
-            return Err(ConnectError::lasting("client_encoding is not UTF8; a pooler may have dropped it"));
+            return Err(ConnectError::permanent("client_encoding is not UTF8; a pooler may have dropped it"));
         }
         let (primary_id, read_committed, misdirected) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
         is_open.store(true, Ordering::Relaxed);
@@ -224,7 +235,7 @@ impl Connector {
     fn drive(
         &self,
         mut messages: BoxStream<'static, Result<AsyncMessage, Error>>,
-        inbox: Option<Inbox>,
+        inbox: Option<NotificationSender>,
         is_open: Arc<AtomicBool>,
     ) -> JoinHandle<()> {
         let (server, pool, idle_timeout) = (self.name.clone(), Arc::clone(&self.pool), self.idle_timeout);
@@ -283,22 +294,22 @@ impl Manager for Connector {
 
     async fn create(&self) -> Result<Session, NotOpened> {
         let idle = async {
-            let mut pause = LOOK_AGAIN.0;
+            let mut pause = IDLE_POLL_INTERVAL.0;
             while !self.has_idle() {
                 sleep(pause).await;
-                pause = (pause * 2).min(LOOK_AGAIN.1);
+                pause = (pause * 2).min(IDLE_POLL_INTERVAL.1);
             }
         };
-        let turn = tokio::select! {
+        let permit = tokio::select! {
             biased;
             () = idle => return Err(NotOpened::Unneeded),
-            turn = self.opening.turn() => turn?,
+            permit = self.throttle.permit() => permit?,
         };
         if self.has_idle() {
             return Err(NotOpened::Unneeded);
         }
         let (inbox, notifications) = unbounded_channel();
-        let session = self.open(turn, Some(&inbox)).await?;
+        let session = self.open(permit, Some(&inbox)).await?;
         Ok(Session { notifications: Some(notifications), ..session })
     }
 
@@ -307,8 +318,8 @@ impl Manager for Connector {
             Some(id) => self.primary.is(id),
             None => metrics.age() < STANDBY_LIFETIME,
         };
-        let is_served = session.is_shared || !self.network.executor.is_shared();
-        if current && is_served && !session.peer.has_moved() && !session.client.is_closed() {
+        let is_on_right_runtime = session.is_shared || !self.network.executor.is_shared();
+        if current && is_on_right_runtime && !session.peer.has_moved() && !session.client.is_closed() {
             Ok(())
         } else {
             Err(RecycleError::message("stale connection"))

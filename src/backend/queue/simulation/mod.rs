@@ -9,7 +9,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "virtual time of a paused runtime, and drawn chance")]
 
-mod judge;
+mod checker;
 mod process;
 mod service;
 mod sync;
@@ -24,9 +24,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Span;
 
-use self::judge::Observer;
-use self::process::{Pace, Process};
-use self::service::{Cluster, Network, Simulated};
+use self::checker::Checker;
+use self::process::{Process, RunState};
+use self::service::{Cluster, Network, SimulatedService};
 use self::sync::lock;
 use super::{Queue, Settings};
 use crate::backend::{AcquireOptions, LatestError, Wait};
@@ -38,96 +38,97 @@ use crate::proto::session::AutoExtend;
 use crate::proto::{Drift, Ttl};
 
 /// Faults are injected during this first part of a run.
-const HEAL: Duration = Duration::from_secs(60);
+const FAULT_PERIOD: Duration = Duration::from_secs(60);
 
 /// After the faults, every worker must finish within this many TTLs.
-const PATIENCE: u32 = 200;
+const MAX_TTLS_TO_FINISH: u32 = 200;
 
 /// A fault that is injected at a random time.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     /// The service processes no requests for this long.
-    Away(Duration),
+    Outage(Duration),
     /// The process with this index is paused for this long.
-    Stand(usize, Duration),
+    Pause(usize, Duration),
     /// The process with this index crashes.
-    Death(usize),
+    Crash(usize),
     /// The first queue entry is deleted, as by an operator.
-    Removal,
+    EntryRemoval,
 }
 
 /// The parameters and faults of a run, derived from its seed.
 #[derive(Clone, Debug)]
-struct Drawn {
+struct Scenario {
     seed: u64,
     ttl: Duration,
     node_timeout: Duration,
     network: Network,
     /// The clock drift of each process, in microseconds per second.
-    gains: Vec<i64>,
+    drifts_ppm: Vec<i64>,
     workers: usize,
     updates: u64,
     faults: Vec<(Duration, Fault)>,
 }
 
-impl Drawn {
+impl Scenario {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let ttl = Duration::from_millis(rng.u64(1_000..=10_000));
         let latency = Duration::from_millis(rng.u64(1..=40));
-        let mut share = |most| if rng.bool() { rng.u32(0..=most) } else { 0 };
-        let (lost, unheard, late, missed) = (share(60), share(60), share(60), share(300));
-        let network = Network { latency, lost, unheard, late, missed };
+        let mut rate = |max| if rng.bool() { rng.u32(0..=max) } else { 0 };
+        let (lost_requests, lost_replies, late_requests, missed_watches) =
+            (rate(60), rate(60), rate(60), rate(300));
+        let network = Network { latency, lost_requests, lost_replies, late_requests, missed_watches };
         // Within the bound of `Drift::default`.
-        let gains: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-9_900..=9_900)).collect();
+        let drifts_ppm: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-9_900..=9_900)).collect();
         let span = |rng: &mut Rng| ttl.mul_f64(rng.f64() * 2.5);
         let fault = |rng: &mut Rng| match rng.u8(0..10) {
-            0..=2 => Fault::Away(span(rng)),
-            3..=7 => Fault::Stand(rng.usize(..gains.len()), span(rng)),
-            8 => Fault::Death(rng.usize(1..gains.len())),
-            _ => Fault::Removal,
+            0..=2 => Fault::Outage(span(rng)),
+            3..=7 => Fault::Pause(rng.usize(..drifts_ppm.len()), span(rng)),
+            8 => Fault::Crash(rng.usize(1..drifts_ppm.len())),
+            _ => Fault::EntryRemoval,
         };
         let mut faults: Vec<_> =
-            (0..rng.usize(0..=12)).map(|_| (HEAL.mul_f64(rng.f64()), fault(&mut rng))).collect();
+            (0..rng.usize(0..=12)).map(|_| (FAULT_PERIOD.mul_f64(rng.f64()), fault(&mut rng))).collect();
         faults.sort_by_key(|(at, _)| *at);
         let node_timeout = (latency * 3).max(ttl.mul_f64(rng.f64() / 3.0));
         let (workers, updates) = (rng.usize(1..=3), rng.u64(3..=12));
-        Self { seed, ttl, node_timeout, network, gains, workers, updates, faults }
+        Self { seed, ttl, node_timeout, network, drifts_ppm, workers, updates, faults }
     }
 
-    fn removes_places(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Removal))
+    fn removes_entries(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::EntryRemoval))
     }
 }
 
 /// The state that all processes share, including the value that they increment.
 #[derive(Debug)]
-struct Stage {
-    drawn: Drawn,
+struct World {
+    scenario: Scenario,
     cluster: Arc<Cluster>,
-    observer: Arc<Observer>,
+    checker: Arc<Checker>,
     value: Mutex<Guarded<u64>>,
 }
 
 /// The result of one run.
 struct Outcome {
-    wrong: Vec<String>,
-    marks: BTreeMap<&'static str, u64>,
-    won: usize,
+    violations: Vec<String>,
+    coverage_marks: BTreeMap<&'static str, u64>,
+    grants: usize,
     replayed: usize,
     log: String,
 }
 
 /// Runs one worker of a process until all its updates have succeeded.
 async fn work<const SESSIONS: bool>(
-    stage: Arc<Stage>,
+    world: Arc<World>,
     process: Process,
-    locks: Arc<Queue<Simulated<SESSIONS>>>,
+    locks: Arc<Queue<SimulatedService<SESSIONS>>>,
     worker: u64,
 ) {
-    for update in 0..stage.drawn.updates {
-        let operation = Operation(u128::from(worker << 32 | update));
-        while !try_update(&stage, &process, &locks, operation).await {
+    for update in 0..world.scenario.updates {
+        let operation_id = Operation(u128::from(worker << 32 | update));
+        while !try_update(&world, &process, &locks, operation_id).await {
             let pause = process.draw(|rng| rng.u64(1..=200));
             process.sleep(Duration::from_millis(pause)).await;
         }
@@ -136,21 +137,21 @@ async fn work<const SESSIONS: bool>(
 
 /// Acquires the lock, increments the value, and releases. Returns whether the write was applied.
 async fn try_update<const SESSIONS: bool>(
-    stage: &Stage,
+    world: &World,
     process: &Process,
-    locks: &Queue<Simulated<SESSIONS>>,
-    operation: Operation,
+    locks: &Queue<SimulatedService<SESSIONS>>,
+    operation_id: Operation,
 ) -> bool {
-    let ttl = stage.drawn.ttl;
-    let (wait, extends, dawdles, holds, ends) = process.draw(|rng| {
+    let ttl = world.scenario.ttl;
+    let (wait, extends, delay_before_read, hold_time, release_method) = process.draw(|rng| {
         let wait = match rng.u8(0..8) {
             0 => Wait::No,
             1 | 2 => Wait::AtMost(ttl.mul_f64(rng.f64() * 2.0)),
             _ => Wait::ForEver,
         };
-        let holds = ttl.mul_f64(if rng.u8(0..4) == 0 { rng.f64() * 2.0 } else { 0.01 });
-        let dawdles = ttl.mul_f64(if rng.u8(0..8) == 0 { rng.f64() * 2.0 } else { 0.0 });
-        (wait, rng.bool(), dawdles, holds, rng.u8(0..8))
+        let hold_time = ttl.mul_f64(if rng.u8(0..4) == 0 { rng.f64() * 2.0 } else { 0.01 });
+        let delay_before_read = ttl.mul_f64(if rng.u8(0..8) == 0 { rng.f64() * 2.0 } else { 0.0 });
+        (wait, rng.bool(), delay_before_read, hold_time, rng.u8(0..8))
     });
     let options = AcquireOptions {
         max_attempts: None,
@@ -165,49 +166,49 @@ async fn try_update<const SESSIONS: bool>(
         label: None,
         role: None,
     };
-    let gives_up = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));
+    let cancel_after = process.draw(|rng| (rng.u8(0..10) == 0).then(|| ttl.mul_f64(rng.f64())));
     let acquired = tokio::select! {
         biased;
         acquired = locks.attempt(&options, wait) => acquired,
-        () = process.sleep(gives_up.unwrap_or(Duration::MAX / 4)) => {
-            stage.cluster.mark("caller gone");
+        () = process.sleep(cancel_after.unwrap_or(Duration::MAX / 4)) => {
+            world.cluster.mark_coverage("caller gone");
             return false;
         }
     };
     let Ok(held) = acquired else { return false };
     let token = held.lease.token();
-    let way = || async {
-        sleep(stage.cluster.way()).await;
-        process.runs().await;
+    let network_delay = || async {
+        sleep(world.cluster.network_delay()).await;
+        process.until_running().await;
     };
-    process.sleep(dawdles).await;
-    way().await;
-    let (sum, base) = match lock(&stage.value).read(token) {
+    process.sleep(delay_before_read).await;
+    network_delay().await;
+    let (sum, base) = match lock(&world.value).read(token) {
         Read::Value { value, version } => (value, version),
         Read::Missing { version } => (0, version),
         Read::Fenced { .. } => {
-            stage.cluster.mark("read fenced");
+            world.cluster.mark_coverage("read fenced");
             return false;
         }
     };
-    process.sleep(holds).await;
+    process.sleep(hold_time).await;
     if !held.lease.is_held() {
         // Write anyway, like a client that does not check its lease. Fencing must keep that safe.
-        stage.cluster.mark("lease lost");
+        world.cluster.mark_coverage("lease lost");
     }
-    way().await;
-    let written = lock(&stage.value).write(sum + 1, token, None, operation);
+    network_delay().await;
+    let written = lock(&world.value).write(sum + 1, token, None, operation_id);
     let is_done = match written {
         Written::Applied { version } => {
-            stage.observer.wrote(base, version - 1);
+            world.checker.wrote(base, version - 1);
             true
         }
         _ => {
-            stage.cluster.mark("write fenced");
+            world.cluster.mark_coverage("write fenced");
             false
         }
     };
-    match ends {
+    match release_method {
         // Closing the command channel releases the lock.
         0 => drop(held),
         1 if !SESSIONS => _ = held.commands.send(Box::new(Command::Keep)),
@@ -221,64 +222,64 @@ async fn try_update<const SESSIONS: bool>(
     is_done
 }
 
-async fn suffer(stage: Arc<Stage>, processes: Vec<Process>) {
-    let (begun, mut standing) = (Instant::now(), JoinSet::new());
-    for (at, fault) in &stage.drawn.faults {
+async fn inject_faults(world: Arc<World>, processes: Vec<Process>) {
+    let (begun, mut recoveries) = (Instant::now(), JoinSet::new());
+    for (at, fault) in &world.scenario.faults {
         tokio::time::sleep_until(begun + *at).await;
         match *fault {
-            Fault::Away(span) => {
-                stage.cluster.mark("service away");
-                stage.cluster.set_up(false);
-                let cluster = Arc::clone(&stage.cluster);
-                standing.spawn(async move {
+            Fault::Outage(span) => {
+                world.cluster.mark_coverage("service away");
+                world.cluster.set_available(false);
+                let cluster = Arc::clone(&world.cluster);
+                recoveries.spawn(async move {
                     sleep(span).await;
-                    cluster.set_up(true);
+                    cluster.set_available(true);
                 });
             }
-            Fault::Stand(number, span) => {
-                stage.cluster.mark("process stood still");
-                let process = processes[number].clone();
-                process.set(Pace::Stands);
-                standing.spawn(async move {
+            Fault::Pause(index, span) => {
+                world.cluster.mark_coverage("process stood still");
+                let process = processes[index].clone();
+                process.set(RunState::Paused);
+                recoveries.spawn(async move {
                     sleep(span).await;
-                    process.set(Pace::Runs);
+                    process.set(RunState::Running);
                 });
             }
-            Fault::Death(number) => {
-                stage.cluster.mark("process died");
-                stage.observer.died(&processes[number]);
-                processes[number].set(Pace::Dead);
+            Fault::Crash(index) => {
+                world.cluster.mark_coverage("process died");
+                world.checker.died(&processes[index]);
+                processes[index].set(RunState::Dead);
             }
-            Fault::Removal => {
-                let first = stage.cluster.with(|queue| {
-                    let first = queue.places().first().map(|place| place.who)?;
+            Fault::EntryRemoval => {
+                let first = world.cluster.with_queue(|queue| {
+                    let first = queue.places().first().map(|entry| entry.who)?;
                     Some(queue.remove(first))
                 });
-                first.into_iter().for_each(|_| stage.cluster.mark("place removed"));
+                first.into_iter().for_each(|_| world.cluster.mark_coverage("place removed"));
             }
         }
     }
-    standing.join_all().await;
-    tokio::time::sleep_until(begun + HEAL).await;
-    stage.cluster.heal();
+    recoveries.join_all().await;
+    tokio::time::sleep_until(begun + FAULT_PERIOD).await;
+    world.cluster.heal();
 }
 
-async fn run<const SESSIONS: bool>(drawn: Drawn, mutants: Mutants) -> Outcome {
-    let (begun, ttl) = (Instant::now(), drawn.ttl);
-    let cluster = Cluster::new(drawn.network, ttl, drawn.seed ^ 1);
-    let observer = Arc::new(Observer::new(begun));
-    let process = |(number, gain): (usize, &i64)| {
-        Process::new(number, begun, *gain, drawn.seed.wrapping_mul(31) + number as u64)
+async fn run<const SESSIONS: bool>(scenario: Scenario, mutants: Mutants) -> Outcome {
+    let (begun, ttl) = (Instant::now(), scenario.ttl);
+    let cluster = Cluster::new(scenario.network, ttl, scenario.seed ^ 1);
+    let checker = Arc::new(Checker::new(begun));
+    let process = |(index, drift_ppm): (usize, &i64)| {
+        Process::new(index, begun, *drift_ppm, scenario.seed.wrapping_mul(31) + index as u64)
     };
-    let processes: Vec<Process> = drawn.gains.iter().enumerate().map(process).collect();
-    let stage = Arc::new(Stage {
+    let processes: Vec<Process> = scenario.drifts_ppm.iter().enumerate().map(process).collect();
+    let world = Arc::new(World {
         cluster: Arc::clone(&cluster),
-        observer: Arc::clone(&observer),
+        checker: Arc::clone(&checker),
         value: Mutex::default(),
-        drawn,
+        scenario,
     });
     let (mut workers, mut queues) = (JoinSet::new(), Vec::new());
-    for (number, process) in processes.iter().enumerate() {
+    for (index, process) in processes.iter().enumerate() {
         let settings = Settings {
             drift: Drift::default(),
             prefix: String::new(),
@@ -291,19 +292,22 @@ async fn run<const SESSIONS: bool>(drawn: Drawn, mutants: Mutants) -> Outcome {
                 extend_by_owner: false,
                 min_ttl: Duration::from_millis(1),
             },
-            recorder: Some(Arc::clone(&observer) as _),
+            recorder: Some(Arc::clone(&checker) as _),
             mutants,
         };
-        let node_timeout = stage.drawn.node_timeout;
-        let service =
-            Simulated::<SESSIONS> { cluster: Arc::clone(&cluster), process: process.clone(), node_timeout };
+        let node_timeout = world.scenario.node_timeout;
+        let service = SimulatedService::<SESSIONS> {
+            cluster: Arc::clone(&cluster),
+            process: process.clone(),
+            node_timeout,
+        };
         let locks = Arc::new(Queue::new(service, settings));
         if SESSIONS {
-            tokio::spawn(Arc::clone(&cluster).keep_session(process.clone()));
+            tokio::spawn(Arc::clone(&cluster).keep_session_alive(process.clone()));
         }
-        for worker in 0..stage.drawn.workers {
-            let name = (number * 16 + worker) as u64;
-            let work = work(Arc::clone(&stage), process.clone(), Arc::clone(&locks), name);
+        for worker in 0..world.scenario.workers {
+            let name = (index * 16 + worker) as u64;
+            let work = work(Arc::clone(&world), process.clone(), Arc::clone(&locks), name);
             let process = process.clone();
             workers.spawn(async move {
                 // A worker whose process is dead will do nothing more.
@@ -315,49 +319,56 @@ async fn run<const SESSIONS: bool>(drawn: Drawn, mutants: Mutants) -> Outcome {
         }
         queues.push((process.clone(), locks));
     }
-    suffer(Arc::clone(&stage), processes.clone()).await;
-    let mut wrong = Vec::new();
+    inject_faults(Arc::clone(&world), processes.clone()).await;
+    let mut violations = Vec::new();
     let all_done = async { while workers.join_next().await.is_some_and(|done| done.is_ok()) {} };
-    if timeout(ttl * PATIENCE, all_done).await.is_err() || !workers.is_empty() {
-        wrong.push("a worker never came to an end, or panicked".to_owned());
+    if timeout(ttl * MAX_TTLS_TO_FINISH, all_done).await.is_err() || !workers.is_empty() {
+        violations.push("a worker never came to an end, or panicked".to_owned());
     }
     for (process, locks) in &queues {
         if !process.is_dead() && timeout(ttl * 20, locks.drain()).await.is_err() {
-            wrong.push("an acquisition is cleared up for ever".to_owned());
+            violations.push("an acquisition is cleared up for ever".to_owned());
         }
     }
     // With sessions, a live process must have removed its entries by now. All others expire with their TTL.
-    let left = |process: &Process| {
-        cluster.with(|queue| queue.places().iter().filter(|place| process.has_drawn(place.who)).count())
+    let remaining_entries = |process: &Process| {
+        cluster.with_queue(|queue| queue.places().iter().filter(|entry| process.owns(entry.who)).count())
     };
-    let places: usize = processes.iter().filter(|process| SESSIONS && !process.is_dead()).map(left).sum();
+    let leaked: usize =
+        processes.iter().filter(|process| SESSIONS && !process.is_dead()).map(remaining_entries).sum();
     sleep(ttl * 2).await;
-    if places + processes.iter().map(left).sum::<usize>() > 0 {
-        wrong.push("a place was left behind".to_owned());
+    if leaked + processes.iter().map(remaining_entries).sum::<usize>() > 0 {
+        violations.push("a place was left behind".to_owned());
     }
-    let (sum, writes) = match lock(&stage.value).read(None) {
+    let (sum, writes) = match lock(&world.value).read(None) {
         Read::Value { value, version } => (value, version),
         other => panic!("{other:?}"),
     };
     if sum != writes {
-        wrong.push(format!("the sum is {sum} after {writes} updates"));
+        violations.push(format!("the sum is {sum} after {writes} updates"));
     }
-    wrong.extend(observer.findings(&processes, stage.drawn.removes_places()));
-    let won = observer.history(&processes).acquisitions.len();
-    Outcome { wrong, marks: cluster.marks(), won, replayed: observer.replayed(), log: observer.to_string() }
+    violations.extend(checker.violations(&processes, world.scenario.removes_entries()));
+    let grants = checker.history(&processes).acquisitions.len();
+    Outcome {
+        violations,
+        coverage_marks: cluster.coverage_marks(),
+        grants,
+        replayed: checker.replayed(),
+        log: checker.to_string(),
+    }
 }
 
-fn one<const SESSIONS: bool>(seed: u64, mutants: Mutants) -> Outcome {
+fn run_seed<const SESSIONS: bool>(seed: u64, mutants: Mutants) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime").block_on(run::<SESSIONS>(Drawn::new(seed), mutants))
+    runtime.expect("a runtime").block_on(run::<SESSIONS>(Scenario::new(seed), mutants))
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
 /// The coverage marks that the runs must reach. A fault that never happened has not been tested.
-const MARKS: [&str; 14] = [
+const REQUIRED_COVERAGE: [&str; 14] = [
     "answer lost",
     "caller gone",
     "lease lost",
@@ -375,27 +386,31 @@ const MARKS: [&str; 14] = [
 ];
 
 fn sweep<const SESSIONS: bool>() {
-    let only = number("REDFENCE_SIM_SEED");
+    let only = env_number("REDFENCE_SIM_SEED");
     let seeds = match only {
         Some(seed) => seed..seed + 1,
-        None => 0..number("REDFENCE_SIM_SEEDS").unwrap_or(150),
+        None => 0..env_number("REDFENCE_SIM_SEEDS").unwrap_or(150),
     };
-    let (mut marks, mut failed, mut replayed) = (BTreeMap::<&str, u64>::new(), Vec::new(), 0);
+    let (mut coverage_marks, mut failed, mut replayed) = (BTreeMap::<&str, u64>::new(), Vec::new(), 0);
     for seed in seeds.clone() {
-        let outcome = one::<SESSIONS>(seed, Mutants::NONE);
-        outcome.marks.iter().for_each(|(mark, times)| *marks.entry(mark).or_default() += times);
-        *marks.entry("won").or_default() += outcome.won as u64;
+        let outcome = run_seed::<SESSIONS>(seed, Mutants::NONE);
+        outcome
+            .coverage_marks
+            .iter()
+            .for_each(|(mark, times)| *coverage_marks.entry(mark).or_default() += times);
+        *coverage_marks.entry("won").or_default() += outcome.grants as u64;
         replayed += outcome.replayed;
         if only.is_some() {
-            eprintln!("{:#?}\n{}", Drawn::new(seed), outcome.log);
+            eprintln!("{:#?}\n{}", Scenario::new(seed), outcome.log);
         }
-        if !outcome.wrong.is_empty() {
-            failed.push(format!("REDFENCE_SIM_SEED={seed}: {}", outcome.wrong.join("; ")));
+        if !outcome.violations.is_empty() {
+            failed.push(format!("REDFENCE_SIM_SEED={seed}: {}", outcome.violations.join("; ")));
         }
     }
-    eprintln!("{} runs, {replayed} inputs run again, {marks:?}", seeds.end - seeds.start);
+    eprintln!("{} runs, {replayed} inputs run again, {coverage_marks:?}", seeds.end - seeds.start);
     assert!(failed.is_empty(), "{} runs failed:\n{}", failed.len(), failed.join("\n"));
-    let missing: Vec<&str> = MARKS.into_iter().filter(|mark| !marks.contains_key(mark)).collect();
+    let missing: Vec<&str> =
+        REQUIRED_COVERAGE.into_iter().filter(|mark| !coverage_marks.contains_key(mark)).collect();
     assert!(only.is_some() || missing.is_empty(), "never met: {missing:?}");
 }
 
@@ -410,23 +425,33 @@ fn sessions_keep_their_promises_in_drawn_runs() {
 }
 
 #[test]
-fn a_seed_is_always_the_same_run() {
+fn a_seed_reproduces_its_run() {
     for seed in 0..5 {
-        assert_eq!(one::<false>(seed, Mutants::NONE).log, one::<false>(seed, Mutants::NONE).log, "{seed}");
+        assert_eq!(
+            run_seed::<false>(seed, Mutants::NONE).log,
+            run_seed::<false>(seed, Mutants::NONE).log,
+            "{seed}"
+        );
     }
 }
 
 /// Every mutant must cause a violation within 300 seeds, with leases or with sessions.
 #[cfg(feature = "mutants")]
 #[test]
-fn drawn_runs_find_mutants_of_the_queue() {
+fn random_runs_find_mutants_of_the_queue() {
     for mutant in crate::proto::mutant::Mutant::QUEUE {
         let mutants = Mutants::only(*mutant);
-        let wrong =
-            |seed| [one::<false>(seed, mutants), one::<true>(seed, mutants)].map(|run| run.wrong).concat();
-        let found = (0..300).map(|seed| (seed, wrong(seed))).find(|(_, wrong)| !wrong.is_empty());
+        let violations = |seed| {
+            [run_seed::<false>(seed, mutants), run_seed::<true>(seed, mutants)]
+                .map(|run| run.violations)
+                .concat()
+        };
+        let found =
+            (0..300).map(|seed| (seed, violations(seed))).find(|(_, violations)| !violations.is_empty());
         match found {
-            Some((seed, wrong)) => eprintln!("{:<28} {:>4} seeds  {}", mutant.name(), seed + 1, wrong[0]),
+            Some((seed, violations)) => {
+                eprintln!("{:<28} {:>4} seeds  {}", mutant.name(), seed + 1, violations[0])
+            }
             None => panic!("{} is not found in 300 seeds", mutant.name()),
         }
     }

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::process::{Process, micros};
-use super::sync::{Observed, lock};
+use super::sync::{Watched, lock};
 use crate::backend::queue::{Contender, ExtendOutcome, QueueError, Service};
 use crate::lease::clock::Clock as _;
 use crate::lease::report::{NodeError, Report};
@@ -22,7 +22,7 @@ use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Ttl};
 
 /// A waiter whose watch does not fire reads the queue again after this long.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The network's delays and faults. Rates are per thousand messages.
 #[derive(Clone, Copy, Debug)]
@@ -30,13 +30,13 @@ pub(super) struct Network {
     /// The maximum delay in each direction.
     pub(super) latency: Duration,
     /// Requests that never arrive.
-    pub(super) lost: u32,
+    pub(super) lost_requests: u32,
     /// Requests that are executed, but whose reply is lost.
-    pub(super) unheard: u32,
+    pub(super) lost_replies: u32,
     /// Requests that arrive up to a TTL late.
-    pub(super) late: u32,
+    pub(super) late_requests: u32,
     /// Watches that never fire.
-    pub(super) missed: u32,
+    pub(super) missed_watches: u32,
 }
 
 /// The service that all processes share.
@@ -44,13 +44,13 @@ pub(super) struct Network {
 pub(super) struct Cluster {
     queue: Mutex<(Instant, ReferenceQueue<Owner>)>,
     changed: Notify,
-    is_up: Observed<bool>,
+    is_up: Watched<bool>,
     network: Network,
     ttl: Duration,
-    chance: Mutex<Rng>,
+    rng: Mutex<Rng>,
     /// Set once fault injection has ended.
     is_healed: AtomicBool,
-    marks: Mutex<BTreeMap<&'static str, u64>>,
+    coverage_marks: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Cluster {
@@ -58,80 +58,80 @@ impl Cluster {
         let cluster = Arc::new(Self {
             queue: Mutex::new((Instant::now(), ReferenceQueue::default())),
             changed: Notify::new(),
-            is_up: Observed::new(true),
+            is_up: Watched::new(true),
             network,
             ttl,
-            chance: Mutex::new(Rng::with_seed(seed)),
+            rng: Mutex::new(Rng::with_seed(seed)),
             is_healed: AtomicBool::new(false),
-            marks: Mutex::default(),
+            coverage_marks: Mutex::default(),
         });
-        tokio::spawn(Arc::clone(&cluster).tend());
+        tokio::spawn(Arc::clone(&cluster).expire_entries());
         cluster
     }
 
     /// Counts a coverage mark.
-    pub(super) fn mark(&self, what: &'static str) {
-        *lock(&self.marks).entry(what).or_default() += 1;
+    pub(super) fn mark_coverage(&self, name: &'static str) {
+        *lock(&self.coverage_marks).entry(name).or_default() += 1;
     }
 
-    pub(super) fn marks(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.marks).clone()
+    pub(super) fn coverage_marks(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.coverage_marks).clone()
     }
 
     pub(super) fn heal(&self) {
         self.is_healed.store(true, Ordering::Relaxed);
-        self.set_up(true);
+        self.set_available(true);
     }
 
-    pub(super) fn set_up(&self, is_up: bool) {
+    pub(super) fn set_available(&self, is_up: bool) {
         self.is_up.set(is_up);
     }
 
     /// Removes expired entries, then applies `request` to the queue without network delay.
-    pub(super) fn with<T>(&self, request: impl FnOnce(&mut ReferenceQueue<Owner>) -> T) -> T {
-        let mut kept = lock(&self.queue);
-        let (at, queue) = &mut *kept;
-        let numbers = |queue: &ReferenceQueue<Owner>| -> Vec<u64> {
-            queue.places().iter().map(|place| place.number).collect()
+    pub(super) fn with_queue<T>(&self, request: impl FnOnce(&mut ReferenceQueue<Owner>) -> T) -> T {
+        let mut state = lock(&self.queue);
+        let (at, queue) = &mut *state;
+        let tokens = |queue: &ReferenceQueue<Owner>| -> Vec<u64> {
+            queue.places().iter().map(|entry| entry.number).collect()
         };
-        let (now, before) = (Instant::now(), numbers(queue));
+        let (now, before) = (Instant::now(), tokens(queue));
         queue.pass(micros(now - *at));
         *at = now;
         let ended: Vec<Owner> =
-            queue.places().iter().filter(|place| place.left == 0).map(|place| place.who).collect();
+            queue.places().iter().filter(|entry| entry.left == 0).map(|entry| entry.who).collect();
         for who in &ended {
             queue.remove(*who);
         }
-        let said = request(queue);
-        let changed = numbers(queue) != before;
-        drop(kept);
+        let reply = request(queue);
+        let changed = tokens(queue) != before;
+        drop(state);
         if changed {
             self.changed.notify_waiters();
         }
         if !ended.is_empty() {
-            self.mark("place ended");
+            self.mark_coverage("place ended");
         }
-        said
+        reply
     }
 
     /// Removes entries when their TTL ends.
-    async fn tend(self: Arc<Self>) {
+    async fn expire_entries(self: Arc<Self>) {
         loop {
-            let next = self.with(|queue| queue.places().iter().map(|place| place.left).min());
+            let next = self.with_queue(|queue| queue.places().iter().map(|entry| entry.left).min());
             tokio::select! {
                 biased;
                 () = self.changed.notified() => {}
-                () = sleep(next.map_or(LOOK_AGAIN, Duration::from_micros)) => {}
+                () = sleep(next.map_or(POLL_INTERVAL, Duration::from_micros)) => {}
             }
         }
     }
 
     /// Waits until the queue satisfies the condition.
-    async fn until(&self, options: impl Fn(&ReferenceQueue<Owner>) -> bool) {
+    async fn until(&self, condition: impl Fn(&ReferenceQueue<Owner>) -> bool) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.with(|queue| options(queue)) {
+            if self.with_queue(|queue| condition(queue)) {
                 return;
             }
             changed.await;
@@ -139,21 +139,21 @@ impl Cluster {
     }
 
     /// Decides at random whether a fault occurs now, and if so counts its coverage mark.
-    fn goes_wrong(&self, share: u32, what: &'static str) -> bool {
-        let wrong = lock(&self.chance).u32(0..1_000) < share && !self.is_healed.load(Ordering::Relaxed);
-        if wrong {
-            self.mark(what);
+    fn fault_occurs(&self, per_thousand: u32, name: &'static str) -> bool {
+        let occurs = lock(&self.rng).u32(0..1_000) < per_thousand && !self.is_healed.load(Ordering::Relaxed);
+        if occurs {
+            self.mark_coverage(name);
         }
-        wrong
+        occurs
     }
 
-    pub(super) fn way(&self) -> Duration {
-        let longest = micros(self.network.latency);
-        Duration::from_micros(lock(&self.chance).u64(longest / 4..=longest))
+    pub(super) fn network_delay(&self) -> Duration {
+        let max_delay = micros(self.network.latency);
+        Duration::from_micros(lock(&self.rng).u64(max_delay / 4..=max_delay))
     }
 
     /// Sends a request over the network. Dropping the future does not stop its delivery.
-    pub(super) fn carry<T: Send + 'static, F>(
+    pub(super) fn transmit<T: Send + 'static, F>(
         self: &Arc<Self>,
         request: F,
     ) -> impl Future<Output = T> + Send + use<T, F>
@@ -161,28 +161,28 @@ impl Cluster {
         F: FnOnce(&mut ReferenceQueue<Owner>) -> T + Send + 'static,
     {
         let (done, answer) = oneshot::channel();
-        let (mut there, back) = (self.way(), self.way());
-        let lost = self.goes_wrong(self.network.lost, "request lost");
-        let unheard = self.goes_wrong(self.network.unheard, "answer lost");
-        if self.goes_wrong(self.network.late, "request late") {
-            there += self.ttl.mul_f64(lock(&self.chance).f64());
+        let (mut request_delay, reply_delay) = (self.network_delay(), self.network_delay());
+        let is_request_lost = self.fault_occurs(self.network.lost_requests, "request lost");
+        let is_reply_lost = self.fault_occurs(self.network.lost_replies, "answer lost");
+        if self.fault_occurs(self.network.late_requests, "request late") {
+            request_delay += self.ttl.mul_f64(lock(&self.rng).f64());
         }
         let cluster = Arc::clone(self);
         tokio::spawn(async move {
-            sleep(there).await;
-            if lost {
+            sleep(request_delay).await;
+            if is_request_lost {
                 return;
             }
             cluster.is_up.until(true).await;
-            let said = cluster.with(request);
-            sleep(back).await;
-            if !unheard {
-                let _ = done.send(said);
+            let reply = cluster.with_queue(request);
+            sleep(reply_delay).await;
+            if !is_reply_lost {
+                let _ = done.send(reply);
             }
         });
         async move {
             match answer.await {
-                Ok(said) => said,
+                Ok(reply) => reply,
                 Err(_) => pending().await,
             }
         }
@@ -190,24 +190,24 @@ impl Cluster {
 
     /// An entry's remaining TTL after a keep-alive. A session's timeout may have started up to a third of the
     /// TTL before the request from which the holder counts.
-    fn life(&self, liveness: Liveness) -> u64 {
+    fn remaining_ttl(&self, liveness: Liveness) -> u64 {
         let ttl = micros(self.ttl);
         match liveness {
             Liveness::Lease => ttl,
-            Liveness::Session => ttl - lock(&self.chance).u64(0..=ttl / 3),
+            Liveness::Session => ttl - lock(&self.rng).u64(0..=ttl / 3),
         }
     }
 
     /// Sends the pings with which a client library keeps the session of its process alive.
-    pub(super) async fn keep_session(self: Arc<Self>, process: Process) {
+    pub(super) async fn keep_session_alive(self: Arc<Self>, process: Process) {
         loop {
             process.sleep(self.ttl / 7).await;
             let (owner_of, ttl) = (process.clone(), micros(self.ttl));
             // The reply is ignored.
-            drop(self.carry(move |queue| {
-                let places = queue.places().to_vec();
-                for place in places.iter().filter(|place| owner_of.has_drawn(place.who)) {
-                    queue.renew(place.who, ttl);
+            drop(self.transmit(move |queue| {
+                let entries = queue.places().to_vec();
+                for entry in entries.iter().filter(|entry| owner_of.owns(entry.who)) {
+                    queue.renew(entry.who, ttl);
                 }
             }));
         }
@@ -217,7 +217,7 @@ impl Cluster {
 /// One process's client of the service. With `SESSIONS` its entries share a session; otherwise each has a
 /// lease.
 #[derive(Clone, Debug)]
-pub(super) struct Simulated<const SESSIONS: bool> {
+pub(super) struct SimulatedService<const SESSIONS: bool> {
     pub(super) cluster: Arc<Cluster>,
     pub(super) process: Process,
     pub(super) node_timeout: Duration,
@@ -225,11 +225,11 @@ pub(super) struct Simulated<const SESSIONS: bool> {
 
 #[derive(Debug)]
 pub(super) struct SimulatedContender<const SESSIONS: bool> {
-    service: Simulated<SESSIONS>,
+    service: SimulatedService<SESSIONS>,
     owner: Owner,
 }
 
-impl<const SESSIONS: bool> Service for Simulated<SESSIONS> {
+impl<const SESSIONS: bool> Service for SimulatedService<SESSIONS> {
     type Contender = SimulatedContender<SESSIONS>;
 
     fn contender(&self, _: &str, owner: Owner, _: Ttl) -> Self::Contender {
@@ -259,30 +259,30 @@ impl<const SESSIONS: bool> Service for Simulated<SESSIONS> {
 
 impl<const SESSIONS: bool> SimulatedContender<SESSIONS> {
     /// Sends a request, and waits for `limit` or the node timeout, whichever is shorter.
-    async fn ask<T: Send + 'static>(
+    async fn send<T: Send + 'static>(
         &self,
         limit: Duration,
         request: impl FnOnce(&mut ReferenceQueue<Owner>) -> T + Send + 'static,
     ) -> Result<T, QueueError> {
-        let Simulated { cluster, process, node_timeout } = &self.service;
+        let SimulatedService { cluster, process, node_timeout } = &self.service;
         let answer = tokio::select! {
             biased;
-            said = cluster.carry(request) => Ok(said),
+            reply = cluster.transmit(request) => Ok(reply),
             () = process.sleep(limit.min(*node_timeout)) => Err(QueueError::Failed(Report::default())),
         };
-        process.runs().await;
+        process.until_running().await;
         answer
     }
 
     /// Simulates a watch for the condition. If the watch is lost, returns after the poll interval.
-    async fn news(&self, options: impl Fn(&ReferenceQueue<Owner>) -> bool) {
-        let Simulated { cluster, process, .. } = &self.service;
-        if cluster.goes_wrong(cluster.network.missed, "watch missed") {
-            process.sleep(LOOK_AGAIN).await;
+    async fn watch(&self, condition: impl Fn(&ReferenceQueue<Owner>) -> bool) {
+        let SimulatedService { cluster, process, .. } = &self.service;
+        if cluster.fault_occurs(cluster.network.missed_watches, "watch missed") {
+            process.sleep(POLL_INTERVAL).await;
         } else {
-            cluster.until(options).await;
-            sleep(cluster.way()).await;
-            process.runs().await;
+            cluster.until(condition).await;
+            sleep(cluster.network_delay()).await;
+            process.until_running().await;
         }
     }
 }
@@ -293,9 +293,9 @@ impl<const SESSIONS: bool> Contender for SimulatedContender<SESSIONS> {
 
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         let (owner, cluster) = (self.owner, Arc::clone(&self.service.cluster));
-        let life = cluster.life(Self::LIVENESS);
-        let entered = self.ask(limit, move |queue| {
-            let Place { number, .. } = queue.enter(owner, mode == WaitMode::OnlyIfFree, life)?;
+        let remaining_ttl = cluster.remaining_ttl(Self::LIVENESS);
+        let entered = self.send(limit, move |queue| {
+            let Place { number, .. } = queue.enter(owner, mode == WaitMode::OnlyIfFree, remaining_ttl)?;
             Some((number, queue.before(number).is_none()))
         });
         match (entered.await?, mode) {
@@ -308,36 +308,36 @@ impl<const SESSIONS: bool> Contender for SimulatedContender<SESSIONS> {
         }
     }
 
-    async fn turn(&self) -> Result<(), QueueError> {
+    async fn wait_until_first(&self) -> Result<(), QueueError> {
         let owner = self.owner;
         loop {
             let seen = self
-                .ask(Duration::MAX, move |queue| queue.place(owner).map(|mine| queue.before(mine.number)));
+                .send(Duration::MAX, move |queue| queue.place(owner).map(|mine| queue.before(mine.number)));
             let Some(before) = seen.await?.ok_or(QueueError::Gone)? else { return Ok(()) };
             let is_there = |queue: &ReferenceQueue<Owner>, who| queue.place(who).is_some();
-            self.news(|queue| !is_there(queue, owner) || !is_there(queue, before.who)).await;
+            self.watch(|queue| !is_there(queue, owner) || !is_there(queue, before.who)).await;
         }
     }
 
-    async fn sign(&self, _: &Label) {}
+    async fn write_label(&self, _: &Label) {}
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let (owner, life) = (self.owner, self.service.cluster.life(Self::LIVENESS));
-        let renewed = self.ask(limit, move |queue| queue.renew(owner, life)).await?;
+        let (owner, remaining_ttl) = (self.owner, self.service.cluster.remaining_ttl(Self::LIVENESS));
+        let renewed = self.send(limit, move |queue| queue.renew(owner, remaining_ttl)).await?;
         if renewed { Ok(()) } else { Err(QueueError::Gone) }
     }
 
-    async fn gone(&self) {
+    async fn wait_until_gone(&self) {
         let is_gone = |queue: &ReferenceQueue<Owner>| queue.place(self.owner).is_none();
-        while !self.service.cluster.with(|queue| is_gone(queue)) {
-            self.news(is_gone).await;
+        while !self.service.cluster.with_queue(|queue| is_gone(queue)) {
+            self.watch(is_gone).await;
         }
     }
 
     async fn leave(&self) -> Result<bool, QueueError> {
         let owner = self.owner;
-        self.ask(Duration::MAX, move |queue| queue.leave(owner)).await
+        self.send(Duration::MAX, move |queue| queue.leave(owner)).await
     }
 
-    async fn tidy(&self) {}
+    async fn clean_up(&self) {}
 }

@@ -12,12 +12,12 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// A value that tasks can wait for. Unlike tokio's `watch`, it wakes them in order, which keeps a run
 /// deterministic.
 #[derive(Debug)]
-pub(super) struct Observed<T> {
+pub(super) struct Watched<T> {
     value: Mutex<T>,
     changed: Notify,
 }
 
-impl<T: Copy + PartialEq> Observed<T> {
+impl<T: Copy + PartialEq> Watched<T> {
     pub(super) fn new(value: T) -> Self {
         Self { value: Mutex::new(value), changed: Notify::new() }
     }

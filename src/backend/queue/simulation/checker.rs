@@ -16,15 +16,15 @@ use crate::proto::{FencingToken, Owner, Timestamp};
 
 /// Records every acquisition, and replays its inputs to check that the state machine is deterministic.
 #[derive(Debug)]
-pub(super) struct Observer {
+pub(super) struct Checker {
     begun: Instant,
     replay: CampaignReplay,
-    log: Mutex<Vec<(Timestamp, Owner, Said)>>,
+    log: Mutex<Vec<(Timestamp, Owner, Recorded)>>,
     writes: Mutex<Vec<Write>>,
 }
 
 #[derive(Clone, Debug)]
-enum Said {
+enum Recorded {
     Start { now: Timestamp },
     Input { now: Timestamp, input: Input },
     Outputs(Vec<Output>),
@@ -32,12 +32,12 @@ enum Said {
 }
 
 /// The timeline of one acquisition so far.
-struct Campaign {
+struct Timeline {
     begun: Timestamp,
     won: Option<(Timestamp, FencingToken)>,
     /// By the clock of the acquiring process. The other times are true times.
     valid_until: Timestamp,
-    over: Timestamp,
+    ended: Timestamp,
 }
 
 /// What a holder knows, by its own clock.
@@ -50,14 +50,14 @@ struct Holder {
     is_gone: bool,
 }
 
-impl Observer {
+impl Checker {
     pub(super) fn new(begun: Instant) -> Self {
         Self { begun, replay: CampaignReplay::default(), log: Mutex::default(), writes: Mutex::default() }
     }
 
-    fn add(&self, owner: Owner, said: Said) {
+    fn add(&self, owner: Owner, recorded: Recorded) {
         let at = Timestamp::from_micros(micros(self.begun.elapsed()));
-        lock(&self.log).push((at, owner, said));
+        lock(&self.log).push((at, owner, recorded));
     }
 
     /// Records a write that the guarded value has accepted.
@@ -68,8 +68,8 @@ impl Observer {
     /// Records the crash of a process.
     pub(super) fn died(&self, process: &Process) {
         let owners: Vec<Owner> = lock(&self.log).iter().map(|(_, owner, _)| *owner).collect();
-        for owner in owners.into_iter().filter(|owner| process.has_drawn(*owner)) {
-            self.add(owner, Said::Died);
+        for owner in owners.into_iter().filter(|owner| process.owns(*owner)) {
+            self.add(owner, Recorded::Died);
         }
     }
 
@@ -77,36 +77,36 @@ impl Observer {
     /// learns of the loss or crashes, or until its clock reaches the end of validity, even while it is
     /// paused.
     pub(super) fn history(&self, processes: &[Process]) -> History {
-        let mut campaigns: BTreeMap<Owner, Campaign> = BTreeMap::new();
-        for (at, owner, said) in lock(&self.log).iter() {
-            if let Said::Start { now } = said {
-                let over = Timestamp::from_micros(u64::MAX);
-                campaigns.insert(*owner, Campaign { begun: *at, won: None, valid_until: *now, over });
+        let mut timelines: BTreeMap<Owner, Timeline> = BTreeMap::new();
+        for (at, owner, recorded) in lock(&self.log).iter() {
+            if let Recorded::Start { now } = recorded {
+                let ended = Timestamp::from_micros(u64::MAX);
+                timelines.insert(*owner, Timeline { begun: *at, won: None, valid_until: *now, ended });
             }
-            let Some(campaign) = campaigns.get_mut(owner) else { continue };
-            match said {
-                Said::Input { input: Input::Release, .. } | Said::Died => {
-                    campaign.over = campaign.over.min(*at);
+            let Some(timeline) = timelines.get_mut(owner) else { continue };
+            match recorded {
+                Recorded::Input { input: Input::Release, .. } | Recorded::Died => {
+                    timeline.ended = timeline.ended.min(*at);
                 }
-                Said::Outputs(outputs) => outputs.iter().for_each(|output| match output {
+                Recorded::Outputs(outputs) => outputs.iter().for_each(|output| match output {
                     Output::Event(Event::Acquired { token, valid_until, .. }) => {
-                        campaign.won = Some((*at, *token));
-                        campaign.valid_until = *valid_until;
+                        timeline.won = Some((*at, *token));
+                        timeline.valid_until = *valid_until;
                     }
                     Output::Event(Event::Extended { valid_until, .. }) => {
-                        campaign.valid_until = campaign.valid_until.max(*valid_until);
+                        timeline.valid_until = timeline.valid_until.max(*valid_until);
                     }
-                    Output::Event(Event::Lost(_)) => campaign.over = campaign.over.min(*at),
+                    Output::Event(Event::Lost(_)) => timeline.ended = timeline.ended.min(*at),
                     _ => {}
                 }),
-                Said::Start { .. } | Said::Input { .. } => {}
+                Recorded::Start { .. } | Recorded::Input { .. } => {}
             }
         }
-        let won = campaigns.into_iter().filter_map(|(owner, campaign)| {
-            let Campaign { begun, won, valid_until, over } = campaign;
+        let won = timelines.into_iter().filter_map(|(owner, timeline)| {
+            let Timeline { begun, won, valid_until, ended } = timeline;
             let (won, token) = won?;
-            let clock_ends = processes.iter().find(|process| process.has_drawn(owner))?.when(valid_until);
-            let until = over.min(clock_ends).max(won);
+            let clock_ends = processes.iter().find(|process| process.owns(owner))?.true_time_at(valid_until);
+            let until = ended.min(clock_ends).max(won);
             Some(Acquisition { owner, begun, won, token: Some(token), until })
         });
         let mut acquisitions: Vec<_> = won.collect();
@@ -116,44 +116,44 @@ impl Observer {
 
     /// All violations in the run. Deleting a live holder's entry admits a second holder, so such a run is not
     /// checked for mutual exclusion or queue order.
-    pub(super) fn findings(&self, processes: &[Process], places_removed: bool) -> Vec<String> {
+    pub(super) fn violations(&self, processes: &[Process], entries_removed: bool) -> Vec<String> {
         let history = self.history(processes);
-        let excused = |violation: &Violation| places_removed && violation.property() == "mutual-exclusion";
+        let excused = |violation: &Violation| entries_removed && violation.property() == "mutual-exclusion";
         let broken = judge(&history).into_iter().filter(|violation| !excused(violation));
         let mut found: Vec<String> = broken.map(|violation| violation.to_string()).collect();
         // The lock is granted in queue order, so tokens increase from grant to grant.
         for pair in history.acquisitions.windows(2) {
-            if pair[0].token >= pair[1].token && !places_removed {
+            if pair[0].token >= pair[1].token && !entries_removed {
                 found.push(format!("{} was served before {}", pair[0].owner.short(), pair[1].owner.short()));
             }
         }
-        found.extend(self.broken_words());
+        found.extend(self.notification_violations());
         found
     }
 
     /// Finds holders that were not notified of a loss at once, or were extended after their validity had
     /// ended.
-    fn broken_words(&self) -> Vec<String> {
+    fn notification_violations(&self) -> Vec<String> {
         let (mut holders, mut found) = (BTreeMap::<Owner, Holder>::new(), Vec::new());
-        for (_, owner, said) in lock(&self.log).iter() {
+        for (_, owner, recorded) in lock(&self.log).iter() {
             let holder = holders.entry(*owner).or_default();
-            let is_told = |output: &Output| matches!(output, Output::Event(Event::Lost(_)));
-            match said {
-                Said::Outputs(outputs) if outputs.iter().any(is_told) => *holder = Holder::default(),
-                Said::Died => *holder = Holder::default(),
+            let is_loss = |output: &Output| matches!(output, Output::Event(Event::Lost(_)));
+            match recorded {
+                Recorded::Outputs(outputs) if outputs.iter().any(is_loss) => *holder = Holder::default(),
+                Recorded::Died => *holder = Holder::default(),
                 _ if holder.is_gone => {
                     found.push(format!("{} was not told that its place is gone", owner.short()));
                     *holder = Holder::default();
                 }
                 _ => {}
             }
-            match said {
-                Said::Input { input: Input::Release | Input::Keep, .. } => *holder = Holder::default(),
-                Said::Input { now, input } => {
+            match recorded {
+                Recorded::Input { input: Input::Release | Input::Keep, .. } => *holder = Holder::default(),
+                Recorded::Input { now, input } => {
                     holder.now = *now;
                     holder.is_gone = holder.valid_until.is_some() && *input == Input::Gone;
                 }
-                Said::Outputs(outputs) => outputs.iter().for_each(|output| match output {
+                Recorded::Outputs(outputs) => outputs.iter().for_each(|output| match output {
                     Output::Event(Event::Acquired { valid_until, .. }) => {
                         holder.valid_until = Some(*valid_until);
                     }
@@ -165,7 +165,7 @@ impl Observer {
                     }
                     _ => {}
                 }),
-                Said::Start { .. } | Said::Died => {}
+                Recorded::Start { .. } | Recorded::Died => {}
             }
         }
         found
@@ -177,7 +177,7 @@ impl Observer {
     }
 }
 
-impl Recorder for Observer {
+impl Recorder for Checker {
     fn record(&self, _: Owner, step: Step<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
@@ -186,24 +186,24 @@ impl Recorder for Observer {
         match step {
             QueueStep::Start { config, now, .. } => {
                 self.replay.start(owner, config, now);
-                self.add(owner, Said::Start { now });
+                self.add(owner, Recorded::Start { now });
             }
             QueueStep::Input { now, input } => {
                 self.replay.input(owner, now, input);
-                self.add(owner, Said::Input { now, input });
+                self.add(owner, Recorded::Input { now, input });
             }
             QueueStep::Outputs(outputs) => {
                 self.replay.outputs(owner, outputs);
-                self.add(owner, Said::Outputs(outputs.to_vec()));
+                self.add(owner, Recorded::Outputs(outputs.to_vec()));
             }
         }
     }
 }
 
-impl fmt::Display for Observer {
+impl fmt::Display for Checker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, owner, said) in lock(&self.log).iter() {
-            writeln!(f, "{:>12.3}ms {} {said:?}", at.as_micros() as f64 / 1e3, owner.short())?;
+        for (at, owner, recorded) in lock(&self.log).iter() {
+            writeln!(f, "{:>12.3}ms {} {recorded:?}", at.as_micros() as f64 / 1e3, owner.short())?;
         }
         Ok(())
     }

@@ -11,11 +11,11 @@ use redfence_proto::rejoin::{Command, Entry, Kind, Probe, Response, Server};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::{Operation, Owner, Reply, Request, Ttl};
 
-use crate::calls::{By, Call, Contents, Row, UNIT, agree, rounded, words};
-use crate::pair::Pair;
+use crate::calls::{Call, Contents, Row, SendMode, TTL_UNIT, compare_call, rounded, words};
+use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
 use crate::support::{Live, live_tests};
-use crate::wire::{Answer, Resp};
+use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![sync: the_reference_the_embedded_node_and_redis_agree]
@@ -28,12 +28,12 @@ const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts:
 /// One step that the specification can express.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    Perform(Operation, By),
+    Perform(Operation, SendMode),
     /// A rejoin command, and the page size for a read.
-    Execute(Command, usize, By),
+    Execute(Command, usize, SendMode),
     /// The key expires, and its name stays in the index.
     Expire,
-    Age,
+    AdvanceTime,
     Wipe,
     Restart,
     ForgetScripts,
@@ -44,7 +44,7 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
     let floor = pick(rng, &[0, 5, 1_000_000_000_000_000, MAX_NUMBER - 3]);
     let terms = Terms { trusts_restarts: rng.u8(0..4) == 0, ..TERMS };
     let ready = [Request::Claim { epoch: 1 }, Request::Admit { epoch: 1, floor, terms }];
-    let join = |&request| Step::Execute(Command::Join { request, seating: None }, 1, By::Text);
+    let join = |&request| Step::Execute(Command::Join { request, seating: None }, 1, SendMode::Text);
     let mut steps: Vec<_> = ready[..pick(rng, &[0, 1, 1, 2, 2, 2])].iter().map(join).collect();
     let mut node = Server::default();
     steps.iter().for_each(|step| drop(apply(&mut node, step)));
@@ -57,28 +57,28 @@ pub(crate) fn draw(rng: &mut Rng) -> Vec<Step> {
 }
 
 fn draw_step(rng: &mut Rng, record: Record) -> Step {
-    let by = pick(rng, &[By::Text, By::Digest, By::Digest]);
+    let send_mode = pick(rng, &[SendMode::Text, SendMode::Digest, SendMode::Digest]);
     let epoch = record.epoch.or(record.joining).filter(|_| rng.u8(0..6) > 0).unwrap_or(rng.u64(1..4));
     match rng.u8(0..40) {
         0..3 => Step::Expire,
-        3 | 4 => Step::Age,
+        3 | 4 => Step::AdvanceTime,
         5 => Step::Restart,
         6 => [Step::Wipe, Step::ForgetScripts, Step::Expire][rng.usize(..3)].clone(),
         roll if roll < if record.epoch.is_some() { 30 } else { 14 } => {
-            Step::Perform(draw_operation(rng, epoch), by)
+            Step::Perform(draw_operation(rng, epoch), send_mode)
         }
-        _ => Step::Execute(draw_command(rng, epoch, record), pick(rng, &[1, 2, 9]), by),
+        _ => Step::Execute(draw_command(rng, epoch, record), pick(rng, &[1, 2, 9]), send_mode),
     }
 }
 
-fn draw_number(rng: &mut Rng) -> u64 {
+fn draw_counter(rng: &mut Rng) -> u64 {
     let large = [MAX_HINT_LEAD, MAX_HINT_LEAD + 1, MAX_HINT_LEAD + 2, MAX_NUMBER, MAX_NUMBER + 1, u64::MAX];
     if rng.bool() { rng.u64(0..12) } else { pick(rng, &large) }
 }
 
 fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
-    let (owner, number) = (Owner::from_bits(pick(rng, &OWNERS)), draw_number(rng));
-    let ttl = Ttl::from_millis(rng.u64(1..4) * UNIT).expect("a TTL");
+    let (owner, number) = (Owner::from_bits(pick(rng, &OWNERS)), draw_counter(rng));
+    let ttl = Ttl::from_millis(rng.u64(1..4) * TTL_UNIT).expect("a TTL");
     Operation::Request(match rng.u8(0..22) {
         0..6 => Request::Acquire { owner, ttl, hint: number },
         6 => Request::AcquireClassic { owner, ttl },
@@ -97,21 +97,21 @@ fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
 fn draw_entry(rng: &mut Rng) -> Entry {
     let owner = Owner::from_bits(pick(rng, &OWNERS));
     match rng.u8(0..3) {
-        0 => Entry { kind: Kind::Tombstone(pick(rng, &ENDINGS)), owner, life: rng.u64(1..4) * UNIT },
+        0 => Entry { kind: Kind::Tombstone(pick(rng, &ENDINGS)), owner, life: rng.u64(1..4) * TTL_UNIT },
         _ => {
             let owner = pick(rng, &[owner, owner, Owner::CONFLICT]);
-            Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: rng.u64(0..4) * UNIT }
+            Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: rng.u64(0..4) * TTL_UNIT }
         }
     }
 }
 
 /// A conflict value after its owners, which a rejoin lists in order.
 fn draw_conflict(rng: &mut Rng) -> Vec<Entry> {
-    let life = rng.u64(1..4) * UNIT;
+    let ttl = rng.u64(1..4) * TTL_UNIT;
     let owners = [0xA, 0xB].map(Owner::from_bits).into_iter().filter(|_| rng.u8(..4) > 0);
     owners
         .chain([Owner::CONFLICT])
-        .map(|owner| Entry { kind: Kind::Lease(NAME.to_owned()), owner, life })
+        .map(|owner| Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: ttl })
         .collect()
 }
 
@@ -127,13 +127,17 @@ fn draw_command(rng: &mut Rng, epoch: u64, record: Record) -> Command {
                 true => draw_conflict(rng),
                 false => (0..rng.usize(..3)).map(|_| draw_entry(rng)).collect(),
             };
-            return Command::Write { epoch, quarantine: pick(rng, &[0, 0, 0, UNIT, 2 * UNIT]), entries };
+            return Command::Write {
+                epoch,
+                quarantine: pick(rng, &[0, 0, 0, TTL_UNIT, 2 * TTL_UNIT]),
+                entries,
+            };
         }
         12 | 13 => Request::Claim { epoch },
         14 => Request::Begin { epoch },
         15 => Request::Raise { from: epoch, epoch: epoch + 1 },
         16 => Request::Forget { from: if record.epoch.is_some() { epoch } else { 0 } },
-        _ => Request::Admit { epoch, floor: draw_number(rng).min(MAX_NUMBER - 1), terms: TERMS },
+        _ => Request::Admit { epoch, floor: draw_counter(rng).min(MAX_NUMBER - 1), terms: TERMS },
     };
     let seats = matches!(request, Request::Raise { .. } | Request::Admit { .. } | Request::Forget { .. });
     let seating = pick(rng, &["", "0 1:7 0:8", "1 1:7 2:9"]).parse().ok().filter(|_| seats);
@@ -167,17 +171,17 @@ impl Step {
                 Call::command(&format!("ZADD {INDEX} 0 {NAME}")),
                 Call::command(&format!("SET {NAME} {owner} NX PX {}", ttl.as_millis())),
             ],
-            Self::Perform(operation, by) => vec![operation_call(*operation, *by)],
+            Self::Perform(operation, send_mode) => vec![operation_call(*operation, *send_mode)],
             // Sweep first: the specification's index has no expired names, which would count towards a page.
-            Self::Execute(command @ Command::Read { .. }, page, by) => {
+            Self::Execute(command @ Command::Read { .. }, page, send_mode) => {
                 vec![
                     Call::script(Script::Sweep, &format!("1 {NODE_RECORD} 9")),
-                    command_call(command, *page, *by),
+                    command_call(command, *page, *send_mode),
                 ]
             }
-            Self::Execute(command, page, by) => vec![command_call(command, *page, *by)],
+            Self::Execute(command, page, send_mode) => vec![command_call(command, *page, *send_mode)],
             Self::Expire => vec![Call::command(&format!("PEXPIRE {NAME} -1"))],
-            Self::Age => vec![Call::age()],
+            Self::AdvanceTime => vec![Call::advance_time()],
             Self::Wipe => vec![Call::command("FLUSHALL")],
             Self::Restart => vec![Call::restart(false)],
             Self::ForgetScripts => vec![Call::command("SCRIPT FLUSH")],
@@ -185,33 +189,45 @@ impl Step {
     }
 }
 
-fn operation_call(operation: Operation, by: By) -> Call {
+fn operation_call(operation: Operation, send_mode: SendMode) -> Call {
     let Keys { slot, channel, .. } = Keys::new("", NAME);
     let owner = operation.owner().expect("an operation on a lock");
-    let (one, both) = (format!("1 {NAME} {owner}"), format!("2 {NAME} {NODE_RECORD} {owner}"));
+    let (lock_args, lock_and_record_args) =
+        (format!("1 {NAME} {owner}"), format!("2 {NAME} {NODE_RECORD} {owner}"));
     let (script, line) = match operation {
         Operation::Request(Request::Acquire { ttl, hint, .. }) => {
-            (Script::Acquire, format!("{both} {} {slot} {hint}", ttl.as_millis()))
+            (Script::Acquire, format!("{lock_and_record_args} {} {slot} {hint}", ttl.as_millis()))
         }
-        Operation::Restore { ttl, .. } => (Script::Acquire, format!("{both} {} {slot} -1", ttl.as_millis())),
+        Operation::Restore { ttl, .. } => {
+            (Script::Acquire, format!("{lock_and_record_args} {} {slot} -1", ttl.as_millis()))
+        }
         Operation::Request(Request::Confirm { number, .. }) => {
-            (Script::Confirm, format!("{both} {number} {slot}"))
+            (Script::Confirm, format!("{lock_and_record_args} {number} {slot}"))
         }
         Operation::Request(Request::Extend { ttl, .. }) => {
-            (Script::Extend, format!("{one} {}", ttl.as_millis()))
+            (Script::Extend, format!("{lock_args} {}", ttl.as_millis()))
         }
-        Operation::Renew { ttl, .. } => (Script::Renew, format!("{both} {}", ttl.as_millis())),
-        Operation::Request(Request::Release { .. }) => (Script::Release, format!("{one} {channel} 7")),
+        Operation::Renew { ttl, .. } => {
+            (Script::Renew, format!("{lock_and_record_args} {}", ttl.as_millis()))
+        }
+        Operation::Request(Request::Release { .. }) => (Script::Release, format!("{lock_args} {channel} 7")),
         Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } => {
             let unless = unless.map_or("always".to_owned(), |epoch| epoch.to_string());
-            (Script::End, format!("{both} {channel} 7 {} {} {unless}", ttl.as_millis(), ending.as_str()))
+            (
+                Script::End,
+                format!(
+                    "{lock_and_record_args} {channel} 7 {} {} {unless}",
+                    ttl.as_millis(),
+                    ending.as_str()
+                ),
+            )
         }
         Operation::Request(request) => unreachable!("{request} is no script on a lock"),
     };
-    Call::Script(script, by, words(&line))
+    Call::Script(script, send_mode, words(&line))
 }
 
-fn command_call(command: &Command, page: usize, by: By) -> Call {
+fn command_call(command: &Command, page: usize, send_mode: SendMode) -> Call {
     let (script, step) = match command {
         Command::Probe => (Script::Join, String::new()),
         Command::Join { request, .. } => {
@@ -245,19 +261,19 @@ fn command_call(command: &Command, page: usize, by: By) -> Call {
     {
         words.push(seating.as_ref().map(ToString::to_string).unwrap_or_default());
     }
-    Call::Script(script, by, words)
+    Call::Script(script, send_mode, words)
 }
 
-fn int(number: u64) -> Answer {
-    Answer::Int(i64::try_from(number).expect("a number that Redis can send"))
+fn int(number: u64) -> RedisReply {
+    RedisReply::Int(i64::try_from(number).expect("a number that Redis can send"))
 }
 
-fn bulk(text: Option<impl ToString>) -> Answer {
-    text.map_or(Answer::Null, |text| Answer::Bulk(text.to_string().into_bytes()))
+fn bulk(text: Option<impl ToString>) -> RedisReply {
+    text.map_or(RedisReply::Null, |text| RedisReply::Bulk(text.to_string().into_bytes()))
 }
 
 /// Applies a step to the specification. Returns the reply that its script should give, if it has one.
-fn apply(node: &mut Server, step: &Step) -> Option<Answer> {
+fn apply(node: &mut Server, step: &Step) -> Option<RedisReply> {
     let before = node.state;
     match step {
         Step::Perform(operation, _) => {
@@ -267,15 +283,15 @@ fn apply(node: &mut Server, step: &Step) -> Option<Answer> {
             if *high > before.record.high {
                 *high = high.map(|high| (high + HIGH_LEAD).min(MAX_NUMBER));
             }
-            return Some(spell_reply(node, *operation, outcome));
+            return Some(encode_reply(node, *operation, outcome));
         }
         Step::Execute(command, page, _) => {
             let is_trusted = before.record.terms.is_some_and(|terms| terms.trusts_restarts);
             let lost_vote = before.restarted && before.record.epoch.is_some() && !is_trusted;
-            return Some(spell_response(node.execute(command, *page, Mutants::NONE), lost_vote));
+            return Some(encode_response(node.execute(command, *page, Mutants::NONE), lost_vote));
         }
         Step::Expire => node.state.expire(),
-        Step::Age => node.advance(UNIT),
+        Step::AdvanceTime => node.advance(TTL_UNIT),
         Step::Wipe => *node = Server::default(),
         Step::Restart => node.state.restarted = true,
         Step::ForgetScripts => {}
@@ -283,22 +299,24 @@ fn apply(node: &mut Server, step: &Step) -> Option<Answer> {
     None
 }
 
-fn spell_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obstacle>) -> Answer {
-    let array = |number| Answer::Array(vec![Answer::Int(number)]);
+fn encode_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obstacle>) -> RedisReply {
+    let array = |number| RedisReply::Array(vec![RedisReply::Int(number)]);
     match (operation, outcome) {
-        (_, Err(Obstacle::Exhausted)) => Answer::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
+        (_, Err(Obstacle::Exhausted)) => RedisReply::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
         (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Mine(_))) => {
-            Answer::Status("OK".into())
+            RedisReply::Status("OK".into())
         }
-        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Taken { .. })) => Answer::Null,
+        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Taken { .. })) => RedisReply::Null,
         (_, Ok(Reply::Mine(Stand { number, epoch }))) => bulk(Some(format!("{number} {epoch}"))),
         (
             Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. },
             Ok(reply),
-        ) => Answer::Int((reply != Reply::NotMine).into()),
+        ) => RedisReply::Int((reply != Reply::NotMine).into()),
         (_, Ok(Reply::Taken { number })) => {
-            let (holder, left) = node.state.lock.expect("a holder");
-            Answer::Array([0, number, left, (Some(holder) == operation.owner()).into()].map(int).into())
+            let (holder, remaining_ttl) = node.state.lock.expect("a holder");
+            RedisReply::Array(
+                [0, number, remaining_ttl, (Some(holder) == operation.owner()).into()].map(int).into(),
+            )
         }
         (_, Ok(Reply::NotMine)) => array(0),
         (_, Ok(Reply::Empty)) => array(-1),
@@ -307,7 +325,7 @@ fn spell_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obsta
     }
 }
 
-fn spell_response(response: Response, lost_vote: bool) -> Answer {
+fn encode_response(response: Response, lost_vote: bool) -> RedisReply {
     match response {
         Response::Probed(Probe {
             record: Record { epoch, joining, high, terms },
@@ -316,7 +334,7 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
             ..
         }) => {
             let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs() * 1_000_000;
-            Answer::Array(vec![
+            RedisReply::Array(vec![
                 bulk(epoch),
                 bulk(joining),
                 bulk(high),
@@ -327,8 +345,8 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
                 // The incarnation: a run ID, a dot and a replication ID.
                 bulk(Some("x".repeat(81))),
                 bulk(seating),
-                Answer::Null,
-                Answer::Null,
+                RedisReply::Null,
+                RedisReply::Null,
                 int(quarantine),
                 int(if epoch.is_some() { 0 } else { now }),
                 bulk(Some(if lost_vote { "restart" } else { "" })),
@@ -336,30 +354,34 @@ fn spell_response(response: Response, lost_vote: bool) -> Answer {
         }
         Response::Page(page) => {
             let entry = |entry: &Entry| {
-                Answer::Array(vec![bulk(Some(key_of(entry))), bulk(Some(value_of(entry))), int(entry.life)])
+                RedisReply::Array(vec![
+                    bulk(Some(key_of(entry))),
+                    bulk(Some(value_of(entry))),
+                    int(entry.life),
+                ])
             };
-            let entries = Answer::Array(page.entries.iter().map(entry).collect());
-            Answer::Array(vec![int(page.quarantine), bulk(page.next), entries])
+            let entries = RedisReply::Array(page.entries.iter().map(entry).collect());
+            RedisReply::Array(vec![int(page.quarantine), bulk(page.next), entries])
         }
-        Response::Written => Answer::Int(1),
-        Response::Failed => Answer::Null,
+        Response::Written => RedisReply::Int(1),
+        Response::Failed => RedisReply::Null,
     }
 }
 
 /// Checks that the servers' string keys equal the specification's entries, and that the index lists each
 /// lease and tombstone.
 fn compare_entries(node: &Server, contents: &Contents) -> Result<(), String> {
-    let row = |key: String, value: String, life: u64| Row {
+    let row = |key: String, value: String, ttl: u64| Row {
         key,
         field: String::new(),
         value,
-        life: rounded(life.try_into().expect("a life")),
+        ttl: rounded(ttl.try_into().expect("a life")),
     };
-    let tombstone = |(owner, &(ending, life)): (&Owner, &(Ending, u64))| {
-        row(format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), life)
+    let tombstone = |(owner, &(ending, ttl)): (&Owner, &(Ending, u64))| {
+        row(format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), ttl)
     };
     let mut expected: Vec<_> = node.tombstones.iter().map(tombstone).collect();
-    expected.extend(node.state.lock.map(|(owner, life)| row(NAME.to_owned(), owner.to_string(), life)));
+    expected.extend(node.state.lock.map(|(owner, ttl)| row(NAME.to_owned(), owner.to_string(), ttl)));
     let is_listed = |entry: &&Row| {
         contents.iter().any(|row| row.key == INDEX && row.field == entry.key && row.value == "0")
     };
@@ -377,27 +399,27 @@ fn compare_entries(node: &Server, contents: &Contents) -> Result<(), String> {
     }
 }
 
-fn compare(pair: &mut Pair, node: &mut Server, step: &Step) -> Result<(), String> {
+fn compare(pair: &mut ServerPair, node: &mut Server, step: &Step) -> Result<(), String> {
     let calls = step.calls();
     let (last, first) = calls.split_last().expect("a call");
-    first.iter().try_for_each(|call| agree(pair, call).map(drop))?;
-    let (mut answer, contents) = agree(pair, last)?;
+    first.iter().try_for_each(|call| compare_call(pair, call).map(drop))?;
+    let (mut reply, contents) = compare_call(pair, last)?;
     // The specification does not track a rejoin's progress.
-    if let (Call::Script(Script::Join, ..), Answer::Array(told)) = (last, &mut answer) {
-        told[9] = Answer::Null;
+    if let (Call::Script(Script::Join, ..), RedisReply::Array(parts)) = (last, &mut reply) {
+        parts[9] = RedisReply::Null;
     }
-    match apply(node, step).map(|expected| last.comparable(expected)) {
-        Some(expected) if expected != answer => {
-            Err(format!("{step:?}: the reference says {expected:?}, the servers {answer:?}"))
+    match apply(node, step).map(|expected| last.normalize(expected)) {
+        Some(expected) if expected != reply => {
+            Err(format!("{step:?}: the reference says {expected:?}, the servers {reply:?}"))
         }
         _ => compare_entries(node, &contents),
     }
 }
 
 fn the_reference_the_embedded_node_and_redis_agree() {
-    let mut pair = Pair::start(Resp::V2);
+    let mut pair = ServerPair::start(Resp::V2);
     check(200, draw, |steps| {
-        pair.ask(&["FLUSHALL"]);
+        pair.request(&["FLUSHALL"]);
         let mut node = Server::default();
         steps.iter().try_for_each(|step| compare(&mut pair, &mut node, step))
     });

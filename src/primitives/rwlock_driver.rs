@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use super::held::{Held, lost};
+use super::held::{HeldLocks, lost};
 use super::readers::{check_name, until_refused};
 use super::request::{Deadline, Settings};
 use crate::lease::error::AcquireError;
@@ -19,7 +19,7 @@ use crate::proto::memory::Fence;
 use crate::proto::rwlock::{Access, Entry, Input, MAX_READERS, Step, Valid, reader_name};
 
 /// The caller's guard, and the fence of its lease on the gate.
-type Entered = Result<(LockGuard, Option<Fence>), AcquireError>;
+type AcquireResult = Result<(LockGuard, Option<Fence>), AcquireError>;
 
 /// Acquires a read or write lock. For a downgrade, `writer` is the guard of the write lock.
 pub(super) fn enter<'a>(
@@ -27,60 +27,65 @@ pub(super) fn enter<'a>(
     name: &'a str,
     access: Access,
     mut writer: Option<LockGuard>,
-) -> BoxFuture<'a, Entered> {
+) -> BoxFuture<'a, AcquireResult> {
     Box::pin(async move {
         check_name(&settings.locks, name)?;
-        let host =
-            Host { settings, passing: settings.passing(), name, access, deadline: settings.deadline() };
+        let driver = RwLockDriver {
+            settings,
+            temporary: settings.temporary(),
+            name,
+            access,
+            deadline: settings.deadline(),
+        };
         // Queuing again would admit other writers between the write and the read.
         let is_downgrade = writer.is_some();
         loop {
-            let (mut gate, mut slot) = (Held::default(), None);
-            let error = match host.attempt(&mut gate, &mut slot, writer.take()).await {
+            let (mut gate, mut slot) = (HeldLocks::default(), None);
+            let error = match driver.attempt(&mut gate, &mut slot, writer.take()).await {
                 Ok(entered) => return Ok(entered),
                 Err(error) => error,
             };
             drop(slot);
             gate.release().await;
             let is_lost = matches!(error, AcquireError::LostWhileWaiting { .. });
-            if !is_lost || is_downgrade || host.deadline.is_over() {
-                return Err(host.explain(error));
+            if !is_lost || is_downgrade || driver.deadline.is_over() {
+                return Err(driver.explain(error));
             }
         }
     })
 }
 
-struct Host<'a> {
+struct RwLockDriver<'a> {
     settings: &'a Settings,
-    passing: Settings,
+    temporary: Settings,
     name: &'a str,
     access: Access,
     deadline: Deadline<'a>,
 }
 
-impl Host<'_> {
+impl RwLockDriver<'_> {
     async fn attempt(
         &self,
-        gate: &mut Held,
+        gate: &mut HeldLocks,
         slot: &mut Option<LockGuard>,
         mut writer: Option<LockGuard>,
-    ) -> Entered {
+    ) -> AcquireResult {
         let (mut entry, mut fence, mut clearing) = (Entry::new(self.access), None, FuturesUnordered::new());
         loop {
             let input = match entry.step() {
                 Step::AcquireGate => {
-                    let is_passing = self.access == Access::Read || self.initial_ttl().is_some();
+                    let is_temporary = self.access == Access::Read || self.initial_ttl().is_some();
                     let guard = match writer.take() {
                         Some(guard) => SharedGuard::new(guard),
                         None => self.acquire_gate().await?,
                     };
                     let random = guard.owner().to_bits() as u32;
                     fence = guard.fence();
-                    gate.push_shared(guard, if is_passing { &self.passing } else { self.settings });
+                    gate.push_shared(guard, if is_temporary { &self.temporary } else { self.settings });
                     Input::Gate(random)
                 }
                 Step::TrySlot(index) if !gate.choose(index) => Input::Refused,
-                Step::TrySlot(index) => match gate.during(self.try_slot(index)).await.transpose() {
+                Step::TrySlot(index) => match gate.renew_during(self.try_slot(index)).await.transpose() {
                     Ok(guard) => {
                         *slot = guard;
                         Input::Done
@@ -90,16 +95,18 @@ impl Host<'_> {
                     Err(error) => return Err(error),
                 },
                 Step::AwaitSlot => {
-                    let any = select_ok((0..MAX_READERS).map(|index| self.slot(self.settings, index)));
-                    *slot = gate.during(async { any.await.map(|(first, _)| first) }).await.transpose()?;
+                    let any =
+                        select_ok((0..MAX_READERS).map(|index| self.acquire_slot(self.settings, index)));
+                    *slot =
+                        gate.renew_during(async { any.await.map(|(first, _)| first) }).await.transpose()?;
                     Input::Done
                 }
-                Step::ConfirmGate => self.confirm(std::mem::take(gate)).await,
+                Step::ConfirmGate => self.confirm_gate(std::mem::take(gate)).await,
                 Step::ClearSlots => {
                     if clearing.is_empty() {
-                        clearing.extend(entry.uncleared().map(|index| self.clear(index)));
+                        clearing.extend(entry.uncleared().map(|index| self.clear_slot(index)));
                     }
-                    match gate.during(clearing.next()).await.flatten() {
+                    match gate.renew_during(clearing.next()).await.flatten() {
                         Some(Ok(index)) => Input::Cleared(index),
                         Some(Err(error)) => {
                             // Let the other slots' attempts end, so that their keys cannot block the caller's
@@ -134,7 +141,7 @@ impl Host<'_> {
     /// admitted, it holds back later readers for this long.
     fn initial_ttl(&self) -> Option<Duration> {
         let waits = self.access == Access::Write && self.deadline.waits();
-        Some(self.passing.ttl).filter(|ttl| waits && *ttl < self.settings.ttl)
+        Some(self.temporary.ttl).filter(|ttl| waits && *ttl < self.settings.ttl)
     }
 
     async fn acquire_gate(&self) -> Result<Arc<SharedGuard>, AcquireError> {
@@ -142,7 +149,7 @@ impl Host<'_> {
         match self.access {
             Access::Read => {
                 let refusal = until_refused(&self.settings.locks, self.name);
-                Box::pin(request(&self.passing).acquire_as_reader(refusal)).await
+                Box::pin(request(&self.temporary).acquire_as_reader(refusal)).await
             }
             Access::Write => {
                 request(self.settings).initial_ttl(self.initial_ttl()).await.map(SharedGuard::new)
@@ -150,8 +157,8 @@ impl Host<'_> {
         }
     }
 
-    async fn confirm(&self, mut gate: Held) -> Input {
-        let is_extended = gate.extend(self.passing.ttl).await;
+    async fn confirm_gate(&self, mut gate: HeldLocks) -> Input {
+        let is_extended = gate.extend(self.temporary.ttl).await;
         // Awaiting the release costs a round trip, and is needed only if the caller's next request could
         // overtake it.
         if !is_extended || !self.settings.locks.keeps_order() {
@@ -160,7 +167,7 @@ impl Host<'_> {
         if is_extended { Input::Done } else { Input::Refused }
     }
 
-    async fn raise_ttl(&self, gate: &mut Held) -> Result<Input, AcquireError> {
+    async fn raise_ttl(&self, gate: &mut HeldLocks) -> Result<Input, AcquireError> {
         let Settings { locks, ttl, .. } = self.settings;
         gate.stop_renewing();
         let Some(guard) = gate.get(0) else { return Ok(Input::Refused) };
@@ -176,12 +183,16 @@ impl Host<'_> {
         Box::pin(self.deadline.limit(request).acquire())
     }
 
-    fn slot(&self, settings: &Settings, index: u32) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
+    fn acquire_slot(
+        &self,
+        settings: &Settings,
+        index: u32,
+    ) -> BoxFuture<'static, Result<LockGuard, AcquireError>> {
         Box::pin(self.deadline.limit(settings.lock(&reader_name(self.name, index))).acquire())
     }
 
-    async fn clear(&self, index: u32) -> Result<u32, AcquireError> {
-        let slot = self.slot(&self.passing, index).await?;
+    async fn clear_slot(&self, index: u32) -> Result<u32, AcquireError> {
+        let slot = self.acquire_slot(&self.temporary, index).await?;
         // Otherwise the release shares a round trip with the extension that follows it.
         if self.initial_ttl().is_none() {
             slot.release().await;

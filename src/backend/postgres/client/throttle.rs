@@ -20,16 +20,17 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// After a success the pause is as long as the login took, up to this. Meanwhile the new connection may
 /// become free, and make another one unnecessary.
-const MAX_SETTLING: Duration = Duration::from_millis(250);
+const MAX_PAUSE_AFTER_SUCCESS: Duration = Duration::from_millis(250);
 
-/// A silent attempt is replaced after this time, since the address may have moved. Each replacement has twice as long.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// A silent attempt is replaced after this time, since the address may have moved. Each replacement has twice
+/// as long.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct Opening {
+pub(super) struct ConnectThrottle {
     network: Arc<Network>,
     /// Held during an attempt. The second mutex is for the background thread, which must not wait for a
     /// runtime that is blocked.
-    turns: [tokio::sync::Mutex<()>; 2],
+    locks: [tokio::sync::Mutex<()>; 2],
     history: Mutex<History>,
 }
 
@@ -50,20 +51,20 @@ struct Outage {
 }
 
 /// The right to open a connection.
-pub(super) struct Turn<'a> {
-    opening: &'a Opening,
+pub(super) struct ConnectPermit<'a> {
+    throttle: &'a ConnectThrottle,
     _guard: tokio::sync::MutexGuard<'a, ()>,
 }
 
-impl Opening {
+impl ConnectThrottle {
     pub(super) fn new(network: Arc<Network>) -> Self {
-        Self { network, turns: Default::default(), history: Mutex::default() }
+        Self { network, locks: Default::default(), history: Mutex::default() }
     }
 
     /// Waits for earlier attempts and for the pause. If one of them fails, its error is returned.
-    pub(super) async fn turn(&self) -> Result<Turn<'_>, ConnectError> {
+    pub(super) async fn permit(&self) -> Result<ConnectPermit<'_>, ConnectError> {
         let failures = self.history().failures;
-        let guard = self.turns[usize::from(self.network.executor.is_background())].lock().await;
+        let guard = self.locks[usize::from(self.network.executor.is_background())].lock().await;
         let not_before = {
             let history = self.history();
             if let Some(outage) = history.outage.as_ref().filter(|_| history.failures != failures) {
@@ -75,7 +76,7 @@ impl Opening {
         if let Some(at) = not_before.filter(|at| *at > now) {
             sleep(at.since(now)).await;
         }
-        Ok(Turn { opening: self, _guard: guard })
+        Ok(ConnectPermit { throttle: self, _guard: guard })
     }
 
     /// Why the latest attempt failed, if it did.
@@ -88,25 +89,25 @@ impl Opening {
     }
 }
 
-impl Turn<'_> {
+impl ConnectPermit<'_> {
     /// Connects, and records the outcome. The caller bounds the wait. `server` is for the log.
     pub(super) async fn open<T, F>(self, server: &str, dial: impl Fn() -> F) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        let (started, mut patience) = (self.opening.network.clock.now(), PATIENCE);
+        let (started, mut timeout) = (self.throttle.network.clock.now(), FIRST_ATTEMPT_TIMEOUT);
         let result = loop {
-            match self.opening.network.setup.timeout(patience, dial()).await {
+            match self.throttle.network.setup.timeout(timeout, dial()).await {
                 Ok(result) => break result,
-                Err(_) => patience *= 2,
+                Err(_) => timeout *= 2,
             }
         };
-        let (now, mut history) = (self.opening.network.clock.now(), self.opening.history());
+        let (now, mut history) = (self.throttle.network.clock.now(), self.throttle.history());
         let earlier = history.outage.take();
         let pause = match &result {
             Ok(_) => {
                 history.has_connected = true;
-                now.since(started).min(MAX_SETTLING)
+                now.since(started).min(MAX_PAUSE_AFTER_SUCCESS)
             }
             Err(error) => {
                 let cause = in_full(&*error.source);
@@ -132,19 +133,23 @@ mod tests {
     use super::*;
     use crate::lease::clock::SystemClock;
 
-    fn opening() -> Opening {
-        Opening::new(Network::new(PATIENCE, Arc::default(), Arc::<SystemClock>::default()))
+    fn throttle() -> ConnectThrottle {
+        ConnectThrottle::new(Network::new(
+            FIRST_ATTEMPT_TIMEOUT,
+            Arc::default(),
+            Arc::<SystemClock>::default(),
+        ))
     }
 
     #[tokio::test(start_paused = true)]
     async fn callers_that_waited_share_a_failure() {
-        let (opening, attempts) = (opening(), AtomicU32::new(0));
+        let (throttle, attempts) = (throttle(), AtomicU32::new(0));
         let dial = || async {
             attempts.fetch_add(1, Ordering::Relaxed);
-            sleep(PATIENCE / 2).await;
-            Err::<(), _>(ConnectError::lasting("refused"))
+            sleep(FIRST_ATTEMPT_TIMEOUT / 2).await;
+            Err::<(), _>(ConnectError::permanent("refused"))
         };
-        let caller = || async { opening.turn().await?.open("server", dial).await };
+        let caller = || async { throttle.permit().await?.open("server", dial).await };
         for round in 1..=2 {
             for result in futures_util::future::join_all([caller(), caller(), caller()]).await {
                 let error = result.unwrap_err();
@@ -155,13 +160,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_attempt_is_replaced_by_a_more_patient_one() {
-        let (opening, attempts) = (opening(), AtomicU32::new(0));
+    async fn a_silent_attempt_is_replaced_by_one_with_a_longer_timeout() {
+        let (throttle, attempts) = (throttle(), AtomicU32::new(0));
         let dial = || async {
             let attempt = attempts.fetch_add(1, Ordering::Relaxed) + 1;
-            sleep(PATIENCE * 3).await;
+            sleep(FIRST_ATTEMPT_TIMEOUT * 3).await;
             Ok::<_, ConnectError>(attempt)
         };
-        assert_eq!(opening.turn().await.unwrap().open("server", dial).await.unwrap(), 3);
+        assert_eq!(throttle.permit().await.unwrap().open("server", dial).await.unwrap(), 3);
     }
 }

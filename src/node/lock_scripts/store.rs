@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::node::keyspace::Keyspace;
-use crate::node::reply::Fault;
+use crate::node::reply::ErrorReply;
 use crate::node::state::State;
 use crate::proto::lua::{CONFLICTS, INDEX, QUARANTINE, TOMBSTONE_PREFIX};
 use crate::proto::message::{MAX_NUMBER, Owner, Record, Reply, Terms};
@@ -17,10 +17,10 @@ pub(super) const TRUSTED: &[u8] = b"trusted";
 pub(super) const CHECKED: &[u8] = b"checked";
 
 /// The value of the field `longest`, which stops the clients of older releases.
-const STOP: &[u8] = b"node record 3: upgrade this client";
+const UPGRADE_MESSAGE: &[u8] = b"node record 3: upgrade this client";
 
 /// Parses an unsigned integer without a sign or leading zeros.
-pub(super) fn whole(text: &[u8]) -> Option<u64> {
+pub(super) fn parse_u64(text: &[u8]) -> Option<u64> {
     let number: u64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)
 }
@@ -31,8 +31,8 @@ pub(super) fn tombstone(owner: Owner) -> Vec<u8> {
 }
 
 /// The keys that one operation reads and writes.
-pub(super) struct Resource<'a> {
-    space: &'a mut Keyspace,
+pub(super) struct LockStore<'a> {
+    keyspace: &'a mut Keyspace,
     pub(super) incarnation: String,
     lock: &'a [u8],
     /// `None` for a script that reads no node record. Such a script adds nothing to the index.
@@ -42,7 +42,7 @@ pub(super) struct Resource<'a> {
     pub(super) has_released: bool,
 }
 
-impl<'a> Resource<'a> {
+impl<'a> LockStore<'a> {
     /// `None` if the keys overlap, or hold data that only the Lua script can handle.
     pub(super) fn new(
         state: &'a mut State,
@@ -50,24 +50,25 @@ impl<'a> Resource<'a> {
         record: Option<&'a Bytes>,
         slot: &'a [u8],
     ) -> Option<Self> {
-        state.space.sorted_set(INDEX.as_bytes()).ok()?;
+        state.keyspace.sorted_set(INDEX.as_bytes()).ok()?;
         let overlaps = lock.starts_with(RESERVED.as_bytes()) || record.is_some_and(|record| record == lock);
         let incarnation = format!("{}.{}", state.identity.run_id, state.identity.replid);
-        let resource = Self { space: &mut state.space, incarnation, lock, record, slot, has_released: false };
-        (!overlaps && !resource.has_conflict() && resource.is_well_written()).then_some(resource)
+        let store =
+            Self { keyspace: &mut state.keyspace, incarnation, lock, record, slot, has_released: false };
+        (!overlaps && !store.has_conflict() && store.is_well_formed()).then_some(store)
     }
 
-    pub(super) fn perform(&mut self, operation: Operation) -> Result<Reply, Fault> {
-        perform(self, operation, self.space.mutants).map_err(|obstacle| match obstacle {
-            Obstacle::WrongType => Fault::WRONG_TYPE,
-            Obstacle::NoTtl => Fault::new("NOTTL the key has no TTL: it is not a lock"),
-            Obstacle::Exhausted => Fault::new("EXHAUSTED the numbers end at 2^53 - 1"),
+    pub(super) fn perform(&mut self, operation: Operation) -> Result<Reply, ErrorReply> {
+        perform(self, operation, self.keyspace.mutants).map_err(|obstacle| match obstacle {
+            Obstacle::WrongType => ErrorReply::WRONG_TYPE,
+            Obstacle::NoTtl => ErrorReply::new("NOTTL the key has no TTL: it is not a lock"),
+            Obstacle::Exhausted => ErrorReply::new("EXHAUSTED the numbers end at 2^53 - 1"),
         })
     }
 
     /// The remaining TTL of the lock key, as `PTTL` reports it.
-    pub(super) fn left(&self) -> i64 {
-        self.space.left(self.lock)
+    pub(super) fn remaining_ttl(&self) -> i64 {
+        self.keyspace.remaining_ttl(self.lock)
     }
 
     pub(super) fn is_held_by(&self, owner: Owner) -> bool {
@@ -75,37 +76,37 @@ impl<'a> Resource<'a> {
     }
 
     pub(super) fn field(&self, name: &[u8]) -> Option<&Bytes> {
-        self.space.hash(self.record?).ok().flatten()?.get(name)
+        self.keyspace.hash(self.record?).ok().flatten()?.get(name)
     }
 
     pub(super) fn put(&mut self, name: &[u8], data: &[u8]) {
         if let Some(record) = self.record.filter(|_| self.field(name).is_none_or(|old| old != data)) {
             // The specification has already read the record, so the key is a hash.
-            let _ = self.space.put_field(record, name, data);
+            let _ = self.keyspace.put_field(record, name, data);
         }
     }
 
     fn put_number(&mut self, name: &[u8], number: Option<u64>) {
         match (number, self.record) {
             (Some(number), _) => self.put(name, number.to_string().as_bytes()),
-            (None, Some(record)) => drop(self.space.remove_field(record, name)),
+            (None, Some(record)) => drop(self.keyspace.remove_field(record, name)),
             (None, None) => {}
         }
     }
 
-    fn number_in(&self, name: &[u8]) -> Option<u64> {
-        self.field(name).and_then(|text| whole(text)).filter(|number| *number <= MAX_NUMBER)
+    fn number_field(&self, name: &[u8]) -> Option<u64> {
+        self.field(name).and_then(|text| parse_u64(text)).filter(|number| *number <= MAX_NUMBER)
     }
 
     /// Whether the lock holds the conflict value. Only the Lua scripts maintain its list of owners.
     fn has_conflict(&self) -> bool {
-        self.space.contains(CONFLICTS.as_bytes()) && self.is_held_by(Owner::CONFLICT)
+        self.keyspace.contains(CONFLICTS.as_bytes()) && self.is_held_by(Owner::CONFLICT)
     }
 
-    fn is_well_written(&self) -> bool {
-        let Some(Ok(Some(_))) = self.record.map(|record| self.space.hash(record)) else { return true };
+    fn is_well_formed(&self) -> bool {
+        let Some(Ok(Some(_))) = self.record.map(|record| self.keyspace.hash(record)) else { return true };
         let has = |name: &[u8], value: &[u8]| self.field(name).is_some_and(|found| found == value);
-        let is_number = |name: &&[u8]| self.field(name).is_none() || self.number_in(name).is_some();
+        let is_number = |name: &&[u8]| self.field(name).is_none() || self.number_field(name).is_some();
         let numbers = [&b"vote"[..], b"claim", b"floor", b"high", b"cluster", b"nodes", b"ttl", self.slot];
         let terms = [&b"floor"[..], b"cluster", b"nodes", b"ttl", b"restarts"];
         let complete = match terms.iter().filter(|name| self.field(name).is_some()).count() {
@@ -113,36 +114,36 @@ impl<'a> Resource<'a> {
             known => {
                 known == terms.len()
                     && self.field(b"high").is_some()
-                    && self.number_in(b"ttl") > Some(0)
-                    && self.number_in(b"nodes") <= Some(u8::MAX.into())
+                    && self.number_field(b"ttl") > Some(0)
+                    && self.number_field(b"nodes") <= Some(u8::MAX.into())
                     && (has(b"restarts", TRUSTED) || has(b"restarts", CHECKED))
             }
         };
         // A mutant that votes before it has joined leaves an incomplete record.
         let complete =
-            (complete && self.field(b"incarnation").is_some()) || self.space.mutants.name().is_some();
-        has(b"version", b"3") && has(b"longest", STOP) && numbers.iter().all(is_number) && complete
+            (complete && self.field(b"incarnation").is_some()) || self.keyspace.mutants.name().is_some();
+        has(b"version", b"3") && has(b"longest", UPGRADE_MESSAGE) && numbers.iter().all(is_number) && complete
     }
 
-    fn list(&mut self, key: &[u8]) {
+    fn add_to_index(&mut self, key: &[u8]) {
         if self.record.is_some() {
             // `new` has checked the type of the index.
-            let _ = self.space.set_score(INDEX.as_bytes(), key, Some(0));
+            let _ = self.keyspace.set_score(INDEX.as_bytes(), key, Some(0));
         }
     }
 }
 
-impl Store for Resource<'_> {
+impl Store for LockStore<'_> {
     fn record(&self) -> Result<Record, Obstacle> {
-        self.record.map(|record| self.space.hash(record)).transpose().map_err(|_| Obstacle::WrongType)?;
-        let terms = self.number_in(b"cluster").map(|cluster| Terms {
+        self.record.map(|record| self.keyspace.hash(record)).transpose().map_err(|_| Obstacle::WrongType)?;
+        let terms = self.number_field(b"cluster").map(|cluster| Terms {
             cluster,
-            nodes: self.number_in(b"nodes").and_then(|nodes| u8::try_from(nodes).ok()).unwrap_or(0),
-            longest: self.number_in(b"ttl").unwrap_or(0),
+            nodes: self.number_field(b"nodes").and_then(|nodes| u8::try_from(nodes).ok()).unwrap_or(0),
+            longest: self.number_field(b"ttl").unwrap_or(0),
             trusts_restarts: self.field(b"restarts").is_some_and(|restarts| restarts == TRUSTED),
         });
-        let (epoch, joining) = (self.number_in(b"vote"), self.number_in(b"claim"));
-        Ok(Record { epoch, joining, high: self.number_in(b"high"), terms })
+        let (epoch, joining) = (self.number_field(b"vote"), self.number_field(b"claim"));
+        Ok(Record { epoch, joining, high: self.number_field(b"high"), terms })
     }
 
     fn set_record(&mut self, record: Record) {
@@ -156,12 +157,12 @@ impl Store for Resource<'_> {
             self.put(b"restarts", if terms.trusts_restarts { TRUSTED } else { CHECKED });
         }
         self.put(b"version", b"3");
-        self.put(b"longest", STOP);
+        self.put(b"longest", UPGRADE_MESSAGE);
     }
 
     fn replace_record(&mut self, record: Record, floor: u64) {
         if let Some(key) = self.record {
-            self.space.remove(key);
+            self.keyspace.remove(key);
         }
         self.set_record(record);
         self.put_number(b"floor", Some(floor));
@@ -177,7 +178,7 @@ impl Store for Resource<'_> {
     }
 
     fn number(&self) -> u64 {
-        self.number_in(self.slot).or_else(|| self.number_in(b"floor")).unwrap_or(0)
+        self.number_field(self.slot).or_else(|| self.number_field(b"floor")).unwrap_or(0)
     }
 
     fn set_number(&mut self, number: u64) {
@@ -185,48 +186,48 @@ impl Store for Resource<'_> {
     }
 
     fn is_locked(&self) -> bool {
-        self.space.contains(self.lock)
+        self.keyspace.contains(self.lock)
     }
 
     fn lock_obstacle(&self) -> Result<(), Obstacle> {
-        self.space.string(self.lock).map_err(|_| Obstacle::WrongType)?;
-        if self.space.end(self.lock) == Some(None) { Err(Obstacle::NoTtl) } else { Ok(()) }
+        self.keyspace.string(self.lock).map_err(|_| Obstacle::WrongType)?;
+        if self.keyspace.expiry(self.lock) == Some(None) { Err(Obstacle::NoTtl) } else { Ok(()) }
     }
 
     fn is_signed_by(&self, owner: Owner) -> Result<bool, Obstacle> {
-        let signed = self.space.string(self.lock).map_err(|_| Obstacle::WrongType)?;
-        Ok(signed.is_some_and(|signed| *signed == owner.to_string().as_bytes()))
+        let holder = self.keyspace.string(self.lock).map_err(|_| Obstacle::WrongType)?;
+        Ok(holder.is_some_and(|holder| *holder == owner.to_string().as_bytes()))
     }
 
     fn set_lock(&mut self, owner: Owner, ttl: Ttl) {
-        let end = self.space.now() + ttl.as_millis();
-        self.space.put_string(self.lock, owner.to_string().as_bytes(), Some(end));
-        self.list(self.lock);
+        let end = self.keyspace.now() + ttl.as_millis();
+        self.keyspace.put_string(self.lock, owner.to_string().as_bytes(), Some(end));
+        self.add_to_index(self.lock);
     }
 
     fn extend_lock(&mut self, ttl: Ttl) {
-        let end = self.space.now() + ttl.as_millis();
-        if self.space.end(self.lock).flatten().is_none_or(|old| old < end) {
-            self.space.end_at(self.lock, end);
+        let end = self.keyspace.now() + ttl.as_millis();
+        if self.keyspace.expiry(self.lock).flatten().is_none_or(|old| old < end) {
+            self.keyspace.expire_at(self.lock, end);
         }
-        self.list(self.lock);
+        self.add_to_index(self.lock);
     }
 
     fn delete_lock(&mut self) {
-        self.space.remove(self.lock);
-        let _ = self.space.set_score(INDEX.as_bytes(), self.lock, None);
+        self.keyspace.remove(self.lock);
+        let _ = self.keyspace.set_score(INDEX.as_bytes(), self.lock, None);
         self.has_released = true;
     }
 }
 
-impl Entries for Resource<'_> {
+impl Entries for LockStore<'_> {
     fn life(&self) -> u64 {
-        u64::try_from(self.left()).unwrap_or(0)
+        u64::try_from(self.remaining_ttl()).unwrap_or(0)
     }
 
     fn is_quarantined(&mut self) -> bool {
         let is_quarantined =
-            self.field(b"quarantine").is_some() && self.space.contains(QUARANTINE.as_bytes());
+            self.field(b"quarantine").is_some() && self.keyspace.contains(QUARANTINE.as_bytes());
         if !is_quarantined {
             self.put_number(b"quarantine", None);
         }
@@ -234,15 +235,15 @@ impl Entries for Resource<'_> {
     }
 
     fn is_ended(&self, owner: Owner) -> bool {
-        self.space.contains(&tombstone(owner))
+        self.keyspace.contains(&tombstone(owner))
     }
 
-    fn end(&mut self, owner: Owner, ending: Ending, life: u64) {
-        let (key, end) = (tombstone(owner), self.space.now() + life);
-        if self.space.end(&key).flatten().is_none_or(|old| old < end) {
-            let first = self.space.string(&key).ok().flatten().cloned();
-            self.space.put_string(&key, first.as_deref().unwrap_or(ending.as_str().as_bytes()), Some(end));
+    fn end(&mut self, owner: Owner, ending: Ending, ttl_ms: u64) {
+        let (key, end) = (tombstone(owner), self.keyspace.now() + ttl_ms);
+        if self.keyspace.expiry(&key).flatten().is_none_or(|old| old < end) {
+            let first = self.keyspace.string(&key).ok().flatten().cloned();
+            self.keyspace.put_string(&key, first.as_deref().unwrap_or(ending.as_str().as_bytes()), Some(end));
         }
-        self.list(&key);
+        self.add_to_index(&key);
     }
 }
