@@ -52,8 +52,8 @@ pub(crate) mod lock {
     /// The methods that are now behind [`DistributedLock::admin`]. Calling them causes no warning.
     #[doc(hidden)]
     impl DistributedLock {
-        pub async fn break_lock(&self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
-            self.admin().break_lock(resource, reason).await
+        pub async fn break_lock(&self, lock_name: &str, reason: &str) -> Result<Broken, ConfigError> {
+            self.admin().break_lock(lock_name, reason).await
         }
 
         pub async fn init(&self, first: FirstStart) -> Result<Joined, ConfigError> {
@@ -96,8 +96,8 @@ pub(crate) mod lock {
     #[doc(hidden)]
     impl DistributedLock {
         #[deprecated(note = "use `lock`")]
-        pub fn on(&self, resource: &str) -> LockRequest {
-            self.lock(resource)
+        pub fn on(&self, lock_name: &str) -> LockRequest {
+            self.lock(lock_name)
         }
 
         #[deprecated(note = "use `admin().join`")]

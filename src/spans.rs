@@ -21,11 +21,11 @@ use tracing::{Span, debug_span};
 use crate::proto::Owner;
 use crate::proto::session::ReleaseOutcome;
 
-pub(crate) fn acquire(backend: &'static str, resource: &str) -> Span {
+pub(crate) fn acquire(backend: &'static str, lock_name: &str) -> Span {
     debug_span!(
         "lock.acquire",
         lock.backend = backend,
-        lock.resource = resource,
+        lock.resource = lock_name,
         lock.owner = Empty,
         lock.token = Empty,
         outcome = Empty,
@@ -33,30 +33,30 @@ pub(crate) fn acquire(backend: &'static str, resource: &str) -> Span {
     )
 }
 
-pub(crate) fn attempt(resource: &str, owner: Owner) -> Span {
+pub(crate) fn attempt(lock_name: &str, owner: Owner) -> Span {
     debug_span!(
         "lock.attempt",
-        lock.resource = resource,
+        lock.resource = lock_name,
         lock.owner = owner.short(),
         outcome = Empty,
         otel.status_code = Empty
     )
 }
 
-pub(crate) fn extend(resource: &str, owner: Owner) -> Span {
+pub(crate) fn extend(lock_name: &str, owner: Owner) -> Span {
     debug_span!(
         "lock.extend",
-        lock.resource = resource,
+        lock.resource = lock_name,
         lock.owner = owner.short(),
         outcome = Empty,
         otel.status_code = Empty
     )
 }
 
-pub(crate) fn release(resource: &str, owner: Owner) -> Span {
+pub(crate) fn release(lock_name: &str, owner: Owner) -> Span {
     debug_span!(
         "lock.release",
-        lock.resource = resource,
+        lock.resource = lock_name,
         lock.owner = owner.short(),
         outcome = Empty,
         otel.status_code = Empty
@@ -126,26 +126,26 @@ pub(crate) fn fail(span: &Span, error: &'static str) {
 /// The span that the requests of one acquisition belong to at present: its attempt first, then an
 /// extension, then its release.
 #[derive(Debug)]
-pub(crate) struct Work {
+pub(crate) struct CurrentSpan {
     span: Span,
     /// The span of a caller's extension or release that has not started yet.
-    asked: Option<Span>,
+    next: Option<Span>,
     ended: bool,
 }
 
-impl Work {
+impl CurrentSpan {
     pub(crate) const fn new(span: Span) -> Self {
-        Self { span, asked: None, ended: false }
+        Self { span, next: None, ended: false }
     }
 
     /// Sets the span for the next [`begin`](Self::begin).
-    pub(crate) fn ask(&mut self, span: Span) {
-        self.asked = Some(span);
+    pub(crate) fn set_next(&mut self, span: Span) {
+        self.next = Some(span);
     }
 
     /// Starts an extension or a release, in the caller's span if there is one, and otherwise in a new one.
-    pub(crate) fn begin(&mut self, due: impl FnOnce() -> Span) {
-        (self.span, self.ended) = (self.asked.take().unwrap_or_else(due), false);
+    pub(crate) fn begin(&mut self, new_span: impl FnOnce() -> Span) {
+        (self.span, self.ended) = (self.next.take().unwrap_or_else(new_span), false);
     }
 
     pub(crate) fn end(&mut self, outcome: &'static str) {
@@ -154,7 +154,7 @@ impl Work {
     }
 
     /// Closes the span if it has ended, so that later requests are not attributed to it.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn close_if_ended(&mut self) {
         if self.ended {
             self.span = Span::none();
         }

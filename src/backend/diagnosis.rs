@@ -13,9 +13,9 @@ use crate::proto::{NodeId, NodeSet, Owner};
 
 impl Backend {
     /// Why a lease that was held `window` ago is gone. `None` on Redis, which logs the cause once the nodes answer.
-    pub(crate) fn explain_loss(&self, resource: &str, owner: Owner, window: Duration) -> Option<Cause> {
+    pub(crate) fn explain_loss(&self, lock_name: &str, owner: Owner, window: Duration) -> Option<Cause> {
         let Some(redlock) = self.as_redlock() else { return Some(Cause::Removed) };
-        redlock.cluster.explain_loss(resource, owner, window);
+        redlock.cluster.explain_loss(lock_name, owner, window);
         None
     }
 

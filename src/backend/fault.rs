@@ -6,18 +6,18 @@ use std::{io, iter};
 
 /// The class of a request's failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum ErrorClass {
     /// A retry may succeed.
-    Later,
+    Transient,
     /// A retry cannot succeed until the configuration changes.
-    Never,
+    Permanent,
     /// A wrong password, or a missing permission.
     Denied,
     /// No TLS, or a certificate that is not trusted.
     Tls,
 }
 
-impl Verdict {
+impl ErrorClass {
     /// Classifies a connection error. `None` if it may be transient.
     pub(crate) fn of_connection(error: &(dyn Error + 'static)) -> Option<Self> {
         iter::successors(Some(error), |&error| error.source()).find_map(|error| {
@@ -48,7 +48,7 @@ fn is_tls(_: &(dyn Error + 'static)) -> bool {
 }
 
 /// An error with all its causes, on one line.
-pub(crate) fn in_full(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
     let causes = iter::successors(Some(error), |&error| error.source());
     let mut messages: Vec<_> = causes.map(ToString::to_string).collect();
     // Some errors include their cause in their own message.

@@ -172,8 +172,8 @@ impl Backend {
         dispatch!(self, redlock => &redlock.cluster.settings.prefix, queue => &queue.settings.prefix)
     }
 
-    pub(crate) fn qualified_name(&self, resource: &str) -> String {
-        dispatch!(self, redlock => redlock.cluster.keys(resource).lock, queue => format!("{}{resource}", queue.settings.prefix))
+    pub(crate) fn qualified_name(&self, lock_name: &str) -> String {
+        dispatch!(self, redlock => redlock.cluster.keys(lock_name).lock, queue => format!("{}{lock_name}", queue.settings.prefix))
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
@@ -229,25 +229,25 @@ impl Backend {
 
     pub(crate) fn inspect<'a>(
         &'a self,
-        resource: &'a str,
+        lock_name: &'a str,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
             dispatch!(self,
-                redlock => redlock.cluster.inspect(resource, WriteCheck::None).await,
-                queue => queue.inspect(resource).await)
+                redlock => redlock.cluster.inspect(lock_name, WriteCheck::None).await,
+                queue => queue.inspect(lock_name).await)
         })
     }
 
     /// Like [`inspect`](Self::inspect), but a node that would refuse a write counts as failed.
     fn inspect_for_writing<'a>(
         &'a self,
-        resource: &'a str,
+        lock_name: &'a str,
         check: WriteCheck,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
             dispatch!(self,
-                redlock => redlock.cluster.inspect(resource, check).await,
-                queue => queue.inspect_for_writing(resource, check).await)
+                redlock => redlock.cluster.inspect(lock_name, check).await,
+                queue => queue.inspect_for_writing(lock_name, check).await)
         })
     }
 
@@ -270,11 +270,11 @@ impl Backend {
         })
     }
 
-    pub(crate) fn release_owner<'a>(&'a self, resource: &'a str, owner: Owner) -> BoxFuture<'a, Report> {
+    pub(crate) fn release_owner<'a>(&'a self, lock_name: &'a str, owner: Owner) -> BoxFuture<'a, Report> {
         Box::pin(async move {
             dispatch!(self,
-                redlock => redlock.release_owner(resource, owner).await,
-                queue => queue.evict(resource, owner).await)
+                redlock => redlock.release_owner(lock_name, owner).await,
+                queue => queue.evict(lock_name, owner).await)
         })
     }
 
@@ -282,7 +282,7 @@ impl Backend {
     /// if too few Redis nodes confirm it.
     pub(crate) fn evict<'a>(
         &'a self,
-        resource: &'a str,
+        lock_name: &'a str,
         owners: &'a [String],
         remaining: Duration,
         reason: &'a str,
@@ -291,11 +291,11 @@ impl Backend {
             dispatch!(self,
             redlock => {
                 let reason = Label::new(reason, redlock.cluster.clock.unix_micros());
-                redlock.evict(resource, owners, remaining, &reason).await
+                redlock.evict(lock_name, owners, remaining, &reason).await
             },
             queue => {
                 for owner in owners.iter().filter_map(|owner| owner.parse().ok()) {
-                    queue.evict(resource, owner).await;
+                    queue.evict(lock_name, owner).await;
                 }
                 Ok(())
             })
@@ -304,14 +304,14 @@ impl Backend {
 
     pub(crate) fn extend_owner<'a>(
         &'a self,
-        resource: &'a str,
+        lock_name: &'a str,
         owner: Owner,
         ttl: Ttl,
     ) -> BoxFuture<'a, Result<Report, ConfigError>> {
         Box::pin(async move {
             dispatch!(self,
-                redlock => Ok(redlock.renew(resource, owner, ttl, None, AwaitedReplies::All).await.1),
-                queue => queue.prolong(resource, owner, ttl, self.name()).await)
+                redlock => Ok(redlock.renew(lock_name, owner, ttl, None, AwaitedReplies::All).await.1),
+                queue => queue.prolong(lock_name, owner, ttl, self.name()).await)
         })
     }
 

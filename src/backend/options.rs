@@ -15,7 +15,7 @@ use crate::proto::{Owner, Timestamp, Ttl};
 /// borrow it.
 #[derive(Clone, Debug)]
 pub(crate) struct AcquireOptions {
-    pub(crate) resource: String,
+    pub(crate) lock_name: String,
     pub(crate) ttl: Ttl,
     /// On Redis nodes, a shorter TTL that applies until the holder first extends the lease by `ttl`.
     pub(crate) initial_ttl: Option<Ttl>,
@@ -47,7 +47,7 @@ impl AcquireOptions {
         match self.deadline {
             _ if self.max_attempts == Some(1) => Wait::No,
             Some(at) => Wait::AtMost(at.since(clock.now())),
-            None => Wait::ForEver,
+            None => Wait::Forever,
         }
     }
 }
@@ -57,7 +57,7 @@ impl AcquireOptions {
 pub(crate) enum Wait {
     No,
     AtMost(Duration),
-    ForEver,
+    Forever,
 }
 
 /// The latest reason why a lock cannot be acquired. Clones share it. The default value records nothing.

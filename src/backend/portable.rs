@@ -12,15 +12,16 @@ impl Backend {
     /// Looks for a lease whose owner `is_ours`, and that was granted with `ttl`.
     pub(crate) async fn find(
         &self,
-        resource: &str,
+        lock_name: &str,
         ttl: Ttl,
         is_ours: impl FnMut(Owner) -> bool,
     ) -> (LeaseStatus, Report) {
         if let Some(redlock) = self.as_redlock() {
-            return redlock.find(resource, ttl, is_ours).await;
+            return redlock.find(lock_name, ttl, is_ours).await;
         }
         let start = self.clock().now();
-        let inspection = match self.inspect(resource).await.into_iter().next().map(|service| service.answer) {
+        let inspection = match self.inspect(lock_name).await.into_iter().next().map(|service| service.answer)
+        {
             Some(Ok(inspection)) => inspection,
             Some(Err(error)) => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Failed(error))),
             None => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Silent)),
@@ -35,26 +36,26 @@ impl Backend {
     }
 
     /// Like [`find`](Self::find), for a known owner value.
-    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
+    pub(crate) async fn check(&self, lock_name: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
         match self.as_redlock() {
-            Some(redlock) => redlock.check(resource, owner, ttl).await,
-            None => self.find(resource, ttl, |found| found == owner).await,
+            Some(redlock) => redlock.check(lock_name, owner, ttl).await,
+            None => self.find(lock_name, ttl, |found| found == owner).await,
         }
     }
 
     /// Extends the lease, and returns as soon as the result is known.
     pub(crate) async fn renew(
         &self,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         ttl: Ttl,
         label: Option<Label>,
     ) -> Result<(LeaseStatus, Report), ConfigError> {
         let start = self.clock().now();
         if let Some(redlock) = self.as_redlock() {
-            return Ok(redlock.renew(resource, owner, ttl, label, AwaitedReplies::Quorum).await);
+            return Ok(redlock.renew(lock_name, owner, ttl, label, AwaitedReplies::Quorum).await);
         }
-        let report = match self.extend_owner(resource, owner, ttl).await {
+        let report = match self.extend_owner(lock_name, owner, ttl).await {
             // The etcd lease ended between two requests.
             Err(ConfigError::TtlFixed { granted, .. }) if granted.is_zero() => {
                 self.single_report(NodeAnswer::NotMine)
@@ -70,10 +71,10 @@ impl Backend {
     }
 
     /// Releases the lease. `token` is passed on to waiters as a hint.
-    pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
+    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
         match self.as_redlock() {
-            Some(redlock) => redlock.release(resource, owner, ttl, token).await,
-            None => self.release_owner(resource, owner).await,
+            Some(redlock) => redlock.release(lock_name, owner, ttl, token).await,
+            None => self.release_owner(lock_name, owner).await,
         }
     }
 

@@ -57,7 +57,7 @@ impl<'a> Waiting<'a> {
         let redlock = backend.as_redlock();
         let ((wakeup, busy), local_holder) = match (redlock, wait_for) {
             (Some(redlock), WaitFor::Lock { local_holder }) => {
-                (redlock.contention.lock().outlook(&options.resource, now), local_holder)
+                (redlock.contention.lock().outlook(&options.lock_name, now), local_holder)
             }
             (Some(_), WaitFor::AnyPermit) => ((Wakeup::Release, false), None),
             // On a service with a queue, the next entry is created at once.
@@ -122,7 +122,7 @@ impl<'a> Waiting<'a> {
                     || self.backend.single_report(NodeAnswer::Silent),
                     |wait_list| wait_list.report(),
                 );
-                self.backend.no_quorum(&self.options.resource, report)
+                self.backend.no_quorum(&self.options.lock_name, report)
             });
             return Err(self.with_elapsed(error));
         };
@@ -162,14 +162,14 @@ impl<'a> Waiting<'a> {
 
     /// Reports that the attempt has acquired the lock.
     fn won(&mut self) {
-        let resource = self.options.resource.as_str();
+        let lock_name = self.options.lock_name.as_str();
         self.won = true;
         if let (Some(redlock), Some(_)) = (self.redlock, self.machine.waiter()) {
-            redlock.contention.lock().set_busy(resource, self.is_busy);
+            redlock.contention.lock().set_busy(lock_name, self.is_busy);
         }
         if let Some(freed) = self.freed {
             let handoff = self.backend.clock().now().since(freed);
-            tracing::debug!(resource, ?handoff, "taken over");
+            tracing::debug!(resource = lock_name, ?handoff, "taken over");
             metered!(handed_off(self.backend.name(), handoff));
         }
     }
@@ -215,7 +215,7 @@ impl<'a> Waiting<'a> {
                 if let Some(report) =
                     self.wait_list.as_mut().and_then(|wait_list| wait_list.obstruction(node, reply))
                 {
-                    self.options.latest_error.set(contended(&self.options.resource, report));
+                    self.options.latest_error.set(contended(&self.options.lock_name, report));
                 }
             }
             _ => {}
@@ -229,8 +229,8 @@ impl<'a> Waiting<'a> {
         let Some(redlock) = self.redlock.filter(|_| denied || !enter.union(subscribe).is_empty()) else {
             return;
         };
-        let (resource, label) = (&self.options.resource, self.options.label.as_deref());
-        let open = || Box::new(WaitListClient::new(&redlock.cluster, resource, self.config.list(), label));
+        let (lock_name, label) = (&self.options.lock_name, self.options.label.as_deref());
+        let open = || Box::new(WaitListClient::new(&redlock.cluster, lock_name, self.config.list(), label));
         let wait_list = self.wait_list.get_or_insert_with(open);
         wait_list.enter(enter, ticket);
         wait_list.subscribe(subscribe);
@@ -261,14 +261,14 @@ impl Drop for Waiting<'_> {
 
 impl Backend {
     /// The error of a waiter that has had no answer yet.
-    pub(crate) fn no_reply_error(&self, resource: &str) -> AcquireError {
-        self.no_quorum(resource, self.single_report(NodeAnswer::Silent))
+    pub(crate) fn no_reply_error(&self, lock_name: &str) -> AcquireError {
+        self.no_quorum(lock_name, self.single_report(NodeAnswer::Silent))
     }
 
     /// The error for these replies, without the time and the attempts.
-    pub(crate) fn no_quorum(&self, resource: &str, report: Report) -> AcquireError {
+    pub(crate) fn no_quorum(&self, lock_name: &str, report: Report) -> AcquireError {
         AcquireError::NoQuorum {
-            resource: resource.to_owned(),
+            resource: lock_name.to_owned(),
             needed: self.quorum().needed(),
             nodes: self.quorum().nodes(),
             waited: Duration::ZERO,
@@ -278,8 +278,8 @@ impl Backend {
     }
 
     /// The error for a lock that is known to be held, without an attempt.
-    pub(crate) fn held(&self, resource: &str, remaining: Option<Duration>) -> AcquireError {
-        contended(resource, self.single_report(NodeAnswer::Taken { remaining }))
+    pub(crate) fn held(&self, lock_name: &str, remaining: Option<Duration>) -> AcquireError {
+        contended(lock_name, self.single_report(NodeAnswer::Taken { remaining }))
     }
 
     /// Whether an attempt can wait in the service's queue. Otherwise the caller waits between attempts.
@@ -296,6 +296,6 @@ impl Backend {
     }
 }
 
-fn contended(resource: &str, report: Report) -> AcquireError {
-    AcquireError::Contended { resource: resource.to_owned(), waited: Duration::ZERO, attempts: 0, report }
+fn contended(lock_name: &str, report: Report) -> AcquireError {
+    AcquireError::Contended { resource: lock_name.to_owned(), waited: Duration::ZERO, attempts: 0, report }
 }

@@ -34,7 +34,7 @@ pub struct Lease {
 }
 
 struct State {
-    resource: String,
+    lock_name: String,
     owner: Owner,
     token: Option<FencingToken>,
     /// Set before a caller receives the lease.
@@ -58,7 +58,7 @@ struct State {
 
 impl Lease {
     pub(crate) fn new(
-        resource: String,
+        lock_name: String,
         owner: Owner,
         token: Option<FencingToken>,
         valid_until: Timestamp,
@@ -67,7 +67,7 @@ impl Lease {
     ) -> Self {
         let valid_until = AtomicU64::new(valid_until.as_micros());
         let state = State {
-            resource,
+            lock_name,
             owner,
             token,
             backend: OnceLock::new(),
@@ -100,7 +100,7 @@ impl Lease {
 
     /// The lock name.
     pub fn resource(&self) -> &str {
-        &self.state.resource
+        &self.state.lock_name
     }
 
     /// The index, from 0, if this is a permit of a [semaphore](crate::DistributedLock::semaphore).
@@ -337,12 +337,12 @@ impl fmt::Debug for Lease {
 
 /// The driver's reference to a lease. If the driver ends by a panic or with its runtime, dropping this marks
 /// the lease as lost.
-pub(crate) struct Attended {
+pub(crate) struct DriverLease {
     lease: Lease,
     left: bool,
 }
 
-impl Attended {
+impl DriverLease {
     pub(crate) fn new(lease: Lease) -> Self {
         Self { lease, left: false }
     }
@@ -354,7 +354,7 @@ impl Attended {
     }
 }
 
-impl std::ops::Deref for Attended {
+impl std::ops::Deref for DriverLease {
     type Target = Lease;
 
     fn deref(&self) -> &Lease {
@@ -362,7 +362,7 @@ impl std::ops::Deref for Attended {
     }
 }
 
-impl Drop for Attended {
+impl Drop for DriverLease {
     fn drop(&mut self) {
         if !self.left {
             self.lease.lose(LostReason::Unattended);
@@ -394,18 +394,18 @@ pub(crate) enum Command {
         span: Span,
     },
     /// The guard was dropped.
-    LetGo(PendingRelease),
+    GuardDropped(PendingRelease),
     /// Leave the keys at the nodes.
     Keep,
 }
 
 /// The channel from a holder to the driver. Dropping it requests a release.
-pub(crate) trait Commands: Send + Sync {
+pub(crate) trait CommandSender: Send + Sync {
     /// Returns false if the session has ended.
     fn send(&self, command: Box<Command>) -> bool;
 }
 
-impl Commands for mpsc::UnboundedSender<Box<Command>> {
+impl CommandSender for mpsc::UnboundedSender<Box<Command>> {
     fn send(&self, command: Box<Command>) -> bool {
         Self::send(self, command).is_ok()
     }
@@ -414,7 +414,7 @@ impl Commands for mpsc::UnboundedSender<Box<Command>> {
 /// A lease, and the channel to its driver.
 pub(crate) struct LeaseHandle {
     pub(crate) lease: Lease,
-    pub(crate) commands: Box<dyn Commands>,
+    pub(crate) commands: Box<dyn CommandSender>,
     /// Records the release of a dropped guard, on back ends whose next acquisition could overtake it.
     pub(crate) releases: Option<Arc<PendingReleases>>,
 }

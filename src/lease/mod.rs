@@ -25,6 +25,6 @@ pub(crate) use cause::Cause;
 pub use inspection::{Incarnation, Inspection, Server, Topology, Waiter};
 pub use label::Label;
 pub(crate) use label::{MAX_BYTES as MAX_LABEL_BYTES, one_line};
-pub(crate) use lease::{Attended, Command, Commands, LeaseHandle};
+pub(crate) use lease::{Command, CommandSender, DriverLease, LeaseHandle};
 pub use lease::{Lease, ReleaseReport};
 pub(crate) use pending_releases::{PendingRelease, PendingReleases};

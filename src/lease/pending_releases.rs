@@ -27,7 +27,7 @@ pub(crate) struct PendingReleases {
 #[derive(Debug)]
 pub(crate) struct PendingRelease {
     releases: Arc<PendingReleases>,
-    resource: String,
+    lock_name: String,
 }
 
 impl PendingReleases {
@@ -36,24 +36,24 @@ impl PendingReleases {
     }
 
     /// Records that a guard of this lock was dropped.
-    pub(crate) fn begin(self: &Arc<Self>, resource: &str) -> PendingRelease {
-        *self.by_name().entry(resource.to_owned()).or_default() += 1;
+    pub(crate) fn begin(self: &Arc<Self>, lock_name: &str) -> PendingRelease {
+        *self.by_name().entry(lock_name.to_owned()).or_default() += 1;
         self.all.fetch_add(1, Ordering::Release);
-        PendingRelease { releases: Arc::clone(self), resource: resource.to_owned() }
+        PendingRelease { releases: Arc::clone(self), lock_name: lock_name.to_owned() }
     }
 
-    pub(crate) fn is_pending(&self, resource: &str) -> bool {
-        self.all.load(Ordering::Acquire) > 0 && self.by_name().contains_key(resource)
+    pub(crate) fn is_pending(&self, lock_name: &str) -> bool {
+        self.all.load(Ordering::Acquire) > 0 && self.by_name().contains_key(lock_name)
     }
 
     /// Waits briefly until no release of this lock is pending.
-    pub(crate) async fn wait_until_sent(&self, resource: &str) {
+    pub(crate) async fn wait_until_sent(&self, lock_name: &str) {
         let all = async {
             loop {
                 let sent = self.sent.notified();
                 tokio::pin!(sent);
                 sent.as_mut().enable();
-                if !self.is_pending(resource) {
+                if !self.is_pending(lock_name) {
                     return;
                 }
                 sent.await;
@@ -66,10 +66,10 @@ impl PendingReleases {
 impl Drop for PendingRelease {
     fn drop(&mut self) {
         let mut by_name = self.releases.by_name();
-        if let Some(count) = by_name.get_mut(&self.resource) {
+        if let Some(count) = by_name.get_mut(&self.lock_name) {
             *count -= 1;
             if *count == 0 {
-                by_name.remove(&self.resource);
+                by_name.remove(&self.lock_name);
             }
         }
         drop(by_name);

@@ -37,7 +37,7 @@ use crate::proto::semaphore::Size;
 #[must_use = "nothing happens before await, acquire, try_acquire or run"]
 pub struct LockRequest {
     pub(super) locks: DistributedLock,
-    resource: Arc<str>,
+    lock_name: Arc<str>,
     pub(super) defaults: Defaults,
     timeout: Option<Duration>,
     max_attempts: Option<u32>,
@@ -64,12 +64,12 @@ impl IntoFuture for LockRequest {
 }
 
 impl LockRequest {
-    pub(super) fn new(locks: DistributedLock, resource: &str) -> Self {
+    pub(super) fn new(locks: DistributedLock, lock_name: &str) -> Self {
         let defaults = locks.inner.defaults;
-        let (resource, label) = (resource.into(), locks.inner.label.clone());
+        let (lock_name, label) = (lock_name.into(), locks.inner.label.clone());
         Self {
             locks,
-            resource,
+            lock_name,
             defaults,
             timeout: None,
             max_attempts: None,
@@ -203,7 +203,7 @@ impl LockRequest {
 
     /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
     fn waiter(&self) -> Option<LocalWaiter<'_>> {
-        self.max_attempts.is_none().then(|| self.locks.inner.local_queues.queue(&self.resource))
+        self.max_attempts.is_none().then(|| self.locks.inner.local_queues.queue(&self.lock_name))
     }
 
     async fn wait_in_queue(
@@ -225,7 +225,7 @@ impl LockRequest {
                 biased;
                 _ = until_first => (local_holder, now) = (waiter.holder(), clock.now()),
                 () = until(clock, deadline) => {
-                    let error = options.latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.resource));
+                    let error = options.latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.lock_name));
                     return Err(error.after(clock.now().since(started), 0));
                 }
             }
@@ -233,14 +233,14 @@ impl LockRequest {
         let mut waiting = Waiting::new(backend, &options, WaitFor::Lock { local_holder }, started, now);
         let guard = LockGuard::new(waiting.acquire().await?);
         if let Some(waiter) = &waiter {
-            waiter.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
+            waiter.acquired(guard.lease(), || backend.held(&self.lock_name, Some(guard.remaining())));
         }
         Ok(guard)
     }
 
     fn options(&self) -> Result<AcquireOptions, ConfigError> {
         let drift = self.locks.inner.backend.drift();
-        let resource = self.locks.checked(&self.resource)?;
+        let lock_name = self.locks.checked(&self.lock_name)?;
         self.defaults.check()?;
         let ttl = checked_ttl(self.defaults.ttl, drift)?;
         let extend = match self.extend && !self.portable {
@@ -251,7 +251,7 @@ impl LockRequest {
             return Err(ConfigError::NoRuntime);
         }
         Ok(AcquireOptions {
-            resource,
+            lock_name,
             ttl,
             initial_ttl: self.initial_ttl.map(|ttl| checked_ttl(ttl, drift)).transpose()?,
             extend,

@@ -39,9 +39,9 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// If the lock name is invalid.
-    pub async fn break_lock(self, resource: &str, reason: &str) -> Result<Broken, ConfigError> {
+    pub async fn break_lock(self, lock_name: &str, reason: &str) -> Result<Broken, ConfigError> {
         let (backend, quorum) = (&self.locks.inner.backend, self.locks.quorum());
-        let seen = self.locks.inspect(resource).await?;
+        let seen = self.locks.inspect(lock_name).await?;
         let former = Overview::of(&seen, quorum);
         let mut owners: BTreeSet<_> =
             seen.iter().filter_map(|node| node.answer.as_ref().ok()?.holder.clone()).collect();
@@ -53,21 +53,23 @@ impl Admin<'_> {
         }
         let owners: Vec<_> = owners.into_iter().collect();
         let holder = former.label.as_ref().map(|label| label.text.as_str());
-        tracing::warn!(resource, reason, holder, "breaking the lock");
+        tracing::warn!(resource = lock_name, reason, holder, "breaking the lock");
         let remaining = seen.iter().filter_map(|node| node.answer.as_ref().ok()?.remaining).max();
         let start = backend.clock().now();
-        if let Err(report) = backend.evict(resource, &owners, remaining.unwrap_or_default(), reason).await {
-            let (resource, waited) = (resource.to_owned(), backend.clock().now().since(start));
+        if let Err(report) = backend.evict(lock_name, &owners, remaining.unwrap_or_default(), reason).await {
+            let (lock_name, waited) = (lock_name.to_owned(), backend.clock().now().since(start));
             let (needed, nodes) = (quorum.needed(), quorum.nodes());
             let refuses = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(e) if e.is_permanent());
             let error = match quorum.is_blocked_by(report.count(refuses)) {
-                true => AcquireError::Unusable { resource, needed, nodes, report },
-                false => AcquireError::NoQuorum { resource, needed, nodes, waited, attempts: 1, report },
+                true => AcquireError::Unusable { resource: lock_name, needed, nodes, report },
+                false => {
+                    AcquireError::NoQuorum { resource: lock_name, needed, nodes, waited, attempts: 1, report }
+                }
             };
             return Ok(Broken { former, token: None, next: Some(error) });
         }
         // Every grant raises the counter, so this token is above the old one.
-        match self.locks.try_acquire(resource).await {
+        match self.locks.try_acquire(lock_name).await {
             Ok(guard) => {
                 let token = guard.token();
                 guard.release().await;

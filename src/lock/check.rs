@@ -71,20 +71,20 @@ pub(super) fn checked_extend(defaults: &Defaults, ttl: Ttl, drift: Drift) -> Res
     Ok(AutoExtend { interval, max_hold: defaults.max_hold.unwrap_or(ENDLESS) })
 }
 
-pub(super) fn checked_resource(prefix: &str, resource: &str) -> Result<String, ConfigError> {
-    if resource.is_empty() {
+pub(super) fn checked_lock_name(prefix: &str, lock_name: &str) -> Result<String, ConfigError> {
+    if lock_name.is_empty() {
         return Err(ConfigError::EmptyResource);
     }
-    if resource.len() > MAX_RESOURCE_BYTES {
-        return Err(ConfigError::LongResource { bytes: resource.len(), max: MAX_RESOURCE_BYTES });
+    if lock_name.len() > MAX_RESOURCE_BYTES {
+        return Err(ConfigError::LongResource { bytes: lock_name.len(), max: MAX_RESOURCE_BYTES });
     }
-    if prefix.bytes().chain(resource.bytes()).take(RESERVED.len()).eq(RESERVED.bytes()) {
-        return Err(ConfigError::ReservedResource { key: [prefix, resource].concat(), reserved: RESERVED });
+    if prefix.bytes().chain(lock_name.bytes()).take(RESERVED.len()).eq(RESERVED.bytes()) {
+        return Err(ConfigError::ReservedResource { key: [prefix, lock_name].concat(), reserved: RESERVED });
     }
-    if resource.contains(LOCK_INFIX)
-        || (!prefix.is_empty() && [prefix, resource].concat().contains(LOCK_INFIX))
+    if lock_name.contains(LOCK_INFIX)
+        || (!prefix.is_empty() && [prefix, lock_name].concat().contains(LOCK_INFIX))
     {
-        return Err(ConfigError::NamespacedResource { key: [prefix, resource].concat() });
+        return Err(ConfigError::NamespacedResource { key: [prefix, lock_name].concat() });
     }
-    Ok(resource.to_owned())
+    Ok(lock_name.to_owned())
 }

@@ -126,7 +126,7 @@ impl Drop for LockGuard {
         // Before the loss, which wakes the next waiter of this process. The driver also ends the lease
         // before it sends the release.
         if let Some(releases) = &self.handle.releases {
-            self.handle.commands.send(Box::new(Command::LetGo(releases.begin(self.resource()))));
+            self.handle.commands.send(Box::new(Command::GuardDropped(releases.begin(self.resource()))));
         }
         self.handle.lease.lose(LostReason::Released);
     }

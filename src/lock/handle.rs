@@ -53,8 +53,8 @@ pub(super) struct Inner {
 impl DistributedLock {
     /// A lock's name with this client's namespace and prefix, as PostgreSQL's `redfence_lock.fence` expects it.
     /// On Redis it is the lock's key.
-    pub fn qualified_name(&self, resource: &str) -> String {
-        self.inner.backend.qualified_name(resource)
+    pub fn qualified_name(&self, lock_name: &str) -> String {
+        self.inner.backend.qualified_name(lock_name)
     }
 
     pub(crate) fn clock(&self) -> &dyn Clock {
@@ -65,7 +65,7 @@ impl DistributedLock {
         self.inner.mode
     }
 
-    pub(crate) fn checked(&self, resource: &str) -> Result<String, ConfigError> {
-        check::checked_resource(self.inner.backend.prefix(), resource)
+    pub(crate) fn checked(&self, lock_name: &str) -> Result<String, ConfigError> {
+        check::checked_lock_name(self.inner.backend.prefix(), lock_name)
     }
 }

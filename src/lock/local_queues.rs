@@ -53,7 +53,7 @@ struct Queue {
 /// first.
 pub(super) struct LocalWaiter<'a> {
     local_queues: &'a LocalQueues,
-    resource: &'a str,
+    lock_name: &'a str,
     ticket: u64,
     /// Resolves when this waiter becomes the first. `None` if the queue was empty.
     pub(super) until_first: Option<oneshot::Receiver<()>>,
@@ -61,14 +61,14 @@ pub(super) struct LocalWaiter<'a> {
 }
 
 impl LocalQueues {
-    pub(super) fn is_empty(&self, resource: &str) -> bool {
-        !self.0.lock().queues.contains_key(resource)
+    pub(super) fn is_empty(&self, lock_name: &str) -> bool {
+        !self.0.lock().queues.contains_key(lock_name)
     }
 
     /// Adds a waiter to the end of the lock's queue.
-    pub(super) fn queue<'a>(&'a self, resource: &'a Arc<str>) -> LocalWaiter<'a> {
+    pub(super) fn queue<'a>(&'a self, lock_name: &'a Arc<str>) -> LocalWaiter<'a> {
         let State { queues, spare } = &mut *self.0.lock();
-        let (queue, until_first) = match queues.entry(Arc::clone(resource)) {
+        let (queue, until_first) = match queues.entry(Arc::clone(lock_name)) {
             Entry::Vacant(entry) => (
                 entry.insert(Queue {
                     latest_error: spare.pop().unwrap_or_else(LatestError::new),
@@ -85,7 +85,7 @@ impl LocalQueues {
         };
         LocalWaiter {
             local_queues: self,
-            resource,
+            lock_name,
             ticket: queue.last,
             until_first,
             latest_error: queue.latest_error.clone(),
@@ -106,7 +106,7 @@ impl LocalQueues {
 
 impl LocalWaiter<'_> {
     fn queue<T>(&self, visit: impl FnOnce(&mut Queue) -> T) -> Option<T> {
-        self.local_queues.0.lock().queues.get_mut(self.resource).map(visit)
+        self.local_queues.0.lock().queues.get_mut(self.lock_name).map(visit)
     }
 
     pub(super) fn accept_offers(&self, size: Size, offers: mpsc::Sender<u32>) {
@@ -149,12 +149,12 @@ impl LocalWaiter<'_> {
 impl Drop for LocalWaiter<'_> {
     fn drop(&mut self) {
         let State { queues, spare } = &mut *self.local_queues.0.lock();
-        let Some(queue) = queues.get_mut(self.resource) else { return };
+        let Some(queue) = queues.get_mut(self.lock_name) else { return };
         queue.offers.remove(&self.ticket);
         queue.readers.remove(&self.ticket);
         let was_first = queue.behind.remove(&self.ticket).is_none();
         if was_first && queue.behind.pop_first().is_none() {
-            let ended = queues.remove(self.resource).filter(|_| spare.len() < MAX_SPARE);
+            let ended = queues.remove(self.lock_name).filter(|_| spare.len() < MAX_SPARE);
             spare.extend(ended.map(|queue| queue.latest_error.cleared()));
         }
     }

@@ -75,8 +75,8 @@ impl DistributedLock {
     ///
     /// # Errors
     /// [`AcquireError::Contended`] if another client holds the lock; see [`AcquireError`] for the others.
-    pub async fn try_acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
-        self.lock(resource).try_acquire().await
+    pub async fn try_acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
+        self.lock(lock_name).try_acquire().await
     }
 
     /// Waits for the lock without a time limit. The lease ends after its TTL, 10 s by default, unless you
@@ -92,8 +92,8 @@ impl DistributedLock {
     ///
     /// # Errors
     /// Any error that is not [retryable](AcquireError::is_retryable), without waiting.
-    pub async fn acquire(&self, resource: &str) -> Result<LockGuard, AcquireError> {
-        self.lock(resource).acquire().await
+    pub async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
+        self.lock(lock_name).acquire().await
     }
 
     /// Like [`acquire`](Self::acquire), but waits for at most `timeout`.
@@ -102,16 +102,16 @@ impl DistributedLock {
     /// The last attempt's error after the timeout, or without waiting one that is not retryable.
     pub async fn acquire_timeout(
         &self,
-        resource: &str,
+        lock_name: &str,
         timeout: Duration,
     ) -> Result<LockGuard, AcquireError> {
-        self.lock(resource).timeout(timeout).acquire().await
+        self.lock(lock_name).timeout(timeout).acquire().await
     }
 
     /// Prepares one acquisition with its own TTL, timeout, number of attempts or extension. Awaiting the
     /// request is the same as [`acquire`](LockRequest::acquire).
-    pub fn lock(&self, resource: &str) -> LockRequest {
-        LockRequest::new(self.clone(), resource)
+    pub fn lock(&self, lock_name: &str) -> LockRequest {
+        LockRequest::new(self.clone(), lock_name)
     }
 
     /// Waits for the lock without a time limit, and runs `work` under it.
@@ -124,11 +124,11 @@ impl DistributedLock {
     ///
     /// # Errors
     /// [`RunError::Acquire`] if the work was not started, [`RunError::Lost`] if it was stopped.
-    pub async fn run<T, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
+    pub async fn run<T, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, RunError>
     where
         F: Future<Output = T>,
     {
-        self.lock(resource).run(work).await
+        self.lock(lock_name).run(work).await
     }
 
     /// Runs `work` under the lock, and waits for the lock for at most `timeout`; otherwise like
@@ -138,14 +138,14 @@ impl DistributedLock {
     /// [`RunError::Acquire`] if the work was not begun, [`RunError::Lost`] if it was stopped.
     pub async fn run_timeout<T, F>(
         &self,
-        resource: &str,
+        lock_name: &str,
         timeout: Duration,
         work: impl FnOnce(Lease) -> F,
     ) -> Result<T, RunError>
     where
         F: Future<Output = T>,
     {
-        self.lock(resource).timeout(timeout).run(work).await
+        self.lock(lock_name).timeout(timeout).run(work).await
     }
 
     /// The properties of the back end.
@@ -181,10 +181,10 @@ impl DistributedLock {
     /// If the lock name is invalid.
     pub async fn inspect(
         &self,
-        resource: &str,
+        lock_name: &str,
     ) -> Result<Report<Result<Inspection, NodeError>>, ConfigError> {
-        let resource = self.checked(resource)?;
-        Ok(self.inner.backend.inspect(&resource).await)
+        let lock_name = self.checked(lock_name)?;
+        Ok(self.inner.backend.inspect(&lock_name).await)
     }
 
     /// Lists the held locks by name. Changes nothing.
@@ -211,10 +211,10 @@ impl DistributedLock {
     ///
     /// # Errors
     /// If the resource name is not valid.
-    pub async fn release_owner(&self, resource: &str, owner: Owner) -> Result<Report, ConfigError> {
-        let resource = self.checked(resource)?;
-        let released = self.inner.backend.release_owner(&resource, owner);
-        Ok(released.instrument(spans::release(&resource, owner)).await)
+    pub async fn release_owner(&self, lock_name: &str, owner: Owner) -> Result<Report, ConfigError> {
+        let lock_name = self.checked(lock_name)?;
+        let released = self.inner.backend.release_owner(&lock_name, owner);
+        Ok(released.instrument(spans::release(&lock_name, owner)).await)
     }
 
     /// Extends a lock by its owner value: for scripts. Prefer [`LockGuard::extend`].
@@ -227,14 +227,14 @@ impl DistributedLock {
     /// own session can be renewed.
     pub async fn extend_owner(
         &self,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         ttl: Duration,
     ) -> Result<Report, ConfigError> {
-        let resource = self.checked(resource)?;
+        let lock_name = self.checked(lock_name)?;
         let ttl = check::checked_ttl(ttl, self.inner.backend.drift())?;
-        let extended = self.inner.backend.extend_owner(&resource, owner, ttl);
-        extended.instrument(spans::extend(&resource, owner)).await
+        let extended = self.inner.backend.extend_owner(&lock_name, owner, ttl);
+        extended.instrument(spans::extend(&lock_name, owner)).await
     }
 
     /// Probes the Redis nodes twice a second, so that they rejoin even while no lock is requested.

@@ -153,13 +153,13 @@ impl Listing {
                 _ if replaced.contains(node) => {
                     failed.push(NodeReport { node, address, answer: NodeError::Replaced })
                 }
-                Ok(locks) => locks.into_iter().for_each(|(resource, lock)| {
-                    seen.entry(resource).or_default().push((node, lock));
+                Ok(locks) => locks.into_iter().for_each(|(lock_name, lock)| {
+                    seen.entry(lock_name).or_default().push((node, lock));
                 }),
                 Err(error) => failed.push(NodeReport { node, address, answer: error }),
             }
         }
-        let combine = |(resource, known): (String, Vec<(NodeId, Inspection)>)| {
+        let combine = |(lock_name, known): (String, Vec<(NodeId, Inspection)>)| {
             let covered: NodeSet =
                 known.iter().map(|(node, _)| *node).chain(failed.iter().map(|line| line.node)).collect();
             let free = quorum.all().without(covered).iter().map(|node| (node, Inspection::free()));
@@ -174,7 +174,7 @@ impl Listing {
             });
             let silent = failed.iter().map(|line| (line.node, Err(line.answer.clone())));
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
-            (resource, Overview::of(&known.chain(silent).map(line).collect(), quorum))
+            (lock_name, Overview::of(&known.chain(silent).map(line).collect(), quorum))
         };
         Self { locks: seen.into_iter().map(combine).collect(), failed: failed.into_iter().collect() }
     }

@@ -17,12 +17,12 @@ impl DistributedLock {
     }
 
     /// Whether a task of this client is waiting for the lock.
-    pub(crate) fn has_waiters(&self, resource: &str) -> bool {
-        !self.inner.local_queues.is_empty(resource)
+    pub(crate) fn has_waiters(&self, lock_name: &str) -> bool {
+        !self.inner.local_queues.is_empty(lock_name)
     }
 
     /// The longest useful TTL for a lock that is held only during an acquisition.
-    pub(crate) fn passing_ttl(&self) -> Duration {
+    pub(crate) fn transient_lock_ttl(&self) -> Duration {
         self.inner.backend.semaphore_queue_ttl()
     }
 
@@ -53,7 +53,7 @@ impl DistributedLock {
         ttl: impl Fn() -> Duration,
         is_over: impl Fn() -> bool,
     ) -> Result<(), AcquireError> {
-        let (resource, started, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
+        let (lock_name, started, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
         let report = loop {
             attempts += 1;
             match guard.extend(ttl()).await {
@@ -62,9 +62,9 @@ impl DistributedLock {
                     self.clock().sleep(RETRY_PAUSE).await;
                 }
                 Err(ExtendError::NoQuorum { report, .. }) => break report,
-                Err(ExtendError::Overtaken) => return Err(self.inner.backend.no_reply_error(&resource)),
+                Err(ExtendError::Overtaken) => return Err(self.inner.backend.no_reply_error(&lock_name)),
                 Err(ExtendError::Lost(reason)) => {
-                    return Err(AcquireError::LostWhileWaiting { resource, reason });
+                    return Err(AcquireError::LostWhileWaiting { resource: lock_name, reason });
                 }
                 Err(ExtendError::Config(error)) => return Err(error.into()),
                 Err(ExtendError::Shutdown) => return Err(AcquireError::Shutdown),
@@ -73,7 +73,7 @@ impl DistributedLock {
         Err(self
             .inner
             .backend
-            .no_quorum(&resource, report)
+            .no_quorum(&lock_name, report)
             .after(self.clock().now().since(started), attempts))
     }
 
@@ -83,7 +83,7 @@ impl DistributedLock {
 
     /// Returns a function that converts a guard with this TTL and label to a portable lease. The guard must
     /// not be extended automatically.
-    pub(crate) fn porter(
+    pub(crate) fn portable_converter(
         &self,
         ttl: Duration,
         label: Option<&str>,

@@ -27,7 +27,7 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(250);
 /// learns what other processes did only by asking the nodes. ZooKeeper does not support it.
 pub struct PortableLease {
     locks: DistributedLock,
-    resource: String,
+    lock_name: String,
     owner: Owner,
     token: Option<FencingToken>,
     ttl: Ttl,
@@ -50,12 +50,12 @@ impl DistributedLock {
     /// nodes answer, and [`ExtendError::Config`] for an invalid name or TTL.
     pub async fn resume(
         &self,
-        resource: &str,
+        lock_name: &str,
         ttl: Duration,
         token: Option<FencingToken>,
         is_ours: impl Fn(Owner) -> bool,
     ) -> Result<PortableLease, ExtendError> {
-        let (resource, ttl) = (self.checked(resource)?, checked_ttl(ttl, self.inner.backend.drift())?);
+        let (lock_name, ttl) = (self.checked(lock_name)?, checked_ttl(ttl, self.inner.backend.drift())?);
         let mut found = None;
         let recognise = |stored: Owner| {
             // An upgrade of the nodes changes the stored value of a lease that release 0.3.0 granted.
@@ -63,11 +63,11 @@ impl DistributedLock {
                 .or_else(|| [stored].into_iter().chain(stored.unconverted()).find(|owner| is_ours(*owner)));
             found.is_some_and(|owner| owner.converted() == stored.converted())
         };
-        let (status, report) = self.inner.backend.find(&resource, ttl, recognise).await;
+        let (status, report) = self.inner.backend.find(&lock_name, ttl, recognise).await;
         match (status, found) {
             (LeaseStatus::Held(until), Some(owner)) => Ok(PortableLease {
                 locks: self.clone(),
-                resource,
+                lock_name,
                 owner,
                 token,
                 ttl,
@@ -96,7 +96,7 @@ impl PortableLease {
         guard.lease().lose(LostReason::Released);
         let (lease, clock) = (guard.keep(), locks.inner.backend.clock());
         Self {
-            resource: lease.resource().to_owned(),
+            lock_name: lease.resource().to_owned(),
             since: lease.granted(),
             owner: lease.owner(),
             token: lease.token(),
@@ -119,7 +119,7 @@ impl PortableLease {
 
     /// The name of the lock. For a semaphore, that of the permit's own lock.
     pub fn resource(&self) -> &str {
-        &self.resource
+        &self.lock_name
     }
 
     /// The value of the lock keys. It can extend and release the lock.
@@ -147,7 +147,7 @@ impl PortableLease {
     /// # Errors
     /// [`ExtendError::Lost`] if it is not held, [`ExtendError::NoQuorum`] if too few nodes answer.
     pub async fn verify(&self) -> Result<(), ExtendError> {
-        self.learn(self.locks.inner.backend.check(&self.resource, self.owner, self.ttl).await).await
+        self.learn(self.locks.inner.backend.check(&self.lock_name, self.owner, self.ttl).await).await
     }
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
@@ -156,8 +156,8 @@ impl PortableLease {
     /// As [`LockGuard::extend`].
     pub async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         let ttl = checked_ttl(ttl, self.locks.inner.backend.drift())?;
-        let span = spans::extend(&self.resource, self.owner);
-        let renewing = self.locks.inner.backend.renew(&self.resource, self.owner, ttl, self.label.clone());
+        let span = spans::extend(&self.lock_name, self.owner);
+        let renewing = self.locks.inner.backend.renew(&self.lock_name, self.owner, ttl, self.label.clone());
         let extended = self.learn(renewing.instrument(span.clone()).await?).await;
         let outcome = match &extended {
             Ok(()) => "extended",
@@ -167,9 +167,9 @@ impl PortableLease {
         spans::end(&span, outcome);
         metered!(extension(self.locks.backend_name(), outcome));
         match &extended {
-            Ok(()) => tracing::info!(resource = self.resource, owner = self.owner.short(), "extended"),
+            Ok(()) => tracing::info!(resource = self.lock_name, owner = self.owner.short(), "extended"),
             Err(error) => {
-                tracing::warn!(resource = self.resource, owner = self.owner.short(), %error, "not extended")
+                tracing::warn!(resource = self.lock_name, owner = self.owner.short(), %error, "not extended")
             }
         }
         extended
@@ -177,10 +177,10 @@ impl PortableLease {
 
     /// Releases the lock. If that is not confirmed, it is repeated in the background.
     pub async fn release(&self) -> ReleaseReport {
-        let (backend, span) = (&self.locks.inner.backend, spans::release(&self.resource, self.owner));
+        let (backend, span) = (&self.locks.inner.backend, spans::release(&self.lock_name, self.owner));
         let token = self.token.map_or(0, FencingToken::get);
         let report =
-            backend.release(&self.resource, self.owner, self.ttl, token).instrument(span.clone()).await;
+            backend.release(&self.lock_name, self.owner, self.ttl, token).instrument(span.clone()).await;
         let outcome = match backend.verdict(&report, &NodeAnswer::Released) {
             Verdict::Won => ReleaseOutcome::Released,
             Verdict::Lost => ReleaseOutcome::NotHeld,
@@ -190,21 +190,21 @@ impl PortableLease {
             self.keep_releasing();
         }
         spans::end(&span, spans::released(outcome));
-        tracing::info!(resource = self.resource, owner = self.owner.short(), %outcome, nodes = %report, "released");
+        tracing::info!(resource = self.lock_name, owner = self.owner.short(), %outcome, nodes = %report, "released");
         self.record_end(LostReason::Released);
         ReleaseReport { outcome, report }
     }
 
     /// Repeats the release in the background until the service answers, or the queue entry has expired.
     fn keep_releasing(&self) {
-        let (locks, resource, owner) = (self.locks.clone(), self.resource.clone(), self.owner);
+        let (locks, lock_name, owner) = (self.locks.clone(), self.lock_name.clone(), self.owner);
         // etcd restarts the TTL of every lease when it elects a leader.
         let end = self.now() + self.ttl.as_duration() * 2;
         tokio::spawn(async move {
             let backend = &locks.inner.backend;
             while backend.clock().now() < end {
                 backend.clock().sleep(RELEASE_PAUSE).await;
-                let report = backend.release_owner(&resource, owner).await;
+                let report = backend.release_owner(&lock_name, owner).await;
                 if report.count(|answer| matches!(answer, NodeAnswer::Released | NodeAnswer::NotMine)) > 0 {
                     return;
                 }
@@ -219,14 +219,14 @@ impl PortableLease {
             let window = self.age().min(self.ttl.as_duration());
             let cause = match reason {
                 LostReason::QuorumGone => {
-                    self.locks.inner.backend.explain_loss(&self.resource, self.owner, window)
+                    self.locks.inner.backend.explain_loss(&self.lock_name, self.owner, window)
                 }
                 LostReason::Expired if self.unanswered.load(Ordering::Relaxed) => Some(Cause::Unreachable),
                 LostReason::Expired => Some(Cause::NotExtended),
                 _ => None,
             };
             let cause = cause.map(Cause::as_str);
-            tracing::warn!(resource = self.resource, owner = self.owner.short(), %reason, cause, "lost");
+            tracing::warn!(resource = self.lock_name, owner = self.owner.short(), %reason, cause, "lost");
         }
         #[cfg(feature = "metrics")]
         self.hold.iter().for_each(|hold| hold.end(reason, self.now(), self.valid_until()));
@@ -270,7 +270,7 @@ impl Drop for PortableLease {
 impl fmt::Debug for PortableLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PortableLease")
-            .field("resource", &self.resource)
+            .field("resource", &self.lock_name)
             .field("owner", &self.owner.short())
             .field("token", &self.token)
             .finish_non_exhaustive()

@@ -53,12 +53,12 @@ impl DistributedLock {
     ///
     /// # Errors
     /// The work's error, or a [`RunError`] converted to that type.
-    pub async fn run_fallible<T, E, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    pub async fn run_fallible<T, E, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
     where
         E: From<RunError>,
         F: Future<Output = Result<T, E>>,
     {
-        self.lock(resource).run_fallible(work).await
+        self.lock(lock_name).run_fallible(work).await
     }
 
     /// The former name of [`run_fallible`](Self::run_fallible).
@@ -66,12 +66,12 @@ impl DistributedLock {
     /// # Errors
     /// As [`DistributedLock::run_fallible`].
     #[deprecated(since = "0.5.0", note = "it waits for the lock, unlike `try_acquire`; use `run_fallible`")]
-    pub async fn try_run<T, E, F>(&self, resource: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
+    pub async fn try_run<T, E, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
     where
         E: From<RunError>,
         F: Future<Output = Result<T, E>>,
     {
-        self.run_fallible(resource, work).await
+        self.run_fallible(lock_name, work).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! The basic methods of [`Store`], for stores that implement `fetch` and `commit` natively.
 
 use super::entry::map_value;
-use super::fault::Verdict;
+use super::fault::ErrorClass;
 use super::{Fence, Fetch, Operation, Put, Read, Store, StoreError, Written};
 
 pub(super) async fn read(
@@ -18,7 +18,9 @@ pub(super) async fn write(
     operation_id: Operation,
 ) -> Result<Written<Vec<u8>>, StoreError> {
     let written = store.commit(&[put], operation_id).await?.written();
-    written.ok_or_else(|| Verdict::Later.into_store_error(store.name(), "a lock holder has reserved the key"))
+    written.ok_or_else(|| {
+        ErrorClass::Transient.into_store_error(store.name(), "a lock holder has reserved the key")
+    })
 }
 
 pub(super) async fn forget(store: &dyn Store, key: &str) -> Result<(), StoreError> {

@@ -34,7 +34,7 @@ impl StoreUrl {
 /// SQLite creates the database and its log in the same directory.
 #[cfg(feature = "sqlite")]
 fn check_file(path: &std::path::Path) -> Result<(), StoreError> {
-    use super::fault::Verdict;
+    use super::fault::ErrorClass;
     // SQLite has already opened the file of a URI.
     if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         return Ok(());
@@ -42,6 +42,7 @@ fn check_file(path: &std::path::Path) -> Result<(), StoreError> {
     let probe = path.with_file_name(format!(".redfence-{:032x}", super::new_operation().0));
     std::fs::File::create_new(&probe).map(drop).and_then(|()| std::fs::remove_file(&probe)).map_err(|error| {
         let store = format!("sqlite:{}", path.display());
-        Verdict::Never.into_store_error(&store, format!("cannot create a file in its directory: {error}"))
+        ErrorClass::Permanent
+            .into_store_error(&store, format!("cannot create a file in its directory: {error}"))
     })
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use super::{BackendId, MAX_DIMENSION, MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use crate::backend::fault::in_full;
+use crate::backend::fault::with_causes;
 
 /// Why a store request failed. After [`Unknown`](Self::Unknown), it may still have been applied.
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +169,7 @@ pub enum StoreError {
 impl StoreError {
     /// The message followed by all its causes.
     pub fn with_causes(&self) -> String {
-        in_full(self)
+        with_causes(self)
     }
 
     /// Whether resending the same request may succeed. This is true for [`Unknown`](Self::Unknown) and
@@ -180,7 +180,7 @@ impl StoreError {
 }
 
 fn tls_advice(cause: &(dyn Error + Send + Sync + 'static)) -> &'static str {
-    crate::lease::report::advice::for_tls(&in_full(cause)).unwrap_or(
+    crate::lease::report::advice::for_tls(&with_causes(cause)).unwrap_or(
         "trust the CA that signed the certificate (--node-ca, SSL_CERT_FILE, or sslrootcert of a PostgreSQL URL), \
          give a client certificate if the server asks for one (--node-certificate, or sslcert), or disable TLS \
          (redis://, sslmode=disable)",

@@ -3,9 +3,9 @@
 use std::error::Error;
 
 use super::StoreError;
-pub(super) use crate::backend::fault::{Verdict, in_full};
+pub(super) use crate::backend::fault::{ErrorClass, with_causes};
 
-impl Verdict {
+impl ErrorClass {
     pub(super) fn into_store_error(
         self,
         store: &str,
@@ -13,8 +13,8 @@ impl Verdict {
     ) -> StoreError {
         let (store, source) = (store.to_owned(), source.into());
         match self {
-            Self::Later => StoreError::Unavailable { store, source },
-            Self::Never => StoreError::Refused { store, source },
+            Self::Transient => StoreError::Unavailable { store, source },
+            Self::Permanent => StoreError::Refused { store, source },
             Self::Denied => StoreError::Denied { store, source },
             Self::Tls => StoreError::Tls { store, source },
         }

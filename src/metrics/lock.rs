@@ -20,8 +20,8 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    pub(crate) fn new(backend: &'static str, resource: &str, is_candidate: bool) -> Self {
-        let (class, role) = (class(resource), if is_candidate { "candidate" } else { "" });
+    pub(crate) fn new(backend: &'static str, lock_name: &str, is_candidate: bool) -> Self {
+        let (class, role) = (class(lock_name), if is_candidate { "candidate" } else { "" });
         WAITERS.add(1.0, &[backend, role], class.as_deref());
         Self { backend, role, class }
     }
@@ -64,8 +64,13 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    pub(crate) fn new(backend: &'static str, resource: &str, now: Timestamp, valid_until: Timestamp) -> Self {
-        let class = class(resource);
+    pub(crate) fn new(
+        backend: &'static str,
+        lock_name: &str,
+        now: Timestamp,
+        valid_until: Timestamp,
+    ) -> Self {
+        let class = class(lock_name);
         LOCKS_HELD.add(1.0, &[backend], class.as_deref());
         let validity_micros = AtomicU64::new(micros(valid_until.since(now)));
         Self { backend, class, since: now, validity_micros, ended: AtomicBool::new(false) }

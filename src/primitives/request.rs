@@ -99,7 +99,7 @@ impl Settings {
     /// The settings for a lock that is held only during the acquisition. Its TTL is short, so that a crash
     /// blocks others only briefly.
     pub(super) fn temporary(&self) -> Self {
-        Self { ttl: self.ttl.min(self.locks.passing_ttl()), auto_extend: false, ..self.clone() }
+        Self { ttl: self.ttl.min(self.locks.transient_lock_ttl()), auto_extend: false, ..self.clone() }
     }
 
     /// Starts the timeout.

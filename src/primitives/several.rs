@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 
 use super::held::{HeldLocks, lost};
 use super::request::{Deadline, Request};
-use crate::lease::Attended;
+use crate::lease::DriverLease;
 use crate::lease::error::{AcquireError, ConfigError, ExtendError};
 use crate::lock::{DistributedLock, Lease, LockGuard, LostReason, PortableLease, ReleaseReport, RunError};
 use crate::proto::FencingToken;
@@ -131,7 +131,7 @@ impl Request<All> {
     /// As [`acquire`](Self::acquire), and [`ConfigError::Unsupported`] on ZooKeeper.
     pub async fn acquire_portable(self) -> Result<Vec<PortableLease>, AcquireError> {
         let settings = self.settings.clone();
-        let portable = settings.locks.porter(settings.ttl, settings.label.as_deref())?;
+        let portable = settings.locks.portable_converter(settings.ttl, settings.label.as_deref())?;
         let guards = self.auto_extend(false).acquire().await?.into_guards();
         Ok(guards.into_iter().map(portable).collect())
     }
@@ -234,7 +234,7 @@ impl LeaseSet {
     /// Outside a Tokio runtime.
     pub fn as_lease(&self) -> Lease {
         let (set, combined) = (self.clone(), self.leases[0].follower(self.earliest().valid_until()));
-        let attended = Attended::new(combined.clone());
+        let attended = DriverLease::new(combined.clone());
         tokio::spawn(async move {
             let following = async {
                 while attended.is_held() {

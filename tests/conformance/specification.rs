@@ -18,7 +18,7 @@ use crate::support::{Live, live_tests};
 use crate::wire::{RedisReply, Resp};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: the_reference_the_embedded_node_and_redis_agree]
+    live_tests![sync: the_specification_the_embedded_node_and_redis_agree]
 }
 
 const OWNERS: [u128; 5] = [0xA, 0xA, 0xA, 0xB, u128::MAX];
@@ -416,7 +416,7 @@ fn compare(pair: &mut ServerPair, node: &mut Server, step: &Step) -> Result<(), 
     }
 }
 
-fn the_reference_the_embedded_node_and_redis_agree() {
+fn the_specification_the_embedded_node_and_redis_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     check(200, draw, |steps| {
         pair.request(&["FLUSHALL"]);

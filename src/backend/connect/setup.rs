@@ -55,7 +55,7 @@ struct State {
 }
 
 impl State {
-    fn extends(&self) -> bool {
+    fn pauses_timeouts(&self) -> bool {
         self.running.iter().any(|(step_id, _)| !self.suspect.contains(step_id))
     }
 }
@@ -80,7 +80,7 @@ impl Setup {
     /// The state, with its extension up to date. Every change must go through this.
     fn updated_state(&self) -> MutexGuard<'_, State> {
         let (mut state, now) = (self.state.lock(), self.clock.now());
-        if let Some(since) = state.updated_at.replace(now).filter(|_| state.extends()) {
+        if let Some(since) = state.updated_at.replace(now).filter(|_| state.pauses_timeouts()) {
             state.extension += now.since(since);
         }
         state
@@ -126,8 +126,8 @@ impl Setup {
     }
 
     /// Whether [`timeout`](Self::timeout) is paused now.
-    pub(crate) fn extends(&self) -> bool {
-        self.state.lock().extends()
+    pub(crate) fn pauses_timeouts(&self) -> bool {
+        self.state.lock().pauses_timeouts()
     }
 
     pub(super) fn is_running(&self, step: Step) -> bool {

@@ -60,7 +60,7 @@ impl<T> Deref for Open<T> {
 pub(crate) struct Failure<E> {
     pub(crate) error: E,
     pub(crate) at: Timestamp,
-    pub(crate) in_a_row: u32,
+    pub(crate) consecutive: u32,
     /// The attempt exceeded the attempt timeout.
     pub(crate) is_slow: bool,
     /// The attempt was still unfinished.
@@ -233,7 +233,7 @@ impl<D: Dial> Slot<D> {
         let (id, (mut cancellation, _cancel_on_drop)) = (state.attempts, oneshot::channel());
         state.awaited = Some(Attempt { id, _cancel_on_drop });
         // A provider may charge for each call, so one that is busy is asked again at growing intervals.
-        let is_due = matches!(&state.latest, Some(Err(Failure { in_a_row: 2 | 4 | 8 | 16, .. })));
+        let is_due = matches!(&state.latest, Some(Err(Failure { consecutive: 2 | 4 | 8 | 16, .. })));
         let should_dial = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
         let task = AttemptHandle { slot: Arc::downgrade(self), id };
         let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
@@ -287,8 +287,8 @@ impl<D: Dial> AttemptHandle<D> {
             }
             Err(error) => {
                 slot.dialer.failed(&error, previous.as_ref().map(|previous| &previous.error));
-                let in_a_row = previous.map_or(1, |previous| previous.in_a_row.saturating_add(1));
-                Err(Failure { error, at: now, in_a_row, is_slow: was_slow || is_timeout, is_timeout })
+                let consecutive = previous.map_or(1, |previous| previous.consecutive.saturating_add(1));
+                Err(Failure { error, at: now, consecutive, is_slow: was_slow || is_timeout, is_timeout })
             }
         });
         let continues = may_continue && is_timeout && state.slow.is_none();

@@ -115,7 +115,7 @@ impl Members {
 
     /// After a failure, waits for new connections that a slow step delays. Returns whether to retry.
     pub(super) async fn reconnect(&self) -> bool {
-        self.all.iter().any(|member| member.0.network.setup.extends())
+        self.all.iter().any(|member| member.0.network.setup.pauses_timeouts())
             && self.connect(Duration::MAX).await.is_ok()
     }
 

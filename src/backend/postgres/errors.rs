@@ -4,16 +4,16 @@ use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
 use super::client::{ConnectError, classify, is_rollback};
-use crate::backend::fault::{Verdict, in_full};
+use crate::backend::fault::{ErrorClass, with_causes};
 use crate::lease::report::NodeError;
 
 pub(super) fn of_connection(error: &ConnectError) -> NodeError {
-    let text = error.source.downcast_ref().map_or_else(|| in_full(&*error.source), describe);
-    match error.verdict {
-        Verdict::Later => NodeError::Unreachable(text),
-        Verdict::Never => NodeError::Unsupported(text),
-        Verdict::Denied => NodeError::Authentication(text),
-        Verdict::Tls => NodeError::Tls(text),
+    let text = error.source.downcast_ref().map_or_else(|| with_causes(&*error.source), describe);
+    match error.class {
+        ErrorClass::Transient => NodeError::Unreachable(text),
+        ErrorClass::Permanent => NodeError::Unsupported(text),
+        ErrorClass::Denied => NodeError::Authentication(text),
+        ErrorClass::Tls => NodeError::Tls(text),
     }
 }
 
@@ -22,9 +22,9 @@ pub(super) fn of_statement(error: &Error) -> NodeError {
     match classify(error) {
         _ if !is_rollback(error) => NodeError::NoAnswer(text),
         _ if error.code() == Some(&SqlState::CHECK_VIOLATION) => NodeError::Exhausted(text),
-        Some(Verdict::Denied) => NodeError::Denied(text),
-        Some(Verdict::Never) => NodeError::Damaged(text),
-        Some(Verdict::Later | Verdict::Tls) => NodeError::Other(text),
+        Some(ErrorClass::Denied) => NodeError::Denied(text),
+        Some(ErrorClass::Permanent) => NodeError::Damaged(text),
+        Some(ErrorClass::Transient | ErrorClass::Tls) => NodeError::Other(text),
         None => NodeError::NoAnswer(text),
     }
 }
@@ -46,5 +46,5 @@ pub(super) fn unexpected_reply() -> NodeError {
 
 /// One line, without the server's detail and hint.
 fn describe(error: &Error) -> String {
-    error.as_db_error().map_or_else(|| in_full(error), |error| error.message().to_owned())
+    error.as_db_error().map_or_else(|| with_causes(error), |error| error.message().to_owned())
 }

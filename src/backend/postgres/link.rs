@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
 use super::audit::Audit;
-use super::client::{Connector, InUse, Pool, checkout, is_rollback, to_the_end};
+use super::client::{Connector, InUse, Pool, checkout, is_rollback, run_to_completion};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
 use crate::backend::connect::SETUP_TIMEOUT;
@@ -136,7 +136,7 @@ impl Link {
         let opening = async {
             let (_enqueue_permit, permits) =
                 (self.enqueue_permits.acquire().await, self.permits(limits).await?);
-            to_the_end(Arc::clone(self).connect(permits, limits, IfSchemaMissing::Create))
+            run_to_completion(Arc::clone(self).connect(permits, limits, IfSchemaMissing::Create))
                 .await
                 .map(|_| Vec::new())
         };
@@ -200,13 +200,14 @@ impl Link {
             let mut may_repeat = true;
             loop {
                 let permits = self.permits(limits).await?;
-                let Some(connection) = to_the_end(Arc::clone(self).connect(permits, limits, missing)).await?
+                let Some(connection) =
+                    run_to_completion(Arc::clone(self).connect(permits, limits, missing)).await?
                 else {
                     return Ok(Vec::new());
                 };
                 sent.store(true, Ordering::Release);
                 let statement = transaction(query, self.timeout);
-                let error = match to_the_end(Arc::clone(self).execute(connection, statement)).await? {
+                let error = match run_to_completion(Arc::clone(self).execute(connection, statement)).await? {
                     Ok(rows) => return Ok(rows),
                     Err(error) => error,
                 };

@@ -18,7 +18,7 @@ use crate::lease::clock::Clock;
 use crate::lease::error::{ConfigError, ExtendError};
 use crate::lease::recorder::{QueueStep, Recorder};
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Attended, Command, Label, Lease, ReleaseReport};
+use crate::lease::{Command, DriverLease, Label, Lease, ReleaseReport};
 #[cfg(feature = "metrics")]
 use crate::proto::NodeId;
 use crate::proto::queue::{
@@ -26,12 +26,12 @@ use crate::proto::queue::{
 };
 use crate::proto::session::{LostReason, ReleaseOutcome};
 use crate::proto::{Owner, Timestamp};
-use crate::spans::{self, Work};
+use crate::spans::{self, CurrentSpan};
 
 /// The parameters of one acquisition.
 #[derive(Debug)]
 pub(super) struct AcquisitionParams {
-    pub(super) resource: String,
+    pub(super) lock_name: String,
     pub(super) owner: Owner,
     pub(super) config: Config,
     pub(super) clock: Arc<dyn Clock>,
@@ -154,10 +154,10 @@ pub(super) struct Driver<C> {
     /// `None` once the acquisition's result has been sent.
     result_sender: Option<oneshot::Sender<Result<Lease, Failed>>>,
     progress: mpsc::UnboundedSender<Failed>,
-    lease: Option<Attended>,
+    lease: Option<DriverLease>,
     extensions: Vec<Extension>,
     released: Option<oneshot::Sender<ReleaseReport>>,
-    work: Work,
+    current_span: CurrentSpan,
     /// When the entry reached the head of the queue, if it had to wait.
     first_at: Option<Timestamp>,
     label: Option<Label>,
@@ -174,10 +174,10 @@ impl<C: Contender> Driver<C> {
         let start = params.clock.now();
         let mut outputs = Vec::new();
         let machine = Campaign::new(&params.config, start, &mut outputs);
-        let (resource, config) = (params.resource.as_str(), &params.config);
-        params.record(QueueStep::Start { resource, config, now: start });
+        let (lock_name, config) = (params.lock_name.as_str(), &params.config);
+        params.record(QueueStep::Start { resource: lock_name, config, now: start });
         params.record_outputs(&outputs);
-        let work = Work::new(spans::attempt(resource, params.owner));
+        let current_span = CurrentSpan::new(spans::attempt(lock_name, params.owner));
         let driver = Self {
             contender: Arc::new(contender),
             params,
@@ -193,7 +193,7 @@ impl<C: Contender> Driver<C> {
             lease: None,
             extensions: Vec::new(),
             released: None,
-            work,
+            current_span,
             first_at: None,
             label: None,
             label_task: None,
@@ -230,7 +230,7 @@ impl<C: Contender> Driver<C> {
                 Wakeup::Reply(reply) => self.handle_reply(reply),
                 Wakeup::Time => self.handle(Input::Wake),
                 Wakeup::Command(Some(Command::Extend { ttl, done, span })) => {
-                    self.work.ask(span);
+                    self.current_span.set_next(span);
                     let ttl = ttl.as_duration();
                     let asked = self.params.clock.now();
                     self.extensions.push(Extension { asked, ttl, done });
@@ -238,12 +238,12 @@ impl<C: Contender> Driver<C> {
                 }
                 Wakeup::Command(Some(Command::Release { done, span })) => {
                     self.released = Some(done);
-                    self.work.ask(span);
+                    self.current_span.set_next(span);
                     self.release();
                 }
                 Wakeup::Command(Some(Command::Keep)) => {
                     tracing::info!(
-                        resource = self.params.resource,
+                        resource = self.params.lock_name,
                         owner = self.params.owner.short(),
                         "kept"
                     );
@@ -252,7 +252,7 @@ impl<C: Contender> Driver<C> {
                     self.handle(Input::Keep);
                     return Exit::Kept;
                 }
-                Wakeup::Command(Some(Command::LetGo(_)) | None) => self.release(),
+                Wakeup::Command(Some(Command::GuardDropped(_)) | None) => self.release(),
             }
         }
     }
@@ -340,16 +340,18 @@ impl<C: Contender> Driver<C> {
                     self.in_flight.request = Some(Box::pin(async move { Reply::Left(future.await) }));
                 }
                 Output::Tidy => self.needs_cleanup = true,
-                Output::Event(event) => self.work.span().clone().in_scope(|| self.handle_event(event)),
+                Output::Event(event) => {
+                    self.current_span.span().clone().in_scope(|| self.handle_event(event))
+                }
             }
         }
-        self.work.settle();
+        self.current_span.close_if_ended();
     }
 
     /// Starts the tracing span of an extension or a release, if the lock has been acquired.
     fn begin_span(&mut self, span: fn(&str, Owner) -> Span) {
         if self.lease.is_some() {
-            self.work.begin(|| span(&self.params.resource, self.params.owner));
+            self.current_span.begin(|| span(&self.params.lock_name, self.params.owner));
         }
     }
 
@@ -359,7 +361,7 @@ impl<C: Contender> Driver<C> {
         name: &'static str,
         future: F,
     ) -> impl Future<Output = Result<T, QueueError>> + Send + use<C, T, F> {
-        let span = self.work.span().in_scope(|| spans::request(C::SERVICE, C::SERVICE, name));
+        let span = self.current_span.span().in_scope(|| spans::request(C::SERVICE, C::SERVICE, name));
         #[cfg(feature = "metrics")]
         let (clock, asked) = (Arc::clone(&self.params.clock), self.params.clock.now());
         async move {
@@ -390,11 +392,11 @@ impl<C: Contender> Driver<C> {
             Reply::Left(reply) => Input::Left(self.convert_reply(reply)),
         };
         self.handle(input);
-        let (resource, owner) = (self.params.resource.as_str(), self.params.owner.short());
-        tracing::debug!(resource, owner, answer = %input, "service answered");
+        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
+        tracing::debug!(resource = lock_name, owner, answer = %input, "service answered");
         if matches!(input, Input::Left(Err(Fault::Failed))) && self.machine.is_done() {
             tracing::warn!(
-                resource,
+                resource = lock_name,
                 owner,
                 nodes = %self.last_failure,
                 "cannot remove the queue entry; it expires with its TTL"
@@ -445,28 +447,35 @@ impl<C: Contender> Driver<C> {
 
     /// Logs an event, and passes it to the caller.
     fn handle_event(&mut self, event: Event) {
-        let (resource, owner) = (self.params.resource.as_str(), self.params.owner.short());
+        let (lock_name, owner) = (self.params.lock_name.as_str(), self.params.owner.short());
         let clock = &self.params.clock;
         let elapsed = clock.now().since(self.start);
         match event {
             Event::Acquired { token, valid_until, cap } => {
                 let validity = valid_until.since(clock.now());
-                tracing::info!(resource, owner, token = token.get(), ?validity, ?elapsed, "acquired");
+                tracing::info!(
+                    resource = lock_name,
+                    owner,
+                    token = token.get(),
+                    ?validity,
+                    ?elapsed,
+                    "acquired"
+                );
                 if let Some(first_at) = self.first_at {
                     let handoff = clock.now().since(first_at);
-                    tracing::debug!(resource, owner, ?handoff, "taken over");
+                    tracing::debug!(resource = lock_name, owner, ?handoff, "taken over");
                     metered!(handed_off(C::SERVICE, handoff));
                 }
-                let (resource, clock) = (resource.to_owned(), Arc::clone(clock));
-                let lease = Lease::new(resource, self.params.owner, Some(token), valid_until, cap, clock);
-                self.lease = Some(Attended::new(lease.clone()));
-                self.work.end("acquired");
+                let (lock_name, clock) = (lock_name.to_owned(), Arc::clone(clock));
+                let lease = Lease::new(lock_name, self.params.owner, Some(token), valid_until, cap, clock);
+                self.lease = Some(DriverLease::new(lease.clone()));
+                self.current_span.end("acquired");
                 self.send_result(Ok(lease));
                 self.write_label();
             }
             Event::Failed(reason) => {
-                tracing::info!(resource, owner, %reason, ?elapsed, nodes = %self.last_failure, "not acquired");
-                self.work.end(match reason {
+                tracing::info!(resource = lock_name, owner, %reason, ?elapsed, nodes = %self.last_failure, "not acquired");
+                self.current_span.end(match reason {
                     AcquireFailure::Contended => "contended",
                     AcquireFailure::PlaceLost => "place_lost",
                     AcquireFailure::Unavailable => "no_quorum",
@@ -478,8 +487,8 @@ impl<C: Contender> Driver<C> {
             }
             Event::Extended { asked, valid_until } => {
                 let validity = valid_until.since(clock.now());
-                tracing::info!(resource, owner, ?validity, "extended");
-                self.work.end("extended");
+                tracing::info!(resource = lock_name, owner, ?validity, "extended");
+                self.current_span.end("extended");
                 if let Some(lease) = &self.lease {
                     lease.prolong(valid_until);
                 }
@@ -492,7 +501,7 @@ impl<C: Contender> Driver<C> {
             }
             Event::NotExtended { asked, reason } => {
                 if reason == ExtendFailure::Unavailable {
-                    tracing::warn!(resource, owner, nodes = %self.last_failure, "not extended");
+                    tracing::warn!(resource = lock_name, owner, nodes = %self.last_failure, "not extended");
                     if let Some(lease) = &self.lease {
                         lease.refused(self.last_failure.clone());
                     }
@@ -502,7 +511,7 @@ impl<C: Contender> Driver<C> {
                     ExtendFailure::Lost(_) => "lost",
                     ExtendFailure::Released => "overtaken",
                 };
-                self.work.end(outcome);
+                self.current_span.end(outcome);
                 #[cfg(feature = "metrics")]
                 self.lease.iter().for_each(|lease| lease.measured(|hold| hold.not_extended(outcome)));
                 self.complete_extensions(asked, |driver| Err(driver.not_extended(reason)));
@@ -514,14 +523,14 @@ impl<C: Contender> Driver<C> {
             }
             Event::Lost(reason) => {
                 let cause = self.lease.as_ref().and_then(|lease| Some(lease.cause(reason)?.as_str()));
-                tracing::warn!(resource, owner, %reason, cause, "lost");
+                tracing::warn!(resource = lock_name, owner, %reason, cause, "lost");
                 if let Some(lease) = &self.lease {
                     lease.lose(reason);
                 }
             }
             Event::Released(outcome) => {
-                tracing::info!(resource, owner, %outcome, "released");
-                self.work.end(spans::released(outcome));
+                tracing::info!(resource = lock_name, owner, %outcome, "released");
+                self.current_span.end(spans::released(outcome));
                 let is_unknown = outcome == ReleaseOutcome::Unknown;
                 let report = if is_unknown { self.last_failure.clone() } else { Report::default() };
                 if let Some(done) = self.released.take() {

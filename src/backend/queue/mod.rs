@@ -95,7 +95,7 @@ impl<S: Service> Queue<S> {
         let start = clock.now();
         let limit = match wait {
             Wait::AtMost(span) => span,
-            Wait::No | Wait::ForEver => {
+            Wait::No | Wait::Forever => {
                 options.deadline.map_or(Duration::MAX, |deadline| deadline.since(start))
             }
         };
@@ -104,9 +104,9 @@ impl<S: Service> Queue<S> {
             return Err(self.error(options, failed, clock.now().since(start)));
         }
         let owner = options.owner(self.settings.entropy.as_ref());
-        let contender = self.service.contender(&self.queue(&options.resource), owner, options.ttl);
+        let contender = self.service.contender(&self.queue(&options.lock_name), owner, options.ttl);
         let params = AcquisitionParams {
-            resource: options.resource.clone(),
+            lock_name: options.lock_name.clone(),
             owner,
             config: self.config(options, wait, start),
             clock: Arc::clone(&clock),
@@ -138,7 +138,7 @@ impl<S: Service> Queue<S> {
             wait: if wait == Wait::No { WaitMode::OnlyIfFree } else { WaitMode::Queue },
             until: match wait {
                 Wait::AtMost(span) => Some(start + span),
-                Wait::No | Wait::ForEver => None,
+                Wait::No | Wait::Forever => None,
             },
             extend: options.extend,
             liveness: S::Contender::LIVENESS,
@@ -258,24 +258,24 @@ impl<S: Service> Queue<S> {
     }
 
     fn error(&self, options: &AcquireOptions, failed: Failed, waited: Duration) -> AcquireError {
-        let resource = options.resource.clone();
+        let lock_name = options.lock_name.clone();
         let quorum = Quorum::of(self.service.endpoints().len());
         let (needed, nodes, attempts) = (quorum.needed(), quorum.nodes(), 1);
         let Failed { reason, report } = failed;
         match reason {
             AcquireFailure::Contended => {
                 let report = self.single_report(NodeAnswer::Taken { remaining: None });
-                AcquireError::Contended { resource, waited, attempts, report }
+                AcquireError::Contended { resource: lock_name, waited, attempts, report }
             }
-            AcquireFailure::PlaceLost => AcquireError::PlaceLost { resource, waited },
+            AcquireFailure::PlaceLost => AcquireError::PlaceLost { resource: lock_name, waited },
             AcquireFailure::Unavailable if is_permanent_failure(&report) => {
-                AcquireError::Unusable { resource, needed, nodes, report }
+                AcquireError::Unusable { resource: lock_name, needed, nodes, report }
             }
             AcquireFailure::Unavailable => {
-                AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report }
+                AcquireError::NoQuorum { resource: lock_name, needed, nodes, waited, attempts, report }
             }
             AcquireFailure::ValidityExhausted { granted, margin } => AcquireError::ValidityExhausted {
-                resource,
+                resource: lock_name,
                 ttl: granted,
                 elapsed: waited,
                 drift: margin,

@@ -216,10 +216,10 @@ impl Fixture {
         let ttl = Ttl::from_duration(TTL).unwrap();
         let options = AcquireOptions {
             max_attempts: None,
-            backoff: super::RETRY,
+            backoff: super::RETRY_BACKOFF,
             size: None,
             initial_ttl: None,
-            resource: "a".to_owned(),
+            lock_name: "a".to_owned(),
             ttl,
             extend: extend.then_some(auto),
             deadline: None,
@@ -303,7 +303,7 @@ async fn without_extension_the_entry_is_removed_when_its_ttl_ends() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_cancelled_while_enqueuing_leaves_no_entry() {
     let fixture = Fixture::new(false);
-    let acquiring = fixture.acquire(true, Wait::ForEver);
+    let acquiring = fixture.acquire(true, Wait::Forever);
     assert!(timeout(Duration::from_millis(50), acquiring).await.is_err());
     fixture.drained().await;
     assert_eq!((fixture.script.entered.load(Ordering::Relaxed), fixture.removals()), (1, 1));
@@ -312,7 +312,7 @@ async fn a_caller_cancelled_while_enqueuing_leaves_no_entry() {
 #[tokio::test(start_paused = true)]
 async fn a_waiter_renews_so_that_waiting_does_not_use_up_its_validity() {
     let fixture = Fixture::new(true);
-    let waiting = async { fixture.acquire(false, Wait::ForEver).await.unwrap() };
+    let waiting = async { fixture.acquire(false, Wait::Forever).await.unwrap() };
     let become_first = async {
         sleep(TTL * 3).await;
         fixture.script.first.notify_one();
@@ -331,7 +331,7 @@ async fn b84_a_waiter_whose_entry_is_gone_gets_an_error_and_no_lock() {
         // The entry is gone, so this must not grant the lock.
         fixture.script.first.notify_one();
     };
-    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::ForEver), gone);
+    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::Forever), gone);
     assert!(matches!(acquired, Err(AcquireError::PlaceLost { .. })), "{acquired:?}");
 }
 
@@ -345,7 +345,7 @@ async fn a_first_entry_without_a_confirmed_keep_alive_gets_no_lock() {
         sleep(TTL).await;
         fixture.script.first.notify_one();
     };
-    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::ForEver), become_first);
+    let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::Forever), become_first);
     assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");
 }
 

@@ -75,8 +75,8 @@ impl Redlock {
                 credentials: context.settings.credentials.clone(),
                 #[cfg(feature = "tls-no-provider")]
                 tls: tls.clone(),
-                patience: limits.connect * 2,
-                confirmation: limits.connect * 3 / 4,
+                discovery_timeout: limits.connect * 2,
+                confirmation_timeout: limits.connect * 3 / 4,
                 tcp_user_timeout: Some(Duration::from_secs(10)),
             };
             let group = Group::new(&target, context.layout.namespace.as_str(), access.clone());

@@ -30,9 +30,9 @@ pub(crate) struct Access {
     #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<Client>,
     /// The timeout for finding the primary.
-    pub(crate) patience: Duration,
+    pub(crate) discovery_timeout: Duration,
     /// The timeout for confirming the primary, which takes fewer round trips.
-    pub(crate) confirmation: Duration,
+    pub(crate) confirmation_timeout: Duration,
     /// How long a server may leave data unread before the connection is closed.
     #[cfg_attr(
         not(any(target_os = "linux", target_os = "android")),
@@ -98,7 +98,7 @@ impl Access {
         config: AsyncConnectionConfig,
     ) -> Result<Connected, RedisError> {
         let (stream, peer) = self.open(target, server).await?;
-        let (connection, driver) = Lent::new(stream).log_in(server, login, config).await?;
+        let (connection, driver) = LentStream::new(stream).log_in(server, login, config).await?;
         Ok(Connected { connection, peer, driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
     }
 
@@ -168,7 +168,7 @@ pub(crate) fn tls_error(_: &RedisError) -> Option<NodeError> {
 
 /// A stream that is lent to the client library, which does not preserve the cause of a failed read.
 #[derive(Clone)]
-pub(crate) struct Lent(Arc<Mutex<StreamState>>);
+pub(crate) struct LentStream(Arc<Mutex<StreamState>>);
 
 struct StreamState {
     stream: Box<dyn ByteStream>,
@@ -176,7 +176,7 @@ struct StreamState {
     tls_failure: Option<io::Error>,
 }
 
-impl Lent {
+impl LentStream {
     pub(crate) fn new(stream: Box<dyn ByteStream>) -> Self {
         Self(Arc::new(Mutex::new(StreamState { stream, tls_failure: None })))
     }
@@ -212,7 +212,7 @@ impl Lent {
     }
 }
 
-impl AsyncRead for Lent {
+impl AsyncRead for LentStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -230,7 +230,7 @@ impl AsyncRead for Lent {
     }
 }
 
-impl AsyncWrite for Lent {
+impl AsyncWrite for LentStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.state().stream).poll_write(context, bytes)
     }

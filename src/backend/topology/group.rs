@@ -129,7 +129,8 @@ impl Group {
             (member, view)
         };
         let mut open: FuturesUnordered<_> = election.members().iter().cloned().map(query).collect();
-        let limit = if known.is_some() { self.access.confirmation } else { self.access.patience };
+        let limit =
+            if known.is_some() { self.access.confirmation_timeout } else { self.access.discovery_timeout };
         let mut error = None::<NodeError>;
         let mut record = |(address, view): (ConnectionAddr, Result<(String, View), NodeError>)| {
             match view {

@@ -81,7 +81,7 @@ impl Connections {
         let new = || {
             let dialer =
                 Dialer { target: self.target.clone(), access: self.access.clone(), address: address.clone() };
-            Slot::new(dialer, Arc::clone(&self.access.network), self.access.patience)
+            Slot::new(dialer, Arc::clone(&self.access.network), self.access.discovery_timeout)
         };
         let slot = Arc::clone(self.slots.lock().entry(address.to_string()).or_insert_with(new));
         Box::pin(async move {
@@ -93,7 +93,7 @@ impl Connections {
                 Ok((member.id.clone(), value))
             };
             // A refusal can be due to the credentials with which the connection was opened.
-            slot.request(self.access.confirmation / 3, |_| true, send).await
+            slot.request(self.access.confirmation_timeout / 3, |_| true, send).await
         })
     }
 }

@@ -17,7 +17,7 @@ mod view;
 
 #[cfg(feature = "memory")]
 pub(crate) use access::Connected;
-pub(crate) use access::{Access, Lent, tls_error, with_tls_hint};
+pub(crate) use access::{Access, LentStream, tls_error, with_tls_hint};
 pub(crate) use group::Group;
 pub(crate) use replicas::Replicas;
 pub use sentinel_report::SentinelReport;

@@ -92,7 +92,10 @@ impl Replicas {
     }
 
     /// Fails if the server has been replaced. It asks at most once a second.
-    pub(crate) async fn follow(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
+    pub(crate) async fn check_still_primary(
+        &self,
+        connection: &mut impl ConnectionLike,
+    ) -> Result<(), NodeError> {
         if self.group.is_some() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
             let mut state = self.state.lock().await;
             if !self.has_failed() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
@@ -106,7 +109,7 @@ impl Replicas {
     /// callers share one `WAIT`.
     pub(crate) async fn acknowledge(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
         let started_before = self.waits_started.load(Ordering::Acquire);
-        self.follow(connection).await?;
+        self.check_still_primary(connection).await?;
         let mut state = self.state.lock().await;
         if state.last_completed_wait <= started_before && !self.has_failed() {
             let sequence = self.waits_started.fetch_add(1, Ordering::AcqRel) + 1;

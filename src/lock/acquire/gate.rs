@@ -31,7 +31,7 @@ impl LockRequest {
     ) -> Result<Arc<SharedGuard>, AcquireError> {
         self.role = Some(Role::Reader);
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
-        let mut waiter = self.locks.inner.local_queues.queue(&self.resource);
+        let mut waiter = self.locks.inner.local_queues.queue(&self.lock_name);
         let offer = waiter.accept_gate((self.defaults.ttl, self.defaults.max_hold));
         let acquiring = async {
             let queuing = async {
@@ -73,7 +73,7 @@ impl LockRequest {
                 Err(held @ AcquireError::Contended { .. }) => latest_error.set(held),
                 Err(error) => return Err(error),
                 Ok(guard) => {
-                    waiter.acquired(guard.lease(), || backend.held(&self.resource, Some(guard.remaining())));
+                    waiter.acquired(guard.lease(), || backend.held(&self.lock_name, Some(guard.remaining())));
                     return Ok(guard);
                 }
             }
@@ -82,7 +82,7 @@ impl LockRequest {
             biased;
             guard = self.wait_in_queue(Some(waiter)) => guard,
             () = refusal => {
-                let error = latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.resource));
+                let error = latest_error.get().unwrap_or_else(|| backend.no_reply_error(&self.lock_name));
                 Err(error.after(backend.clock().now().since(started), 1))
             }
         }

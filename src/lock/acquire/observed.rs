@@ -37,13 +37,13 @@ impl LockRequest {
         let backend = &self.locks.inner.backend;
         let mut observation = Observation {
             backend,
-            span: spans::acquire(backend.name(), &self.resource),
+            span: spans::acquire(backend.name(), &self.lock_name),
             outcome: "cancelled",
             #[cfg(feature = "metrics")]
             waiting: (
                 crate::metrics::Waiting::new(
                     backend.name(),
-                    &self.resource,
+                    &self.lock_name,
                     self.role == Some(super::Role::Leader),
                 ),
                 backend.clock().now(),

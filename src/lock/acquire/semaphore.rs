@@ -66,7 +66,7 @@ impl LockRequest {
             let backend = &self.locks.inner.backend;
             let (started, waits) = (backend.clock().now(), waits && self.max_attempts != Some(1));
             let deadline = self.timeout.filter(|_| waits).map(|timeout| started + timeout);
-            self.locks.check_derived(&self.resource, &queue_name(&self.resource))?;
+            self.locks.check_derived(&self.lock_name, &queue_name(&self.lock_name))?;
             let options = AcquireOptions {
                 deadline,
                 latest_error: LatestError::new(),
@@ -102,7 +102,7 @@ impl PermitAcquisition<'_> {
     }
 
     async fn wait(&mut self) -> Result<LockGuard, AcquireError> {
-        let name = queue_name(&self.request.resource);
+        let name = queue_name(&self.request.lock_name);
         while self.reads < DIRECT_TRIES && self.request.locks.inner.local_queues.is_empty(&name) {
             let (Advice::Take(index), _) = self.read(false).await? else {
                 self.options.latest_error.set(self.full());
@@ -163,9 +163,9 @@ impl PermitAcquisition<'_> {
     async fn read(&mut self, queued: bool) -> Result<(Advice, Survey), AcquireError> {
         let survey = tokio::select! {
             biased;
-            survey = self.backend.survey_permits(&self.request.resource, self.size) => survey,
+            survey = self.backend.survey_permits(&self.request.lock_name, self.size) => survey,
             () = until(self.backend.clock(), self.options.deadline) => {
-                return Err(self.options.latest_error.get().unwrap_or_else(|| self.backend.no_reply_error(&self.request.resource)));
+                return Err(self.options.latest_error.get().unwrap_or_else(|| self.backend.no_reply_error(&self.request.lock_name)));
             }
         };
         let chance = if self.reads == 0 { 0.0 } else { self.backend.entropy().chance() };
@@ -173,8 +173,8 @@ impl PermitAcquisition<'_> {
         match survey.advice(queued, chance) {
             _ if !survey.has_quorum() => Ok((Advice::Take(0), survey)),
             Advice::Mismatch(theirs) => {
-                let (resource, ours) = (self.request.resource.to_string(), self.size.get());
-                Err(AcquireError::PermitsMismatch { resource, ours, theirs: theirs.get() })
+                let (lock_name, ours) = (self.request.lock_name.to_string(), self.size.get());
+                Err(AcquireError::PermitsMismatch { resource: lock_name, ours, theirs: theirs.get() })
             }
             advice => Ok((advice, survey)),
         }
@@ -191,13 +191,13 @@ impl PermitAcquisition<'_> {
     }
 
     fn permit(&self, index: u32) -> AcquireOptions {
-        AcquireOptions { resource: permit_name(&self.request.resource, index), ..self.options.clone() }
+        AcquireOptions { lock_name: permit_name(&self.request.lock_name, index), ..self.options.clone() }
     }
 
     /// The request for the lock that orders the waiters.
     fn queue(&self, name: &str) -> LockRequest {
         let mut queue = self.request.clone().auto_extend(true).without_max_hold();
-        (queue.resource, queue.permits, queue.size, queue.portable) =
+        (queue.lock_name, queue.permits, queue.size, queue.portable) =
             (name.into(), None, Some(self.size), false);
         queue.defaults.extend_interval = None;
         queue.defaults.ttl = queue.defaults.ttl.min(self.backend.semaphore_queue_ttl());
@@ -206,7 +206,7 @@ impl PermitAcquisition<'_> {
     }
 
     fn full(&self) -> AcquireError {
-        self.backend.held(&self.request.resource, None)
+        self.backend.held(&self.request.lock_name, None)
     }
 
     /// An attempt that the deadline interrupted says less than the failure before it.
@@ -218,11 +218,11 @@ impl PermitAcquisition<'_> {
 
     /// The error in terms of the semaphore, and not of one of its locks.
     fn explain(&self, mut error: AcquireError) -> AcquireError {
-        if let AcquireError::Contended { resource, .. }
-        | AcquireError::NoQuorum { resource, .. }
-        | AcquireError::PlaceLost { resource, .. } = &mut error
+        if let AcquireError::Contended { resource: lock_name, .. }
+        | AcquireError::NoQuorum { resource: lock_name, .. }
+        | AcquireError::PlaceLost { resource: lock_name, .. } = &mut error
         {
-            *resource = self.request.resource.to_string();
+            *lock_name = self.request.lock_name.to_string();
         }
         error.after(self.backend.clock().now().since(self.started), self.reads)
     }

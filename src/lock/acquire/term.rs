@@ -27,12 +27,12 @@ impl LockRequest {
                 if self.publish(&term).await {
                     return Ok(term);
                 }
-                tracing::warn!(resource = &*self.resource, "the leader's value was not stored; resigning");
+                tracing::warn!(resource = &*self.lock_name, "the leader's value was not stored; resigning");
                 terms += 1;
                 let waited = backend.clock().now().since(started);
                 request.timeout = self.timeout.map(|timeout| timeout.saturating_sub(waited));
                 if request.timeout == Some(Duration::ZERO) || self.max_attempts == Some(terms) {
-                    return Err(backend.no_reply_error(&self.resource).after(waited, terms));
+                    return Err(backend.no_reply_error(&self.lock_name).after(waited, terms));
                 }
             }
         })
@@ -44,7 +44,7 @@ impl LockRequest {
         let (end, mut pause) = (clock.now() + PUBLISH_TIMEOUT, FIRST_PAUSE);
         loop {
             let is_last = clock.now() >= end;
-            let seen = backend.inspect(&self.resource).await;
+            let seen = backend.inspect(&self.lock_name).await;
             let is_stored = seen.count(|seen| seen.as_ref().is_ok_and(|seen| seen.label.is_some())) > 0;
             // The extension shows that the entry was this term's. It also makes PostgreSQL's asynchronous commit of
             // the value durable, and early extensions repeat the write.

@@ -8,7 +8,7 @@ use super::reader::Reader;
 use super::record::DecodedRecord;
 use super::unfinished::{UnfinishedImport, digest, unfinished_imports};
 use crate::memory::batch::ValidatedPut;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::{Committed, Put, RESERVED, Store, StoreError, new_operation};
 
 /// The largest dump that is written in one transaction by default. The embedded node accepts it.
@@ -244,9 +244,9 @@ async fn commit(
     let puts: Vec<_> = items.iter().map(DecodedRecord::put).chain(marker).collect();
     match store.commit(&puts, new_operation()).await {
         Ok(Committed::Applied { .. }) => Ok(items.len() as u64),
-        Ok(_) => {
-            Err(Verdict::Never.into_store_error(store.name(), "an unconditional commit was rejected").into())
-        }
+        Ok(_) => Err(ErrorClass::Permanent
+            .into_store_error(store.name(), "an unconditional commit was rejected")
+            .into()),
         Err(error @ StoreError::Dimension { .. }) => {
             let line = items.iter().find(|item| !item.embeddings.is_empty()).map_or(1, |item| item.line);
             Err(DumpError::Record { line, problem: error.to_string() })

@@ -3,7 +3,7 @@
 use super::fault::{SideEffect, convert_error};
 use super::schema::MIGRATIONS;
 use super::transport::Transport;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::{StoreError, StoreOptions};
 
 /// Creates the tables and functions in a transaction that is rolled back.
@@ -16,6 +16,6 @@ pub(in crate::memory) async fn check(url: &str, options: &StoreOptions) -> Resul
     let limit = options.timeout.unwrap_or(std::time::Duration::from_secs(10));
     match tokio::time::timeout(limit, session.client.batch_execute(&trial)).await {
         Ok(result) => result.map_err(|error| convert_error(transport.store(), SideEffect::None, error)),
-        Err(elapsed) => Err(Verdict::Later.into_store_error(transport.store(), elapsed)),
+        Err(elapsed) => Err(ErrorClass::Transient.into_store_error(transport.store(), elapsed)),
     }
 }

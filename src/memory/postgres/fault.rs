@@ -6,7 +6,7 @@ use tokio_postgres::Error;
 
 use crate::backend::postgres::client::{classify, is_rollback};
 use crate::memory::StoreError;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 
 /// Whether a request can change the store. If it can, a missing reply leaves its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,9 +17,9 @@ pub(super) enum SideEffect {
 
 /// Converts a server or connection error. A write's outcome is unknown unless the server rolled it back.
 pub(super) fn convert_error(store: &str, effect: SideEffect, error: Error) -> StoreError {
-    let verdict = classify(&error).filter(|_| effect == SideEffect::None || is_rollback(&error));
-    match verdict {
-        Some(verdict) => verdict.into_store_error(store, error),
+    let class = classify(&error).filter(|_| effect == SideEffect::None || is_rollback(&error));
+    match class {
+        Some(class) => class.into_store_error(store, error),
         None => no_reply_error(store, effect, error),
     }
 }
@@ -30,7 +30,7 @@ pub(super) fn misdirected(store: &str, actual: &str) -> StoreError {
         "the parameter options did not reach the server, probably because a pooler drops it: this connection \
          uses {actual}, where any earlier writes through it are. Select the store with schema=NAME instead"
     );
-    Verdict::Never.into_store_error(store, problem)
+    ErrorClass::Permanent.into_store_error(store, problem)
 }
 
 /// The error for a request without a usable reply. It is one transaction, so it is never applied in part.
@@ -40,7 +40,7 @@ pub(super) fn no_reply_error(
     source: impl Into<Box<dyn StdError + Send + Sync>>,
 ) -> StoreError {
     match effect {
-        SideEffect::None => Verdict::Later.into_store_error(store, source),
+        SideEffect::None => ErrorClass::Transient.into_store_error(store, source),
         SideEffect::Change => StoreError::Unknown { store: store.to_owned(), source: source.into() },
     }
 }

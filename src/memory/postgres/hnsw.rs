@@ -11,7 +11,7 @@ use super::fault::{SideEffect, convert_error};
 use super::transport::Transport;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::memory::error::invalid;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::search::index::VectorIndex;
 use crate::memory::{Finding, StoreError};
 use crate::proto::Timestamp;
@@ -151,7 +151,7 @@ pub(super) async fn set(
     let store_schema: &str = get(&row, "home").ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
     let found = find(transport).await?;
     if let Some(pid) = found.iter().find_map(|found| found.builder_pid) {
-        return Err(Verdict::Later.into_store_error(transport.store(), build_in_progress_message(pid)));
+        return Err(ErrorClass::Transient.into_store_error(transport.store(), build_in_progress_message(pid)));
     }
     let drop_statement = |name: &str| format!("DROP INDEX CONCURRENTLY IF EXISTS {store_schema}.{name}");
     // The index that remains, and the statement that builds it unless it exists.

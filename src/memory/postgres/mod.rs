@@ -32,7 +32,7 @@ use tokio_postgres::types::Type;
 use super::batch::ValidatedCommit;
 use super::entry::micros;
 use super::error::unsupported;
-use super::fault::Verdict;
+use super::fault::ErrorClass;
 use super::health::log_warnings;
 use super::key_range::KeyRange;
 use super::search::index::VectorIndex;
@@ -357,7 +357,7 @@ impl Store for PostgresStore {
                 && let Ok(standbys) = self.row(SideEffect::None, &[], standbys, &[]).await
                 && get(&standbys, "connected") == Some(false)
             {
-                return Err(Verdict::Later.into_store_error(
+                return Err(ErrorClass::Transient.into_store_error(
                     self.name(),
                     "commits wait for a synchronous standby, and none is connected",
                 ));
@@ -365,7 +365,7 @@ impl Store for PostgresStore {
             return Ok(());
         }
         self.transport.close_idle();
-        Err(Verdict::Later.into_store_error(self.name(), "the server is a standby or read-only"))
+        Err(ErrorClass::Transient.into_store_error(self.name(), "the server is a standby or read-only"))
     }
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {

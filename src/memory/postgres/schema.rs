@@ -9,7 +9,7 @@ use super::columns::{document, words};
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error};
 use super::transport::{Params, Transport};
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
@@ -56,7 +56,7 @@ pub(super) async fn prepare(transport: &Transport, options: &StoreOptions) -> Re
     let found =
         match tokio::time::timeout(MIGRATION_TIMEOUT, migrate(&session.client, &transport.begin())).await {
             Ok(migrated) => migrated.map_err(|error| convert_error(store, SideEffect::None, error))?,
-            Err(elapsed) => return Err(Verdict::Later.into_store_error(store, elapsed)),
+            Err(elapsed) => return Err(ErrorClass::Transient.into_store_error(store, elapsed)),
         };
     upgrade::log_migration(store, found, SCHEMA_VERSION);
     Ok(())
@@ -77,9 +77,9 @@ async fn require_schema(transport: &Transport) -> Result<(), StoreError> {
         None => format!("the schema in search_path ({path})"),
     };
     Err(match row.try_get(2) {
-        Ok(true) => Verdict::Denied
+        Ok(true) => ErrorClass::Denied
             .into_store_error(transport.store(), format!("{role} lacks the USAGE privilege on {schema}")),
-        _ => Verdict::Never
+        _ => ErrorClass::Permanent
             .into_store_error(transport.store(), format!("{schema} does not exist; run CREATE SCHEMA first")),
     })
 }

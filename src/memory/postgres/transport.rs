@@ -14,9 +14,9 @@ use tokio_postgres::{Error, Row};
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error, misdirected, no_reply_error};
 use crate::backend::postgres::client::{
-    self, ConnectError, Connector, InUse, Pool, Session, is_rollback, to_the_end,
+    self, ConnectError, Connector, InUse, Pool, Session, is_rollback, run_to_completion,
 };
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::timeouts::{reconnect_after, with_connect_timeout};
 use crate::memory::{StoreError, StoreOptions};
 
@@ -181,12 +181,12 @@ impl Transport {
                     None => Ok((session, permits)),
                     Some(actual) => Err(misdirected(self.store(), actual)),
                 },
-                Err(error) => Err(error.verdict.into_store_error(self.store(), error.source)),
+                Err(error) => Err(error.class.into_store_error(self.store(), error.source)),
             }
         };
         let timed_out = |_| {
             let problem = format!("no connection within {:?}", self.timeout);
-            Verdict::Later.into_store_error(self.store(), self.pool.manager().explain(problem))
+            ErrorClass::Transient.into_store_error(self.store(), self.pool.manager().explain(problem))
         };
         with_connect_timeout(&self.pool.manager().network, self.timeout, self.has_explicit_timeout, waiting)
             .await
@@ -199,7 +199,7 @@ impl Transport {
         let Ok(permit) = Arc::clone(&self.background_connect).try_acquire_owned() else {
             return client::checkout(&pool, idle_check_timeout).await;
         };
-        to_the_end(async move {
+        run_to_completion(async move {
             let (_permit, setup) = (permit, &pool.manager().network.setup);
             let timed_out = |_| {
                 ConnectError::transient(

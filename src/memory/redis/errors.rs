@@ -2,11 +2,11 @@
 
 use redis::{ErrorKind, RedisError};
 
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 
 /// Classifies an error reply or a permanent connection failure. `None` for other errors, such as a reset
 /// connection. The scripts provoke the expected error replies before their first write.
-pub(super) fn classify(error: &RedisError) -> Option<Verdict> {
+pub(super) fn classify(error: &RedisError) -> Option<ErrorClass> {
     // In a pipeline or a transaction, the first failed command gives the cause.
     let server_errors = error.clone().into_server_errors();
     if let Some((_, first)) = server_errors.as_ref().and_then(|errors| errors.first()) {
@@ -16,33 +16,33 @@ pub(super) fn classify(error: &RedisError) -> Option<Verdict> {
         ErrorKind::Server(_) | ErrorKind::Extension => {
             Some(classify_code(error.code().unwrap_or_default(), &error.to_string()))
         }
-        ErrorKind::AuthenticationFailed => Some(Verdict::Denied),
-        ErrorKind::InvalidClientConfig | ErrorKind::RESP3NotSupported => Some(Verdict::Never),
-        _ => Verdict::of_connection(error),
+        ErrorKind::AuthenticationFailed => Some(ErrorClass::Denied),
+        ErrorKind::InvalidClientConfig | ErrorKind::RESP3NotSupported => Some(ErrorClass::Permanent),
+        _ => ErrorClass::of_connection(error),
     }
 }
 
-fn classify_code(code: &str, text: &str) -> Verdict {
+fn classify_code(code: &str, text: &str) -> ErrorClass {
     match code {
-        "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => Verdict::Denied,
+        "NOAUTH" | "WRONGPASS" | "NOPERM" | "DENIED" => ErrorClass::Denied,
         // The server is loading, full or busy, cannot persist, lacks replicas, its primary or a part of its
         // cluster, or has just flushed its script cache.
         "LOADING" | "OOM" | "BUSY" | "MISCONF" | "NOREPLICAS" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN"
-        | "NOSCRIPT" => Verdict::Later,
+        | "NOSCRIPT" => ErrorClass::Transient,
         // A failover is under way.
-        "READONLY" | "UNBLOCKED" => Verdict::Later,
-        "ERR" if text.contains("max number of clients") => Verdict::Later,
+        "READONLY" | "UNBLOCKED" => ErrorClass::Transient,
+        "ERR" if text.contains("max number of clients") => ErrorClass::Transient,
         "ERR" if text.contains("can't run this command") || text.contains("no permissions") => {
-            Verdict::Denied
+            ErrorClass::Denied
         }
         // Before Redis 7, a script wraps the error of a command: "ERR .. @user_script: 1: -OOM ..".
         "ERR" => {
             let mut words = text.split([' ', ':']).filter_map(|word| word.strip_prefix('-'));
             let code =
                 words.find(|word| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-            code.filter(|code| *code != "ERR").map_or(Verdict::Never, |code| classify_code(code, text))
+            code.filter(|code| *code != "ERR").map_or(ErrorClass::Permanent, |code| classify_code(code, text))
         }
-        _ => Verdict::Never,
+        _ => ErrorClass::Permanent,
     }
 }
 
@@ -61,23 +61,23 @@ mod tests {
 
     #[test]
     fn server_error_codes_are_classified() {
-        use Verdict::{Denied, Later, Never};
+        use ErrorClass::{Denied, Permanent, Transient};
         let table = [
-            (Later, "LOADING Redis is loading the dataset in memory"),
-            (Later, "OOM command not allowed when used memory > 'maxmemory'."),
-            (Later, "BUSY Redis is busy running a script."),
+            (Transient, "LOADING Redis is loading the dataset in memory"),
+            (Transient, "OOM command not allowed when used memory > 'maxmemory'."),
+            (Transient, "BUSY Redis is busy running a script."),
             (
-                Later,
+                Transient,
                 "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist",
             ),
-            (Later, "NOREPLICAS Not enough good replicas to write."),
-            (Later, "MASTERDOWN Link with MASTER is down"),
-            (Later, "CLUSTERDOWN The cluster is down"),
-            (Later, "TRYAGAIN Multiple keys request during rehashing of slot"),
-            (Later, "NOSCRIPT No matching script."),
-            (Later, "ERR max number of clients reached"),
+            (Transient, "NOREPLICAS Not enough good replicas to write."),
+            (Transient, "MASTERDOWN Link with MASTER is down"),
+            (Transient, "CLUSTERDOWN The cluster is down"),
+            (Transient, "TRYAGAIN Multiple keys request during rehashing of slot"),
+            (Transient, "NOSCRIPT No matching script."),
+            (Transient, "ERR max number of clients reached"),
             (
-                Later,
+                Transient,
                 "ERR Error running script (call to f_1): @user_script:1: @user_script: 1: -OOM command not allowed",
             ),
             (Denied, "NOAUTH Authentication required."),
@@ -90,17 +90,17 @@ mod tests {
                 Denied,
                 "ERR Error running script: -NOPERM this user has no permissions to access one of the keys",
             ),
-            (Later, "READONLY You can't write against a read only replica."),
+            (Transient, "READONLY You can't write against a read only replica."),
             // A retry changes neither a key's shard nor its type.
-            (Never, "MOVED 3999 127.0.0.1:6381"),
-            (Never, "ASK 3999 127.0.0.1:6381"),
-            (Never, "CROSSSLOT Keys in request don't hash to the same slot"),
-            (Never, "WRONGTYPE Operation against a key holding the wrong kind of value"),
-            (Never, "EXECABORT Transaction discarded because of previous errors."),
-            (Never, "NOPROTO unsupported protocol version"),
-            (Never, "ERR unknown command 'EVALSHA'"),
-            (Never, "ERR -1 is out of range"),
-            (Never, "UNHEARDOF of"),
+            (Permanent, "MOVED 3999 127.0.0.1:6381"),
+            (Permanent, "ASK 3999 127.0.0.1:6381"),
+            (Permanent, "CROSSSLOT Keys in request don't hash to the same slot"),
+            (Permanent, "WRONGTYPE Operation against a key holding the wrong kind of value"),
+            (Permanent, "EXECABORT Transaction discarded because of previous errors."),
+            (Permanent, "NOPROTO unsupported protocol version"),
+            (Permanent, "ERR unknown command 'EVALSHA'"),
+            (Permanent, "ERR -1 is out of range"),
+            (Permanent, "UNHEARDOF of"),
         ];
         for (expected, line) in table {
             assert_eq!(classify(&server(line)), Some(expected), "{line}");
@@ -113,9 +113,9 @@ mod tests {
         let malformed = RedisError::from((ErrorKind::Parse, "?"));
         assert_eq!((classify(&reset), classify(&malformed)), (None, None));
         let closed = RedisError::from(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
-        assert_eq!(classify(&closed), Some(Verdict::Denied));
+        assert_eq!(classify(&closed), Some(ErrorClass::Denied));
         let password = RedisError::from((ErrorKind::AuthenticationFailed, "no"));
-        assert_eq!(classify(&password), Some(Verdict::Denied));
+        assert_eq!(classify(&password), Some(ErrorClass::Denied));
     }
 
     #[test]
@@ -123,6 +123,6 @@ mod tests {
     fn an_untrusted_certificate_is_a_tls_error() {
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         let handshake_error = std::io::Error::new(std::io::ErrorKind::InvalidData, unknown);
-        assert_eq!(classify(&RedisError::from(handshake_error)), Some(Verdict::Tls));
+        assert_eq!(classify(&RedisError::from(handshake_error)), Some(ErrorClass::Tls));
     }
 }

@@ -21,7 +21,7 @@ use super::transport::{SideEffect, Transport};
 use crate::backend::topology::Target;
 use crate::lease::Topology;
 use crate::memory::entry::{micros, now};
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{self, BEFORE_UPGRADE, COMPLETED_VERSION};
 use crate::memory::{BackendId, StoreError, StoreOptions, new_operation};
@@ -161,7 +161,7 @@ impl Layout {
         }
         // A cursor is valid only on the server that issued it, and a missed task could run again.
         if !Arc::ptr_eq(&session, &self.transport.session().await?) {
-            return Err(Verdict::Later
+            return Err(ErrorClass::Transient
                 .into_store_error(self.transport.store(), "the connection ended during the scan"));
         }
         self.maintain(SideEffect::Change, "finish_removed", &[&marker, &field]).await?;

@@ -84,11 +84,11 @@ impl Dial for Dialer {
             let primary_id = settings.primary_id().inspect(|id| self.primary.observe(id));
             self.warn(&settings);
             let clock = Arc::clone(&access.network.clock);
-            let replicas = Replicas::new(target, group.clone(), primary, access.confirmation, clock);
+            let replicas = Replicas::new(target, group.clone(), primary, access.confirmation_timeout, clock);
             // The replicas are counted before the first write, while a failure still means that nothing was
             // done.
             if let Some(replicas) = &replicas {
-                replicas.follow(&mut server.connection.clone()).await?;
+                replicas.check_still_primary(&mut server.connection.clone()).await?;
             }
             Ok(Session {
                 server,

@@ -22,7 +22,7 @@ use crate::backend::topology::{Access, Target};
 use crate::lease::Topology;
 use crate::lease::clock::{Clock, SystemClock};
 use crate::lease::report::NodeError;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 use crate::memory::timeouts::{reconnect_after, with_connect_timeout};
 use crate::memory::{Finding, StoreError, StoreOptions};
 
@@ -72,8 +72,8 @@ impl Transport {
             credentials: options.credentials.clone(),
             #[cfg(feature = "tls-no-provider")]
             tls: tls.map_err(invalid)?,
-            patience: timeout / 3,
-            confirmation: timeout / 3,
+            discovery_timeout: timeout / 3,
+            confirmation_timeout: timeout / 3,
             // A server does not read its sockets during a long script, which must not close the connection.
             tcp_user_timeout: None,
         };
@@ -150,7 +150,7 @@ impl Transport {
         let check = move |mut connection: MultiplexedConnection| async move {
             let Some(replicas) = &checked.replicas else { return Ok(Ok(())) };
             if !replicas.waits() || (effect == SideEffect::None && unconfirmed.is_none()) {
-                return Ok(replicas.follow(&mut connection).await);
+                return Ok(replicas.check_still_primary(&mut connection).await);
             }
             if let (SideEffect::None, Some(record)) = (effect, unconfirmed) {
                 // WAIT covers only what precedes this connection's last write, so make one that changes
@@ -227,26 +227,26 @@ impl Transport {
         }
         match (code, classify(&error)) {
             (Some("MOVED" | "ASK"), _) if self.slot.dialer.target.topology == Topology::Cluster => {
-                Verdict::Later.into_store_error(
+                ErrorClass::Transient.into_store_error(
                     self.store(),
                     format!("a failover or a slot migration is under way: {text}"),
                 )
             }
-            (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => Verdict::Never.into_store_error(
+            (Some("CROSSSLOT" | "MOVED" | "ASK"), _) => ErrorClass::Permanent.into_store_error(
                 self.store(),
                 format!("the server is in a Redis Cluster; write redis+cluster://HOST:PORT: {text}"),
             ),
-            (Some("ERR"), _) if session.settings.is_sentinel() => Verdict::Never.into_store_error(
+            (Some("ERR"), _) if session.settings.is_sentinel() => ErrorClass::Permanent.into_store_error(
                 self.store(),
                 "the server is a Sentinel; write redis+sentinel://HOST:PORT/NAME",
             ),
             // A script that fails unexpectedly may already have written.
-            (Some("ERR"), Some(Verdict::Never))
+            (Some("ERR"), Some(ErrorClass::Permanent))
                 if effect == SideEffect::Change && text.contains("script") && !text.contains("WRONGTYPE") =>
             {
                 self.no_reply_error(effect, error)
             }
-            (Some(_), Some(verdict)) => verdict.into_store_error(self.store(), error),
+            (Some(_), Some(class)) => class.into_store_error(self.store(), error),
             _ => self.no_reply_error(effect, error),
         }
     }
@@ -280,7 +280,11 @@ impl Transport {
             Fault::Node(error) => self.convert_node_error(error),
             Fault::Redis(error) => {
                 // A reply that is not RESP comes from another kind of server, so retrying cannot help.
-                let fallback = if error.kind() == ErrorKind::Parse { Verdict::Never } else { Verdict::Later };
+                let fallback = if error.kind() == ErrorKind::Parse {
+                    ErrorClass::Permanent
+                } else {
+                    ErrorClass::Transient
+                };
                 classify(&error).unwrap_or(fallback).into_store_error(self.store(), error)
             }
         })
@@ -288,14 +292,14 @@ impl Transport {
 
     /// Converts a failure to find or to reach the primary.
     fn convert_node_error(&self, error: NodeError) -> StoreError {
-        let verdict = match error {
-            NodeError::Authentication(_) | NodeError::Denied(_) => Verdict::Denied,
+        let class = match error {
+            NodeError::Authentication(_) | NodeError::Denied(_) => ErrorClass::Denied,
             // Pass only the cause, because `StoreError::Tls` adds its own advice.
-            NodeError::Tls(cause) => return Verdict::Tls.into_store_error(self.store(), cause),
-            _ if error.is_permanent() => Verdict::Never,
-            _ => Verdict::Later,
+            NodeError::Tls(cause) => return ErrorClass::Tls.into_store_error(self.store(), cause),
+            _ if error.is_permanent() => ErrorClass::Permanent,
+            _ => ErrorClass::Transient,
         };
-        verdict.into_store_error(self.store(), error)
+        class.into_store_error(self.store(), error)
     }
 
     pub(super) fn findings(&self, settings: &ServerSettings) -> Vec<Finding> {
@@ -308,7 +312,7 @@ impl Transport {
         source: impl Into<Box<dyn Error + Send + Sync>>,
     ) -> StoreError {
         match effect {
-            SideEffect::None => Verdict::Later.into_store_error(self.store(), source),
+            SideEffect::None => ErrorClass::Transient.into_store_error(self.store(), source),
             SideEffect::Change => {
                 StoreError::Unknown { store: self.store().to_owned(), source: source.into() }
             }

@@ -19,7 +19,7 @@ use super::queues::{Inheritance, QueueEntry};
 use super::{Edit, ResendBudget, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
-use crate::memory::fault::in_full;
+use crate::memory::fault::with_causes;
 use crate::memory::{Entry, Fetch, Idempotency, KeyedWrite, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::Timestamp;
 use crate::proto::namespace::LOCK_INFIX;
@@ -442,7 +442,7 @@ impl<'a> UpdateDriver<'a> {
                 let source = match cause() {
                     UpdateError::Store(error @ StoreError::Unknown { .. }) => error,
                     error => {
-                        let source = format!("a later request failed too ({})", in_full(&error));
+                        let source = format!("a later request failed too ({})", with_causes(&error));
                         StoreError::Unknown {
                             store: self.memory.store.name().to_owned(),
                             source: source.into(),

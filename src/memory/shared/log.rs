@@ -2,7 +2,7 @@
 
 use super::warnings::WarningCause;
 use super::{SharedMemory, Strategy, UpdateError, Updated};
-use crate::memory::fault::in_full;
+use crate::memory::fault::with_causes;
 use crate::memory::{Fence, StoreError};
 use crate::proto::FencingToken;
 use redfence_proto::memory::update::Retry;
@@ -42,12 +42,12 @@ impl UpdateLog<'_> {
 
     pub(super) fn resending(&self, error: &StoreError, sent: u32) {
         let (store, key) = (self.memory.store.name(), self.key);
-        tracing::debug!(store, key, error = in_full(error), sent, "retrying the store request");
+        tracing::debug!(store, key, error = with_causes(error), sent, "retrying the store request");
         metered!(retried(store, "store"));
         if sent >= RESEND_LOG_THRESHOLD
             && let Some(suppressed) = self.memory.permit_warning(WarningCause::Unresponsive)
         {
-            tracing::warn!(store, key, error = in_full(error), suppressed, "the store does not answer");
+            tracing::warn!(store, key, error = with_causes(error), suppressed, "the store does not answer");
         }
     }
 
@@ -81,9 +81,9 @@ impl SharedMemory {
             }
             UpdateError::LeaseLost { .. } => (WarningCause::LeaseLost, error.to_string()),
             UpdateError::TokensBehind { .. } => (WarningCause::TokensBehind, error.to_string()),
-            UpdateError::Acquire(error) => (WarningCause::Lock, in_full(error)),
+            UpdateError::Acquire(error) => (WarningCause::Lock, with_causes(error)),
             UpdateError::Store(error) | UpdateError::Unknown { source: error, .. } => {
-                (WarningCause::Store, in_full(error))
+                (WarningCause::Store, with_causes(error))
             }
         };
         if let Some(suppressed) = self.permit_warning(cause) {

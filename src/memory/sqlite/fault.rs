@@ -6,7 +6,7 @@ use std::path::Path;
 use rusqlite::{ErrorCode, ffi};
 
 use crate::memory::StoreError;
-use crate::memory::fault::Verdict;
+use crate::memory::fault::ErrorClass;
 
 /// Why a job on the connection did not succeed.
 #[derive(Debug)]
@@ -52,13 +52,13 @@ pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
-fn classify(error: &rusqlite::Error) -> Verdict {
-    let Some(error) = error.sqlite_error() else { return Verdict::Never };
+fn classify(error: &rusqlite::Error) -> ErrorClass {
+    let Some(error) = error.sqlite_error() else { return ErrorClass::Permanent };
     match error.code {
         // The file was moved or replaced while open.
-        ErrorCode::ReadOnly if error.extended_code == ffi::SQLITE_READONLY_DBMOVED => Verdict::Never,
+        ErrorCode::ReadOnly if error.extended_code == ffi::SQLITE_READONLY_DBMOVED => ErrorClass::Permanent,
         ErrorCode::PermissionDenied | ErrorCode::ReadOnly | ErrorCode::AuthorizationForStatementDenied => {
-            Verdict::Denied
+            ErrorClass::Denied
         }
         ErrorCode::DatabaseBusy
         | ErrorCode::DatabaseLocked
@@ -68,8 +68,8 @@ fn classify(error: &rusqlite::Error) -> Verdict {
         | ErrorCode::OperationInterrupted
         | ErrorCode::OutOfMemory
         | ErrorCode::SchemaChanged
-        | ErrorCode::SystemIoFailure => Verdict::Later,
-        _ => Verdict::Never,
+        | ErrorCode::SystemIoFailure => ErrorClass::Transient,
+        _ => ErrorClass::Permanent,
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn open_error(path: &Path, store: &str, error: rusqlite::Error) -> Jo
     }
     if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         // The operating system would take an SQLite URI for a literal file name.
-        return Verdict::Never.into_store_error(store, error).into();
+        return ErrorClass::Permanent.into_store_error(store, error).into();
     }
     match std::fs::OpenOptions::new().read(true).append(true).create(true).open(path) {
         Ok(_) => error.into(),
@@ -99,18 +99,18 @@ fn read_only_folder(store: &str) -> JobError {
     let cause = "the folder is read-only, and SQLite creates the files -wal and -shm there even to read; copy \
                  the store to a writable folder, or, if it has no -wal file and nothing writes to it, open \
                  sqlite:file:PATH?immutable=1";
-    Verdict::Denied.into_store_error(store, cause).into()
+    ErrorClass::Denied.into_store_error(store, cause).into()
 }
 
-fn classify_io(kind: io::ErrorKind) -> Verdict {
+fn classify_io(kind: io::ErrorKind) -> ErrorClass {
     match kind {
-        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Verdict::Denied,
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => ErrorClass::Denied,
         io::ErrorKind::NotFound
         | io::ErrorKind::NotADirectory
         | io::ErrorKind::IsADirectory
         | io::ErrorKind::InvalidInput
-        | io::ErrorKind::InvalidFilename => Verdict::Never,
-        _ => Verdict::Later,
+        | io::ErrorKind::InvalidFilename => ErrorClass::Permanent,
+        _ => ErrorClass::Transient,
     }
 }
 
@@ -124,10 +124,10 @@ mod tests {
 
     #[test]
     fn sqlite_error_codes_are_classified() {
-        use Verdict::{Denied, Later, Never};
-        let table: [(Verdict, &[i32]); 3] = [
+        use ErrorClass::{Denied, Permanent, Transient};
+        let table: [(ErrorClass, &[i32]); 3] = [
             (
-                Later,
+                Transient,
                 &[
                     ffi::SQLITE_BUSY,
                     ffi::SQLITE_BUSY_SNAPSHOT,
@@ -146,7 +146,7 @@ mod tests {
                 &[ffi::SQLITE_PERM, ffi::SQLITE_READONLY, ffi::SQLITE_READONLY_DIRECTORY, ffi::SQLITE_AUTH],
             ),
             (
-                Never,
+                Permanent,
                 &[
                     ffi::SQLITE_CORRUPT,
                     ffi::SQLITE_NOTADB,
@@ -164,7 +164,7 @@ mod tests {
                 assert_eq!(classify(&failure(*code)), expected, "{code}");
             }
         }
-        assert_eq!(classify(&rusqlite::Error::QueryReturnedNoRows), Never);
+        assert_eq!(classify(&rusqlite::Error::QueryReturnedNoRows), Permanent);
     }
 
     #[test]
@@ -189,8 +189,8 @@ mod tests {
 
     #[test]
     fn a_file_that_may_not_be_opened_is_denied() {
-        assert_eq!(classify_io(io::ErrorKind::PermissionDenied), Verdict::Denied);
-        assert_eq!(classify_io(io::ErrorKind::ReadOnlyFilesystem), Verdict::Denied);
-        assert_eq!(classify_io(io::ErrorKind::QuotaExceeded), Verdict::Later);
+        assert_eq!(classify_io(io::ErrorKind::PermissionDenied), ErrorClass::Denied);
+        assert_eq!(classify_io(io::ErrorKind::ReadOnlyFilesystem), ErrorClass::Denied);
+        assert_eq!(classify_io(io::ErrorKind::QuotaExceeded), ErrorClass::Transient);
     }
 }

@@ -22,7 +22,7 @@ use rusqlite::params;
 
 use super::batch::ValidatedCommit;
 use super::entry::now;
-use super::fault::Verdict;
+use super::fault::ErrorClass;
 use super::key_range::KeyRange;
 use super::tables::{self, Tables};
 use super::{
@@ -226,7 +226,7 @@ impl Store for SqliteStore {
 
     async fn ready(&self) -> Result<(), StoreError> {
         if self.reader.run(|connection| Ok(connection.is_readonly("main")?)).await? {
-            return Err(Verdict::Denied.into_store_error(self.name(), "the file is read-only"));
+            return Err(ErrorClass::Denied.into_store_error(self.name(), "the file is read-only"));
         }
         self.backend().await.map(drop)
     }

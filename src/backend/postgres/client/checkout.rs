@@ -55,7 +55,9 @@ impl Drop for InUse {
 
 /// Awaits `work`, which continues as a task if the caller stops waiting. A connection therefore
 /// survives a request that is cancelled.
-pub(crate) async fn to_the_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+pub(crate) async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> T {
     struct Unfinished<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
     impl<T: Send + 'static> Drop for Unfinished<T> {

@@ -12,7 +12,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{Host, LoadBalanceHosts, TargetSessionAttrs};
 
 use super::ConnectError;
-use crate::backend::fault::{Verdict, in_full};
+use crate::backend::fault::{ErrorClass, with_causes};
 use crate::lease::clock::random_bits;
 
 /// How long a host may take before the next one is tried as well.
@@ -89,11 +89,11 @@ impl Hosts {
                     if !has_failed.contains(&false) {
                         return Err(error);
                     }
-                    if error.verdict == Verdict::Later {
+                    if error.class == ErrorClass::Transient {
                         attempts.push(attempt(index, true));
                     }
-                    let (host, cause) = (address(&self.configs[index]), in_full(&*error.source));
-                    match error.verdict == Verdict::Later {
+                    let (host, cause) = (address(&self.configs[index]), with_causes(&*error.source));
+                    match error.class == ErrorClass::Transient {
                         true => tracing::debug!(host, cause, "skipping a PostgreSQL host"),
                         false => tracing::warn!(host, cause, "skipping a PostgreSQL host"),
                     }

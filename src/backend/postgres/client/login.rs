@@ -18,7 +18,7 @@ use super::handshake::TimedTls;
 use super::hosts::{address, host_and_port};
 use super::{ConnectError, passfile};
 use crate::backend::connect::{Network, Peer};
-use crate::backend::fault::Verdict;
+use crate::backend::fault::ErrorClass;
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::random_bits;
 
@@ -59,7 +59,7 @@ impl Login {
         };
         if !self.needs_fallback_user.load(Ordering::Relaxed) {
             match self.connect(config.clone()).await {
-                Err(error) if error.verdict == Verdict::Denied || is_refused(&error) => {}
+                Err(error) if error.class == ErrorClass::Denied || is_refused(&error) => {}
                 result => return result,
             }
         }
@@ -122,12 +122,12 @@ impl Login {
         let tls = self.encryption.first().await;
         let is_plain = tls.is_none();
         let error = match self.dial(&config, tls).await {
-            Err(error) if error.verdict == Verdict::Tls || is_plain && is_refused(&error) => error,
+            Err(error) if error.class == ErrorClass::Tls || is_plain && is_refused(&error) => error,
             result => return result,
         };
         let Some(tls) = self.encryption.second().await else { return Err(error) };
         match self.dial(config.ssl_mode(SslMode::Require), Some(tls)).await {
-            Err(second) if second.verdict == Verdict::Tls => Err(error),
+            Err(second) if second.class == ErrorClass::Tls => Err(error),
             result => result,
         }
     }

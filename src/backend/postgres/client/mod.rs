@@ -16,6 +16,6 @@ mod passfile;
 mod pool;
 mod throttle;
 
-pub(crate) use checkout::{InUse, checkout, to_the_end};
+pub(crate) use checkout::{InUse, checkout, run_to_completion};
 pub(crate) use fault::{ConnectError, classify, is_rollback};
 pub(crate) use pool::{Connector, Pool, Session, pool};

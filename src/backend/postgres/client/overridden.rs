@@ -13,7 +13,7 @@ use super::ConnectError;
 use super::address::is_socket;
 use super::hosts::{Hosts, address};
 use super::parameters::Parameters;
-use crate::backend::fault::{Verdict, in_full};
+use crate::backend::fault::{ErrorClass, with_causes};
 
 /// How long a silent host, which may be a failed standby, delays the first connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,8 +66,8 @@ impl OverriddenHosts {
             Ok(Ok(theirs)) if primary(&theirs).is_some() => {
                 return Err(ConnectError::permanent(format!("{problem}, which is another server; {ADVICE}")));
             }
-            Ok(Err(error)) if must_answer && error.verdict == Verdict::Later => {
-                let cause = in_full(&*error.source);
+            Ok(Err(error)) if must_answer && error.class == ErrorClass::Transient => {
+                let cause = with_causes(&*error.source);
                 return Err(ConnectError::transient(format!("{problem} ({cause}); {ADVICE}")));
             }
             _ => tracing::warn!("{problem}; {ADVICE}"),
@@ -103,13 +103,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_overridden_host_is_refused_if_libpq_would_reach_another_primary() {
         for (url, expected) in [
-            ("a?host=/b", Err(Verdict::Never)),
-            ("a:1?host=b&port=2", Err(Verdict::Never)),
-            ("?host=a&host=down,b", Err(Verdict::Never)),
-            ("?host=a,b&port=1&port=2", Err(Verdict::Never)),
-            ("?hostaddr=127.0.0.1&hostaddr=2001:db8::1", Err(Verdict::Never)),
+            ("a?host=/b", Err(ErrorClass::Permanent)),
+            ("a:1?host=b&port=2", Err(ErrorClass::Permanent)),
+            ("?host=a&host=down,b", Err(ErrorClass::Permanent)),
+            ("?host=a,b&port=1&port=2", Err(ErrorClass::Permanent)),
+            ("?hostaddr=127.0.0.1&hostaddr=2001:db8::1", Err(ErrorClass::Permanent)),
             #[cfg(unix)]
-            ("a?host=/down", Err(Verdict::Later)),
+            ("a?host=/down", Err(ErrorClass::Transient)),
             ("down?host=/b", Ok("b")),
             ("a?host=/alias", Ok("a")),
             ("?host=a&host=standby", Ok("a")),
@@ -122,7 +122,7 @@ mod tests {
             let overridden = OverriddenHosts::new(&url, &hosts);
             let reached = overridden.connect(&Hosts::new(hosts), dial, Clone::clone).await;
             assert_eq!(
-                reached.map(Option::unwrap).map_err(|error| error.verdict),
+                reached.map(Option::unwrap).map_err(|error| error.class),
                 expected.map(str::to_owned),
                 "{url}"
             );

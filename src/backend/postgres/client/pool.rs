@@ -23,7 +23,7 @@ use super::throttle::{ConnectPermit, ConnectThrottle};
 use super::{ConnectError, environment, options};
 use crate::backend::connect::{Activity, Network, Peer};
 use crate::backend::failover::Primary;
-use crate::backend::fault::in_full;
+use crate::backend::fault::with_causes;
 use crate::backend::tls::Tls;
 use crate::credentials::CredentialsProvider;
 use crate::lease::clock::SystemClock;
@@ -265,7 +265,7 @@ impl Connector {
                         if is_open.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
                             tracing::warn!(
                                 server,
-                                error = in_full(&error),
+                                error = with_causes(&error),
                                 "a connection to PostgreSQL ended"
                             );
                         }

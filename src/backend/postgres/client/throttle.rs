@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::ConnectError;
 use crate::backend::connect::Network;
-use crate::backend::fault::{Verdict, in_full};
+use crate::backend::fault::{ErrorClass, with_causes};
 use crate::proto::Timestamp;
 
 /// The pause after a failure is a quarter of the outage so far, within these bounds. A short outage therefore
@@ -46,7 +46,7 @@ struct History {
 
 struct Outage {
     since: Timestamp,
-    verdict: Verdict,
+    class: ErrorClass,
     cause: String,
 }
 
@@ -68,7 +68,7 @@ impl ConnectThrottle {
         let not_before = {
             let history = self.history();
             if let Some(outage) = history.outage.as_ref().filter(|_| history.failures != failures) {
-                return Err(ConnectError { verdict: outage.verdict, source: outage.cause.clone().into() });
+                return Err(ConnectError { class: outage.class, source: outage.cause.clone().into() });
             }
             history.not_before
         };
@@ -110,14 +110,14 @@ impl ConnectPermit<'_> {
                 now.since(started).min(MAX_PAUSE_AFTER_SUCCESS)
             }
             Err(error) => {
-                let cause = in_full(&*error.source);
+                let cause = with_causes(&*error.source);
                 // A client that has never connected reports the error to its caller.
                 if history.has_connected && earlier.is_none() {
                     tracing::warn!(server, cause, "cannot connect to PostgreSQL");
                 }
                 let since = earlier.map_or(now, |outage| outage.since);
                 history.failures += 1;
-                history.outage = Some(Outage { since, verdict: error.verdict, cause });
+                history.outage = Some(Outage { since, class: error.class, cause });
                 (now.since(since) / 4).clamp(MIN_PAUSE, MAX_PAUSE)
             }
         };
@@ -153,7 +153,10 @@ mod tests {
         for round in 1..=2 {
             for result in futures_util::future::join_all([caller(), caller(), caller()]).await {
                 let error = result.unwrap_err();
-                assert_eq!((error.verdict, error.source.to_string().as_str()), (Verdict::Never, "refused"));
+                assert_eq!(
+                    (error.class, error.source.to_string().as_str()),
+                    (ErrorClass::Permanent, "refused")
+                );
             }
             assert_eq!(attempts.load(Ordering::Relaxed), round);
         }

@@ -147,7 +147,7 @@ async fn try_update<const SESSIONS: bool>(
         let wait = match rng.u8(0..8) {
             0 => Wait::No,
             1 | 2 => Wait::AtMost(ttl.mul_f64(rng.f64() * 2.0)),
-            _ => Wait::ForEver,
+            _ => Wait::Forever,
         };
         let hold_time = ttl.mul_f64(if rng.u8(0..4) == 0 { rng.f64() * 2.0 } else { 0.01 });
         let delay_before_read = ttl.mul_f64(if rng.u8(0..8) == 0 { rng.f64() * 2.0 } else { 0.0 });
@@ -155,10 +155,10 @@ async fn try_update<const SESSIONS: bool>(
     });
     let options = AcquireOptions {
         max_attempts: None,
-        backoff: super::RETRY,
+        backoff: super::RETRY_BACKOFF,
         size: None,
         initial_ttl: None,
-        resource: "a".to_owned(),
+        lock_name: "a".to_owned(),
         ttl: Ttl::from_duration(ttl).expect("a TTL"),
         extend: extends.then_some(AutoExtend { interval: ttl / 3, max_hold: ttl * 3 }),
         deadline: None,

@@ -31,11 +31,11 @@ impl<T: Copy + PartialEq> Watched<T> {
         self.changed.notify_waiters();
     }
 
-    pub(super) async fn until(&self, options: T) {
+    pub(super) async fn until(&self, expected: T) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.get() == options {
+            if self.get() == expected {
                 return;
             }
             changed.await;

@@ -36,7 +36,7 @@ impl Redlock {
             }
         }
         let (mut first, mut retries) =
-            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&options.resource)));
+            (self.cluster.clock.now(), Retries::new(self.releases.is_pending(&options.lock_name)));
         loop {
             let (began, owner) = (self.cluster.clock.now(), options.owner(&*self.cluster.entropy));
             let owner = owner.mark().map_or(owner, |_| owner.marked(self.cluster.settings.mode));
@@ -59,7 +59,7 @@ impl Redlock {
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
-                    self.releases.wait_until_sent(&options.resource).await;
+                    self.releases.wait_until_sent(&options.lock_name).await;
                     continue;
                 }
                 Next::AwaitConnections => tokio::select! {
@@ -126,7 +126,8 @@ impl Redlock {
 
     fn error(&self, options: &AcquireOptions, failed: AttemptFailure) -> AcquireError {
         let AttemptFailure { reason, elapsed, report, .. } = failed;
-        let (resource, report) = (options.resource.clone(), self.cluster.explain(self.joins.explain(report)));
+        let (lock_name, report) =
+            (options.lock_name.clone(), self.cluster.explain(self.joins.explain(report)));
         let quorum = self.cluster.quorum;
         let (needed, nodes) = (quorum.needed(), quorum.nodes());
         let count = |test: fn(&NodeError) -> bool| {
@@ -140,18 +141,18 @@ impl Redlock {
             refusals.with_older_holders(quorum, count(|error| matches!(error, NodeError::OlderHolder(_))));
         let (waited, attempts) = (elapsed, 1);
         match reason.diagnose(quorum, refusals) {
-            Diagnosis::NotALock => AcquireError::NotALock { resource, report },
-            Diagnosis::Contended => AcquireError::Contended { resource, waited, attempts, report },
-            Diagnosis::Unusable => AcquireError::Unusable { resource, needed, nodes, report },
+            Diagnosis::NotALock => AcquireError::NotALock { resource: lock_name, report },
+            Diagnosis::Contended => AcquireError::Contended { resource: lock_name, waited, attempts, report },
+            Diagnosis::Unusable => AcquireError::Unusable { resource: lock_name, needed, nodes, report },
             // `GivenUp` means that the deadline passed before enough nodes had replied.
             Diagnosis::NoQuorum | Diagnosis::GivenUp => {
-                AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report }
+                AcquireError::NoQuorum { resource: lock_name, needed, nodes, waited, attempts, report }
             }
             Diagnosis::ValidityExhausted => {
                 let ttl = options.initial_ttl.unwrap_or(options.ttl);
                 let drift = self.cluster.settings.drift.margin(ttl);
                 let ttl = ttl.as_duration();
-                AcquireError::ValidityExhausted { resource, ttl, elapsed, drift, report }
+                AcquireError::ValidityExhausted { resource: lock_name, ttl, elapsed, drift, report }
             }
         }
     }

@@ -37,13 +37,13 @@ impl Redlock {
     /// Extends the owner's keys, and sets them again where a minority lacks them.
     pub(crate) async fn renew(
         &self,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         ttl: Ttl,
         label: Option<Label>,
         wait_for: AwaitedReplies,
     ) -> (LeaseStatus, Report) {
-        let (status, report) = self.round(Session::renew, resource, owner, ttl, wait_for).await;
+        let (status, report) = self.round(Session::renew, lock_name, owner, ttl, wait_for).await;
         if let LeaseStatus::Held(_) = status {
             let (cluster, owner) = (Arc::clone(&self.cluster), stored_owner(&self.cluster, owner));
             self.cluster
@@ -54,36 +54,36 @@ impl Redlock {
     }
 
     /// Asks for how long a lease that was granted with `ttl` is valid.
-    pub(crate) async fn check(&self, resource: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
-        self.round(Session::check, resource, owner, ttl, AwaitedReplies::Quorum).await
+    pub(crate) async fn check(&self, lock_name: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
+        self.round(Session::check, lock_name, owner, ttl, AwaitedReplies::Quorum).await
     }
 
     /// Like [`check`](Self::check), for the first owner value on any node that `is_ours` accepts.
     pub(crate) async fn find(
         &self,
-        resource: &str,
+        lock_name: &str,
         ttl: Ttl,
         mut is_ours: impl FnMut(Owner) -> bool,
     ) -> (LeaseStatus, Report) {
         let mut found =
-            self.search(self.cluster.quorum.all(), resource, &mut is_ours, AwaitedReplies::Quorum).await;
+            self.search(self.cluster.quorum.all(), lock_name, &mut is_ours, AwaitedReplies::Quorum).await;
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
-            let voters = match self.voters(resource, ttl).await {
+            let voters = match self.voters(lock_name, ttl).await {
                 Ok(voters) => voters,
                 Err(report) => return (LeaseStatus::Unknown, report),
             };
-            found = self.search(voters, resource, is_ours, AwaitedReplies::Quorum).await;
+            found = self.search(voters, lock_name, is_ours, AwaitedReplies::Quorum).await;
         }
         match found {
-            Ok(owner) => self.check(resource, owner, ttl).await,
+            Ok(owner) => self.check(lock_name, owner, ttl).await,
             Err(report) if self.is_refuted(&report) => (LeaseStatus::Lost, report),
             Err(report) => (LeaseStatus::Unknown, report),
         }
     }
 
     /// Finds enough voters to refute a lease (`R27`), by checking an unused owner value.
-    async fn voters(&self, resource: &str, ttl: Ttl) -> Result<NodeSet, Report> {
-        match self.check(resource, Owner::from_bits(0), ttl).await {
+    async fn voters(&self, lock_name: &str, ttl: Ttl) -> Result<NodeSet, Report> {
+        match self.check(lock_name, Owner::from_bits(0), ttl).await {
             (LeaseStatus::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
             (_, report) => Err(report),
         }
@@ -93,11 +93,11 @@ impl Redlock {
     async fn search(
         &self,
         nodes: NodeSet,
-        resource: &str,
+        lock_name: &str,
         mut is_ours: impl FnMut(Owner) -> bool,
         wait_for: AwaitedReplies,
     ) -> Result<Owner, Report> {
-        let (keys, mut report) = (Arc::new(self.cluster.keys(resource)), self.cluster.silent_report());
+        let (keys, mut report) = (Arc::new(self.cluster.keys(lock_name)), self.cluster.silent_report());
         let mut answers = self.cluster.request_each(nodes, |node| read_holder(node, Arc::clone(&keys)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
@@ -117,34 +117,34 @@ impl Redlock {
     }
 
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
-    pub(crate) async fn release(&self, resource: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
+    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
         let notice = ReleaseNotice { best: token, process: self.cluster.notifications.process(owner) };
-        self.end(resource, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
+        self.end(lock_name, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
     }
 
     /// Releases the owner's lease if any node may have it under this name. A tombstone ends its owner on every
     /// lock, so a mistaken name must not leave one.
-    pub(crate) async fn release_owner(&self, resource: &str, owner: Owner) -> Report {
+    pub(crate) async fn release_owner(&self, lock_name: &str, owner: Owner) -> Report {
         let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
         let all = self.cluster.quorum.all();
-        let mut found = self.search(all, resource, is_ours, AwaitedReplies::All).await;
+        let mut found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
         // A node that has not answered may have the only key of a valid lease.
         if let Err(report) = &found
             && self.is_refuted(report)
             && report.nodes_with(&NodeAnswer::NotMine) != all
         {
-            if let Err(report) = self.voters(resource, Ttl::MIN).await {
+            if let Err(report) = self.voters(lock_name, Ttl::MIN).await {
                 return report;
             }
             // A rejoin may have copied the lease meanwhile.
-            found = self.search(all, resource, is_ours, AwaitedReplies::All).await;
+            found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
         }
         match found {
             Ok(found) => {
                 // Either value may be the one that some nodes have not converted yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
                 let ending = (Ending::Released, None);
-                self.end(resource, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await.0
+                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await.0
             }
             Err(report) => report,
         }
@@ -154,12 +154,12 @@ impl Redlock {
     /// extended.
     pub(crate) async fn evict(
         &self,
-        resource: &str,
+        lock_name: &str,
         values: &[String],
         remaining: Duration,
         reason: &Label,
     ) -> Result<(), Report> {
-        let (keys, nodes) = (self.cluster.keys(resource), &self.cluster.nodes);
+        let (keys, nodes) = (self.cluster.keys(lock_name), &self.cluster.nodes);
         let ending = (Ending::Broken, u64::try_from(remaining.as_millis()).ok().and_then(Ttl::from_millis));
         let mut result = Ok(());
         for value in values {
@@ -168,7 +168,7 @@ impl Redlock {
                 continue;
             };
             let (report, is_final) =
-                self.end(resource, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await;
+                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await;
             for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
                 tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
             }
@@ -193,7 +193,7 @@ impl Redlock {
     async fn round(
         &self,
         begin: Begin,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         ttl: Ttl,
         wait_for: AwaitedReplies,
@@ -203,7 +203,7 @@ impl Redlock {
         let lost =
             |report, answer| (LeaseStatus::Lost, self.without_quorum(report, answer, NodeAnswer::NotMine));
         loop {
-            let call = self.call((resource, owner, ttl), ReleaseNotice::default(), wait_for, begin);
+            let call = self.call((lock_name, owner, ttl), ReleaseNotice::default(), wait_for, begin);
             let OwnerCallResult { outcome, report, signs, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (LeaseStatus::Held(valid_until), report),
@@ -228,7 +228,7 @@ impl Redlock {
     /// Returns the answers, and whether the end is [final](Session::is_final).
     async fn end(
         &self,
-        resource: &str,
+        lock_name: &str,
         owner: Owner,
         (ending, ttl): (Ending, Option<Ttl>),
         notice: ReleaseNotice,
@@ -237,7 +237,7 @@ impl Redlock {
         let begin = move |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
-        let call = self.call((resource, owner, ttl.unwrap_or(Ttl::MIN)), notice, wait_for, begin);
+        let call = self.call((lock_name, owner, ttl.unwrap_or(Ttl::MIN)), notice, wait_for, begin);
         let OwnerCallResult { outcome, report, is_final, .. } = call.await;
         match outcome {
             Some(Event::Released(ReleaseOutcome::Released)) => (report, is_final),

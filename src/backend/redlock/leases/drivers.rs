@@ -14,7 +14,7 @@ use super::driver::{Driver, DriverMessage};
 use super::table::SessionHandler;
 use crate::backend::redlock::nodes::{ClientContext, Cluster};
 use crate::backend::redlock::transport::{Observer, Pump};
-use crate::lease::{Command, Commands};
+use crate::lease::{Command, CommandSender};
 use crate::proto::NodeId;
 use crate::sync::Mutex;
 
@@ -78,7 +78,7 @@ pub(super) struct SessionHandle {
     is_closed: AtomicBool,
 }
 
-impl Commands for SessionHandle {
+impl CommandSender for SessionHandle {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
         let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });

@@ -19,14 +19,14 @@ use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
 use crate::lease::recorder::Step;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Attended, Cause, Command, Label, Lease, PendingRelease, ReleaseReport};
+use crate::lease::{Cause, Command, DriverLease, Label, Lease, PendingRelease, ReleaseReport};
 use crate::proto::join::Signs;
 use crate::proto::lane::Lane;
 use crate::proto::rejoin::Goal;
 use crate::proto::role::Role;
 use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
 use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
-use crate::spans::{self, Work};
+use crate::spans::{self, CurrentSpan};
 
 /// Why an attempt failed, and what every node said.
 pub(super) struct AttemptFailure {
@@ -42,7 +42,7 @@ pub(super) type AttemptResult = Result<Lease, AttemptFailure>;
 
 pub(super) struct LeaseSession {
     restart_monitor: Arc<RestartMonitor>,
-    resource: String,
+    lock_name: String,
     /// The label to write after the acquisition.
     label_text: Option<Arc<str>>,
     is_term: bool,
@@ -62,7 +62,7 @@ pub(super) struct LeaseSession {
     unanswered: NodeSet,
     /// Receives the result of the attempt. `None` once that is sent.
     result_sender: Option<oneshot::Sender<AttemptResult>>,
-    lease: Option<Attended>,
+    lease: Option<DriverLease>,
     /// Keeps the restart monitor running while the lease is held.
     monitored: Option<MonitoredLease>,
     extending: Option<Extending>,
@@ -73,7 +73,7 @@ pub(super) struct LeaseSession {
     pending_release: Option<PendingRelease>,
     /// The caller has called `keep`, so the keys are left to expire and no further request is sent.
     kept: bool,
-    work: Work,
+    current_span: CurrentSpan,
     /// The round that the current span covers.
     round: Round,
     /// The label as it is stored on the nodes.
@@ -101,7 +101,7 @@ impl SessionHandler for LeaseSession {
             SessionInput::Start(id) => self.exchange.latest_id.session = id,
             SessionInput::Answer(node, serial, mut answer) => {
                 let (round, release) =
-                    self.exchange.receive((node, serial, &mut answer), self.work.span(), outbox);
+                    self.exchange.receive((node, serial, &mut answer), self.current_span.span(), outbox);
                 if let Some(round) = round {
                     self.handle_reply(node, round, answer);
                 }
@@ -140,27 +140,30 @@ impl SessionHandler for LeaseSession {
 impl LeaseSession {
     pub(super) fn new(
         Redlock { cluster, restart_monitor, .. }: &Redlock,
-        AcquireOptions { resource, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
+        AcquireOptions { lock_name, label, role, ttl, initial_ttl, .. }: &AcquireOptions,
         precedence: &Precedence,
         config: Config,
         owner: Owner,
         result_sender: oneshot::Sender<AttemptResult>,
     ) -> Box<Self> {
-        let (keys, start) = (cluster.keys(resource), cluster.clock.now());
+        let (keys, start) = (cluster.keys(lock_name), cluster.clock.now());
         let hint = cluster.counters.hint(keys.slot);
         let exchange =
             Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
         if let Some(recorder) = &cluster.settings.recorder {
-            recorder.record(owner, Step::Start { resource, config: &exchange.config, hint, now: start });
+            recorder.record(
+                owner,
+                Step::Start { resource: lock_name, config: &exchange.config, hint, now: start },
+            );
             recorder.record(owner, Step::Outputs(&exchange.outputs));
         }
         Box::new(Self {
             answers: vec![NodeAnswer::Silent; cluster.nodes.len()],
-            work: Work::new(spans::attempt(resource, owner)),
+            current_span: CurrentSpan::new(spans::attempt(lock_name, owner)),
             _tracked: cluster.tasks.token(),
             unanswered: cluster.quorum.all(),
             restart_monitor: Arc::clone(restart_monitor),
-            resource: resource.clone(),
+            lock_name: lock_name.clone(),
             label_text: label.clone(),
             is_term: *role == Some(Role::Leader),
             ttl: *ttl,
@@ -198,22 +201,22 @@ impl LeaseSession {
     /// Performs the session's outputs.
     fn perform_outputs(&mut self, outbox: &mut Outbox) {
         if self.exchange.outputs.is_empty() {
-            return self.work.settle();
+            return self.current_span.close_if_ended();
         }
         let (mut outputs, kept) = (std::mem::take(&mut self.exchange.outputs), self.kept);
         for output in outputs.drain(..).filter(|_| !kept) {
             match output {
                 Output::Send { to, round, request } => {
                     self.begin(round, request);
-                    self.exchange.send(to, round, request, self.work.span(), outbox);
+                    self.exchange.send(to, round, request, self.current_span.span(), outbox);
                 }
                 Output::Event(event) => {
-                    self.work.span().clone().in_scope(|| self.handle_event(event, outbox))
+                    self.current_span.span().clone().in_scope(|| self.handle_event(event, outbox))
                 }
             }
         }
         self.exchange.outputs = outputs;
-        self.work.settle();
+        self.current_span.close_if_ended();
     }
 
     /// Starts the bookkeeping and the span of an extension or a release, at its first request. The cleanup of
@@ -226,14 +229,14 @@ impl LeaseSession {
             self.lease.iter().for_each(|lease| lease.tried_to_extend());
             self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
         }
-        let (resource, owner) = (&self.resource, self.exchange.session.owner());
+        let (lock_name, owner) = (&self.lock_name, self.exchange.session.owner());
         match round {
             _ if round == self.round || self.lease.is_none() => return,
             Round::Extend(_) => {
-                self.work.begin(|| spans::extend(resource, owner));
+                self.current_span.begin(|| spans::extend(lock_name, owner));
                 self.forget_successes();
             }
-            Round::Release => self.work.begin(|| spans::release(resource, owner)),
+            Round::Release => self.current_span.begin(|| spans::release(lock_name, owner)),
             Round::Grant | Round::Confirm | Round::Restore(_) => return,
         }
         self.round = round;
@@ -248,7 +251,7 @@ impl LeaseSession {
 
     fn handle_reply(&mut self, node: NodeId, round: Round, answer: Answer) {
         tracing::debug!(
-            resource = self.resource,
+            resource = self.lock_name,
             owner = self.exchange.session.owner().short(),
             node = self.exchange.cluster.nodes[node.index()].address,
             %round,
@@ -306,7 +309,7 @@ impl LeaseSession {
         match command {
             Some(Command::Extend { ttl, done, span }) => {
                 let before = self.exchange.session.extending();
-                self.work.ask(span);
+                self.current_span.set_next(span);
                 self.input(Input::Extend { ttl });
                 if ttl == self.ttl && std::mem::take(&mut self.has_initial_ttl) {
                     self.input(Input::raise_ttl());
@@ -320,9 +323,9 @@ impl LeaseSession {
             Some(Command::Keep) => return self.keep(),
             Some(Command::Release { done, span }) => {
                 self.released = Some(done);
-                self.work.ask(span);
+                self.current_span.set_next(span);
             }
-            Some(Command::LetGo(pending_release)) => self.pending_release = Some(pending_release),
+            Some(Command::GuardDropped(pending_release)) => self.pending_release = Some(pending_release),
             None => {}
         }
         self.monitored = None;
@@ -342,22 +345,22 @@ impl LeaseSession {
         if let Some(label_write) = self.label_write.take() {
             self.exchange.cluster.tasks.spawn(label_write);
         }
-        if let Some(lease) = self.lease.take().map(Attended::leave) {
-            tracing::info!(resource = self.resource, owner = lease.owner().short(), "kept");
+        if let Some(lease) = self.lease.take().map(DriverLease::leave) {
+            tracing::info!(resource = self.lock_name, owner = lease.owner().short(), "kept");
             tokio::spawn(async move { lease.lost().await });
         }
     }
 
     /// Reports an event to the caller and to the log.
     fn handle_event(&mut self, event: Event, outbox: &mut Outbox) {
-        let (resource, clock) = (self.resource.as_str(), &self.exchange.cluster.clock);
+        let (lock_name, clock) = (self.lock_name.as_str(), &self.exchange.cluster.clock);
         // Closures, so that these are computed only if the event is logged.
         let owner = || self.exchange.session.owner().short();
         let elapsed = || clock.now().since(self.start);
         match event {
             Event::Acquired { token, valid_until } => {
                 tracing::info!(
-                    resource,
+                    resource = lock_name,
                     owner = owner(),
                     token = token.map(FencingToken::get),
                     validity = ?valid_until.since(clock.now()),
@@ -367,10 +370,10 @@ impl LeaseSession {
                 );
                 let (owner, clock) = (self.exchange.session.owner(), Arc::clone(clock));
                 let cap = self.exchange.config.extend.map(|auto| self.start + auto.max_hold);
-                let lease = Lease::new(resource.to_owned(), owner, token, valid_until, cap, clock);
-                self.lease = Some(Attended::new(lease.clone()));
+                let lease = Lease::new(lock_name.to_owned(), owner, token, valid_until, cap, clock);
+                self.lease = Some(DriverLease::new(lease.clone()));
                 self.monitored = Some(self.restart_monitor.add());
-                self.work.end("acquired");
+                self.current_span.end("acquired");
                 self.finish_attempt(Ok(lease), outbox);
                 let token = token.filter(|_| self.is_term);
                 let label = |text| Label::new(text, self.exchange.cluster.clock.unix_micros());
@@ -380,8 +383,8 @@ impl LeaseSession {
             }
             Event::Failed(reason) => {
                 let (report, elapsed) = (self.report(), elapsed());
-                tracing::info!(resource, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
-                self.work.end(match reason {
+                tracing::info!(resource = lock_name, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
+                self.current_span.end(match reason {
                     AcquireFailure::Contended => "contended",
                     AcquireFailure::NoQuorum => "no_quorum",
                     AcquireFailure::ValidityExhausted => "too_slow",
@@ -400,7 +403,7 @@ impl LeaseSession {
             }
             Event::Extended { round, valid_until } => {
                 let validity = valid_until.since(clock.now());
-                tracing::info!(resource, owner = owner(), round, ?validity, "extended");
+                tracing::info!(resource = lock_name, owner = owner(), round, ?validity, "extended");
                 self.extension_ended(round, "extended");
                 if let Some(lease) = &self.lease {
                     lease.prolong(valid_until);
@@ -426,8 +429,8 @@ impl LeaseSession {
                 self.stop_waiting_for_join(ExtendFailure::Lost);
             }
             Event::Released(outcome) => {
-                tracing::info!(resource, owner = owner(), %outcome, nodes = %self.report(), "released");
-                self.work.end(spans::released(outcome));
+                tracing::info!(resource = lock_name, owner = owner(), %outcome, nodes = %self.report(), "released");
+                self.current_span.end(spans::released(outcome));
                 if let Some(done) = self.released.take() {
                     outbox.woken +=
                         usize::from(done.send(ReleaseReport { outcome, report: self.report() }).is_ok());
@@ -446,10 +449,10 @@ impl LeaseSession {
             Some(Cause::Removed) => None,
             cause => cause,
         };
-        let (resource, owner, cause) = (self.resource.as_str(), session.owner(), cause.map(Cause::as_str));
-        tracing::warn!(resource, owner = owner.short(), %reason, cause, nodes = %report, "lost");
+        let (lock_name, owner, cause) = (self.lock_name.as_str(), session.owner(), cause.map(Cause::as_str));
+        tracing::warn!(resource = lock_name, owner = owner.short(), %reason, cause, nodes = %report, "lost");
         if let (LostReason::QuorumGone, Some(lease)) = (reason, &self.lease) {
-            cluster.explain_loss(resource, owner, lease.age().min(self.ttl.as_duration()));
+            cluster.explain_loss(lock_name, owner, lease.age().min(self.ttl.as_duration()));
         }
     }
 
@@ -492,10 +495,10 @@ impl LeaseSession {
     }
 
     fn extension_failed(&mut self, round: u32, reason: ExtendFailure) {
-        let (resource, owner) = (self.resource.as_str(), || self.exchange.session.owner().short());
+        let (lock_name, owner) = (self.lock_name.as_str(), || self.exchange.session.owner().short());
         let report = self.report();
         let cause = (reason == ExtendFailure::NoQuorum).then(|| Cause::of_no_quorum(&report).as_str());
-        tracing::warn!(resource, owner = owner(), round, %reason, cause, nodes = %report, "not extended");
+        tracing::warn!(resource = lock_name, owner = owner(), round, %reason, cause, nodes = %report, "not extended");
         if let Some(lease) = &self.lease {
             lease.refused(report);
         }
@@ -514,7 +517,7 @@ impl LeaseSession {
     fn extension_ended(&mut self, round: u32, outcome: &'static str) {
         // The span may already belong to a later extension.
         if self.round == Round::Extend(round) {
-            self.work.end(outcome);
+            self.current_span.end(outcome);
         }
     }
 

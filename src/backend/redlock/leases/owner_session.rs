@@ -69,7 +69,7 @@ impl Redlock {
     /// the caller is cancelled.
     pub(super) async fn call(
         &self,
-        (resource, owner, ttl): (&str, Owner, Ttl),
+        (lock_name, owner, ttl): (&str, Owner, Ttl),
         notice: ReleaseNotice,
         wait_for: AwaitedReplies,
         begin: impl FnOnce(&Config, Owner, Timestamp, &mut Vec<Output>) -> Session + Send + 'static,
@@ -85,7 +85,7 @@ impl Redlock {
             is_final: false,
         };
         let (keys, joins, result, span) =
-            (cluster.keys(resource), Arc::clone(&self.joins), undecided.clone(), Span::current());
+            (cluster.keys(lock_name), Arc::clone(&self.joins), undecided.clone(), Span::current());
         let call = move |cluster: &Arc<Cluster>| OwnerSession {
             // A request that timed out may be answered later, so none is sent twice under one serial number.
             exchange: Exchange {

@@ -58,7 +58,7 @@ impl Redlock {
                         Shortfall::Split { skipped } => (report.clone(), skipped),
                         Shortfall::Slow { skipped } => {
                             // The result is unused: the read only waits for the requests in flight.
-                            self.read_keys(&options.resource, &owners, skipped).await;
+                            self.read_keys(&options.lock_name, &owners, skipped).await;
                             continue;
                         }
                     }
@@ -66,14 +66,22 @@ impl Redlock {
                 _ => return Err(error),
             };
             loop {
-                let (seen, round_trip) = self.read_keys(&options.resource, &owners, skipped).await;
-                let (resource, waited) = (options.resource.clone(), clock.now().since(started));
+                let (seen, round_trip) = self.read_keys(&options.lock_name, &owners, skipped).await;
+                let (lock_name, waited) = (options.lock_name.clone(), clock.now().since(started));
                 let (needed, nodes) = (quorum.needed(), quorum.nodes());
                 match machine.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
-                    Next::Held => return Err(AcquireError::Contended { resource, waited, attempts, report }),
+                    Next::Held => {
+                        return Err(AcquireError::Contended { resource: lock_name, waited, attempts, report });
+                    }
                     Next::Blocked => {
-                        let error =
-                            AcquireError::NoQuorum { resource, needed, nodes, waited, attempts, report };
+                        let error = AcquireError::NoQuorum {
+                            resource: lock_name,
+                            needed,
+                            nodes,
+                            waited,
+                            attempts,
+                            report,
+                        };
                         return Err(error);
                     }
                     Next::Read(pause) => clock.sleep(pause).await,
@@ -86,14 +94,14 @@ impl Redlock {
     /// Reads the lock key at every node but the skipped ones. Also returns how long a quorum took.
     fn read_keys<'a>(
         &'a self,
-        resource: &'a str,
+        lock_name: &'a str,
         own: &'a [Owner],
         skipped: NodeSet,
     ) -> BoxFuture<'a, (Vec<Sighting>, Duration)> {
         Box::pin(async move {
             let cluster = &self.cluster;
             let (quorum, started) = (cluster.quorum, cluster.clock.now());
-            let key = cluster.keys(resource).lock;
+            let key = cluster.keys(lock_name).lock;
             let mut pending =
                 cluster.request_each(quorum.all().without(skipped), |node| read_key(node, key.clone()));
             let (mut seen, mut answers, mut round_trip) =

@@ -63,9 +63,9 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    pub(crate) fn keys(&self, resource: &str) -> Keys {
-        let mut keys = self.layout.keys(&self.settings.prefix, resource);
-        if let Some((semaphore, _)) = parse_permit(resource) {
+    pub(crate) fn keys(&self, lock_name: &str) -> Keys {
+        let mut keys = self.layout.keys(&self.settings.prefix, lock_name);
+        if let Some((semaphore, _)) = parse_permit(lock_name) {
             keys.channel = self.layout.keys(&self.settings.prefix, &channel_name(semaphore)).channel;
             keys.shares_channel = true;
         }

@@ -27,10 +27,10 @@ impl Cluster {
     /// Asks every node what it knows of a lock.
     pub(crate) async fn inspect(
         &self,
-        resource: &str,
+        lock_name: &str,
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let (keys, writable) = (Arc::new(self.keys(resource)), check != WriteCheck::None);
+        let (keys, writable) = (Arc::new(self.keys(lock_name)), check != WriteCheck::None);
         let request = |node: Arc<Node>| {
             let keys = Arc::clone(&keys);
             async move {
@@ -88,7 +88,7 @@ impl Node {
             self.check_server(&connection).await?;
             let inspection = reply::inspect(&connection, keys).await?;
             let current = match connection.replicas() {
-                Some(replicas) => replicas.follow(&mut connection.clone()).await,
+                Some(replicas) => replicas.check_still_primary(&mut connection.clone()).await,
                 None => Ok(()),
             };
             let server = Some(self.link.server(&connection));

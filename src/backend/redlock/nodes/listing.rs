@@ -86,8 +86,8 @@ async fn read_locks(node: &Node, prefix: &str, keys: &[String], found: &mut Foun
         let remaining = u64::try_from(ttl_ms).ok().map(Duration::from_millis);
         let label = text(&label).and_then(Label::read);
         let name = layout.namespace.lock_name(&key).unwrap_or(&key);
-        let resource = name.strip_prefix(prefix).unwrap_or(name).to_owned();
-        found.insert(resource, Inspection { holder: Some(owner), remaining, label, ..Inspection::free() });
+        let lock_name = name.strip_prefix(prefix).unwrap_or(name).to_owned();
+        found.insert(lock_name, Inspection { holder: Some(owner), remaining, label, ..Inspection::free() });
     }
     Ok(())
 }

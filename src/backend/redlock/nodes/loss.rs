@@ -14,11 +14,11 @@ use crate::proto::{Owner, Timestamp};
 
 impl Cluster {
     /// The lease was still held `window` ago, so earlier events are no cause.
-    pub(crate) fn explain_loss(self: &Arc<Self>, resource: &str, owner: Owner, window: Duration) {
+    pub(crate) fn explain_loss(self: &Arc<Self>, lock_name: &str, owner: Owner, window: Duration) {
         if !tracing::event_enabled!(tracing::Level::WARN) || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (cluster, resource, lost) = (Arc::clone(self), resource.to_owned(), self.clock.now());
+        let (cluster, lock_name, lost) = (Arc::clone(self), lock_name.to_owned(), self.clock.now());
         self.tasks.spawn(async move {
             let request = |node: Arc<Node>| async move {
                 let (is_broken, ()) = join(node.has_broken(owner), node.refresh_health(lost)).await;
@@ -29,7 +29,13 @@ impl Cluster {
             let witnesses = causes.iter().filter(|line| line.answer == Ok(cause));
             let nodes = cause.map(|_| witnesses.map(|line| &*line.address).collect::<Vec<_>>().join(", "));
             let cause = cause.unwrap_or(Cause::Removed).as_str();
-            tracing::warn!(resource, owner = owner.short(), cause, nodes, "likely cause of the loss");
+            tracing::warn!(
+                resource = lock_name,
+                owner = owner.short(),
+                cause,
+                nodes,
+                "likely cause of the loss"
+            );
         });
     }
 }

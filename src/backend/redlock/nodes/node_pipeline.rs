@@ -127,7 +127,7 @@ impl NodePipeline {
             node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
             if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
-                Box::pin(replicas.follow(&mut connection.clone())).await?;
+                Box::pin(replicas.check_still_primary(&mut connection.clone())).await?;
             }
             let (bytes, commands) = self.pipeline.queue(node.id, &connection, generation);
             let replies = commands.iter().zip(connection.execute_all(bytes, commands.len()).await?);

@@ -7,7 +7,7 @@ use redis::{AsyncConnectionConfig, ConnectionAddr, ProtocolVersion, RedisError};
 use crate::backend::connect::Peer;
 use crate::backend::connector::{ByteStream, Connector};
 use crate::backend::redis_error;
-use crate::backend::topology::{Access, Group, Lent, Server, Target, tls_error};
+use crate::backend::topology::{Access, Group, LentStream, Server, Target, tls_error};
 use crate::lease::report::NodeError;
 
 /// Opens connections to one node.
@@ -46,7 +46,7 @@ impl Dialer {
         // With RESP3, release notices arrive on the same connection.
         let settings = self.access.login(&self.target, server).await?.set_protocol(ProtocolVersion::RESP3);
         // The client library logs in, and gives the stream back.
-        let mut lent = Lent::new(stream);
+        let mut lent = LentStream::new(stream);
         let login = lent.log_in(server, &settings, AsyncConnectionConfig::new()).await.map(drop);
         login.map_err(|error| tls_error(&error).unwrap_or_else(|| login_error(&error)))?;
         let kept = || NodeError::Unreachable("the client library has kept the connection".to_owned());

@@ -39,7 +39,7 @@ impl Link {
         clock: Arc<dyn Clock>,
         observer: Arc<dyn Observer>,
     ) -> Self {
-        let discovery = dialer.group.as_ref().map_or(Duration::ZERO, |_| dialer.access.patience);
+        let discovery = dialer.group.as_ref().map_or(Duration::ZERO, |_| dialer.access.discovery_timeout);
         let (connect_timeout, has_slow_steps) = (limits.connect + discovery, dialer.has_slow_steps());
         let (address, network) = (dialer.target.address(), Arc::clone(&dialer.access.network));
         let opener = Opener { id, address, dialer, limits, clock, observer, advanced: 0.into() };
@@ -81,7 +81,7 @@ impl Link {
 
     /// Whether a name lookup, TLS or a credentials provider is delaying the connection.
     pub(crate) fn is_setting_up(&self) -> bool {
-        self.slot.network.setup.extends() && self.current().is_none()
+        self.slot.network.setup.pauses_timeouts() && self.current().is_none()
     }
 
     /// An error that names the setup step which is delaying the connection, once it has taken a while.
@@ -189,7 +189,7 @@ impl Link {
         let pause = match (failure.error.is_permanent(), failure.is_slow) {
             (true, true) => RECONNECT.max,
             (true, false) => AFTER_REJECTION.min(self.opener().limits.idle_reply / 2),
-            (false, _) => RECONNECT.delay(failure.in_a_row - 1, 1.0),
+            (false, _) => RECONNECT.delay(failure.consecutive - 1, 1.0),
         };
         (failure.at + pause).since(self.opener().clock.now())
     }

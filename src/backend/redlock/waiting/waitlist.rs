@@ -161,8 +161,8 @@ pub(crate) struct WaitListClient {
 }
 
 impl WaitListClient {
-    pub(crate) fn new(cluster: &Arc<Cluster>, resource: &str, config: Config, label: Option<&str>) -> Self {
-        let (keys, (input_sender, inputs)) = (cluster.keys(resource), unbounded_channel());
+    pub(crate) fn new(cluster: &Arc<Cluster>, lock_name: &str, config: Config, label: Option<&str>) -> Self {
+        let (keys, (input_sender, inputs)) = (cluster.keys(lock_name), unbounded_channel());
         let (client, serial) =
             cluster.notifications.open(keys.slot, &keys.channel, input_sender.clone(), || cluster.fresh_id());
         let label = Label::new(label.unwrap_or_default(), cluster.clock.unix_micros()).written();

@@ -53,8 +53,8 @@ impl Layout {
         }
     }
 
-    pub(crate) fn keys(self: &Arc<Self>, prefix: &str, resource: &str) -> Keys {
-        let scripts::Keys { lock, slot, mut channel } = scripts::Keys::new(prefix, resource);
+    pub(crate) fn keys(self: &Arc<Self>, prefix: &str, lock_name: &str) -> Keys {
+        let scripts::Keys { lock, slot, mut channel } = scripts::Keys::new(prefix, lock_name);
         channel.insert_str(0, self.namespace.as_str());
         Keys {
             lock: self.namespace.lock(lock),

@@ -15,7 +15,7 @@ use super::super::write::Write;
 use super::account::{Account, BudgetCall, Outcome};
 use super::error::BudgetError;
 use super::pending::PendingCall;
-use crate::memory::fault::in_full;
+use crate::memory::fault::with_causes;
 use crate::memory::{SharedMemory, StoreError, UpdateError};
 
 pub(super) async fn submit(
@@ -119,7 +119,7 @@ fn duplicate(error: &BudgetError) -> BudgetError {
 }
 
 fn clone_store_error(error: &StoreError) -> StoreError {
-    let source = in_full(std::error::Error::source(error).unwrap_or(error)).into();
+    let source = with_causes(std::error::Error::source(error).unwrap_or(error)).into();
     match error {
         StoreError::Unknown { store, .. } => StoreError::Unknown { store: store.clone(), source },
         StoreError::Unavailable { store, .. } => StoreError::Unavailable { store: store.clone(), source },

@@ -11,7 +11,7 @@ use super::super::receipt::Receipt;
 use super::account::{BudgetCall, Outcome};
 use super::error::BudgetError;
 use crate::lock::clock::Clock;
-use crate::memory::fault::in_full;
+use crate::memory::fault::with_causes;
 use crate::memory::{Store, StoreError, UpdateError};
 use crate::proto::Timestamp;
 
@@ -85,7 +85,7 @@ impl PendingCalls {
         };
         let overdue = calls.iter().take_while(|pending| now.since(pending.arrived_at) >= limit).count();
         for pending in calls.drain(..overdue) {
-            let (store, source) = (store.name().to_owned(), in_full(cause).into());
+            let (store, source) = (store.name().to_owned(), with_causes(cause).into());
             let _ = pending.reply.send(Err(BudgetError::memory(StoreError::Unavailable { store, source })));
         }
     }

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use super::record::ClaimAction;
 use super::{Claim, TaskError, TaskQueue};
 use crate::lease::clock::until;
-use crate::lease::{Attended, Lease};
-use crate::memory::fault::in_full;
+use crate::lease::{DriverLease, Lease};
+use crate::memory::fault::with_causes;
 use crate::proto::mutant::Mutants;
 use crate::proto::queue::{
     AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Liveness, Output, WaitMode,
@@ -80,11 +80,11 @@ impl Renewal {
         let owner = Owner::from_bits(queue.memory.new_operation().0);
         let lease = Lease::new(lock_name, owner, Some(token), valid_until, cap, clock);
         let (stop, stopped) = oneshot::channel();
-        tokio::spawn(renewal.run(Attended::new(lease.clone()), guard, stopped));
+        tokio::spawn(renewal.run(DriverLease::new(lease.clone()), guard, stopped));
         Ok((lease, stop))
     }
 
-    async fn run(mut self, lease: Attended, guard: Option<u64>, mut stopped: oneshot::Receiver<()>) {
+    async fn run(mut self, lease: DriverLease, guard: Option<u64>, mut stopped: oneshot::Receiver<()>) {
         let dropped = loop {
             let event = tokio::select! {
                 biased;
@@ -95,7 +95,7 @@ impl Renewal {
             match event {
                 Event::Extended { valid_until, .. } => lease.prolong(valid_until),
                 Event::NotExtended { .. } => {
-                    let error = self.last_error.take().map(|error| in_full(&error));
+                    let error = self.last_error.take().map(|error| with_causes(&error));
                     tracing::warn!(queue, task, error, "the claim was not extended");
                 }
                 // The claim is left to expire, because its work may not have stopped yet.
@@ -113,7 +113,7 @@ impl Renewal {
             && let Err(TaskError::Memory(error)) =
                 self.queue.apply_action(&self.claim, ClaimAction::Abandon { guard }).await
         {
-            let (queue, task, error) = (&self.queue.name, &self.claim.task, in_full(&*error));
+            let (queue, task, error) = (&self.queue.name, &self.claim.task, with_causes(&*error));
             tracing::warn!(queue, task, error, "the task was not given back; its claim is left to expire");
         }
     }
