@@ -10,37 +10,37 @@ use redfence::primitives::{Leader, Term};
 use redfence::{AcquireError, ConfigError, FencingToken};
 use tokio_util::sync::CancellationToken;
 
-use crate::stage::{Client, SECOND, Stage};
+use crate::harness::{Client, Harness, SECOND};
 use crate::world::Host;
 use crate::world::clock::micros;
 
-const NAME: &str = "scheduler";
+const LOCK_NAME: &str = "scheduler";
 const TTL: Duration = Duration::from_secs(2);
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
-type Shared<T> = Rc<RefCell<Vec<T>>>;
+type SharedVec<T> = Rc<RefCell<Vec<T>>>;
 
-struct Scene {
-    stage: Stage,
+struct Fixture {
+    harness: Harness,
     clients: Vec<Client>,
     /// Every term so far, with its candidate and a token that makes it resign.
-    terms: Shared<(usize, Term, CancellationToken)>,
+    terms: SharedVec<(usize, Term, CancellationToken)>,
 }
 
-impl Scene {
+impl Fixture {
     fn new(clients: usize) -> Self {
-        let mut stage = Stage::new(3, clients);
+        let mut harness = Harness::new(3, clients);
         let client = |_| {
-            let client = stage.client(|builder| builder.ttl(TTL).max_hold(TTL));
-            stage.warm(&client, TTL);
+            let client = harness.client(|builder| builder.ttl(TTL).max_hold(TTL));
+            harness.warm_up(&client, TTL);
             client
         };
         let clients = (0..clients).map(client).collect();
-        Self { stage, clients, terms: Shared::default() }
+        Self { harness, clients, terms: SharedVec::default() }
     }
 
     /// Queues a candidate whose value is its index. Cancelling the result withdraws it.
-    fn enter(&mut self, index: usize) -> CancellationToken {
+    fn add_candidate(&mut self, index: usize) -> CancellationToken {
         let (terms, leave) = (Rc::clone(&self.terms), CancellationToken::new());
         let left = leave.clone();
         self.clients[index].start(async move |caller| {
@@ -51,18 +51,18 @@ impl Scene {
                 terms.push((index, term, resign.clone()));
                 resign.cancelled_owned()
             };
-            let (election, value) = (caller.locks.election(NAME), index.to_string());
+            let (election, value) = (caller.locks.election(LOCK_NAME), index.to_string());
             left.run_until_cancelled(election.lead(&value, work)).await.transpose().expect("no error");
         });
-        self.stage.pass(ROUND_TRIP * 10);
+        self.harness.run_for(ROUND_TRIP * 10);
         leave
     }
 
-    fn watch(&self, index: usize, floor: Option<FencingToken>) -> Shared<Option<Leader>> {
-        let seen = Shared::default();
+    fn watch(&self, index: usize, floor: Option<FencingToken>) -> SharedVec<Option<Leader>> {
+        let seen = SharedVec::default();
         let log = Rc::clone(&seen);
         self.clients[index].start(async move |caller| {
-            let watch = caller.locks.election(NAME).watch();
+            let watch = caller.locks.election(LOCK_NAME).watch();
             let mut watch = floor.into_iter().fold(watch, |watch, token| watch.not_before(token));
             while let Ok(leader) = watch.changed().await {
                 log.borrow_mut().push(leader);
@@ -87,19 +87,19 @@ impl Scene {
     /// Returns the time until the next term.
     #[track_caller]
     fn next_term(&mut self) -> Duration {
-        let (start, before) = (self.stage.world.time.now(), self.terms.borrow().len());
-        self.stage.until("a new term starts", |_| self.terms.borrow().len() > before);
-        Duration::from_micros(self.stage.world.time.now() - start)
+        let (start, before) = (self.harness.world.time.now(), self.terms.borrow().len());
+        self.harness.until("a new term starts", |_| self.terms.borrow().len() > before);
+        Duration::from_micros(self.harness.world.time.now() - start)
     }
 
     fn outage(&mut self, length: Duration) {
-        (0..3).for_each(|node| self.stage.world.disconnect(Host::Node(node)));
-        self.stage.pass(length);
-        (0..3).for_each(|node| self.stage.world.reconnect(Host::Node(node)));
+        (0..3).for_each(|node| self.harness.world.disconnect(Host::Node(node)));
+        self.harness.run_for(length);
+        (0..3).for_each(|node| self.harness.world.reconnect(Host::Node(node)));
     }
 }
 
-fn values(seen: &Shared<Option<Leader>>) -> Vec<String> {
+fn values(seen: &SharedVec<Option<Leader>>) -> Vec<String> {
     seen.borrow()
         .iter()
         .map(|leader| leader.as_ref().map_or("-", |leader| &leader.value).to_owned())
@@ -108,46 +108,46 @@ fn values(seen: &Shared<Option<Leader>>) -> Vec<String> {
 
 #[test]
 fn there_is_one_leader_after_outages_shorter_and_longer_than_the_ttl() {
-    let mut scene = Scene::new(3);
-    (0..3).for_each(|index| _ = scene.enter(index));
-    scene.outage(TTL / 4);
-    scene.stage.pass(TTL);
-    assert_eq!((scene.leaders(), scene.terms.borrow().len()), (vec![0], 1));
+    let mut fixture = Fixture::new(3);
+    (0..3).for_each(|index| _ = fixture.add_candidate(index));
+    fixture.outage(TTL / 4);
+    fixture.harness.run_for(TTL);
+    assert_eq!((fixture.leaders(), fixture.terms.borrow().len()), (vec![0], 1));
     // There are more outages than candidates, so one must have campaigned again.
     for _ in 0..3 {
-        scene.outage(TTL * 2);
-        assert!(scene.leaders().is_empty());
-        scene.next_term();
-        scene.stage.pass(TTL);
-        assert_eq!(scene.leaders().len(), 1);
+        fixture.outage(TTL * 2);
+        assert!(fixture.leaders().is_empty());
+        fixture.next_term();
+        fixture.harness.run_for(TTL);
+        assert_eq!(fixture.leaders().len(), 1);
     }
 }
 
 #[test]
-fn a_candidate_that_is_paused_beyond_its_grant_is_not_told_that_it_leads() {
+fn a_candidate_that_is_paused_beyond_its_grant_starts_no_term() {
     for ticks in 0..8 {
-        let mut scene = Scene::new(3);
-        (0..3).for_each(|index| _ = scene.enter(index));
-        scene.last().2.cancel();
-        scene.stage.pass(ROUND_TRIP / 2 * ticks);
-        scene.stage.world.pauses(Host::Worker(1)).pause(micros(TTL * 2));
-        scene.stage.pass(TTL * 2 + SECOND);
-        assert_eq!(scene.leaders(), [2], "paused after {ticks} ticks");
-        scene.last().2.cancel();
-        scene.next_term();
-        assert_eq!(scene.leaders(), [1], "paused after {ticks} ticks");
+        let mut fixture = Fixture::new(3);
+        (0..3).for_each(|index| _ = fixture.add_candidate(index));
+        fixture.last().2.cancel();
+        fixture.harness.run_for(ROUND_TRIP / 2 * ticks);
+        fixture.harness.world.pause_switch(Host::Worker(1)).pause(micros(TTL * 2));
+        fixture.harness.run_for(TTL * 2 + SECOND);
+        assert_eq!(fixture.leaders(), [2], "paused after {ticks} ticks");
+        fixture.last().2.cancel();
+        fixture.next_term();
+        assert_eq!(fixture.leaders(), [1], "paused after {ticks} ticks");
     }
 }
 
 #[test]
 fn a_grant_that_is_lost_before_the_caller_sees_it_starts_no_term() {
-    let mut scene = Scene::new(1);
-    scene.stage.call(&scene.clients[0], async |caller| {
-        let mut candidate = caller.locks.election(NAME).candidate("a").expect("valid");
+    let mut fixture = Fixture::new(1);
+    fixture.harness.call(&fixture.clients[0], async |caller| {
+        let mut candidate = caller.locks.election(LOCK_NAME).candidate("a").expect("valid");
         let mut campaign = std::pin::pin!(candidate.campaign());
         assert!(futures_util::FutureExt::now_or_never(&mut campaign).is_none());
         caller.clock.sleep(ROUND_TRIP * 10).await;
-        let broken = caller.locks.admin().break_lock(NAME, "test").await.expect("valid");
+        let broken = caller.locks.admin().break_lock(LOCK_NAME, "test").await.expect("valid");
         assert!(broken.former.holder.is_some() && broken.token.is_some());
         caller.clock.sleep(TTL).await;
         let term = campaign.await.expect("a term");
@@ -157,104 +157,104 @@ fn a_grant_that_is_lost_before_the_caller_sees_it_starts_no_term() {
 
 #[test]
 fn the_successor_of_a_candidate_that_leaves_the_queue_does_not_lead() {
-    let mut scene = Scene::new(3);
-    let [_, middle, _] = [0, 1, 2].map(|index| scene.enter(index));
+    let mut fixture = Fixture::new(3);
+    let [_, middle, _] = [0, 1, 2].map(|index| fixture.add_candidate(index));
     middle.cancel();
-    scene.stage.pass(TTL * 2);
-    assert_eq!((scene.leaders(), scene.terms.borrow().len()), (vec![0], 1));
-    scene.last().2.cancel();
-    scene.next_term();
-    assert_eq!(scene.leaders(), [2]);
+    fixture.harness.run_for(TTL * 2);
+    assert_eq!((fixture.leaders(), fixture.terms.borrow().len()), (vec![0], 1));
+    fixture.last().2.cancel();
+    fixture.next_term();
+    assert_eq!(fixture.leaders(), [2]);
 }
 
 #[test]
 fn a_terms_tasks_end_before_the_next_term_and_before_the_release() {
-    let mut scene = Scene::new(2);
-    scene.enter(0);
-    let (_, first, _) = scene.last();
+    let mut fixture = Fixture::new(2);
+    fixture.add_candidate(0);
+    let (_, first, _) = fixture.last();
     let task = first.tasks().token();
-    scene.outage(TTL * 2);
-    scene.stage.pass(TTL * 2);
-    assert!(first.cancellation_token().is_cancelled() && scene.leaders().is_empty());
+    fixture.outage(TTL * 2);
+    fixture.harness.run_for(TTL * 2);
+    assert!(first.cancellation_token().is_cancelled() && fixture.leaders().is_empty());
     drop(task);
-    scene.next_term();
+    fixture.next_term();
 
-    scene.enter(1);
-    let (_, second, resign) = scene.last();
+    fixture.add_candidate(1);
+    let (_, second, resign) = fixture.last();
     let task = second.tasks().token();
     resign.cancel();
-    scene.stage.pass(TTL * 2);
+    fixture.harness.run_for(TTL * 2);
     assert!(second.cancellation_token().is_cancelled() && second.lease().is_held());
-    assert!(scene.leaders().is_empty());
+    assert!(fixture.leaders().is_empty());
     drop(task);
-    scene.next_term();
-    assert_eq!(scene.leaders(), [1]);
+    fixture.next_term();
+    assert_eq!(fixture.leaders(), [1]);
 }
 
 #[test]
-fn an_observer_is_told_of_each_leader_and_of_none() {
-    let mut scene = Scene::new(3);
-    let seen = scene.watch(2, None);
-    scene.stage.pass(SECOND);
-    scene.enter(0);
-    scene.stage.pass(TTL * 2);
-    let first = scene.last();
+fn an_observer_reports_each_leader_and_each_vacancy() {
+    let mut fixture = Fixture::new(3);
+    let seen = fixture.watch(2, None);
+    fixture.harness.run_for(SECOND);
+    fixture.add_candidate(0);
+    fixture.harness.run_for(TTL * 2);
+    let first = fixture.last();
     assert_eq!(seen.borrow()[1].as_ref().map(|leader| leader.token), Some(first.1.token()));
     first.2.cancel();
-    scene.stage.pass(SECOND);
-    scene.enter(1);
-    scene.stage.pass(SECOND);
-    scene.outage(TTL / 4);
-    scene.stage.pass(TTL);
+    fixture.harness.run_for(SECOND);
+    fixture.add_candidate(1);
+    fixture.harness.run_for(SECOND);
+    fixture.outage(TTL / 4);
+    fixture.harness.run_for(TTL);
     assert_eq!(values(&seen), ["-", "0", "-", "1"]);
-    scene.outage(TTL * 2);
+    fixture.outage(TTL * 2);
     assert_eq!(values(&seen)[4..], ["-"]);
-    scene.next_term();
-    scene.stage.pass(SECOND);
+    fixture.next_term();
+    fixture.harness.run_for(SECOND);
     assert_eq!(values(&seen)[4..], ["-", "1"]);
 }
 
 #[test]
 fn an_observer_that_knows_a_newer_term_ignores_the_leader() {
-    let mut scene = Scene::new(1);
-    scene.enter(0);
-    let token = scene.last().1.token();
-    let seen = [token, FencingToken::from_wire(token.get() + 1)].map(|floor| scene.watch(0, Some(floor)));
-    scene.stage.pass(SECOND);
+    let mut fixture = Fixture::new(1);
+    fixture.add_candidate(0);
+    let token = fixture.last().1.token();
+    let seen = [token, FencingToken::from_wire(token.get() + 1)].map(|floor| fixture.watch(0, Some(floor)));
+    fixture.harness.run_for(SECOND);
     assert_eq!(seen.each_ref().map(values), [["0"], ["-"]]);
 }
 
 #[test]
 fn a_leader_outlasts_max_hold_and_hands_over_at_once_or_within_the_ttl_of_a_crash() {
-    let mut scene = Scene::new(3);
-    (0..3).for_each(|index| _ = scene.enter(index));
-    scene.stage.pass(TTL * 5);
-    assert_eq!((scene.leaders(), scene.terms.borrow().len()), (vec![0], 1));
-    scene.last().2.cancel();
-    let handover = scene.next_term();
-    assert!(handover <= ROUND_TRIP * 4 && scene.leaders() == [1], "{handover:?}");
-    scene.stage.world.crash(Host::Worker(1));
-    let takeover = scene.next_term();
-    assert!(takeover <= TTL + SECOND && scene.leaders() == [2], "{takeover:?}");
-    scene.stage.assert_safe();
+    let mut fixture = Fixture::new(3);
+    (0..3).for_each(|index| _ = fixture.add_candidate(index));
+    fixture.harness.run_for(TTL * 5);
+    assert_eq!((fixture.leaders(), fixture.terms.borrow().len()), (vec![0], 1));
+    fixture.last().2.cancel();
+    let handover = fixture.next_term();
+    assert!(handover <= ROUND_TRIP * 4 && fixture.leaders() == [1], "{handover:?}");
+    fixture.harness.world.crash(Host::Worker(1));
+    let takeover = fixture.next_term();
+    assert!(takeover <= TTL + SECOND && fixture.leaders() == [2], "{takeover:?}");
+    fixture.harness.assert_safe();
 }
 
 #[test]
 fn a_portable_term_keeps_its_value_when_another_process_extends_it() {
-    let mut scene = Scene::new(2);
-    let (owner, token) = scene.stage.call(&scene.clients[0], async |caller| {
-        let request = caller.locks.election(NAME).request("").expect("valid");
+    let mut fixture = Fixture::new(2);
+    let (owner, token) = fixture.harness.call(&fixture.clients[0], async |caller| {
+        let request = caller.locks.election(LOCK_NAME).request("").expect("valid");
         let lease = request.acquire_portable().await.expect("free");
         lease.extend(TTL).await.expect("held");
         (lease.owner(), lease.token())
     });
-    let leader = scene.stage.call(&scene.clients[1], async move |caller| {
-        let lease = caller.locks.resume(NAME, TTL, token, |seen| seen == owner).await.expect("held");
+    let leader = fixture.harness.call(&fixture.clients[1], async move |caller| {
+        let lease = caller.locks.resume(LOCK_NAME, TTL, token, |seen| seen == owner).await.expect("held");
         for _ in 0..4 {
             lease.extend(TTL).await.expect("held");
             caller.clock.sleep(TTL / 2).await;
         }
-        caller.locks.election(NAME).leader().await.expect("a quorum").expect("a leader")
+        caller.locks.election(LOCK_NAME).leader().await.expect("a quorum").expect("a leader")
     });
     assert_eq!((Some(leader.token), leader.value.as_str()), (token, ""));
 }
@@ -262,15 +262,16 @@ fn a_portable_term_keeps_its_value_when_another_process_extends_it() {
 /// The label of any other holder is stored as in release 0.3.0, without a token.
 #[test]
 fn only_a_term_publishes_its_token() {
-    let mut scene = Scene::new(1);
-    scene.stage.call(&scene.clients[0], async |caller| {
-        let (locks, election) = (&caller.locks, caller.locks.election(NAME));
-        for (request, leads) in [(locks.lock(NAME), false), (election.request("").expect("valid"), true)] {
+    let mut fixture = Fixture::new(1);
+    fixture.harness.call(&fixture.clients[0], async |caller| {
+        let (locks, election) = (&caller.locks, caller.locks.election(LOCK_NAME));
+        for (request, leads) in [(locks.lock(LOCK_NAME), false), (election.request("").expect("valid"), true)]
+        {
             let lease = request.label("a").acquire_portable().await.expect("free");
             // The grant writes the label, and so does an extension.
             for _ in 0..2 {
                 caller.clock.sleep(ROUND_TRIP * 2).await;
-                let seen = Overview::of(&locks.inspect(NAME).await.expect("valid"), locks.quorum());
+                let seen = Overview::of(&locks.inspect(LOCK_NAME).await.expect("valid"), locks.quorum());
                 assert_eq!(seen.label.expect("a label").text, "a");
                 let leader = election.leader().await.expect("a quorum");
                 assert_eq!(leader.map(|leader| leader.token), lease.token().filter(|_| leads));
@@ -283,13 +284,14 @@ fn only_a_term_publishes_its_token() {
 
 #[test]
 fn errors_are_returned_instead_of_waited_out() {
-    let mut stage = Stage::new(3, 2);
-    let classic = stage.client(|builder| builder.mode(Mode::Classic));
-    let error = stage.call(&classic, async |caller| caller.locks.election(NAME).watch().changed().await);
+    let mut harness = Harness::new(3, 2);
+    let classic = harness.client(|builder| builder.mode(Mode::Classic));
+    let error =
+        harness.call(&classic, async |caller| caller.locks.election(LOCK_NAME).watch().changed().await);
     assert!(matches!(error, Err(AcquireError::Config(ConfigError::Unsupported { .. }))));
-    let client = stage.client(|builder| builder);
-    stage.call(&client, async |caller| {
-        let election = caller.locks.election(NAME);
+    let client = harness.client(|builder| builder);
+    harness.call(&client, async |caller| {
+        let election = caller.locks.election(LOCK_NAME);
         for value in [" a", "a\nb", &"a".repeat(201)] {
             assert!(matches!(election.candidate(value), Err(ConfigError::LeaderValue { .. })), "{value:?}");
         }
@@ -301,7 +303,7 @@ fn errors_are_returned_instead_of_waited_out() {
         assert!(matches!(second, Err(AcquireError::Contended { .. })));
         assert!(first.resign().await.is_some() && first.resign().await.is_none());
     });
-    (0..2).for_each(|node| stage.world.crash(Host::Node(node)));
-    let unknown = stage.call(&client, async |caller| caller.locks.election(NAME).leader().await);
+    (0..2).for_each(|node| harness.world.crash(Host::Node(node)));
+    let unknown = harness.call(&client, async |caller| caller.locks.election(LOCK_NAME).leader().await);
     assert!(matches!(unknown, Err(AcquireError::NoQuorum { .. })), "{unknown:?}");
 }

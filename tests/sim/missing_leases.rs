@@ -9,36 +9,36 @@ use redfence_proto::Owner;
 use redfence_proto::lua::{INDEX, UNLISTED};
 use redfence_proto::mutant::Mutants;
 
-use crate::stage::{Client, SECOND, Stage};
+use crate::harness::{Client, Harness, SECOND};
 use crate::world::Host;
-use crate::world::stateless::Handle;
+use crate::world::caller::LeaseHandle;
 
 const JOB: &str = "job";
 const TTL: Duration = Duration::from_secs(3);
 
 #[track_caller]
-fn acquire(stage: &mut Stage, client: &Client) -> Handle {
-    stage.call(client, async |caller| caller.acquire(JOB, TTL, TTL * 3).await).expect("granted in time")
+fn acquire(harness: &mut Harness, client: &Client) -> LeaseHandle {
+    harness.call(client, async |caller| caller.acquire(JOB, TTL, TTL * 3).await).expect("granted in time")
 }
 
-fn load_dumps(stage: &mut Stage, nodes: &[u8]) {
+fn load_dumps(harness: &mut Harness, nodes: &[u8]) {
     for &node in nodes {
-        assert!(stage.world.turn_back(node));
-        stage.world.restart(Host::Node(node));
+        assert!(harness.world.load_dump(node));
+        harness.world.restart(Host::Node(node));
     }
-    stage.pass(SECOND / 10);
+    harness.run_for(SECOND / 10);
 }
 
 /// Every node loads a dump from before the first lock, so only the client remembers a TTL.
-fn dump_without_a_ttl(mutants: Mutants) -> Stage {
-    let mut stage = Stage::mutated(3, 1, mutants);
-    let client = stage.client(|builder| builder);
-    stage.finish(&Stage::join(&client, |_| {}));
-    (0..3).for_each(|node| stage.world.save(node));
-    acquire(&mut stage, &client);
-    load_dumps(&mut stage, &[0, 1, 2]);
-    acquire(&mut stage, &client);
-    stage
+fn dump_without_a_ttl(mutants: Mutants) -> Harness {
+    let mut harness = Harness::mutated(3, 1, mutants);
+    let client = harness.client(|builder| builder);
+    harness.finish(&Harness::join(&client, |_| {}));
+    (0..3).for_each(|node| harness.world.save_dump(node));
+    acquire(&mut harness, &client);
+    load_dumps(&mut harness, &[0, 1, 2]);
+    acquire(&mut harness, &client);
+    harness
 }
 
 #[test]
@@ -49,23 +49,23 @@ fn the_quarantine_lasts_for_a_ttl_that_only_the_client_remembers() {
 /// A lease rests on two of three nodes, one of which loads a dump with an earlier lease. Returns the valid
 /// owner, and what `list` and `inspect` report before the node rejoins.
 fn dump_with_an_earlier_lease(mutants: Mutants) -> (String, [Overview; 2]) {
-    let mut stage = Stage::mutated(3, 2, mutants);
-    let [client, operator] = [(); 2].map(|()| stage.client(|builder| builder.auto_join(false)));
-    stage.warm(&client, TTL);
-    let earlier = acquire(&mut stage, &client);
-    stage.pass(SECOND / 10);
-    stage.world.save(0);
-    stage.call(&client, async move |caller| caller.release_owner(earlier).await);
-    stage.world.refuse(client.host, 2, true);
-    let valid = acquire(&mut stage, &client);
-    load_dumps(&mut stage, &[0]);
-    let overviews = stage.call(&operator, async |caller| {
+    let mut harness = Harness::mutated(3, 2, mutants);
+    let [client, operator] = [(); 2].map(|()| harness.client(|builder| builder.auto_join(false)));
+    harness.warm_up(&client, TTL);
+    let earlier = acquire(&mut harness, &client);
+    harness.run_for(SECOND / 10);
+    harness.world.save_dump(0);
+    harness.call(&client, async move |caller| caller.release_owner(earlier).await);
+    harness.world.refuse(client.host, 2, true);
+    let valid = acquire(&mut harness, &client);
+    load_dumps(&mut harness, &[0]);
+    let overviews = harness.call(&operator, async |caller| {
         let listed = caller.locks.list().await.locks.remove(JOB).expect("listed");
         [listed, Overview::of(&caller.locks.inspect(JOB).await.expect("a valid name"), caller.locks.quorum())]
     });
-    let owners = [0, 1, 2].map(|node| stage.world.key(node, JOB).map(|(owner, _)| owner));
+    let owners = [0, 1, 2].map(|node| harness.world.key(node, JOB).map(|(owner, _)| owner));
     assert_eq!(owners, [Some(earlier.owner), Some(valid.owner), None]);
-    stage.assert_safe();
+    harness.assert_safe();
     (valid.owner.to_string(), overviews)
 }
 
@@ -79,87 +79,88 @@ fn a_non_voting_node_does_not_make_a_valid_lease_a_leftover() {
 
 #[test]
 fn a_non_voting_node_does_not_make_a_search_by_owner_value_report_a_loss() {
-    let mut stage = Stage::new(3, 2);
-    let [client, heir] = [(); 2].map(|()| stage.client(|builder| builder.auto_join(false)));
-    stage.warm(&client, TTL);
-    stage.world.refuse(client.host, 2, true);
-    let owner = acquire(&mut stage, &client).owner;
-    stage.restart_empty(0);
-    stage.world.refuse(heir.host, 1, true);
-    let error = stage.call(&heir, async move |caller| {
+    let mut harness = Harness::new(3, 2);
+    let [client, successor] = [(); 2].map(|()| harness.client(|builder| builder.auto_join(false)));
+    harness.warm_up(&client, TTL);
+    harness.world.refuse(client.host, 2, true);
+    let owner = acquire(&mut harness, &client).owner;
+    harness.restart_empty(0);
+    harness.world.refuse(successor.host, 1, true);
+    let error = harness.call(&successor, async move |caller| {
         caller.locks.resume(JOB, TTL, None, |found| found == owner).await.err()
     });
     assert!(matches!(error, Some(ExtendError::NoQuorum { .. })), "{error:?}");
 
-    let absent = |stage: &mut Stage, name| {
-        let report = stage.call(&heir, async move |caller| caller.locks.release_owner(name, owner).await);
+    let absent = |harness: &mut Harness, name| {
+        let report =
+            harness.call(&successor, async move |caller| caller.locks.release_owner(name, owner).await);
         report.expect("a valid name").count(|answer| *answer == NodeAnswer::NotMine)
     };
-    assert_eq!(absent(&mut stage, JOB), 1);
-    stage.world.refuse(client.host, 2, false);
-    stage.pass(SECOND);
-    stage.finish(&Stage::join(&client, |_| {}));
-    assert_eq!(absent(&mut stage, "another"), 2);
+    assert_eq!(absent(&mut harness, JOB), 1);
+    harness.world.refuse(client.host, 2, false);
+    harness.run_for(SECOND);
+    harness.finish(&Harness::join(&client, |_| {}));
+    assert_eq!(absent(&mut harness, "another"), 2);
 }
 
 #[test]
 fn a_release_by_owner_value_reaches_a_conflict_on_every_node() {
-    let mut stage = Stage::new(3, 1);
-    let client = stage.client(|builder| builder);
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder);
     let ttl = SECOND * 3_600;
-    let hold = |stage: &mut Stage| {
+    let hold = |harness: &mut Harness| {
         let lease =
-            stage.call(&client, async move |caller| caller.acquire(JOB, ttl, TTL).await).expect("granted");
-        stage.pass(SECOND / 10);
+            harness.call(&client, async move |caller| caller.acquire(JOB, ttl, TTL).await).expect("granted");
+        harness.run_for(SECOND / 10);
         lease
     };
     // The dump of node 0 has one lease, and those of the others have the next.
-    let first = hold(&mut stage);
-    stage.world.save(0);
-    (0..3).for_each(|node| _ = stage.world.command(node, &["DEL", JOB]));
-    let second = hold(&mut stage);
-    (1..3).for_each(|node| stage.world.save(node));
-    load_dumps(&mut stage, &[0, 1, 2]);
-    Stage::join(&client, |_| {});
-    stage.until("the nodes vote", |world| (0..3).all(|node| world.votes(node)));
+    let first = hold(&mut harness);
+    harness.world.save_dump(0);
+    (0..3).for_each(|node| _ = harness.world.command(node, &["DEL", JOB]));
+    let second = hold(&mut harness);
+    (1..3).for_each(|node| harness.world.save_dump(node));
+    load_dumps(&mut harness, &[0, 1, 2]);
+    Harness::join(&client, |_| {});
+    harness.until("the nodes vote", |world| (0..3).all(|node| world.has_vote(node)));
     for lease in [first, second] {
-        assert!((0..3).all(|node| stage.world.key(node, JOB).is_some_and(|key| key.0 == Owner::CONFLICT)));
-        stage.call(&client, async move |caller| caller.release_owner(lease).await);
+        assert!((0..3).all(|node| harness.world.key(node, JOB).is_some_and(|key| key.0 == Owner::CONFLICT)));
+        harness.call(&client, async move |caller| caller.release_owner(lease).await);
     }
-    assert_eq!([0, 1, 2].map(|node| stage.world.key(node, JOB)), [None; 3]);
+    assert_eq!([0, 1, 2].map(|node| harness.world.key(node, JOB)), [None; 3]);
 }
 
 #[test]
 fn a_non_voting_node_does_not_make_a_release_report_that_the_lock_was_not_held() {
-    let mut stage = Stage::new(3, 1);
-    let client = stage.client(|builder| builder.auto_join(false).ttl(TTL * 10));
-    stage.warm(&client, TTL);
-    let (guard, portable) = stage.call(&client, async |caller| {
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder.auto_join(false).ttl(TTL * 10));
+    harness.warm_up(&client, TTL);
+    let (guard, portable) = harness.call(&client, async |caller| {
         let portable = caller.locks.lock("portable").acquire_portable().await;
         (caller.locks.try_acquire(JOB).await.expect("free"), portable.expect("free"))
     });
-    stage.pass(SECOND / 10);
-    stage.world.command(2, &["DEL", JOB, "portable"]);
-    stage.restart_empty(0);
-    stage.pass(SECOND);
-    let outcomes =
-        stage.call(&client, async move |_| [guard.release().await.outcome, portable.release().await.outcome]);
+    harness.run_for(SECOND / 10);
+    harness.world.command(2, &["DEL", JOB, "portable"]);
+    harness.restart_empty(0);
+    harness.run_for(SECOND);
+    let outcomes = harness
+        .call(&client, async move |_| [guard.release().await.outcome, portable.release().await.outcome]);
     assert_eq!(outcomes, [ReleaseOutcome::Unknown; 2]);
 }
 
 #[test]
 fn a_portable_release_reaches_a_node_after_an_outage_of_half_a_minute() {
-    let mut stage = Stage::new(3, 1);
-    let client = stage.client(|builder| builder.ttl(SECOND * 3_600));
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder.ttl(SECOND * 3_600));
     let lease =
-        stage.call(&client, async |caller| caller.locks.lock(JOB).acquire_portable().await).expect("free");
-    stage.pass(SECOND / 10);
-    stage.world.refuse(client.host, 2, true);
-    stage.call(&client, async move |_| lease.release().await);
-    stage.pass(SECOND * 30);
-    assert!(stage.world.key(2, JOB).is_some());
-    stage.world.refuse(client.host, 2, false);
-    stage.until("the key is gone", |world| world.key(2, JOB).is_none());
+        harness.call(&client, async |caller| caller.locks.lock(JOB).acquire_portable().await).expect("free");
+    harness.run_for(SECOND / 10);
+    harness.world.refuse(client.host, 2, true);
+    harness.call(&client, async move |_| lease.release().await);
+    harness.run_for(SECOND * 30);
+    assert!(harness.world.key(2, JOB).is_some());
+    harness.world.refuse(client.host, 2, false);
+    harness.until("the key is gone", |world| world.key(2, JOB).is_none());
 }
 
 #[test]
@@ -176,24 +177,24 @@ fn old_dumps_find_the_mutants_of_the_client() {
 #[test]
 fn a_lease_outside_the_index_is_protected_through_a_rolling_restart() {
     for is_marked in [true, false] {
-        let mut stage = Stage::new(3, 2);
-        let [holder, rival] = [(); 2].map(|()| stage.client(|builder| builder.max_rejoin_wait(SECOND / 2)));
-        acquire(&mut stage, &holder);
-        stage.pass(SECOND / 10);
+        let mut harness = Harness::new(3, 2);
+        let [holder, rival] = [(); 2].map(|()| harness.client(|builder| builder.max_rejoin_wait(SECOND / 2)));
+        acquire(&mut harness, &holder);
+        harness.run_for(SECOND / 10);
         for node in 0..3 {
-            stage.world.command(node, &["DEL", INDEX]);
+            harness.world.command(node, &["DEL", INDEX]);
             if is_marked {
-                let life = stage.world.key(node, JOB).expect("the key").1.as_millis().to_string();
-                stage.world.command(node, &["SET", UNLISTED, "1", "PX", &life]);
+                let remaining_ttl = harness.world.key(node, JOB).expect("the key").1.as_millis().to_string();
+                harness.world.command(node, &["SET", UNLISTED, "1", "PX", &remaining_ttl]);
             }
         }
         for node in 0..3 {
-            stage.restart_empty(node);
-            Stage::join(&rival, |_| {});
-            stage.until("the node votes", |world| world.votes(node));
-            assert_eq!(stage.world.key(node, JOB), None, "the lease cannot be copied");
+            harness.restart_empty(node);
+            Harness::join(&rival, |_| {});
+            harness.until("the node votes", |world| world.has_vote(node));
+            assert_eq!(harness.world.key(node, JOB), None, "the lease cannot be copied");
         }
-        acquire(&mut stage, &rival);
-        assert_eq!(stage.had_two_holders(), !is_marked);
+        acquire(&mut harness, &rival);
+        assert_eq!(harness.had_two_holders(), !is_marked);
     }
 }

@@ -4,11 +4,11 @@
 use redfence_proto::mutant::Mutants;
 
 use crate::progress;
-use crate::swarm::draw::Strategy;
+use crate::swarm::config::Strategy;
 use crate::sweep::Sweep;
 
-/// Found within a few seeds.
-const QUICK: [&str; 10] = [
+/// Mutants that a sweep detects within a few seeds.
+const QUICKLY_DETECTED: [&str; 10] = [
     "extension-without-vote",
     "extension-ignores-epoch",
     "tombstone-ignored",
@@ -21,20 +21,20 @@ const QUICK: [&str; 10] = [
     "no-write-back",
 ];
 
-/// Seeds until it is found, and what was found; `None` if it is not within `most`.
-fn find(mutant: &str, most: u64) -> Option<(u64, String)> {
+/// Returns the number of seeds needed to detect the mutant and the first error, or `None` after `max_seeds`.
+fn detect(mutant: &str, max_seeds: u64) -> Option<(u64, String)> {
     let mutants = Mutants::named(mutant).expect("a mutant");
-    let summary = Sweep::new(Strategy::Fenced, 0..most).with_mutants(mutants).until_it_fails().run();
+    let summary = Sweep::new(Strategy::Fenced, 0..max_seeds).with_mutants(mutants).fail_fast().run();
     let (seed, text) = summary.failures.into_iter().next()?;
-    let wrong = text.lines().find(|line| line.starts_with("WRONG") || line.starts_with("panicked"));
-    Some((seed + 1, wrong.unwrap_or_default().chars().take(100).collect()))
+    let error = text.lines().find(|line| line.starts_with("WRONG") || line.starts_with("panicked"));
+    Some((seed + 1, error.unwrap_or_default().chars().take(100).collect()))
 }
 
 #[test]
 #[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
 fn a_sweep_finds_mutants() {
-    for mutant in QUICK {
-        let found = find(mutant, 60);
+    for mutant in QUICKLY_DETECTED {
+        let found = detect(mutant, 60);
         assert!(found.is_some(), "{mutant} was not found in 60 seeds");
     }
 }
@@ -52,10 +52,10 @@ fn progress_runs_find_mutants() {
     ] {
         let mutants = Mutants::named(name).expect("a mutant");
         let finds =
-            |seed: &u64| progress::run(*seed, mutants).wrong.iter().any(|wrong| wrong.contains(symptom));
+            |seed: &u64| progress::run(*seed, mutants).errors.iter().any(|error| error.contains(symptom));
         let seed = (0..500).find(finds).unwrap_or_else(|| panic!("{name} was not found"));
         assert_eq!(
-            progress::run(seed, Mutants::NONE).wrong,
+            progress::run(seed, Mutants::NONE).errors,
             Vec::<String>::new(),
             "seed {seed} without {name}"
         );
@@ -63,18 +63,19 @@ fn progress_runs_find_mutants() {
     }
 }
 
-/// Prints how many seeds find each mutant, or only `REDFENCE_MUTANT`. `REDFENCE_SIM_MUTANTS` limits the seeds.
+/// Prints how many seeds find each mutant, or only `REDFENCE_MUTANT`. `REDFENCE_SIM_MUTANTS` limits the
+/// seeds.
 #[cfg(feature = "mutants")]
 #[test]
 #[ignore = "a measurement; run scripts/mutants"]
 fn the_table_of_mutants() {
-    let most = crate::number("REDFENCE_SIM_MUTANTS").unwrap_or(100);
+    let max_seeds = crate::env_number("REDFENCE_SIM_MUTANTS").unwrap_or(100);
     let all = redfence_proto::mutant::Mutant::REDLOCK.iter().map(|mutant| mutant.name());
     let only = std::env::var("REDFENCE_MUTANT").ok();
     for mutant in all.filter(|name| only.as_ref().is_none_or(|only| only == name)) {
-        match find(mutant, most) {
-            Some((seeds, wrong)) => eprintln!("{mutant:<24} {seeds:>5} seeds  {wrong}"),
-            None => eprintln!("{mutant:<24} not in {most} seeds"),
+        match detect(mutant, max_seeds) {
+            Some((seeds, error)) => eprintln!("{mutant:<24} {seeds:>5} seeds  {error}"),
+            None => eprintln!("{mutant:<24} not in {max_seeds} seeds"),
         }
     }
 }

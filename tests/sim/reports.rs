@@ -1,18 +1,18 @@
-//! In an outage, an error tells the silent nodes from those that respond.
+//! In an outage, an error distinguishes the silent nodes from those that respond.
 
 use std::time::Duration;
 
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::report::{NodeAnswer, Report};
 
-use crate::stage::{Client, Stage};
+use crate::harness::{Client, Harness};
 use crate::world::Host;
 
 const TTL: Duration = Duration::from_secs(60);
 
-fn silence_two_nodes(stage: &mut Stage, client: &Client) {
-    stage.pass(TTL / 100);
-    (1..3).for_each(|node| stage.world.hold(client.host, Host::Node(node)));
+fn silence_two_nodes(harness: &mut Harness, client: &Client) {
+    harness.run_for(TTL / 100);
+    (1..3).for_each(|node| harness.world.hold(client.host, Host::Node(node)));
 }
 
 #[track_caller]
@@ -24,11 +24,11 @@ fn assert_only_the_first_responded(report: &Report) {
 
 #[test]
 fn a_failed_extension_does_not_report_earlier_replies() {
-    let mut stage = Stage::new(3, 1);
-    let client = stage.client(|builder| builder);
-    let guard = stage.call(&client, async |caller| caller.locks.lock("r").ttl(TTL).await.unwrap());
-    silence_two_nodes(&mut stage, &client);
-    match stage.call(&client, async move |_| guard.extend(TTL).await) {
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder);
+    let guard = harness.call(&client, async |caller| caller.locks.lock("r").ttl(TTL).await.unwrap());
+    silence_two_nodes(&mut harness, &client);
+    match harness.call(&client, async move |_| guard.extend(TTL).await) {
         Err(ExtendError::NoQuorum { report, .. }) => assert_only_the_first_responded(&report),
         other => panic!("{other:?}"),
     }
@@ -36,16 +36,16 @@ fn a_failed_extension_does_not_report_earlier_replies() {
 
 #[test]
 fn a_waiter_without_an_attempt_reports_the_replies_of_the_wait_list() {
-    let mut stage = Stage::new(3, 2);
-    let (holder, waiter) = (stage.client(|builder| builder), stage.client(|builder| builder));
-    let guard = stage.call(&holder, async |caller| caller.locks.lock("r").ttl(TTL).await.unwrap());
+    let mut harness = Harness::new(3, 2);
+    let (holder, waiter) = (harness.client(|builder| builder), harness.client(|builder| builder));
+    let guard = harness.call(&holder, async |caller| caller.locks.lock("r").ttl(TTL).await.unwrap());
     // After it has waited once, a client enters the wait list without an attempt.
     let waiting = waiter.start(async |caller| caller.locks.lock("r").await.unwrap().release().await);
-    stage.pass(TTL / 100);
+    harness.run_for(TTL / 100);
     drop(guard);
-    stage.finish(&waiting);
-    silence_two_nodes(&mut stage, &waiter);
-    match stage.call(&waiter, async |caller| caller.locks.lock("r").timeout(TTL / 400).await) {
+    harness.finish(&waiting);
+    silence_two_nodes(&mut harness, &waiter);
+    match harness.call(&waiter, async |caller| caller.locks.lock("r").timeout(TTL / 400).await) {
         Err(AcquireError::NoQuorum { attempts: 0, report, .. }) => assert_only_the_first_responded(&report),
         other => panic!("{other:?}"),
     }

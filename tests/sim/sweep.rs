@@ -1,4 +1,4 @@
-//! Many seeds, on all cores, added up.
+//! Runs many seeds in parallel, and sums their results.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,81 +15,77 @@ use redfence_testing::marks::Mark;
 
 use crate::progress;
 use crate::swarm::Run;
-use crate::swarm::draw::{Drawn, Strategy};
+use crate::swarm::config::{RunConfig, Strategy};
 use crate::timeline::MUTUAL_EXCLUSION;
 
 /// Entries of the log that a failure prints.
-const LAST: usize = 60;
+const REPORTED_ENTRIES: usize = 60;
 
 pub(crate) struct Sweep {
     strategy: Strategy,
     seeds: Range<u64>,
-    /// Ends at the first failure.
-    hasty: bool,
-    progress: bool,
+    fail_fast: bool,
+    prints_status: bool,
     mutants: Mutants,
 }
 
-/// What a sweep has found.
+/// The summed results of a sweep.
 #[derive(Default)]
 pub(crate) struct Summary {
     strategy: Option<Strategy>,
     pub(crate) seeds: u64,
     simulated: Duration,
-    wall: Duration,
-    /// And the seed of that run.
+    wall_time: Duration,
+    /// The duration, and the seed of that run.
     slowest_recovery: (Duration, u64),
     pub(crate) updates: u64,
-    won: u64,
-    pub(crate) promises: u64,
-    pub(crate) revoked: u64,
-    pub(crate) copied: u64,
-    pub(crate) batched: u64,
-    answers_checked: u64,
+    locks_won: u64,
+    pub(crate) rounds_by_owner_won: u64,
+    pub(crate) leases_revoked: u64,
+    pub(crate) entries_copied: u64,
+    pub(crate) requests_batched: u64,
+    replies_checked: u64,
     inputs_replayed: u64,
     faults: BTreeMap<Mark, u64>,
-    /// Runs in which each mark was met.
+    /// For each coverage mark, the number of runs that reached it.
     pub(crate) marks: BTreeMap<Mark, u64>,
-    /// Runs in which a property was broken although, or because, the run's faults leave its
-    /// assumptions; by property and excuse.
-    excused: BTreeMap<(&'static str, &'static str), u64>,
-    /// Runs that could have been excused.
-    excusable: BTreeMap<(&'static str, &'static str), u64>,
-    /// Runs by what hardens them, and those among them that lost updates.
-    worlds: BTreeMap<String, (u64, u64)>,
-    /// Runs that lost updates, and how many.
+    /// The number of runs with a tolerated violation, by property and reason.
+    tolerated_runs: BTreeMap<(&'static str, &'static str), u64>,
+    /// The number of runs in which such a violation would have been tolerated.
+    tolerable_runs: BTreeMap<(&'static str, &'static str), u64>,
+    /// For each set of violated assumptions: the number of runs, and how many of them lost updates.
+    runs_by_assumptions: BTreeMap<String, (u64, u64)>,
+    /// The number of runs that lost updates.
     pub(crate) losing_runs: u64,
-    pub(crate) lost: i64,
+    pub(crate) lost_updates: i64,
     pub(crate) progress: progress::Totals,
-    /// Seeds that failed, and what there is to say.
+    /// The report of each failed seed.
     pub(crate) failures: BTreeMap<u64, String>,
 }
 
 impl Sweep {
     pub(crate) fn new(strategy: Strategy, seeds: Range<u64>) -> Self {
-        Self { strategy, seeds, hasty: false, progress: false, mutants: Mutants::NONE }
+        Self { strategy, seeds, fail_fast: false, prints_status: false, mutants: Mutants::NONE }
     }
 
-    /// Of the protocol with this mutant in it.
     pub(crate) fn with_mutants(mut self, mutants: Mutants) -> Self {
         self.mutants = mutants;
         self
     }
 
-    /// Stop at the first failure.
-    pub(crate) fn until_it_fails(mut self) -> Self {
-        self.hasty = true;
+    pub(crate) fn fail_fast(mut self) -> Self {
+        self.fail_fast = true;
         self
     }
 
-    /// Tells how far it is, now and then.
-    pub(crate) fn with_progress(mut self) -> Self {
-        self.progress = true;
+    /// Prints a status line every 100 seeds.
+    pub(crate) fn with_status_lines(mut self) -> Self {
+        self.prints_status = true;
         self
     }
 
     pub(crate) fn run(self) -> Summary {
-        let begun = now();
+        let started_at = now();
         let next = AtomicU64::new(self.seeds.start);
         let summary = Mutex::new(Summary { strategy: Some(self.strategy), ..Summary::default() });
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -101,14 +97,14 @@ impl Sweep {
                         if seed >= self.seeds.end {
                             return;
                         }
-                        let failed = self.one(seed, &summary);
-                        if failed.is_some() && self.hasty {
+                        let failed = self.run_seed(seed, &summary);
+                        if failed.is_some() && self.fail_fast {
                             next.store(self.seeds.end, Ordering::Relaxed);
                         }
-                        if self.progress {
-                            lock(&summary).report(begun, &self.seeds);
+                        if self.prints_status {
+                            lock(&summary).print_status(started_at, &self.seeds);
                         }
-                        if let Some(replay) = failed.filter(|_| self.progress) {
+                        if let Some(replay) = failed.filter(|_| self.prints_status) {
                             eprintln!("failed; {replay}");
                         }
                     }
@@ -116,42 +112,42 @@ impl Sweep {
             }
         });
         let mut summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
-        summary.wall = begun.elapsed();
+        summary.wall_time = started_at.elapsed();
         summary
     }
 
     /// Runs one seed. If it fails, returns the command that replays it.
-    fn one(&self, seed: u64, summary: &Mutex<Summary>) -> Option<String> {
-        let mut drawn = Drawn::new(seed, self.strategy);
-        drawn.shape.lock.mutants = self.mutants;
-        // A panic, of our assertions or of turmoil's, is a finding like any other, and needs its
-        // seed.
-        let run = std::panic::catch_unwind(|| crate::swarm::run(&drawn));
-        let second = (self.strategy == Strategy::Fenced)
+    fn run_seed(&self, seed: u64, summary: &Mutex<Summary>) -> Option<String> {
+        let mut config = RunConfig::new(seed, self.strategy);
+        config.world.lock.mutants = self.mutants;
+        // A panic, in this code or in turmoil, is reported with its seed like any other failure.
+        let run = std::panic::catch_unwind(|| crate::swarm::run(&config));
+        let progress_run = (self.strategy == Strategy::Fenced)
             .then(|| std::panic::catch_unwind(|| progress::run(seed, self.mutants)));
         let mut summary = lock(summary);
         match run {
             Ok(run) => summary.add(seed, &run),
             Err(panic) => {
-                let text = format!("{}{drawn}\n{}", panicked(&*panic), replay(seed, self.strategy));
+                let text =
+                    format!("{}{config}\n{}", panic_message(&*panic), replay_command(seed, self.strategy));
                 summary.failures.insert(seed, text);
             }
         }
-        let failure = second.and_then(|second| match second {
+        let failure = progress_run.and_then(|progress_run| match progress_run {
             Ok(run) => {
                 summary.progress.add(&run.totals);
-                (!run.wrong.is_empty()).then(|| run.to_string())
+                (!run.errors.is_empty()).then(|| run.to_string())
             }
-            Err(panic) => Some(panicked(&*panic)),
+            Err(panic) => Some(panic_message(&*panic)),
         });
         if let Some(text) = failure {
-            summary.failures.entry(seed).or_insert(text + &progress::replay(seed));
+            summary.failures.entry(seed).or_insert(text + &progress::replay_command(seed));
         }
         summary.failures.get(&seed)?.lines().last().map(str::to_owned)
     }
 }
 
-fn panicked(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     format!("panicked: {}\n", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic"))
 }
@@ -165,18 +161,19 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// What is wrong with a run and not excused by its faults.
-pub(crate) fn unexcused(run: &Run) -> Vec<String> {
-    let excuses = run.drawn.excuses();
+/// The errors of a run, except for the violations that its faults make tolerable.
+pub(crate) fn errors(run: &Run) -> Vec<String> {
+    let tolerated = run.config.tolerated_violations();
     let broken =
-        run.findings.violations.iter().filter(|violation| !excuses.contains_key(violation.property()));
+        run.findings.violations.iter().filter(|violation| !tolerated.contains_key(violation.property()));
     let broken = broken.map(|violation| format!("{}: {violation}", violation.property()));
-    let exposed = run.findings.exposed.iter().filter(|_| !excuses.contains_key(MUTUAL_EXCLUSION));
-    broken.chain(exposed.chain(&run.findings.problems).cloned()).collect()
+    let unprotected_leases =
+        run.findings.unprotected_leases.iter().filter(|_| !tolerated.contains_key(MUTUAL_EXCLUSION));
+    broken.chain(unprotected_leases.chain(&run.findings.problems).cloned()).collect()
 }
 
-/// The command that does this run again.
-pub(crate) fn replay(seed: u64, strategy: Strategy) -> String {
+/// The shell command that replays this run.
+pub(crate) fn replay_command(seed: u64, strategy: Strategy) -> String {
     let strategy = match strategy {
         Strategy::Fenced => String::new(),
         other => format!(" REDFENCE_SIM_STRATEGY={other}"),
@@ -184,27 +181,27 @@ pub(crate) fn replay(seed: u64, strategy: Strategy) -> String {
     format!("replay: REDFENCE_SIM_SEED={seed}{strategy} cargo test --test sim -- one_seed --nocapture")
 }
 
-/// Everything that is needed to look into one run.
+/// A run's configuration, last events, errors and replay command.
 pub(crate) fn report(seed: u64, run: &Run, last: usize) -> String {
-    let mut text = format!("seed {seed}, event hash {:016x}\n{}\n", run.hash, run.drawn);
+    let mut text = format!("seed {seed}, event hash {:016x}\n{}\n", run.hash, run.config);
     let _ = writeln!(
         text,
         "{} of {} updates in {:?} simulated, {:?} after the heal; excused: {:?}; broken: {:?}",
         run.total,
-        run.drawn.expected(),
+        run.config.expected_total(),
         run.simulated,
         run.recovery,
-        run.drawn.excuses(),
+        run.config.tolerated_violations(),
         run.findings.by_property(),
     );
     let entries = &run.entries[run.entries.len().saturating_sub(last)..];
     for entry in entries {
         let _ = writeln!(text, "{entry}");
     }
-    for wrong in unexcused(run) {
-        let _ = writeln!(text, "WRONG: {wrong}");
+    for error in errors(run) {
+        let _ = writeln!(text, "WRONG: {error}");
     }
-    text + &replay(seed, run.drawn.strategy)
+    text + &replay_command(seed, run.config.strategy)
 }
 
 impl Summary {
@@ -213,43 +210,44 @@ impl Summary {
         self.seeds += 1;
         self.simulated += run.simulated;
         self.slowest_recovery = self.slowest_recovery.max((run.recovery, seed));
-        self.updates += run.drawn.expected();
-        self.won += findings.won;
-        self.copied += findings.copied;
-        self.batched += findings.batched;
-        self.promises += findings.promises;
-        self.revoked += findings.revoked;
-        self.answers_checked += findings.answers_checked;
+        self.updates += run.config.expected_total();
+        self.locks_won += findings.locks_won;
+        self.entries_copied += findings.entries_copied;
+        self.requests_batched += findings.requests_batched;
+        self.rounds_by_owner_won += findings.rounds_by_owner_won;
+        self.leases_revoked += findings.leases_revoked;
+        self.replies_checked += findings.replies_checked;
         self.inputs_replayed += findings.inputs_replayed;
-        for (fault, number) in &run.made {
-            *self.faults.entry(*fault).or_default() += number;
+        for (fault, count) in &run.injected {
+            *self.faults.entry(*fault).or_default() += count;
         }
         for mark in &findings.marks {
             *self.marks.entry(*mark).or_default() += 1;
         }
         let broken = findings.by_property();
-        for (property, excuse) in run.drawn.excuses() {
-            *self.excusable.entry((property, excuse)).or_default() += 1;
-            *self.excused.entry((property, excuse)).or_default() += u64::from(broken.contains_key(property));
+        for (property, reason) in run.config.tolerated_violations() {
+            *self.tolerable_runs.entry((property, reason)).or_default() += 1;
+            *self.tolerated_runs.entry((property, reason)).or_default() +=
+                u64::from(broken.contains_key(property));
         }
-        let world = self.worlds.entry(run.drawn.hardships()).or_default();
-        world.0 += 1;
-        if run.lost() != 0 {
-            world.1 += 1;
+        let counts = self.runs_by_assumptions.entry(run.config.violated_assumptions()).or_default();
+        counts.0 += 1;
+        if run.lost_updates() != 0 {
+            counts.1 += 1;
             self.losing_runs += 1;
-            self.lost += run.lost();
+            self.lost_updates += run.lost_updates();
         }
-        if !unexcused(run).is_empty() {
-            self.failures.insert(seed, report(seed, run, LAST));
+        if !errors(run).is_empty() {
+            self.failures.insert(seed, report(seed, run, REPORTED_ENTRIES));
         }
     }
 
-    fn report(&self, begun: Instant, seeds: &Range<u64>) {
+    fn print_status(&self, started_at: Instant, seeds: &Range<u64>) {
         if !self.seeds.is_multiple_of(100) {
             return;
         }
         let (hours, rate) =
-            (self.simulated.as_secs_f64() / 3600.0, self.seeds as f64 / begun.elapsed().as_secs_f64());
+            (self.simulated.as_secs_f64() / 3600.0, self.seeds as f64 / started_at.elapsed().as_secs_f64());
         let faults: u64 = self.faults.values().sum();
         let mut err = std::io::stderr();
         let (begin, end) = if err.is_terminal() { ("\r", "") } else { ("", "\n") };
@@ -262,8 +260,8 @@ impl Summary {
         );
     }
 
-    /// Marks that no run has met.
-    pub(crate) fn missing(&self) -> BTreeSet<Mark> {
+    /// The coverage marks that no run has reached.
+    pub(crate) fn missing_marks(&self) -> BTreeSet<Mark> {
         Mark::ALL.iter().copied().filter(|mark| !self.marks.contains_key(mark)).collect()
     }
 
@@ -279,42 +277,45 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3600.0;
-        let rate = self.seeds as f64 / self.wall.as_secs_f64();
+        let rate = self.seeds as f64 / self.wall_time.as_secs_f64();
         let strategy = self.strategy.map_or_else(String::new, |strategy| strategy.to_string());
         writeln!(
             f,
             "{strategy}: {} seeds in {:.1?} ({rate:.1}/s), {hours:.2} simulated hours",
-            self.seeds, self.wall
+            self.seeds, self.wall_time
         )?;
         writeln!(
             f,
             "  {} updates, {} locks won, {} answers of nodes as the reference gives them, {} inputs run again",
-            self.updates, self.won, self.answers_checked, self.inputs_replayed
+            self.updates, self.locks_won, self.replies_checked, self.inputs_replayed
         )?;
         writeln!(
             f,
             "  {} stateless rounds won, {} leases revoked for good, {} entries copied, {} requests batched",
-            self.promises, self.revoked, self.copied, self.batched
+            self.rounds_by_owner_won, self.leases_revoked, self.entries_copied, self.requests_batched
         )?;
         let (slowest, seed) = self.slowest_recovery;
         writeln!(f, "  slowest recovery after the heal: {slowest:.1?} (seed {seed})")?;
-        let faults: Vec<_> = self.faults.iter().map(|(fault, number)| format!("{fault} {number}")).collect();
+        let faults: Vec<_> = self.faults.iter().map(|(fault, count)| format!("{fault} {count}")).collect();
         writeln!(f, "  {} faults: {}", self.faults.values().sum::<u64>(), faults.join(", "))?;
-        let marks: Vec<_> = self.marks.iter().map(|(mark, number)| format!("{mark} {number}")).collect();
+        let marks: Vec<_> = self.marks.iter().map(|(mark, count)| format!("{mark} {count}")).collect();
         writeln!(f, "  marks, in how many runs: {}", marks.join(", "))?;
-        let missing: Vec<_> = self.missing().into_iter().map(Mark::name).collect();
+        let missing: Vec<_> = self.missing_marks().into_iter().map(Mark::name).collect();
         writeln!(
             f,
             "  never met: {}",
             if missing.is_empty() { "none".to_owned() } else { missing.join(", ") }
         )?;
-        for ((property, excuse), runs) in &self.excused {
-            let of = self.excusable.get(&(*property, *excuse)).copied().unwrap_or_default();
-            writeln!(f, "  {property} broken in {runs} of {of} runs that leave its assumptions ({excuse})")?;
+        for ((property, reason), runs) in &self.tolerated_runs {
+            let total = self.tolerable_runs.get(&(*property, *reason)).copied().unwrap_or_default();
+            writeln!(
+                f,
+                "  {property} broken in {runs} of {total} runs that leave its assumptions ({reason})"
+            )?;
         }
-        writeln!(f, "  {} runs lost updates: {} in all", self.losing_runs, self.lost)?;
-        for (hardships, (runs, losing)) in &self.worlds {
-            writeln!(f, "    {losing} of {runs} with {hardships}")?;
+        writeln!(f, "  {} runs lost updates: {} in all", self.losing_runs, self.lost_updates)?;
+        for (violated_assumptions, (runs, losing)) in &self.runs_by_assumptions {
+            writeln!(f, "    {losing} of {runs} with {violated_assumptions}")?;
         }
         if self.strategy == Some(Strategy::Fenced) {
             self.progress.fmt(f)?;

@@ -1,8 +1,6 @@
-//! What there was at one moment of a history: who considered itself the holder, and whose keys
-//! lived, by an observer who knows all.
+//! Reconstructs the holders and the keys of one lock at any time of a run.
 //!
-//! The same fields as in a trace of the model (`redfence_testing::trace::Moment`), so that the two
-//! can be held together.
+//! The result is a `redfence_testing::trace::Moment`, as in the model's traces, so the two can be compared.
 
 use std::collections::BTreeMap;
 
@@ -10,122 +8,122 @@ use redfence_proto::invariants::{Acquisition, History};
 use redfence_proto::{Event, Input, Output, Owner};
 use redfence_testing::trace::{Client, Key, Moment, Node, Resource};
 
-use crate::judge::nodes::Nodes;
-use crate::judge::{Findings, history};
-use crate::world::log::{Entry, What};
-use crate::world::memory::{Answer, Ask};
+use crate::checker::nodes::NodeChecker;
+use crate::checker::{Findings, history};
+use crate::world::counter_store::{StoreReply, StoreRequest};
+use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World, node_millis_at};
 
-/// The name of the property that is about every moment.
+/// The property's name in traces and violations.
 pub(crate) const MUTUAL_EXCLUSION: &str = "mutual-exclusion";
 
 #[derive(Clone, Default)]
-struct Worker {
+struct WorkerState {
     attempts: u64,
     owner: Option<Owner>,
-    /// When the attempt began, by its own clock.
-    begun: u64,
-    does: &'static str,
+    /// When the attempt began, on the worker's clock.
+    started_at: u64,
+    activity: &'static str,
     holds: bool,
-    /// Its machine has said that it has the lock, in this attempt.
+    /// Whether the current attempt has acquired the lock.
     won: bool,
     down: bool,
-    /// The version it has read.
-    read: Option<u64>,
+    /// The version that the worker has read from the store.
+    read_version: Option<u64>,
 }
 
-/// Goes through a history, entry by entry.
+/// The state of one lock, updated one log entry at a time.
 pub(crate) struct Timeline<'a> {
     world: &'a World,
-    resource: &'a str,
-    /// Acquisitions of this resource over the whole history.
+    lock_name: &'a str,
+    /// All acquisitions of the lock in the run.
     acquired: BTreeMap<Owner, Acquisition>,
     owners: BTreeMap<Owner, (Host, u64)>,
-    workers: BTreeMap<Host, Worker>,
-    nodes: Nodes,
+    workers: BTreeMap<Host, WorkerState>,
+    nodes: NodeChecker,
     version: u64,
-    mark: u64,
+    max_token: u64,
 }
 
 impl<'a> Timeline<'a> {
-    /// Before the first of these entries, looking at one resource.
-    pub(crate) fn new(entries: &[Entry], world: &'a World, resource: &'a str) -> Self {
-        let history = history::histories(entries, world).remove(resource);
+    /// The state before the first entry.
+    pub(crate) fn new(entries: &[LogEntry], world: &'a World, lock_name: &'a str) -> Self {
+        let history = history::histories(entries, world).remove(lock_name);
         let History { acquisitions, .. } = history.unwrap_or_default();
         Self {
             world,
-            resource,
+            lock_name,
             acquired: acquisitions.into_iter().map(|won| (won.owner, won)).collect(),
             owners: BTreeMap::new(),
             workers: world
                 .workers()
-                .map(|host| (host, Worker { does: "idle", ..Worker::default() }))
+                .map(|host| (host, WorkerState { activity: "idle", ..WorkerState::default() }))
                 .collect(),
-            nodes: Nodes::of(world),
+            nodes: NodeChecker::of(world),
             version: 0,
-            mark: 0,
+            max_token: 0,
         }
     }
 
-    /// Who signs so, and in which of its attempts; nothing if it is about another resource.
+    /// The worker and the attempt number of an owner, or `None` if it belongs to another lock.
     pub(crate) fn attempt(&self, owner: Owner) -> Option<(Host, u64)> {
         self.owners.get(&owner).copied()
     }
 
-    /// One more entry.
-    pub(crate) fn see(&mut self, entry: &Entry) {
-        self.nodes.see(entry, &mut Findings::default());
-        let Entry { at, host, what } = entry;
-        match what {
-            What::Start { owner, resource, .. } if resource == self.resource => {
-                let begun = self.world.clock(*host).at(*at);
+    /// Applies the next log entry.
+    pub(crate) fn observe(&mut self, entry: &LogEntry) {
+        self.nodes.observe(entry, &mut Findings::default());
+        let LogEntry { at, host, event } = entry;
+        match event {
+            LogEvent::Start { owner, lock_name, .. } if lock_name == self.lock_name => {
+                let started_at = self.world.clock(*host).at(*at);
                 let Some(worker) = self.workers.get_mut(host) else { return };
                 let attempts = worker.attempts + 1;
-                *worker = Worker {
+                *worker = WorkerState {
                     attempts,
                     owner: Some(*owner),
-                    begun,
-                    does: "waiting for the lock",
-                    ..Worker::default()
+                    started_at,
+                    activity: "waiting for the lock",
+                    ..WorkerState::default()
                 };
                 self.owners.insert(*owner, (*host, attempts));
             }
-            What::Outputs { owner, outputs } => {
-                let Some(worker) = self.of(*host, *owner) else { return };
+            LogEvent::Outputs { owner, outputs } => {
+                let Some(worker) = self.worker_of(*host, *owner) else { return };
                 for output in outputs {
                     match output {
                         Output::Event(Event::Acquired { .. }) => {
-                            (worker.holds, worker.won, worker.does) = (true, true, "holding the lock");
+                            (worker.holds, worker.won, worker.activity) = (true, true, "holding the lock");
                         }
-                        Output::Event(Event::Failed(_)) => worker.does = "failed",
+                        Output::Event(Event::Failed(_)) => worker.activity = "failed",
                         Output::Event(Event::Lost(_)) => {
-                            (worker.holds, worker.does) = (false, "lost the lock")
+                            (worker.holds, worker.activity) = (false, "lost the lock")
                         }
                         _ => {}
                     }
                 }
             }
-            What::Input { owner, input: Input::Release, .. } => {
-                if let Some(worker) = self.of(*host, *owner) {
-                    (worker.holds, worker.does) = (false, "done");
+            LogEvent::Input { owner, input: Input::Release, .. } => {
+                if let Some(worker) = self.worker_of(*host, *owner) {
+                    (worker.holds, worker.activity) = (false, "done");
                 }
             }
-            What::Crashed => self.stopped(*host, true),
-            What::Restarted => self.stopped(*host, false),
-            What::Access(access) if access.resource == self.resource => {
-                if access.answer != Answer::Fenced {
-                    self.mark = self.mark.max(access.token.unwrap_or(0));
+            LogEvent::Crashed => self.set_down(*host, true),
+            LogEvent::Restarted => self.set_down(*host, false),
+            LogEvent::StoreAccess(access) if access.key == self.lock_name => {
+                if access.reply != StoreReply::Fenced {
+                    self.max_token = self.max_token.max(access.token.unwrap_or(0));
                 }
-                let by = access.from.and_then(|from| self.workers.get_mut(&from));
-                match (&access.ask, access.answer) {
-                    (Ask::Read, Answer::Value { version, .. }) => {
-                        if let Some(worker) = by {
-                            worker.read = Some(version);
+                let sender = access.from.and_then(|from| self.workers.get_mut(&from));
+                match (&access.request, access.reply) {
+                    (StoreRequest::Read, StoreReply::Value { version, .. }) => {
+                        if let Some(worker) = sender {
+                            worker.read_version = Some(version);
                         }
                     }
-                    (Ask::Write { .. }, Answer::Applied) => {
-                        if let Some(worker) = by {
-                            worker.read = None;
+                    (StoreRequest::Write { .. }, StoreReply::Applied) => {
+                        if let Some(worker) = sender {
+                            worker.read_version = None;
                         }
                         self.version = access.version + u64::from(!access.repeated);
                     }
@@ -136,19 +134,23 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    fn of(&mut self, host: Host, owner: Owner) -> Option<&mut Worker> {
+    fn worker_of(&mut self, host: Host, owner: Owner) -> Option<&mut WorkerState> {
         self.workers.get_mut(&host).filter(|worker| worker.owner == Some(owner))
     }
 
-    fn stopped(&mut self, host: Host, down: bool) {
+    fn set_down(&mut self, host: Host, down: bool) {
         if let Some(worker) = self.workers.get_mut(&host) {
             let attempts = worker.attempts;
-            *worker =
-                Worker { attempts, down, does: if down { "down" } else { "idle" }, ..Worker::default() };
+            *worker = WorkerState {
+                attempts,
+                down,
+                activity: if down { "down" } else { "idle" },
+                ..WorkerState::default()
+            };
         }
     }
 
-    /// All there is at this time: not before the last entry seen, and not after the next.
+    /// The state at `time`, which must lie between the last observed entry and the next.
     pub(crate) fn at(&self, time: u64) -> Moment {
         let clients: Vec<Client> =
             self.workers.iter().map(|(host, worker)| self.client(*host, worker, time)).collect();
@@ -158,25 +160,26 @@ impl<'a> Timeline<'a> {
             clients,
             nodes: self.world.node_hosts().map(|host| self.node(host, time)).collect(),
             operators: Vec::new(),
-            resource: Some(Resource { mark: self.mark }),
+            resource: Some(Resource { mark: self.max_token }),
             violated: if holders > 1 { vec![MUTUAL_EXCLUSION.to_owned()] } else { Vec::new() },
         }
     }
 
-    fn client(&self, host: Host, worker: &Worker, time: u64) -> Client {
+    fn client(&self, host: Host, worker: &WorkerState, time: u64) -> Client {
         let won = worker.owner.filter(|_| worker.won).and_then(|owner| self.acquired.get(&owner));
-        let left = won.map_or(0, |won| won.until.as_micros().saturating_sub(time));
-        let clock = worker.owner.map_or(0, |_| self.world.clock(host).at(time).saturating_sub(worker.begun));
-        let paused = self.world.pauses(host).was_closed(time);
+        let remaining = won.map_or(0, |won| won.until.as_micros().saturating_sub(time));
+        let clock =
+            worker.owner.map_or(0, |_| self.world.clock(host).at(time).saturating_sub(worker.started_at));
+        let paused = self.world.pause_switch(host).was_paused(time);
         let token = won.and_then(|won| won.token).map(redfence::FencingToken::get);
-        let mut words = worker.does.to_owned();
+        let mut description = worker.activity.to_owned();
         if let Some(token) = token {
-            words += &format!(", token {token}");
+            description += &format!(", token {token}");
         }
         Client {
             lane: host.to_string(),
-            words,
-            does: worker.does.to_owned(),
+            words: description,
+            does: worker.activity.to_owned(),
             attempt: worker.attempts,
             token,
             clock: clock.cast_signed(),
@@ -189,25 +192,26 @@ impl<'a> Timeline<'a> {
             }
             .to_owned(),
             holds: worker.holds,
-            in_validity: left > 0,
-            validity_left: (left > 0).then_some(left),
-            outdated: worker.read.is_some_and(|read| read < self.version),
+            in_validity: remaining > 0,
+            validity_left: (remaining > 0).then_some(remaining),
+            outdated: worker.read_version.is_some_and(|read_version| read_version < self.version),
         }
     }
 
     fn node(&self, host: Host, time: u64) -> Node {
-        let (record, number, lock) = self.nodes.stand(host, self.resource);
+        let (record, counter, lock) = self.nodes.lock_state(host, self.lock_name);
         let now = node_millis_at(self.world.clock(host), time);
-        let key = lock.filter(|key| key.end >= now).and_then(|key| {
+        let key = lock.filter(|key| key.expires_at >= now).and_then(|key| {
             let (client, attempt) = self.attempt(key.owner)?;
-            Some(Key { client: client.to_string(), attempt, left: Some((key.end - now) * 1_000) })
+            Some(Key { client: client.to_string(), attempt, left: Some((key.expires_at - now) * 1_000) })
         });
-        let signed = key.as_ref().map_or_else(|| "no key".to_owned(), |key| format!("key of {}", key.client));
+        let key_text =
+            key.as_ref().map_or_else(|| "no key".to_owned(), |key| format!("key of {}", key.client));
         Node {
             lane: host.to_string(),
-            words: if record.epoch.is_some() { format!("{signed}, number {number}") } else { signed },
+            words: if record.epoch.is_some() { format!("{key_text}, number {counter}") } else { key_text },
             key,
-            number,
+            number: counter,
             largest: record.high.unwrap_or(0),
             epoch: record.epoch,
             joining: record.joining,

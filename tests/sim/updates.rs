@@ -11,45 +11,45 @@ use redfence::memory::Strategy::{Adaptive, Locked, Optimistic};
 use redfence::memory::{Edit, SharedMemory, Strategy, UpdateError, Updated};
 use tokio::time::{sleep, timeout};
 
-use crate::stage::{Client, SECOND, Stage};
-use crate::world::store::RemoteStore;
+use crate::harness::{Client, Harness, SECOND};
+use crate::world::remote_store::RemoteStore;
 
 pub(crate) const KEY: &str = "counter";
 
-/// To the nodes of a stage, and to the store.
+/// The round-trip time to the nodes and to the store.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// Three nodes, a store, and connected processes.
-pub(crate) fn stage(processes: usize) -> (Stage, RemoteStore, Vec<(Client, SharedMemory)>) {
-    let (mut stage, store) = (Stage::new(3, processes), RemoteStore::new(ROUND_TRIP / 2, 7));
+pub(crate) fn harness(processes: usize) -> (Harness, RemoteStore, Vec<(Client, SharedMemory)>) {
+    let (mut harness, store) = (Harness::new(3, processes), RemoteStore::new(ROUND_TRIP / 2, 7));
     let mut clients = Vec::new();
     for _ in 0..processes {
-        let (client, store) = (stage.client(|builder| builder), store.clone());
-        stage.warm(&client, SECOND * 10);
-        let memory = stage.call(&client, async move |caller| store.memory(&caller.locks, &caller.clock));
+        let (client, store) = (harness.client(|builder| builder), store.clone());
+        harness.warm_up(&client, SECOND * 10);
+        let memory = harness.call(&client, async move |caller| store.memory(&caller.locks, &caller.clock));
         clients.push((client, memory));
     }
-    (stage, store, clients)
+    (harness, store, clients)
 }
 
-fn number(value: Option<Vec<u8>>) -> u64 {
+fn decode_count(value: Option<Vec<u8>>) -> u64 {
     value.map_or(0, |text| String::from_utf8(text).expect("digits").parse().expect("a number"))
 }
 
 pub(crate) async fn increment(value: Option<Vec<u8>>) -> Result<Vec<u8>, Infallible> {
-    Ok((number(value) + 1).to_string().into_bytes())
+    Ok((decode_count(value) + 1).to_string().into_bytes())
 }
 
 /// An increment whose function takes this long.
-async fn slow(memory: &SharedMemory, strategy: Strategy, span: Duration) -> Updated {
+async fn slow_increment(memory: &SharedMemory, strategy: Strategy, duration: Duration) -> Updated {
     let work = async |value| {
-        sleep(span).await;
+        sleep(duration).await;
         increment(value).await
     };
     memory.update(KEY, strategy, work).await.expect("no fault")
 }
 
-async fn quick(memory: &SharedMemory, strategy: Strategy) -> Updated {
+async fn quick_increment(memory: &SharedMemory, strategy: Strategy) -> Updated {
     memory.update(KEY, strategy, increment).await.expect("no fault")
 }
 
@@ -60,20 +60,21 @@ async fn after<T>(delay: Duration, call: impl Future<Output = T>) -> T {
 
 /// Runs a test with two memories that share no queue and no lock client.
 fn run(test: impl AsyncFnOnce(&SharedMemory, &SharedMemory) + 'static) {
-    let (mut stage, store, clients) = stage(1);
-    let (memory, other) = (clients[0].1.clone(), stage.client_on(0, |builder| builder));
-    stage.warm(&other, SECOND * 10);
-    stage.call(&other, async move |caller| test(&memory, &store.memory(&caller.locks, &caller.clock)).await);
-    stage.pass(SECOND / 10);
-    assert_eq!([0, 1, 2].map(|node| stage.world.key(node, KEY)), [None; 3]);
-    stage.assert_safe();
+    let (mut harness, store, clients) = harness(1);
+    let (memory, other) = (clients[0].1.clone(), harness.client_on(0, |builder| builder));
+    harness.warm_up(&other, SECOND * 10);
+    harness
+        .call(&other, async move |caller| test(&memory, &store.memory(&caller.locks, &caller.clock)).await);
+    harness.run_for(SECOND / 10);
+    assert_eq!([0, 1, 2].map(|node| harness.world.key(node, KEY)), [None; 3]);
+    harness.assert_safe();
 }
 
 #[test]
 fn each_function_of_a_process_runs_once() {
     for strategy in [Optimistic, Adaptive, Locked] {
         run(async move |memory, _| {
-            let all = join_all((0..30).map(|_| slow(memory, strategy, SECOND / 10))).await;
+            let all = join_all((0..30).map(|_| slow_increment(memory, strategy, SECOND / 10))).await;
             for (updated, version) in all.into_iter().zip(1..) {
                 let (locked, waited) = (strategy == Locked, strategy == Locked && version > 1);
                 assert_eq!(updated, Updated { version, conflicts: 0, fenced: 0, locked, waited });
@@ -89,14 +90,17 @@ fn a_function_never_receives_a_value_older_than_its_call() {
             let put = redfence::memory::Put::set(KEY, b"7");
             other.store().commit(&[put], redfence::memory::Operation(1)).await.unwrap();
         };
-        let look = memory.update(KEY, Optimistic, async |value| {
-            assert_eq!(number(value), 7);
+        let read_only = memory.update(KEY, Optimistic, async |value| {
+            assert_eq!(decode_count(value), 7);
             Ok::<_, Infallible>(Edit::Keep)
         });
         // The first write is applied at 15 ms and the second at 16 ms. The first is answered at 20 ms.
         let ms = Duration::from_millis;
-        let (first, (), kept) =
-            tokio::join!(quick(memory, Optimistic), after(ms(11), overwrite), after(ms(18), look));
+        let (first, (), kept) = tokio::join!(
+            quick_increment(memory, Optimistic),
+            after(ms(11), overwrite),
+            after(ms(18), read_only)
+        );
         assert_eq!((first.version, kept.unwrap().version), (1, 2));
     });
 }
@@ -110,7 +114,7 @@ fn a_kept_or_removed_value_is_passed_on_and_an_error_stops_nobody() {
             let update = async |edit: Result<Edit, &'static str>| {
                 let mut inputs = Vec::new();
                 let updated = memory.update(KEY, strategy, |value| {
-                    inputs.push(number(value));
+                    inputs.push(decode_count(value));
                     std::future::ready(edit.clone())
                 });
                 (updated.await.ok().map(|updated| updated.version), inputs)
@@ -129,7 +133,7 @@ fn a_nested_update_does_not_wait_for_its_caller() {
     run(async |memory, _| {
         let outer = memory.update(KEY, Adaptive, async |value| {
             if value.is_none() {
-                quick(memory, Adaptive).await;
+                quick_increment(memory, Adaptive).await;
             }
             increment(value).await
         });
@@ -142,12 +146,12 @@ fn a_function_that_hangs_delays_others_for_one_second_in_all() {
     run(async |memory, _| {
         let others = async {
             for strategy in [Adaptive, Optimistic, Locked] {
-                quick(memory, strategy).await;
+                quick_increment(memory, strategy).await;
             }
         };
         let limit = SECOND + ROUND_TRIP * 10;
         let (hung, others) =
-            join(timeout(limit, slow(memory, Adaptive, SECOND * 60)), timeout(limit, others)).await;
+            join(timeout(limit, slow_increment(memory, Adaptive, SECOND * 60)), timeout(limit, others)).await;
         assert!(hung.is_err() && others.is_ok());
     });
 }
@@ -155,10 +159,12 @@ fn a_function_that_hangs_delays_others_for_one_second_in_all() {
 #[test]
 fn slow_functions_that_write_nothing_run_side_by_side_after_a_second() {
     run(async |memory, _| {
-        let look = |_| {
+        let read_only = |_| {
             memory.update(KEY, Adaptive, |_| after(SECOND / 2, async { Ok::<_, Infallible>(Edit::Keep) }))
         };
-        assert!(timeout(SECOND * 2, join_all((0..100).map(look))).await.unwrap().iter().all(Result::is_ok));
+        assert!(
+            timeout(SECOND * 2, join_all((0..100).map(read_only))).await.unwrap().iter().all(Result::is_ok)
+        );
     });
 }
 
@@ -182,23 +188,24 @@ fn the_lock_timeout_includes_the_time_in_the_queue() {
 #[test]
 fn a_slow_function_under_an_inherited_lease_reserves_the_key() {
     run(async |memory, other| {
-        let (_, heir, optimist) = tokio::join!(
-            quick(memory, Locked),
-            slow(memory, Locked, SECOND),
-            after(SECOND / 10, quick(other, Optimistic))
+        let (_, successor, optimistic) = tokio::join!(
+            quick_increment(memory, Locked),
+            slow_increment(memory, Locked, SECOND),
+            after(SECOND / 10, quick_increment(other, Optimistic))
         );
-        assert_eq!((heir.version, heir.conflicts, optimist.version), (2, 0, 3));
+        assert_eq!((successor.version, successor.conflicts, optimistic.version), (2, 0, 3));
     });
 }
 
 #[test]
-fn a_conflict_before_that_reservation_uses_up_no_attempt() {
+fn a_conflict_before_an_inherited_lease_reserves_the_key_uses_no_attempt() {
     run(async |memory, other| {
         let memory = &memory.clone().max_attempts(1);
-        // It reads just after the first write.
-        let optimist = after(Duration::from_millis(21), quick(other, Optimistic));
-        let (_, heir, optimist) = tokio::join!(quick(memory, Locked), slow(memory, Locked, SECOND), optimist);
-        assert_eq!((optimist.version, heir.version, heir.conflicts), (2, 3, 1));
+        // The optimistic update reads just after the first write.
+        let optimistic = after(Duration::from_millis(21), quick_increment(other, Optimistic));
+        let (_, successor, optimistic) =
+            tokio::join!(quick_increment(memory, Locked), slow_increment(memory, Locked, SECOND), optimistic);
+        assert_eq!((optimistic.version, successor.version, successor.conflicts), (2, 3, 1));
     });
 }
 
@@ -207,7 +214,7 @@ fn a_cancelled_holder_ends_its_reservation() {
     run(async |memory, other| {
         let hung = memory.update(KEY, Locked, |_| pending::<Result<Edit, Infallible>>());
         assert!(timeout(SECOND, hung).await.is_err());
-        assert_eq!(timeout(ROUND_TRIP * 3, quick(other, Optimistic)).await.unwrap().version, 1);
+        assert_eq!(timeout(ROUND_TRIP * 3, quick_increment(other, Optimistic)).await.unwrap().version, 1);
     });
 }
 
@@ -219,27 +226,27 @@ fn a_busy_queue_lets_another_process_in() {
         (Adaptive, Duration::ZERO, Adaptive, 24),
         (Adaptive, Duration::ZERO, Optimistic, 600),
     ];
-    for (busy, work, strategy, most) in table {
+    for (busy, work, strategy, max_overtakes) in table {
         run(async move |memory, other| {
             let (done, is_over) = (Cell::new(0), Cell::new(false));
             let task = async |_| {
                 while !is_over.get() {
-                    slow(memory, busy, work).await;
+                    slow_increment(memory, busy, work).await;
                     done.set(done.get() + 1);
                 }
             };
-            let visitor = async {
+            let other_process = async {
                 for _ in 0..3 {
                     sleep(SECOND / 3).await;
                     let before = done.get();
-                    quick(other, strategy).await;
+                    quick_increment(other, strategy).await;
                     // Entering the wait list takes four round trips.
                     let passed = done.get() - before;
-                    assert!(passed <= most + 4, "{passed} {busy} updates passed a {strategy} one");
+                    assert!(passed <= max_overtakes + 4, "{passed} {busy} updates passed a {strategy} one");
                 }
                 is_over.set(true);
             };
-            join(join_all((0..10).map(task)), visitor).await;
+            join(join_all((0..10).map(task)), other_process).await;
         });
     }
 }
@@ -248,8 +255,8 @@ fn a_busy_queue_lets_another_process_in() {
 fn the_lock_timeout_excludes_the_time_behind_an_update_without_the_lock() {
     run(async |memory, _| {
         let memory = &memory.clone().lock_timeout(SECOND / 2);
-        let locked = join_all((0..3).map(|_| slow(memory, Locked, SECOND / 20)));
-        assert_eq!(join(slow(memory, Optimistic, SECOND), locked).await.0.version, 4);
+        let locked = join_all((0..3).map(|_| slow_increment(memory, Locked, SECOND / 20)));
+        assert_eq!(join(slow_increment(memory, Optimistic, SECOND), locked).await.0.version, 4);
     });
 }
 
@@ -257,9 +264,9 @@ fn the_lock_timeout_excludes_the_time_behind_an_update_without_the_lock() {
 fn a_lease_is_released_if_the_next_update_is_not_polled() {
     use futures_util::stream::{StreamExt, iter};
     run(async |memory, other| {
-        let mut updates = iter(0..2).map(|_| quick(memory, Locked)).buffered(2);
+        let mut updates = iter(0..2).map(|_| quick_increment(memory, Locked)).buffered(2);
         assert_eq!(updates.next().await.unwrap().version, 1);
-        assert_eq!(timeout(SECOND / 2, quick(other, Locked)).await.unwrap().version, 2);
+        assert_eq!(timeout(SECOND / 2, quick_increment(other, Locked)).await.unwrap().version, 2);
         assert_eq!(updates.next().await.unwrap().version, 3);
     });
 }

@@ -5,10 +5,10 @@
 use futures_util::future::join;
 use redfence_proto::{Event, Input, NodeId, Output, Owner, Reply, Round};
 
-use crate::stage::{Client, Pending, SECOND, Stage};
+use crate::harness::{Client, Harness, PendingCall, SECOND};
 use crate::world::Host;
-use crate::world::log::What;
-use crate::world::pause::Point;
+use crate::world::log::LogEvent;
+use crate::world::pause::PausePoint;
 
 const JOB: &str = "job";
 const X: u8 = 0;
@@ -19,139 +19,142 @@ const DENIED: &str =
     "ERR The user executing the script can't run this command or subcommand script: 0, on @user_script:1.";
 
 /// A connected client that reaches only X and Y.
-fn on_a_bare_quorum() -> (Stage, Client) {
-    let mut stage = Stage::new(3, 2);
-    let client = stage.client(|builder| builder.auto_join(false).node_timeout(SECOND * 4));
-    stage.warm(&client, SECOND);
-    stage.pass(SECOND / 10);
-    stage.world.refuse(client.host, Z, true);
-    (stage, client)
+fn on_a_bare_quorum() -> (Harness, Client) {
+    let mut harness = Harness::new(3, 2);
+    let client = harness.client(|builder| builder.auto_join(false).node_timeout(SECOND * 4));
+    harness.warm_up(&client, SECOND);
+    harness.run_for(SECOND / 10);
+    harness.world.refuse(client.host, Z, true);
+    (harness, client)
 }
 
-fn attempt(client: &Client, name: &'static str) -> Pending<()> {
+fn attempt(client: &Client, name: &'static str) -> PendingCall<()> {
     client.start(async move |caller| _ = caller.locks.lock(name).max_attempts(1).acquire().await)
 }
 
-fn await_key(stage: &mut Stage, server: u8) -> Owner {
-    stage.until("the key is set", |world| world.key(server, JOB).is_some());
-    stage.world.key(server, JOB).expect("the key").0
+fn await_key(harness: &mut Harness, server: u8) -> Owner {
+    harness.until("the key is set", |world| world.key(server, JOB).is_some());
+    harness.world.key(server, JOB).expect("the key").0
 }
 
 #[track_caller]
-fn assert_voided(mut stage: Stage, voided: Owner) {
-    stage.pass(SECOND);
+fn assert_voided(mut harness: Harness, voided: Owner) {
+    harness.run_for(SECOND);
     let unknown = Input::Reply { node: NodeId::new(X.into()), round: Round::Grant, reply: Reply::Unknown };
-    let (log, tail) = (&stage.world.log, stage.world.tail());
-    let doubts = log.count(|entry| match entry.what {
-        What::Input { owner, input, .. } => (owner, input) == (voided, unknown),
+    let (log, tail) = (&harness.world.log, harness.world.tail());
+    let unknown_replies = log.count(|entry| match entry.event {
+        LogEvent::Input { owner, input, .. } => (owner, input) == (voided, unknown),
         _ => false,
     });
-    let failures = log.count(|entry| match &entry.what {
-        What::Outputs { owner, outputs } if *owner == voided => {
+    let failures = log.count(|entry| match &entry.event {
+        LogEvent::Outputs { owner, outputs } if *owner == voided => {
             outputs.iter().any(|output| matches!(output, Output::Event(Event::Failed(_))))
         }
         _ => false,
     });
-    assert_eq!((doubts, failures), (1, 1), "{tail}");
-    assert_eq!([X, Y].map(|node| stage.world.key(node, JOB)), [None; 2], "{tail}");
-    stage.assert_safe();
+    assert_eq!((unknown_replies, failures), (1, 1), "{tail}");
+    assert_eq!([X, Y].map(|node| harness.world.key(node, JOB)), [None; 2], "{tail}");
+    harness.assert_safe();
 }
 
 #[test]
 fn a_grant_whose_script_was_denied_a_command() {
-    let (mut stage, client) = on_a_bare_quorum();
-    stage.world.fail_next_grant(X, DENIED);
+    let (mut harness, client) = on_a_bare_quorum();
+    harness.world.fail_next_grant(X, DENIED);
     attempt(&client, JOB);
-    let owner = await_key(&mut stage, X);
-    assert_voided(stage, owner);
+    let owner = await_key(&mut harness, X);
+    assert_voided(harness, owner);
 }
 
 #[test]
 fn a_grant_whose_batch_failed() {
-    let (mut stage, client) = on_a_bare_quorum();
-    stage.world.fail_next_grant(X, "OOM command not allowed when used memory > 'maxmemory'.");
+    let (mut harness, client) = on_a_bare_quorum();
+    harness.world.fail_next_grant(X, "OOM command not allowed when used memory > 'maxmemory'.");
     client.start(async |caller| {
         let attempt = |name| caller.locks.lock(name).max_attempts(1).acquire();
         _ = join(attempt(JOB), attempt("other")).await;
     });
-    let owner = await_key(&mut stage, X);
-    let batched = stage.world.log.count(|entry| matches!(&entry.what, What::Served(one) if one.is_batched()));
+    let owner = await_key(&mut harness, X);
+    let batched = harness
+        .world
+        .log
+        .count(|entry| matches!(&entry.event, LogEvent::Served(request) if request.is_batched()));
     assert!(batched > 0, "the grants share a batch");
-    assert_voided(stage, owner);
+    assert_voided(harness, owner);
 }
 
 #[test]
 fn a_grant_whose_request_panicked() {
-    let (mut stage, client) = on_a_bare_quorum();
+    let (mut harness, client) = on_a_bare_quorum();
     // On an idle connection, a request runs as a future of its own. It reads the clock after the reply.
-    stage.pass(SECOND * 2);
-    stage.world.slow(client.host, Host::Node(X), SECOND / 10);
+    harness.run_for(SECOND * 2);
+    harness.world.set_latency(client.host, Host::Node(X), SECOND / 10);
     attempt(&client, JOB);
-    let owner = await_key(&mut stage, X);
-    stage.world.pauses(client.host).on_point(Point::ClockRead, || panic!("an injected panic"));
-    assert_voided(stage, owner);
+    let owner = await_key(&mut harness, X);
+    harness.world.pause_switch(client.host).on_point(PausePoint::ClockRead, || panic!("an injected panic"));
+    assert_voided(harness, owner);
 }
 
 #[test]
 fn a_grant_whose_handshake_shows_another_epoch() {
-    let (mut stage, client) = on_a_bare_quorum();
-    let joiner = stage.client(|builder| builder);
-    let change_epoch = |stage: &mut Stage| {
-        stage.restart_empty(Z);
-        stage.finish(&Stage::join(&joiner, |_| {}));
+    let (mut harness, client) = on_a_bare_quorum();
+    let joiner = harness.client(|builder| builder);
+    let change_epoch = |harness: &mut Harness| {
+        harness.restart_empty(Z);
+        harness.finish(&Harness::join(&joiner, |_| {}));
     };
-    change_epoch(&mut stage);
+    change_epoch(&mut harness);
     attempt(&client, JOB);
-    let owner = await_key(&mut stage, X);
-    stage.world.hold(client.host, Host::Node(X));
-    change_epoch(&mut stage);
-    stage.world.mend(client.host, Host::Node(X));
-    assert_voided(stage, owner);
+    let owner = await_key(&mut harness, X);
+    harness.world.hold(client.host, Host::Node(X));
+    change_epoch(&mut harness);
+    harness.world.repair(client.host, Host::Node(X));
+    assert_voided(harness, owner);
 }
 
 /// The client connects before the bootstrap, so its first handshakes show no size.
 #[test]
 fn a_grant_whose_handshake_shows_another_cluster_size() {
-    let mut stage = Stage::new(5, 2);
+    let mut harness = Harness::new(5, 2);
     let urls = [X, Y, Z].map(|node| format!("redis://{}", Host::Node(node)));
-    let client = stage.client(|builder| builder.nodes(urls).auto_join(false));
-    stage.finish(&attempt(&client, JOB));
-    let joiner = stage.client(|builder| builder);
-    stage.warm(&joiner, SECOND);
+    let client = harness.client(|builder| builder.nodes(urls).auto_join(false));
+    harness.finish(&attempt(&client, JOB));
+    let joiner = harness.client(|builder| builder);
+    harness.warm_up(&joiner, SECOND);
     attempt(&client, JOB);
-    let owner = await_key(&mut stage, X);
-    assert_voided(stage, owner);
+    let owner = await_key(&mut harness, X);
+    assert_voided(harness, owner);
 }
 
 /// The address of X leads to the server of Y. The grant follows another's handshake on a new connection.
 #[test]
 fn a_grant_whose_handshake_shows_a_server_that_is_listed_twice() {
-    let (mut stage, client) = on_a_bare_quorum();
-    stage.world.refuse(client.host, Z, false);
-    stage.world.refuse(client.host, Y, true);
-    stage.world.route(client.host, X, Y);
-    stage.world.disconnect(Host::Node(X));
-    stage.pass(SECOND / 2);
+    let (mut harness, client) = on_a_bare_quorum();
+    harness.world.refuse(client.host, Z, false);
+    harness.world.refuse(client.host, Y, true);
+    harness.world.route(client.host, X, Y);
+    harness.world.disconnect(Host::Node(X));
+    harness.run_for(SECOND / 2);
     attempt(&client, "other");
-    stage.world.step();
+    harness.world.step();
     attempt(&client, JOB);
-    let owner = await_key(&mut stage, Y);
-    assert_voided(stage, owner);
+    let owner = await_key(&mut harness, Y);
+    assert_voided(harness, owner);
 }
 
-/// Likewise for an extension, at each moment of the reconnection. Only the server of Y is reachable.
+/// Tries the extension at each step of the reconnection. Only Y's server is reachable, through two addresses.
 #[test]
 fn an_extension_does_not_count_one_server_twice() {
     for steps in 1..20 {
-        let (mut stage, client) = on_a_bare_quorum();
+        let (mut harness, client) = on_a_bare_quorum();
         let guard =
-            stage.finish(&client.start(async |caller| caller.locks.try_acquire(JOB).await)).expect("free");
-        stage.world.route(client.host, X, Y);
-        stage.world.disconnect(Host::Node(X));
-        stage.pass(SECOND / 2);
+            harness.finish(&client.start(async |caller| caller.locks.try_acquire(JOB).await)).expect("free");
+        harness.world.route(client.host, X, Y);
+        harness.world.disconnect(Host::Node(X));
+        harness.run_for(SECOND / 2);
         attempt(&client, "other");
-        (0..steps).for_each(|_| stage.world.step());
-        let extended = stage.finish(&client.start(async move |_| guard.extend(SECOND * 10).await.is_ok()));
-        assert!(!extended, "after {steps} steps: {}", stage.world.tail());
+        (0..steps).for_each(|_| harness.world.step());
+        let extended = harness.finish(&client.start(async move |_| guard.extend(SECOND * 10).await.is_ok()));
+        assert!(!extended, "after {steps} steps: {}", harness.world.tail());
     }
 }

@@ -1,4 +1,4 @@
-//! Does the actions of a file, one by one.
+//! Performs the actions of a counterexample in the simulation, one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,44 +10,42 @@ use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Protocol, Trace, Unit};
 use tokio::sync::{Mutex, mpsc};
 
-use super::RESOURCE;
-use super::worker::{Order, obey};
-use crate::world::log::{Entry, What};
+use super::LOCK_NAME;
+use super::worker::{Command, run_commands};
+use crate::world::log::{LogEntry, LogEvent};
 use crate::world::resp::Frame;
-use crate::world::worker::{CAP, Job, LockSettings};
-use crate::world::{Host, Lists, Shape, World};
+use crate::world::worker::{Job, LockSettings, MAX_REJOIN_WAIT};
+use crate::world::{Host, NodeLists, World, WorldConfig};
 
 /// A tick of the model.
 const TICK: Duration = Duration::from_secs(1);
-/// Life of a key where the model has no time: no key ends by itself.
-const LONG: Duration = Duration::from_secs(60);
-/// For everything that follows from a step by itself.
-const SETTLE: Duration = Duration::from_millis(30);
-/// For a message, or a connection and a message, to arrive.
-const ARRIVE: Duration = Duration::from_millis(500);
+/// The TTL for untimed counterexamples. No key expires during a replay.
+const LONG_TTL: Duration = Duration::from_secs(60);
+/// How long the simulation runs after each step, so that its effects complete.
+const SETTLE_TIME: Duration = Duration::from_millis(30);
+/// The time limit for a message to arrive, including a new connection.
+const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How a file is done again; by default as it says.
+/// Overrides of the settings in a counterexample's file.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Variant {
     pub(super) mode: Option<Mode>,
     pub(super) fence: Option<Fence>,
-    /// A process that is stopped has a clock that goes on.
-    pub(super) honest_clock: bool,
-    /// The protocol has this mutant in it.
+    pub(super) clock_counts_pauses: bool,
     pub(super) mutants: Mutants,
 }
 
-/// A file that is being done again.
+/// A replay in progress.
 pub(super) struct Replay {
     pub(super) trace: Trace,
     actions: Vec<Action>,
-    honest_clock: bool,
+    clock_counts_pauses: bool,
     pub(super) world: World,
-    orders: Vec<mpsc::UnboundedSender<Order>>,
-    /// After each step, from the start: how many entries there are, and the time.
-    pub(super) stops: Vec<(usize, u64)>,
+    commands: Vec<mpsc::UnboundedSender<Command>>,
+    /// The length of the log and the true time, at the start and after each step.
+    pub(super) checkpoints: Vec<(usize, u64)>,
     /// Steps that could not be done.
-    pub(super) missed: Vec<String>,
+    pub(super) failed_steps: Vec<String>,
 }
 
 fn worker(client: usize) -> Host {
@@ -69,56 +67,57 @@ impl Replay {
         assert!(fence != Fence::LastClaim, "a resource without tokens is not replayed");
         let ticks = |ticks: Option<u64>| TICK * u32::try_from(ticks.unwrap_or(0)).expect("few");
         let (ttl, drift) = match trace.clock.unit {
-            Unit::None => (LONG, Drift::default()),
+            Unit::None => (LONG_TTL, Drift::default()),
             _ => (ticks(trace.clock.ttl), Drift { rate_ppm: 0, fixed: ticks(trace.clock.margin) }),
         };
-        // Nodes that vote although they are empty are as good as started.
+        // With this mutant, new nodes vote without a bootstrap.
         let auto_join = Mutants::named("empty-votes") != Some(variant.mutants);
         let lock = LockSettings {
             mode,
             ttl,
             node_timeout: ttl,
             drift,
-            cap: CAP,
+            max_rejoin_wait: MAX_REJOIN_WAIT,
             auto_join,
             mutants: variant.mutants,
         };
         let (tick, latency) = (Duration::from_millis(1), Duration::from_millis(1));
         let (nodes, workers) = (trace.start.nodes.len(), trace.start.clients.len());
-        let lists = Lists::Same;
-        let shape = Shape { seed: 1, nodes, workers, lock, tick, latency, latency_curve: 1.0, lists };
-        let (orders, queues): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
+        let node_lists = NodeLists::Same;
+        let world_config =
+            WorldConfig { seed: 1, nodes, workers, lock, tick, latency, latency_curve: 1.0, node_lists };
+        let (commands, queues): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
         let queues = Arc::new(Mutex::new(queues.into_iter().map(Some).collect::<Vec<_>>()));
         let job: Job = Arc::new(move |worker| {
             let queues = Arc::clone(&queues);
             Box::pin(async move {
                 let Host::Worker(index) = worker.host else { return };
-                let orders = queues.lock().await[usize::from(index)].take().expect("started once");
-                obey(worker, orders, fence).await;
+                let commands = queues.lock().await[usize::from(index)].take().expect("started once");
+                run_commands(worker, commands, fence).await;
             })
         });
-        let world = World::new(shape, &job);
+        let world = World::new(world_config, &job);
         let mut replay = Self {
             trace,
             actions,
-            honest_clock: variant.honest_clock,
+            clock_counts_pauses: variant.clock_counts_pauses,
             world,
-            orders,
-            stops: Vec::new(),
-            missed: Vec::new(),
+            commands,
+            checkpoints: Vec::new(),
+            failed_steps: Vec::new(),
         };
         replay.warm_up();
         replay
     }
 
-    /// Everything is started, nobody has anything, and all links are held. All connections are
-    /// broken, so that each is opened by the request that needs it: a node that restarts later
-    /// would end those that were open, and requests on their way with them.
+    /// Bootstraps the nodes, closes all connections, and holds all links. Each connection is then opened by
+    /// the request that needs it. Otherwise a node's restart would also drop the requests in flight to it.
     fn warm_up(&mut self) {
-        for index in 0..self.orders.len() {
-            self.order(index, Order::WarmUp);
+        for index in 0..self.commands.len() {
+            self.send_command(index, Command::WarmUp);
             let warm = |world: &mut World| {
-                world.log.count(|entry| matches!(&entry.what, What::Note(text) if text == "warm")) > index
+                world.log.count(|entry| matches!(&entry.event, LogEvent::Note(text) if text == "warm"))
+                    > index
             };
             if !self.world.run_until(Duration::from_secs(30), warm) {
                 let log = self.world.log.collect(|entry| Some(entry.to_string()));
@@ -127,55 +126,56 @@ impl Replay {
         }
         let nodes: Vec<Host> = self.world.node_hosts().collect();
         let workers: Vec<Host> = self.world.workers().collect();
-        self.run(SETTLE);
+        self.run_for(SETTLE_TIME);
         nodes.iter().for_each(|node| self.world.disconnect(*node));
-        self.run(SETTLE);
+        self.run_for(SETTLE_TIME);
         nodes.iter().for_each(|node| self.world.reconnect(*node));
-        self.run(SETTLE);
+        self.run_for(SETTLE_TIME);
         for worker in workers {
             nodes.iter().for_each(|node| self.world.hold(worker, *node));
         }
-        self.stop();
+        self.checkpoint();
     }
 
-    fn run(&mut self, span: Duration) {
-        self.world.run_until(span, |_| false);
+    fn run_for(&mut self, duration: Duration) {
+        self.world.run_until(duration, |_| false);
     }
 
-    fn stop(&mut self) {
-        self.stops.push((self.world.log.len(), self.world.time.now()));
+    fn checkpoint(&mut self) {
+        self.checkpoints.push((self.world.log.len(), self.world.time.now()));
     }
 
-    fn order(&mut self, client: usize, order: Order) {
-        self.orders[client].send(order).expect("the worker listens");
+    fn send_command(&mut self, client: usize, command: Command) {
+        self.commands[client].send(command).expect("the worker listens");
     }
 
-    /// Steps, letting messages through, until one more entry is as wanted; false if none comes.
-    fn until(&mut self, pass: &[(Host, Host)], wanted: impl Fn(&Entry) -> bool) -> bool {
-        let before = self.world.log.count(&wanted);
-        let pass = pass.to_vec();
-        self.world.run_until(ARRIVE, |world| {
-            if world.log.count(&wanted) > before {
+    /// Steps, delivering messages in these directions, until a new log entry matches. Returns false on a
+    /// timeout.
+    fn run_until_logged(&mut self, directions: &[(Host, Host)], matches: impl Fn(&LogEntry) -> bool) -> bool {
+        let before = self.world.log.count(&matches);
+        let directions = directions.to_vec();
+        self.world.run_until(DELIVERY_TIMEOUT, |world| {
+            if world.log.count(&matches) > before {
                 return true;
             }
-            pass.iter().for_each(|(from, to)| world.pass(*from, *to));
+            directions.iter().for_each(|(from, to)| world.deliver_held(*from, *to));
             false
         })
     }
 
-    /// Lets the client's next request through, and whatever has to come before it on that link: a
-    /// connection, an answer that nobody waits for any more. Its answer stays on the link.
+    /// Delivers the client's next request, and anything that must precede it on the link, such as a new
+    /// connection or an obsolete reply. The request's own reply stays held.
     fn execute(&mut self, client: usize, node: usize) -> bool {
         let (worker, at) = (worker(client), node_host(node));
-        let owners = self.world.log.collect(|entry| match &entry.what {
-            What::Start { owner, resource, .. } if entry.host == worker && resource == RESOURCE => {
+        let owners = self.world.log.collect(|entry| match &entry.event {
+            LogEvent::Start { owner, lock_name, .. } if entry.host == worker && lock_name == LOCK_NAME => {
                 Some(*owner)
             }
             _ => None,
         });
-        self.until(&[(worker, at), (at, worker)], |entry| match &entry.what {
-            What::Served(served) if entry.host == at => {
-                let done = matches!(&served.answer, Some(answer) if !matches!(answer, Frame::Error(_)));
+        self.run_until_logged(&[(worker, at), (at, worker)], |entry| match &entry.event {
+            LogEvent::Served(served) if entry.host == at => {
+                let done = matches!(&served.reply, Some(reply) if !matches!(reply, Frame::Error(_)));
                 done && served.owner().is_some_and(|owner| owners.contains(&owner))
             }
             _ => false,
@@ -184,85 +184,92 @@ impl Replay {
 
     fn deliver(&mut self, client: usize, node: usize) -> bool {
         let (worker, at) = (worker(client), node_host(node));
-        let ways = [(at, worker), (worker, at)];
-        // Where no node belongs to a cluster, a vote is followed by a question about that.
-        let asks_more = !self.world.shape.lock.auto_join;
-        self.until(&ways[..=usize::from(asks_more)], |entry| match &entry.what {
-            What::Input { input: Input::Reply { node: from, .. }, .. } => {
+        let directions = [(at, worker), (worker, at)];
+        // Without a bootstrap, the client follows a vote with a handshake, which must pass too.
+        let needs_handshake = !self.world.config.lock.auto_join;
+        self.run_until_logged(&directions[..=usize::from(needs_handshake)], |entry| match &entry.event {
+            LogEvent::Input { input: Input::Reply { node: from, .. }, .. } => {
                 entry.host == worker && from.index() == node
             }
             _ => false,
         })
     }
 
-    pub(super) fn take(&mut self, action: Action) {
-        let ttl = self.world.shape.lock.ttl;
+    pub(super) fn perform(&mut self, action: Action) {
+        let ttl = self.world.config.lock.ttl;
         let happened = match action {
             Action::Begin { client } => {
-                self.order(client, Order::Begin);
+                self.send_command(client, Command::Begin);
                 let host = worker(client);
-                self.until(&[], |entry| entry.host == host && matches!(entry.what, What::Start { .. }))
+                self.run_until_logged(&[], |entry| {
+                    entry.host == host && matches!(entry.event, LogEvent::Start { .. })
+                })
             }
             Action::Execute { client, node } => self.execute(client, node),
             Action::Deliver { client, node } => self.deliver(client, node),
             Action::Read(client) | Action::Write(client) => {
-                self.order(
+                self.send_command(
                     client,
-                    if matches!(action, Action::Read(_)) { Order::Read } else { Order::Write },
+                    if matches!(action, Action::Read(_)) { Command::Read } else { Command::Write },
                 );
                 let host = Some(worker(client));
-                self.until(&[], |entry| matches!(&entry.what, What::Access(access) if access.from == host))
+                self.run_until_logged(
+                    &[],
+                    |entry| matches!(&entry.event, LogEvent::StoreAccess(access) if access.from == host),
+                )
             }
             Action::Check(client) => {
-                self.order(client, Order::Check);
+                self.send_command(client, Command::Check);
                 let held = "looks at its lease: held true";
-                self.until(&[], |entry| matches!(&entry.what, What::Note(text) if text == held))
+                self.run_until_logged(
+                    &[],
+                    |entry| matches!(&entry.event, LogEvent::Note(text) if text == held),
+                )
             }
             Action::Release(client) => {
-                self.order(client, Order::Release);
+                self.send_command(client, Command::Release);
                 true
             }
             Action::Tick => {
-                self.run(TICK);
+                self.run_for(TICK);
                 true
             }
             Action::Jump(node) | Action::Expire(node) => {
-                self.world.fault(node_host(node), format!("clock steps by {ttl:?}"));
+                self.world.log_fault(node_host(node), format!("clock steps by {ttl:?}"));
                 self.world.clock(node_host(node)).jump((ttl.as_micros() as i64) + 1_000);
                 true
             }
             Action::Wipe(node) => {
                 self.world.wipe(node as u8);
-                self.run(SETTLE);
+                self.run_for(SETTLE_TIME);
                 self.world.restart(node_host(node));
                 true
             }
             Action::Pause(client) | Action::Stop(client) => {
                 let host = worker(client);
-                let clock_too = matches!(action, Action::Stop(_)) && !self.honest_clock;
-                self.world.fault(host, format!("stands still, its clock too: {clock_too}"));
-                self.world.pauses(host).pause(u64::MAX);
+                let clock_too = matches!(action, Action::Stop(_)) && !self.clock_counts_pauses;
+                self.world.log_fault(host, format!("stands still, its clock too: {clock_too}"));
+                self.world.pause_switch(host).pause(u64::MAX);
                 if clock_too {
-                    let end = self.world.time.now() + crate::world::clock::micros(LONG);
+                    let end = self.world.time.now() + crate::world::clock::micros(LONG_TTL);
                     self.world.clock(host).stop_until(end);
                 }
                 true
             }
             Action::Resume(client) => {
-                self.world.fault(worker(client), "goes on");
-                self.world.pauses(worker(client)).resume();
+                self.world.log_fault(worker(client), "goes on");
+                self.world.pause_switch(worker(client)).resume();
                 true
             }
         };
-        self.run(SETTLE);
+        self.run_for(SETTLE_TIME);
         if !happened {
-            self.missed.push(format!("{action:?} did not happen"));
+            self.failed_steps.push(format!("{action:?} did not happen"));
         }
-        self.stop();
+        self.checkpoint();
     }
 
-    /// Does all of it.
-    pub(super) fn take_all(&mut self) {
-        std::mem::take(&mut self.actions).into_iter().for_each(|action| self.take(action));
+    pub(super) fn perform_all(&mut self) {
+        std::mem::take(&mut self.actions).into_iter().for_each(|action| self.perform(action));
     }
 }

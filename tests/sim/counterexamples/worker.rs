@@ -1,4 +1,4 @@
-//! A worker that follows orders, and the memory as its scenario's resource is.
+//! A worker that performs the client actions of a counterexample on command.
 
 use std::time::Duration;
 
@@ -7,16 +7,14 @@ use redfence_proto::FencingToken;
 use redfence_testing::trace::Fence;
 use tokio::sync::mpsc;
 
-use super::RESOURCE;
+use super::LOCK_NAME;
 use crate::world::Host;
-use crate::world::memory::{Answer, Ask};
+use crate::world::counter_store::{StoreReply, StoreRequest};
 use crate::world::worker::Worker;
 
-/// An order to a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Order {
-    /// Takes the lock on another resource and releases it: connections, scripts and the first start
-    /// are out of the way.
+pub(super) enum Command {
+    /// Acquires and releases another lock, to connect, load the scripts and bootstrap the nodes.
     WarmUp,
     Begin,
     Read,
@@ -25,8 +23,12 @@ pub(super) enum Order {
     Release,
 }
 
-/// Follows orders until there are no more.
-pub(super) async fn obey(mut worker: Worker, mut orders: mpsc::UnboundedReceiver<Order>, fence: Fence) {
+/// Executes commands until the channel closes.
+pub(super) async fn run_commands(
+    mut worker: Worker,
+    mut commands: mpsc::UnboundedReceiver<Command>,
+    fence: Fence,
+) {
     let mut held: Option<LockGuard> = None;
     let mut token: Option<FencingToken> = None;
     let mut read = (0, 0);
@@ -38,20 +40,20 @@ pub(super) async fn obey(mut worker: Worker, mut orders: mpsc::UnboundedReceiver
                 None => std::future::pending().await,
             }
         };
-        let order = tokio::select! {
+        let command = tokio::select! {
             biased;
-            order = orders.recv() => order,
+            command = commands.recv() => command,
             reason = lost => {
                 worker.log.note(worker.host, format!("lost: {reason}"));
-                // Lets go; what it is about to write, it writes.
+                // Drop the guard but keep the token, so that a pending write is still sent.
                 held = None;
                 continue;
             }
         };
-        switch.pass().await;
-        match order {
+        switch.wait_until_resumed().await;
+        match command {
             None => return,
-            Some(Order::WarmUp) => {
+            Some(Command::WarmUp) => {
                 match worker.locks.acquire_timeout("warm-up", Duration::from_secs(20)).await {
                     Ok(guard) => {
                         guard.release().await;
@@ -60,27 +62,29 @@ pub(super) async fn obey(mut worker: Worker, mut orders: mpsc::UnboundedReceiver
                     Err(error) => worker.log.note(worker.host, format!("not warm: {error}")),
                 }
             }
-            Some(Order::Begin) => match worker.locks.try_acquire(RESOURCE).await {
+            Some(Command::Begin) => match worker.locks.try_acquire(LOCK_NAME).await {
                 Ok(guard) => (token, held) = (guard.token(), Some(guard)),
                 Err(error) => worker.log.note(worker.host, format!("not acquired: {error}")),
             },
-            Some(Order::Read) => {
-                let shown = fence.on_read(token);
-                if let Answer::Value { value, version } = worker.memory.ask(RESOURCE, shown, &Ask::Read).await
+            Some(Command::Read) => {
+                let read_token = fence.on_read(token);
+                if let StoreReply::Value { value, version } =
+                    worker.store.send(LOCK_NAME, read_token, &StoreRequest::Read).await
                 {
                     read = (value, version);
                 }
             }
-            Some(Order::Check) => {
+            Some(Command::Check) => {
                 let held = held.as_ref().is_some_and(|guard| guard.is_held());
                 worker.log.note(worker.host, format!("looks at its lease: held {held}"));
             }
-            Some(Order::Write) => {
+            Some(Command::Write) => {
                 let Host::Worker(index) = worker.host else { return };
-                let write = Ask::Write { value: read.0 + 1, base: read.1, operation: index.into() };
-                worker.memory.ask(RESOURCE, fence.on_write(token), &write).await;
+                let write =
+                    StoreRequest::Write { value: read.0 + 1, base: read.1, operation_id: index.into() };
+                worker.store.send(LOCK_NAME, fence.on_write(token), &write).await;
             }
-            Some(Order::Release) => held = None,
+            Some(Command::Release) => held = None,
         }
     }
 }

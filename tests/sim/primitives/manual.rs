@@ -6,7 +6,7 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::memory::{Change, Committed, InProcessStore, Put, Read, Store, new_operation};
 
-use super::stage;
+use super::harness;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -40,8 +40,8 @@ async fn report(locks: &DistributedLock, store: &dyn Store) -> Result<Vec<Read<V
 
 #[test]
 fn the_examples_run() {
-    let (mut stage, [client]) = stage();
-    stage.call(&client, async |caller| {
+    let (mut harness, [client]) = harness();
+    harness.call(&client, async |caller| {
         let (store, [a, b]) = (InProcessStore::default(), ["report/summary", "report/details"]);
         for key in [a, b] {
             store.write(key, Change::set(key.as_bytes())).await.unwrap();

@@ -1,47 +1,49 @@
+//! `min_hold` keeps a lock after its work has ended.
+
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::{AcquireError, ConfigError, RunError};
 
-use super::{MOMENT, TTL, held, stage};
+use super::{SETTLE_TIME, TTL, harness, held_locks};
 
 #[test]
 fn the_hold_outlasts_the_work_and_its_process() {
     for crashes in [false, true] {
-        let (mut stage, [first, late]) = stage();
-        stage.call(&first, async |caller| {
-            let begun = caller.clock.now();
+        let (mut harness, [first, late]) = harness();
+        harness.call(&first, async |caller| {
+            let started_at = caller.clock.now();
             caller.locks.lock("job").max_hold(TTL * 2).min_hold(TTL * 5).run(async |_| ()).await.unwrap();
-            assert!(caller.clock.now().since(begun) < MOMENT);
+            assert!(caller.clock.now().since(started_at) < SETTLE_TIME);
         });
         if crashes {
-            stage.world.crash(first.host);
+            harness.world.crash(first.host);
         }
-        stage.pass(TTL * 5 - MOMENT);
-        assert_eq!(held(&mut stage, &late), ["job"]);
-        stage.pass(MOMENT * 2);
-        assert!(held(&mut stage, &late).is_empty());
+        harness.run_for(TTL * 5 - SETTLE_TIME);
+        assert_eq!(held_locks(&mut harness, &late), ["job"]);
+        harness.run_for(SETTLE_TIME * 2);
+        assert!(held_locks(&mut harness, &late).is_empty());
     }
 }
 
 #[test]
 fn the_lock_is_released_when_both_the_hold_and_the_work_have_ended() {
     for work in [Duration::ZERO, TTL * 2] {
-        let (mut stage, [first, late]) = stage();
+        let (mut harness, [first, late]) = harness();
         let _running = first.start(async move |caller| {
             caller.locks.lock("job").ttl(TTL * 60).min_hold(TTL).run(|_| caller.clock.sleep(work)).await
         });
-        stage.pass(work.max(TTL) - MOMENT);
-        assert_eq!(held(&mut stage, &late), ["job"]);
-        stage.pass(MOMENT * 2);
-        assert!(held(&mut stage, &late).is_empty());
+        harness.run_for(work.max(TTL) - SETTLE_TIME);
+        assert_eq!(held_locks(&mut harness, &late), ["job"]);
+        harness.run_for(SETTLE_TIME * 2);
+        assert!(held_locks(&mut harness, &late).is_empty());
     }
 }
 
 #[test]
 fn a_hold_that_no_ttl_can_store_is_refused() {
-    let (mut stage, [client]) = stage();
-    let result = stage.call(&client, async |caller| {
+    let (mut harness, [client]) = harness();
+    let result = harness.call(&client, async |caller| {
         caller.locks.lock("job").min_hold(Duration::MAX).run(async |_| ()).await
     });
     assert!(matches!(result, Err(RunError::Acquire(AcquireError::Config(ConfigError::OutOfRange { .. })))));

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::fleet::{CLIENTS, Fault, Fleet, TTL};
-use super::moves::{self, Access};
-use crate::stage::SECOND;
+use super::deployment::{CLIENTS, Deployment, Fault, TTL};
+use super::moves::{self, StaleRoute};
+use crate::harness::SECOND;
 use crate::world::Host;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,7 +17,7 @@ pub(crate) enum Episode {
     Partition,
     /// One node moves to a copy of its server.
     MoveOne,
-    /// Each node does so in turn.
+    /// Every node moves to a copy of its server, one after another.
     MoveAll,
     RollingRestart,
     /// All nodes restart together with their data, which takes a bootstrap.
@@ -42,21 +42,21 @@ impl Episode {
     ];
 
     /// Restarts come late, because they spread a leftover key until it blocks its lock.
-    pub(super) fn draw(seed: u64, dice: &mut fastrand::Rng) -> Vec<Self> {
+    pub(super) fn draw(seed: u64, rng: &mut fastrand::Rng) -> Vec<Self> {
         let early = [Self::SlowRelease, Self::ResentGrant, Self::Partition];
-        let count = if dice.u8(..6) == 0 { 2 } else { 1 };
-        let mut episodes: Vec<_> = (0..count).filter_map(|_| dice.choice(early)).collect();
-        episodes.extend(match dice.u8(..32) {
+        let count = if rng.u8(..6) == 0 { 2 } else { 1 };
+        let mut episodes: Vec<_> = (0..count).filter_map(|_| rng.choice(early)).collect();
+        episodes.extend(match rng.u8(..32) {
             0 | 1 => Some(Self::MoveOne),
             2 => Some(Self::MoveAll),
             _ => None,
         });
-        episodes.extend(match dice.u8(..6) {
+        episodes.extend(match rng.u8(..6) {
             0 => Some(Self::RollingRestart),
             1 | 2 => Some(Self::FullRestart),
             _ => None,
         });
-        episodes.extend((dice.u8(..5) == 0).then_some(Self::DifferentNodes));
+        episodes.extend((rng.u8(..5) == 0).then_some(Self::DifferentNodes));
         // Chosen without a draw, which would change the runs of pinned seeds.
         if seed % 8 == 4 {
             episodes.insert(0, Self::Misroute);
@@ -64,136 +64,141 @@ impl Episode {
         episodes
     }
 
-    pub(super) fn play(self, fleet: &mut Fleet) {
-        let (name, client, nodes) = (fleet.new_name(), fleet.any_current_client(), fleet.shuffled_nodes());
-        fleet.stage.world.fault(fleet.clients[client].host, format!("{self:?} on {name}"));
+    pub(super) fn run(self, deployment: &mut Deployment) {
+        let (name, client, nodes) =
+            (deployment.new_name(), deployment.any_current_client(), deployment.shuffled_nodes());
+        deployment.harness.world.log_fault(deployment.clients[client].host, format!("{self:?} on {name}"));
         match self {
-            Self::SlowRelease => slow_release(fleet, &name, client, &nodes),
-            Self::ResentGrant => resent_grant(fleet, &name, client, &nodes),
-            Self::Partition => partition(fleet, &name),
+            Self::SlowRelease => slow_release(deployment, &name, client, &nodes),
+            Self::ResentGrant => resent_grant(deployment, &name, client, &nodes),
+            Self::Partition => partition(deployment, &name),
             Self::MoveOne | Self::MoveAll => {
-                let access = Access::draw(&mut fleet.dice);
+                let stale_route = StaleRoute::draw(&mut deployment.rng);
                 for node in &nodes[..if self == Self::MoveOne { 1 } else { nodes.len() }] {
-                    moves::move_node(fleet, &name, *node, client, access);
+                    moves::move_node(deployment, &name, *node, client, stale_route);
                 }
             }
             Self::RollingRestart => {
                 for node in nodes {
-                    fleet.contend(&name);
-                    fleet.restart(node);
-                    fleet.await_vote(client, node);
+                    deployment.contend(&name);
+                    deployment.restart(node);
+                    deployment.await_vote(client, node);
                 }
             }
-            Self::Misroute => misroute(fleet, &name, client, &nodes),
-            Self::FullRestart => full_restart(fleet, &name),
-            Self::DifferentNodes => different_nodes(fleet, &name, &nodes),
+            Self::Misroute => misroute(deployment, &name, client, &nodes),
+            Self::FullRestart => full_restart(deployment, &name),
+            Self::DifferentNodes => different_nodes(deployment, &name, &nodes),
         }
     }
 }
 
-fn slow_release(fleet: &mut Fleet, name: &str, holder: usize, nodes: &[usize]) {
-    let guard = fleet.acquire(holder, name);
-    fleet.pass_up_to(SECOND / 5);
-    for node in &nodes[1..=fleet.dice.usize(1..nodes.len())] {
-        fleet.inject(holder, *node, Fault::Held);
+fn slow_release(deployment: &mut Deployment, name: &str, holder: usize, nodes: &[usize]) {
+    let guard = deployment.acquire(holder, name);
+    deployment.run_up_to(SECOND / 5);
+    for node in &nodes[1..=deployment.rng.usize(1..nodes.len())] {
+        deployment.inject(holder, *node, Fault::Held);
     }
-    let delay = if fleet.dice.bool() { Duration::ZERO } else { fleet.up_to(SECOND) };
-    fleet.release(holder, guard, delay);
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND / 5);
-    fleet.restart(nodes[0]);
-    fleet.touch((holder + 1) % CLIENTS);
-    fleet.pass_up_to(SECOND * 3 / 2);
-    fleet.mend_links();
+    let delay = if deployment.rng.bool() { Duration::ZERO } else { deployment.random_duration(SECOND) };
+    deployment.release(holder, guard, delay);
+    deployment.contend(name);
+    deployment.run_up_to(SECOND / 5);
+    deployment.restart(nodes[0]);
+    deployment.generate_traffic((holder + 1) % CLIENTS);
+    deployment.run_up_to(SECOND * 3 / 2);
+    deployment.repair_links();
 }
 
-fn resent_grant(fleet: &mut Fleet, name: &str, client: usize, nodes: &[usize]) {
-    fleet.finish_calls();
+fn resent_grant(deployment: &mut Deployment, name: &str, client: usize, nodes: &[usize]) {
+    deployment.finish_calls();
     // The driver suspects a connection that has been idle for a second.
-    fleet.stage.pass(SECOND * 6 / 5);
-    for node in &nodes[..fleet.dice.usize(1..=nodes.len())] {
-        fleet.inject(client, *node, Fault::Stuck);
+    deployment.harness.run_for(SECOND * 6 / 5);
+    for node in &nodes[..deployment.rng.usize(1..=nodes.len())] {
+        deployment.inject(client, *node, Fault::Stuck);
     }
-    let (guard, delay) = (fleet.acquire(client, name), fleet.up_to(SECOND));
-    fleet.release(client, guard, delay);
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND * 2);
-    fleet.mend_links();
+    let (guard, delay) = (deployment.acquire(client, name), deployment.random_duration(SECOND));
+    deployment.release(client, guard, delay);
+    deployment.contend(name);
+    deployment.run_up_to(SECOND * 2);
+    deployment.repair_links();
 }
 
-fn partition(fleet: &mut Fleet, name: &str) {
-    const FAULTS: [Fault; 5] = [Fault::Cut, Fault::Refused, Fault::RepliesLost, Fault::Held, Fault::Stuck];
-    (0..CLIENTS).for_each(|client| fleet.compete(client, name));
-    for _ in 0..fleet.dice.usize(1..=fleet.servers.len() + 1) {
-        fleet.pass_up_to(SECOND / 4);
-        let (client, node, fault) = (fleet.any_client(), fleet.any_node(), fleet.dice.usize(..FAULTS.len()));
-        fleet.inject(client, node, FAULTS[fault]);
+fn partition(deployment: &mut Deployment, name: &str) {
+    const FAULTS: [Fault; 5] =
+        [Fault::Partitioned, Fault::Refused, Fault::RepliesLost, Fault::Held, Fault::Stuck];
+    (0..CLIENTS).for_each(|client| deployment.compete(client, name));
+    for _ in 0..deployment.rng.usize(1..=deployment.servers.len() + 1) {
+        deployment.run_up_to(SECOND / 4);
+        let (client, node, fault) =
+            (deployment.any_client(), deployment.any_node(), deployment.rng.usize(..FAULTS.len()));
+        deployment.inject(client, node, FAULTS[fault]);
     }
-    if fleet.dice.bool() {
-        let node = fleet.any_node();
-        fleet.restart(node);
+    if deployment.rng.bool() {
+        let node = deployment.any_node();
+        deployment.restart(node);
     }
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND * 2);
-    fleet.mend_links();
+    deployment.contend(name);
+    deployment.run_up_to(SECOND * 2);
+    deployment.repair_links();
 }
 
-fn misroute(fleet: &mut Fleet, name: &str, client: usize, nodes: &[usize]) {
-    let (host, address) = (fleet.clients[client].host, fleet.addresses[nodes[0]]);
-    let (own, other) = (fleet.servers[nodes[0]], fleet.servers[nodes[1]]);
-    let mut guard = fleet.acquire(client, name);
-    match fleet.dice.u8(..3) {
+fn misroute(deployment: &mut Deployment, name: &str, client: usize, nodes: &[usize]) {
+    let (host, address) = (deployment.clients[client].host, deployment.addresses[nodes[0]]);
+    let (own, other) = (deployment.servers[nodes[0]], deployment.servers[nodes[1]]);
+    let mut guard = deployment.acquire(client, name);
+    match deployment.rng.u8(..3) {
         0 => {
             // The client is left with the minority that a break has missed.
             let (operator, name) = ((client + 1) % CLIENTS, name.to_owned());
-            let (minority, rest) = nodes[1..].split_at(fleet.spare());
-            minority.iter().for_each(|node| fleet.inject(operator, *node, Fault::Refused));
-            rest.iter().for_each(|node| fleet.inject(client, *node, Fault::Refused));
-            fleet.stage.call(&fleet.clients[operator], async move |caller| caller.break_lock(&name).await);
+            let (minority, rest) = nodes[1..].split_at(deployment.spare());
+            minority.iter().for_each(|node| deployment.inject(operator, *node, Fault::Refused));
+            rest.iter().for_each(|node| deployment.inject(client, *node, Fault::Refused));
+            deployment
+                .harness
+                .call(&deployment.clients[operator], async move |caller| caller.break_lock(&name).await);
         }
         1 => {
             // The address moves at about the time of a join.
-            let node = fleet.any_node();
-            fleet.restart(node);
-            fleet.touch(client);
+            let node = deployment.any_node();
+            deployment.restart(node);
+            deployment.generate_traffic(client);
         }
-        _ => fleet.contend(name),
+        _ => deployment.contend(name),
     }
-    fleet.pass_up_to(SECOND / 2);
-    fleet.stage.world.route(host, address, other);
-    fleet.stage.world.reset_connections(own);
-    fleet.touch(client);
-    fleet.pass_up_to(SECOND / 2);
+    deployment.run_up_to(SECOND / 2);
+    deployment.harness.world.route(host, address, other);
+    deployment.harness.world.reset_connections(own);
+    deployment.generate_traffic(client);
+    deployment.run_up_to(SECOND / 2);
     if let Some(held) = guard {
-        guard = fleet.stage.call(&fleet.clients[client], async |_| {
+        guard = deployment.harness.call(&deployment.clients[client], async |_| {
             _ = held.extend(TTL).await;
             Some(held)
         });
     }
-    let delay = fleet.up_to(SECOND);
-    fleet.release(client, guard, delay);
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND * 2);
-    fleet.stage.world.route(host, address, own);
-    fleet.stage.world.reset_connections(other);
-    fleet.stage.pass(SECOND / 10);
-    fleet.mend_links();
+    let delay = deployment.random_duration(SECOND);
+    deployment.release(client, guard, delay);
+    deployment.contend(name);
+    deployment.run_up_to(SECOND * 2);
+    deployment.harness.world.route(host, address, own);
+    deployment.harness.world.reset_connections(other);
+    deployment.harness.run_for(SECOND / 10);
+    deployment.repair_links();
 }
 
-fn full_restart(fleet: &mut Fleet, name: &str) {
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND);
-    fleet.servers.iter().for_each(|server| fleet.stage.world.crash(Host::Node(*server)));
-    fleet.pass_up_to(SECOND / 5);
-    fleet.servers.iter().for_each(|server| fleet.stage.world.restart(Host::Node(*server)));
+fn full_restart(deployment: &mut Deployment, name: &str) {
+    deployment.contend(name);
+    deployment.run_up_to(SECOND);
+    deployment.servers.iter().for_each(|server| deployment.harness.world.crash(Host::Node(*server)));
+    deployment.run_up_to(SECOND / 5);
+    deployment.servers.iter().for_each(|server| deployment.harness.world.restart(Host::Node(*server)));
 }
 
-fn different_nodes(fleet: &mut Fleet, name: &str, nodes: &[usize]) {
-    fleet.contend(name);
-    for (client, node) in nodes.iter().enumerate().take(fleet.dice.usize(2..=CLIENTS)) {
-        let fault = if fleet.dice.bool() { Fault::Cut } else { Fault::Refused };
-        fleet.inject(client, *node, fault);
+fn different_nodes(deployment: &mut Deployment, name: &str, nodes: &[usize]) {
+    deployment.contend(name);
+    for (client, node) in nodes.iter().enumerate().take(deployment.rng.usize(2..=CLIENTS)) {
+        let fault = if deployment.rng.bool() { Fault::Partitioned } else { Fault::Refused };
+        deployment.inject(client, *node, fault);
     }
-    let node = fleet.any_node();
-    fleet.restart(node);
+    let node = deployment.any_node();
+    deployment.restart(node);
 }

@@ -1,11 +1,10 @@
 //! The second run of every seed, whose TTLs are so long that no key expires.
 //!
 //! `episodes` injects faults, `moves` copies servers, and `property` checks progress once the faults have
-//! stopped. The judge then checks the log as it does for any run. Clocks are exact and no client dies, so it
-//! excuses nothing.
+//! stopped. The checker then verifies the log. Clocks are exact and no client dies, so it tolerates nothing.
 
+mod deployment;
 mod episodes;
-mod fleet;
 mod moves;
 mod property;
 
@@ -15,20 +14,20 @@ use std::time::Duration;
 
 use redfence_proto::mutant::Mutants;
 
-use crate::judge;
+use crate::checker;
+use deployment::Deployment;
 pub(crate) use episodes::Episode;
-use fleet::Fleet;
 
 /// A finished run.
 pub(crate) struct Run {
-    pub(crate) wrong: Vec<String>,
+    pub(crate) errors: Vec<String>,
     pub(crate) totals: Totals,
     pub(crate) hash: u64,
     /// The settings and the end of the log.
     tail: String,
 }
 
-/// The figures of one or more runs.
+/// The statistics of one or more runs.
 #[derive(Default)]
 pub(crate) struct Totals {
     pub(crate) episodes: BTreeMap<Episode, u64>,
@@ -43,31 +42,31 @@ pub(crate) struct Totals {
 }
 
 pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
-    let mut fleet = Fleet::new(seed, mutants);
+    let mut deployment = Deployment::new(seed, mutants);
     let mut totals = Totals::default();
-    let episodes = Episode::draw(seed, &mut fleet.dice);
+    let episodes = Episode::draw(seed, &mut deployment.rng);
     for episode in &episodes {
         *totals.episodes.entry(*episode).or_default() += 1;
-        episode.play(&mut fleet);
+        episode.run(&mut deployment);
     }
-    let stalls = property::check(&mut fleet, &mut totals);
-    let world = &fleet.stage.world;
-    let (hash, tail) = (world.log.hash(), format!("{:?}\n{episodes:?}\n{}", world.shape, world.tail()));
-    let mut wrong = judge::judge(&world.log.take(), world).wrong();
-    wrong.extend(world.log.restless().map(|host| format!("{host} does not come to rest")));
-    wrong.extend(stalls);
-    Run { wrong, totals, hash, tail }
+    let stalls = property::check(&mut deployment, &mut totals);
+    let world = &deployment.harness.world;
+    let (hash, tail) = (world.log.hash(), format!("{:?}\n{episodes:?}\n{}", world.config, world.tail()));
+    let mut errors = checker::check(&world.log.take(), world).errors();
+    errors.extend(world.log.livelocked_host().map(|host| format!("{host} does not come to rest")));
+    errors.extend(stalls);
+    Run { errors, totals, hash, tail }
 }
 
 /// The command that repeats a run.
-pub(crate) fn replay(seed: u64) -> String {
+pub(crate) fn replay_command(seed: u64) -> String {
     format!("replay: REDFENCE_SIM_SEED={seed} cargo test --test sim -- one_progress_run --nocapture")
 }
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.tail)?;
-        self.wrong.iter().try_for_each(|wrong| writeln!(f, "WRONG: {wrong}"))
+        self.errors.iter().try_for_each(|error| writeln!(f, "WRONG: {error}"))
     }
 }
 
@@ -98,20 +97,20 @@ impl fmt::Display for Totals {
 /// Replays `REDFENCE_SIM_SEED` and prints its last `REDFENCE_SIM_LAST` events.
 #[test]
 fn one_progress_run() {
-    let asked = crate::number("REDFENCE_SIM_SEED");
-    let run = run(asked.unwrap_or(0), Mutants::NONE);
-    if asked.is_some() {
+    let requested = crate::env_number("REDFENCE_SIM_SEED");
+    let run = run(requested.unwrap_or(0), Mutants::NONE);
+    if requested.is_some() {
         eprintln!("{run}{}", run.totals);
     }
-    assert_eq!(run.wrong, Vec::<String>::new());
+    assert_eq!(run.errors, Vec::<String>::new());
 }
 
-/// Schedules that few seeds draw: a conflict, an original at a cached address, a key whose grant had no reply,
-/// and a crash of all nodes between a release and its tombstones.
+/// Schedules that few seeds draw: a conflict, an original at a cached address, a key whose grant had no
+/// reply, and a crash of all nodes between a release and its tombstones.
 #[test]
 fn rare_progress_runs() {
     for seed in [29, 66, 1_387, 2_560] {
-        assert_eq!(run(seed, Mutants::NONE).wrong, Vec::<String>::new(), "{}", replay(seed));
+        assert_eq!(run(seed, Mutants::NONE).errors, Vec::<String>::new(), "{}", replay_command(seed));
     }
 }
 
@@ -126,17 +125,17 @@ fn a_seed_determines_its_progress_run() {
 #[test]
 #[ignore = "a part of the sweep; run it alone to cover more seeds"]
 fn only_progress_runs() {
-    let from = crate::number("REDFENCE_SIM_FROM").unwrap_or(0);
-    let seeds = from..from + crate::number("REDFENCE_SIM_SEEDS").unwrap_or(crate::QUICK);
+    let from = crate::env_number("REDFENCE_SIM_FROM").unwrap_or(0);
+    let seeds = from..from + crate::env_number("REDFENCE_SIM_SEEDS").unwrap_or(crate::DEFAULT_SEEDS);
     let (mut totals, mut failed) = (Totals::default(), Vec::new());
     for seed in seeds {
         let run = run(seed, Mutants::NONE);
         totals.add(&run.totals);
-        if let Some(wrong) = run.wrong.first() {
-            eprintln!("seed {seed}, {:?}: {wrong}", run.totals.episodes.keys());
+        if let Some(error) = run.errors.first() {
+            eprintln!("seed {seed}, {:?}: {error}", run.totals.episodes.keys());
             failed.push(seed);
         }
     }
     eprintln!("{totals}");
-    assert!(failed.is_empty(), "seeds that failed: {failed:?}\n{}", replay(failed[0]));
+    assert!(failed.is_empty(), "seeds that failed: {failed:?}\n{}", replay_command(failed[0]));
 }

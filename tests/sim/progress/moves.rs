@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::fleet::{CLIENTS, Fault, Fleet};
-use crate::stage::SECOND;
+use super::deployment::{CLIENTS, Deployment, Fault};
+use crate::harness::SECOND;
 
 /// How the stale client reaches the original.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Access {
+pub(super) enum StaleRoute {
     /// The address leads to the copy, but the client's connection stays open.
     OpenConnection,
     /// For a while, its host also resolves the address to the original.
@@ -16,43 +16,49 @@ pub(super) enum Access {
     OldList,
 }
 
-impl Access {
-    pub(super) fn draw(dice: &mut fastrand::Rng) -> Self {
-        [Self::OpenConnection, Self::CachedAddress, Self::OldList][dice.usize(..3)]
+impl StaleRoute {
+    pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
+        [Self::OpenConnection, Self::CachedAddress, Self::OldList][rng.usize(..3)]
     }
 }
 
-pub(super) fn move_node(fleet: &mut Fleet, name: &str, node: usize, stale: usize, access: Access) {
+pub(super) fn move_node(
+    deployment: &mut Deployment,
+    name: &str,
+    node: usize,
+    stale: usize,
+    stale_route: StaleRoute,
+) {
     let rival = (stale + 1) % CLIENTS;
-    fleet
-        .stage
-        .world
-        .fault(fleet.clients[stale].host, format!("keeps the original of node {node}: {access:?}"));
-    fleet.contend(name);
-    fleet.pass_up_to(SECOND / 2);
-    let copy = fleet.stage.world.copy_server(fleet.servers[node]);
-    fleet.pass_up_to(SECOND / 2);
-    fleet.servers[node] = copy;
-    if access == Access::OldList {
-        (fleet.addresses[node], fleet.outdated) = (copy, Some(stale));
+    deployment.harness.world.log_fault(
+        deployment.clients[stale].host,
+        format!("keeps the original of node {node}: {stale_route:?}"),
+    );
+    deployment.contend(name);
+    deployment.run_up_to(SECOND / 2);
+    let copy = deployment.harness.world.copy_server(deployment.servers[node]);
+    deployment.run_up_to(SECOND / 2);
+    deployment.servers[node] = copy;
+    if stale_route == StaleRoute::OldList {
+        (deployment.addresses[node], deployment.outdated) = (copy, Some(stale));
     }
     for client in 0..CLIENTS {
-        if client != stale || access == Access::OpenConnection {
-            fleet.stage.world.route(fleet.clients[client].host, fleet.addresses[node], copy);
+        if client != stale || stale_route == StaleRoute::OpenConnection {
+            deployment.harness.world.route(deployment.clients[client].host, deployment.addresses[node], copy);
         }
         if client != stale {
-            fleet.redeploy(client);
+            deployment.redeploy(client);
         }
     }
-    fleet.await_vote(rival, node);
-    fleet.touch(stale);
-    fleet.pass_up_to(SECOND);
+    deployment.await_vote(rival, node);
+    deployment.generate_traffic(stale);
+    deployment.run_up_to(SECOND);
 
     // If both servers count, the two clients have quorums that share no server.
-    let others = fleet.shuffled_nodes().into_iter().filter(|other| *other != node);
-    others.take(fleet.spare()).for_each(|other| fleet.inject(stale, other, Fault::Held));
-    let guards = [stale, rival, rival].map(|client| (client, fleet.acquire(client, name)));
-    fleet.mend_links();
-    guards.into_iter().for_each(|(client, guard)| fleet.release(client, guard, Duration::ZERO));
-    fleet.stage.world.route(fleet.clients[stale].host, fleet.addresses[node], copy);
+    let others = deployment.shuffled_nodes().into_iter().filter(|other| *other != node);
+    others.take(deployment.spare()).for_each(|other| deployment.inject(stale, other, Fault::Held));
+    let guards = [stale, rival, rival].map(|client| (client, deployment.acquire(client, name)));
+    deployment.repair_links();
+    guards.into_iter().for_each(|(client, guard)| deployment.release(client, guard, Duration::ZERO));
+    deployment.harness.world.route(deployment.clients[stale].host, deployment.addresses[node], copy);
 }

@@ -1,4 +1,4 @@
-//! The meaning of the commands that a client sends to a node.
+//! Parses the Redis commands that a client sends to a node into protocol operations.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -12,11 +12,11 @@ use redfence_proto::{Owner, Request, Ttl};
 
 /// A command that reads or changes what the protocol keeps at a node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Call {
+pub(crate) enum NodeCall {
     /// An operation on a lock, the handshake, or a step of a join.
     Operation(Operation),
     /// A handshake that writes nothing.
-    Peek,
+    ReadOnlyHandshake,
     /// A rejoin reads the entries whose keys follow `after`, at a node that it has claimed or raised.
     Read {
         epoch: u64,
@@ -31,12 +31,12 @@ pub(crate) enum Call {
 }
 
 /// A recognized command.
-pub(super) struct Parsed {
+pub(super) struct ParsedCall {
     /// The lock key; empty if the command is about the whole node.
-    pub(super) resource: String,
+    pub(super) lock_name: String,
     /// `None` for a plain command.
     pub(super) script: Option<Script>,
-    pub(super) call: Call,
+    pub(super) call: NodeCall,
 }
 
 static DIGESTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
@@ -44,8 +44,8 @@ static DIGESTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
     Script::ALL.into_iter().map(|script| (digest(script), script)).collect()
 });
 
-impl Call {
-    /// The request of the session or the join that stands behind it.
+impl NodeCall {
+    /// The session's or join's request that this call carries out.
     pub(crate) const fn request(&self) -> Option<Request> {
         let Self::Operation(operation) = *self else { return None };
         Some(match operation {
@@ -57,26 +57,27 @@ impl Call {
     }
 }
 
-fn number(word: &str) -> Option<u64> {
+fn parse_number(word: &str) -> Option<u64> {
     word.parse().ok()
 }
 
-fn ttl(word: &str) -> Option<Ttl> {
-    Ttl::from_millis(number(word)?)
+fn parse_ttl(word: &str) -> Option<Ttl> {
+    Ttl::from_millis(parse_number(word)?)
 }
 
-fn ending(word: &str) -> Option<Ending> {
+fn parse_ending(word: &str) -> Option<Ending> {
     [Ending::Released, Ending::Broken].into_iter().find(|ending| ending.as_str() == word)
 }
 
 /// The one call that a command makes, or the members of a batch. `None` for a command that changes no lock,
 /// tombstone or record.
-pub(super) fn parse(words: &[String]) -> Option<Vec<Parsed>> {
+pub(super) fn parse(words: &[String]) -> Option<Vec<ParsedCall>> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let (script, keys, rest) = match words[..] {
-        ["SET", key, owner, "NX", "PX", life] => {
-            let call = Call::Operation(on_lock(Script::AcquireClassic, &[owner, life])?);
-            return Some(vec![Parsed { resource: key.to_owned(), script: None, call }]);
+        ["SET", key, owner, "NX", "PX", ttl_millis] => {
+            let call =
+                NodeCall::Operation(parse_lock_operation(Script::AcquireClassic, &[owner, ttl_millis])?);
+            return Some(vec![ParsedCall { lock_name: key.to_owned(), script: None, call }]);
         }
         ["EVALSHA", digest, keys, ref rest @ ..] => (*DIGESTS.get(digest)?, keys, rest),
         ["EVAL", text, keys, ref rest @ ..] => {
@@ -86,81 +87,95 @@ pub(super) fn parse(words: &[String]) -> Option<Vec<Parsed>> {
     };
     let (keys, argv) = rest.split_at_checked(keys.parse().ok()?)?;
     if let Some(members) = batch::members(script, keys, argv) {
-        let parsed = |member: batch::Member<'_, &str>| Parsed {
-            resource: (*member.lock).to_owned(),
+        let parsed = |member: batch::Member<'_, &str>| ParsedCall {
+            lock_name: (*member.lock).to_owned(),
             script: Some(script),
-            call: Call::Operation(member.operation),
+            call: NodeCall::Operation(member.operation),
         };
         return Some(members.into_iter().map(parsed).collect());
     }
-    let (resource, call) = match script {
+    let (lock_name, call) = match script {
         Script::Inspect | Script::Sweep => return None,
-        Script::Join | Script::Copy => ("", on_node(argv)),
-        _ => (*keys.first()?, on_lock(script, argv).map(Call::Operation)),
+        Script::Join | Script::Copy => ("", parse_node_call(argv)),
+        _ => (*keys.first()?, parse_lock_operation(script, argv).map(NodeCall::Operation)),
     };
-    let call = call.unwrap_or_else(|| panic!("the judge cannot follow {script:?} {argv:?}"));
-    Some(vec![Parsed { resource: resource.to_owned(), script: Some(script), call }])
+    let call = call.unwrap_or_else(|| panic!("the checker cannot parse {script:?} {argv:?}"));
+    Some(vec![ParsedCall { lock_name: lock_name.to_owned(), script: Some(script), call }])
 }
 
-fn on_lock(script: Script, argv: &[&str]) -> Option<Operation> {
+fn parse_lock_operation(script: Script, argv: &[&str]) -> Option<Operation> {
     let owner: Owner = argv.first()?.parse().ok()?;
     Some(Operation::Request(match (script, &argv[1..]) {
-        (Script::Acquire, &[life, _, "-1", ..]) => {
-            return Some(Operation::Restore { owner, ttl: ttl(life)? });
+        (Script::Acquire, &[ttl_millis, _, "-1", ..]) => {
+            return Some(Operation::Restore { owner, ttl: parse_ttl(ttl_millis)? });
         }
-        (Script::Acquire, &[life, _, hint, ..]) => {
-            Request::Acquire { owner, ttl: ttl(life)?, hint: number(hint)? }
+        (Script::Acquire, &[ttl_millis, _, hint, ..]) => {
+            Request::Acquire { owner, ttl: parse_ttl(ttl_millis)?, hint: parse_number(hint)? }
         }
-        (Script::AcquireClassic, &[life, ..]) => Request::AcquireClassic { owner, ttl: ttl(life)? },
-        (Script::Confirm, &[to, _]) => Request::Confirm { owner, number: number(to)? },
-        (Script::Extend, &[life]) => Request::Extend { owner, ttl: ttl(life)? },
-        (Script::Renew, &[life]) => return Some(Operation::Renew { owner, ttl: ttl(life)? }),
+        (Script::AcquireClassic, &[ttl_millis, ..]) => {
+            Request::AcquireClassic { owner, ttl: parse_ttl(ttl_millis)? }
+        }
+        (Script::Confirm, &[counter, _]) => Request::Confirm { owner, number: parse_number(counter)? },
+        (Script::Extend, &[ttl_millis]) => Request::Extend { owner, ttl: parse_ttl(ttl_millis)? },
+        (Script::Renew, &[ttl_millis]) => {
+            return Some(Operation::Renew { owner, ttl: parse_ttl(ttl_millis)? });
+        }
         (Script::Release, _) => Request::Release { owner },
-        (Script::End, &[_, _, life, how, unless]) => {
-            let tombstone = Tombstone { ending: ending(how)?, ttl: ttl(life)?, unless: number(unless) };
+        (Script::End, &[_, _, ttl_millis, reason, unless]) => {
+            let tombstone = Tombstone {
+                ending: parse_ending(reason)?,
+                ttl: parse_ttl(ttl_millis)?,
+                unless: parse_number(unless),
+            };
             return Some(Operation::End { owner, tombstone });
         }
         _ => return None,
     }))
 }
 
-fn on_node(argv: &[&str]) -> Option<Call> {
-    Some(Call::Operation(Operation::Request(match *argv {
-        ["peek"] | ["peek", "history"] => return Some(Call::Peek),
+fn parse_node_call(argv: &[&str]) -> Option<NodeCall> {
+    Some(NodeCall::Operation(Operation::Request(match *argv {
+        ["peek"] | ["peek", "history"] => return Some(NodeCall::ReadOnlyHandshake),
         [_] | [_, "history"] => Request::Greet { longest: Ttl::MIN },
-        [_, "claim", epoch, ..] => Request::Claim { epoch: number(epoch)? },
-        [_, "begin", epoch, ..] => Request::Begin { epoch: number(epoch)? },
-        [_, "raise", from, epoch, ..] => Request::Raise { from: number(from)?, epoch: number(epoch)? },
-        [_, "forget", from, ..] => Request::Forget { from: number(from)? },
-        [_, "admit", epoch, floor, cluster, nodes, longest, restarts, ..] => {
+        [_, "claim", epoch, ..] => Request::Claim { epoch: parse_number(epoch)? },
+        [_, "begin", epoch, ..] => Request::Begin { epoch: parse_number(epoch)? },
+        [_, "raise", from, epoch, ..] => {
+            Request::Raise { from: parse_number(from)?, epoch: parse_number(epoch)? }
+        }
+        [_, "forget", from, ..] => Request::Forget { from: parse_number(from)? },
+        [_, "admit", epoch, floor, cluster, nodes, max_ttl, restarts, ..] => {
             let terms = Terms {
-                cluster: number(cluster)?,
+                cluster: parse_number(cluster)?,
                 nodes: nodes.parse().ok()?,
-                longest: number(longest)?,
+                longest: parse_number(max_ttl)?,
                 trusts_restarts: restarts == "trusted",
             };
-            Request::Admit { epoch: number(epoch)?, floor: number(floor)?, terms }
+            Request::Admit { epoch: parse_number(epoch)?, floor: parse_number(floor)?, terms }
         }
         [_, step @ ("read" | "review"), epoch, _, after] => {
-            return Some(Call::Read {
-                epoch: number(epoch)?,
+            return Some(NodeCall::Read {
+                epoch: parse_number(epoch)?,
                 claimed: step == "review",
                 after: after.to_owned(),
             });
         }
         [_, "write", epoch, quarantine, ref entries @ ..] => {
-            let entries = entries.chunks(3).map(entry).collect::<Option<_>>()?;
-            return Some(Call::Write { epoch: number(epoch)?, quarantine: number(quarantine)?, entries });
+            let entries = entries.chunks(3).map(parse_entry).collect::<Option<_>>()?;
+            return Some(NodeCall::Write {
+                epoch: parse_number(epoch)?,
+                quarantine: parse_number(quarantine)?,
+                entries,
+            });
         }
         _ => return None,
     })))
 }
 
-fn entry(words: &[&str]) -> Option<Entry> {
-    let &[key, value, life] = words else { return None };
+fn parse_entry(words: &[&str]) -> Option<Entry> {
+    let &[key, value, ttl_millis] = words else { return None };
     let (kind, owner) = match key.strip_prefix(TOMBSTONE_PREFIX) {
-        Some(owner) => (Kind::Tombstone(ending(value)?), owner),
+        Some(owner) => (Kind::Tombstone(parse_ending(value)?), owner),
         None => (Kind::Lease(key.to_owned()), value),
     };
-    Some(Entry { kind, owner: owner.parse().ok()?, life: number(life)? })
+    Some(Entry { kind, owner: owner.parse().ok()?, life: parse_number(ttl_millis)? })
 }

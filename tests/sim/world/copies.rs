@@ -1,16 +1,16 @@
 //! Servers that start from a copy of another's data, and the addresses that lead to them.
 
-use super::log::What;
+use super::log::LogEvent;
 use super::{Host, PORT, World, node_millis};
 
 impl World {
     /// Starts a new server with the data of a running one, and returns its index.
     pub(crate) fn copy_server(&mut self, index: u8) -> u8 {
         let (original, copy) = (Host::Node(index), self.nodes.len() as u8);
-        self.log.add(original, What::Touched(node_millis(self.clock(original))));
+        self.log.add(original, LogEvent::ClockRead(node_millis(self.clock(original))));
         let data = self.nodes[usize::from(index)].snapshot();
-        self.add_node(Host::Node(copy), !self.shape.seed.wrapping_add(u64::from(copy) << 32));
-        self.log.add(Host::Node(copy), What::CopyOf(original));
+        self.add_node(Host::Node(copy), !self.config.seed.wrapping_add(u64::from(copy) << 32));
+        self.log.add(Host::Node(copy), LogEvent::CopyOf(original));
         self.nodes[usize::from(copy)].restart_from(&data).expect("a node in memory");
         copy
     }
@@ -18,7 +18,7 @@ impl World {
     /// A worker's new connections to this address reach that server. Open connections are unaffected.
     pub(crate) fn route(&mut self, worker: Host, address: u8, server: u8) {
         let [address, server] = [address, server].map(|index| format!("{}:{PORT}", Host::Node(index)));
-        self.fault(worker, format!("resolves {address} to {server}"));
-        self.pauses(worker).route(address, server);
+        self.log_fault(worker, format!("resolves {address} to {server}"));
+        self.pause_switch(worker).route(address, server);
     }
 }

@@ -1,8 +1,7 @@
-//! The network of a world: cut, one way, held, late, slow, lossy.
+//! Network faults: partitions, held links, stalled connections, latency and message loss.
 //!
-//! turmoil does not combine one-way cuts with held links, so a link has one kind of trouble at a
-//! time: whoever makes trouble keeps account of the links that have some (the swarm does), and ends
-//! it by [`World::mend`].
+//! turmoil cannot combine a one-way partition with a held link, so a link may have only one fault at a time.
+//! The caller tracks which links have one, and ends it with [`World::repair`].
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -13,75 +12,77 @@ use turmoil::{Protocol, Segment};
 use super::{Host, PORT, World};
 
 /// A link on which one old connection is stuck, while everything else passes.
-pub(super) struct Straggle {
+pub(super) struct StalledConnection {
     link: (Host, Host),
     /// The direction that is stuck, of one connection; chosen when the first data are seen.
     stuck: Option<(SocketAddr, SocketAddr)>,
 }
 
 impl World {
-    /// Nothing passes in either direction, and nobody is told. What was under way is lost.
-    pub(crate) fn cut(&mut self, a: Host, b: Host) {
-        self.fault(a, format!("cut off from {b}"));
+    /// Silently drops all messages in both directions, including those in flight.
+    pub(crate) fn partition(&mut self, a: Host, b: Host) {
+        self.log_fault(a, format!("cut off from {b}"));
         self.sim.partition(a.to_string(), b.to_string());
     }
 
     /// Nothing passes from `from` to `to`; the other direction works.
-    pub(crate) fn cut_one_way(&mut self, from: Host, to: Host) {
-        self.fault(from, format!("not heard by {to} any more"));
+    pub(crate) fn partition_one_way(&mut self, from: Host, to: Host) {
+        self.log_fault(from, format!("not heard by {to} any more"));
         self.sim.partition_oneway(from.to_string(), to.to_string());
     }
 
     /// A firewall rejects a worker's connections and requests to a node, or stops doing so.
     pub(crate) fn refuse(&mut self, worker: Host, node: u8, refused: bool) {
         let node = Host::Node(node);
-        self.fault(worker, format!("{} by {node}", if refused { "refused" } else { "no longer refused" }));
-        self.pauses(worker).refusal(&format!("{node}:{PORT}")).store(refused, Ordering::Relaxed);
+        self.log_fault(
+            worker,
+            format!("{} by {node}", if refused { "refused" } else { "no longer refused" }),
+        );
+        self.pause_switch(worker).refusal(&format!("{node}:{PORT}")).store(refused, Ordering::Relaxed);
     }
 
-    /// Everything between them waits until [`mend`](Self::mend), in order.
+    /// Buffers all messages between the hosts, in order, until [`repair`](Self::repair).
     pub(crate) fn hold(&mut self, a: Host, b: Host) {
-        self.fault(a, format!("link to {b} held"));
+        self.log_fault(a, format!("link to {b} held"));
         self.sim.hold(a.to_string(), b.to_string());
     }
 
-    /// What a worker sends next on its connection to a node waits; on new connections everything
-    /// passes. So when it is mended old requests arrive after newer ones.
-    pub(crate) fn straggle(&mut self, worker: Host, node: Host) {
-        self.fault(worker, format!("connection to {node} stuck, new ones pass"));
+    /// Stalls the connection on which the worker next sends to the node. New connections work, so after the
+    /// repair old requests arrive after newer ones.
+    pub(crate) fn stall_connection(&mut self, worker: Host, node: Host) {
+        self.log_fault(worker, format!("connection to {node} stuck, new ones pass"));
         self.sim.hold(worker.to_string(), node.to_string());
-        self.straggles.push(Straggle { link: (worker, node), stuck: None });
+        self.stalled_connections.push(StalledConnection { link: (worker, node), stuck: None });
     }
 
-    /// The link works again. What was held arrives; what was lost stays lost, and breaks its
-    /// connection.
-    pub(crate) fn mend(&mut self, a: Host, b: Host) {
-        self.fault(a, format!("link to {b} mended"));
-        self.straggles.retain(|straggle| straggle.link != (a, b) && straggle.link != (b, a));
+    /// Ends a link's fault. Held messages arrive. Dropped ones stay lost, which breaks their connections.
+    pub(crate) fn repair(&mut self, a: Host, b: Host) {
+        self.log_fault(a, format!("link to {b} mended"));
+        self.stalled_connections.retain(|stalled| stalled.link != (a, b) && stalled.link != (b, a));
         self.sim.release(a.to_string(), b.to_string());
     }
 
-    /// Every message takes this long.
-    pub(crate) fn slow(&mut self, a: Host, b: Host, latency: Duration) {
-        self.fault(a, format!("every message to and from {b} takes {latency:?}"));
+    /// Gives every message on the link this latency.
+    pub(crate) fn set_latency(&mut self, a: Host, b: Host, latency: Duration) {
+        self.log_fault(a, format!("every message to and from {b} takes {latency:?}"));
         self.sim.set_link_latency(a.to_string(), b.to_string(), latency);
     }
 
-    /// Messages take as long as they did.
-    pub(crate) fn quick(&mut self, a: Host, b: Host) {
-        self.fault(a, format!("messages to and from {b} are quick again"));
-        self.sim.set_link_latency(a.to_string(), b.to_string(), self.shape.tick);
-        self.sim.set_link_max_message_latency(a.to_string(), b.to_string(), self.shape.latency);
+    /// Restores the link's configured latency.
+    pub(crate) fn reset_latency(&mut self, a: Host, b: Host) {
+        self.log_fault(a, format!("messages to and from {b} are quick again"));
+        self.sim.set_link_latency(a.to_string(), b.to_string(), self.config.tick);
+        self.sim.set_link_max_message_latency(a.to_string(), b.to_string(), self.config.latency);
     }
 
-    /// Any message breaks its link with this probability; the next ones on that link may mend it.
-    pub(crate) fn lose(&mut self, rate: f64) {
-        self.fault(Host::Memory, format!("any link may lose a message: {rate:.4}"));
+    /// Sets the probability that a message breaks its link. Later messages may repair that link.
+    pub(crate) fn set_loss_rate(&mut self, rate: f64) {
+        self.log_fault(Host::Store, format!("any link may lose a message: {rate:.4}"));
         self.sim.set_fail_rate(rate);
     }
 
-    /// Lets through, at the next step, what waits on a held link in this direction.
-    pub(crate) fn pass(&mut self, from: Host, to: Host) {
+    /// Delivers, at the next step, the messages that wait on a held link in this direction.
+    pub(crate) fn deliver_held(&mut self, from: Host, to: Host) {
         let (from, to) = (self.sim.lookup(from.to_string()), self.sim.lookup(to.to_string()));
         self.sim.links(|links| {
             for link in
@@ -92,10 +93,10 @@ impl World {
         });
     }
 
-    /// Delivers at once what is not stuck on the links that straggle.
-    pub(super) fn deliver_around_straggles(&mut self) {
-        let (sim, straggles) = (&self.sim, &mut self.straggles);
-        for Straggle { link: (worker, node), stuck } in straggles.iter_mut() {
+    /// On each link with a stalled connection, delivers the messages of all other connections.
+    pub(super) fn deliver_unstalled_messages(&mut self) {
+        let (sim, stalled_connections) = (&self.sim, &mut self.stalled_connections);
+        for StalledConnection { link: (worker, node), stuck } in stalled_connections.iter_mut() {
             let (worker, node) = (sim.lookup(worker.to_string()), sim.lookup(node.to_string()));
             sim.links(|links| {
                 for link in links.filter(

@@ -1,5 +1,4 @@
-//! Everything that happened, in the order in which it was simulated, and one number that stands for
-//! all of it.
+//! The log of all events in simulation order, and a hash of it that identifies the run.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
@@ -11,120 +10,123 @@ use redfence_proto::session::Config;
 use redfence_proto::{Input, Output, Owner, Timestamp};
 
 use super::Host;
-use super::capture::{Muffled, Served};
+use super::capture::{NotificationFault, ServedRequest};
 use super::clock::TrueTime;
-use super::memory::Access;
+use super::counter_store::StoreAccess;
 use super::pause::Pause;
 
-/// One thing that happened.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct LogEntry {
     /// True time, microseconds.
     pub(crate) at: u64,
-    /// Where.
     pub(crate) host: Host,
-    pub(crate) what: What,
+    pub(crate) event: LogEvent,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum What {
-    /// The world did something to this host, or to a link of it.
+pub(crate) enum LogEvent {
+    /// A fault of this host or of one of its links began or ended.
     Fault(String),
-    /// A marked point stopped the process.
+    /// The process was paused at a pause point.
     Paused(Pause),
     /// The process ended without warning.
     Crashed,
     Restarted,
     /// A node's data are gone.
     Wiped,
-    /// A node has dropped the key that locks a resource, or its record, or both.
+    /// A node has evicted a lock key, its node record, or both.
     Evicted {
         lock: Option<String>,
         record: bool,
     },
     /// A node's notification of a release was lost, or is late.
-    Muffled(Muffled),
-    /// Somebody has copied a node's data, at this time of its clock.
-    Saved(u64),
-    /// A node has the data that were copied last.
-    TurnedBack,
+    NotificationFault(NotificationFault),
+    /// A dump of the node's data was saved, at this time of its clock.
+    DumpSaved(u64),
+    /// A node has restarted from its latest dump.
+    DumpLoaded,
     /// A new server starts with the current data of this one.
     CopyOf(Host),
-    /// A node has read a member of a batch, and done nothing for it.
-    Declined(Box<Served>),
-    /// A node has read a request of ours, and will answer this.
-    Served(Box<Served>),
+    /// A node has read a member of a batch, and declined to execute it.
+    Declined(Box<ServedRequest>),
+    /// A node has read a protocol request, or has replied to it.
+    Served(Box<ServedRequest>),
     /// A node has read another command, at this time of its clock.
-    Touched(u64),
+    ClockRead(u64),
     /// A worker's attempt began.
     Start {
         owner: Owner,
-        resource: String,
+        lock_name: String,
         config: Box<Config>,
         hint: u64,
         now: Timestamp,
     },
-    /// A worker's state machine was told something.
+    /// A worker's session received an input.
     Input {
         owner: Owner,
         now: Timestamp,
         input: Input,
     },
-    /// And answered.
+    /// A worker's session produced outputs.
     Outputs {
         owner: Owner,
         outputs: Vec<Output>,
     },
-    /// A stateless round that began at true time `begun` has promised validity until this time on its host's clock.
-    Promised {
-        resource: &'static str,
+    /// A round by owner value that began at true time `started_at` has won. The lease is valid until `until`
+    /// on the host's clock.
+    ValidityReported {
+        lock_name: &'static str,
         owner: Owner,
-        begun: u64,
+        started_at: u64,
         until: Timestamp,
     },
     /// A client has begun to release this owner without its session.
     Revoking(Owner),
     /// A portable release of this owner has reported success.
     Revoked(Owner),
-    /// The memory has answered an access.
-    Access(Access),
-    /// A worker has something to say.
+    /// The counter store has served a request.
+    StoreAccess(StoreAccess),
+    /// A free-form message from a worker.
     Note(String),
-    /// One more update of a worker is known to be done.
-    Done(u64),
+    /// A worker has completed its update with this index.
+    UpdateDone(u64),
 }
 
-/// The log of one world. Clones are the same log.
+/// The event log of one run. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Log {
     time: TrueTime,
-    inner: Arc<Mutex<Inner>>,
+    state: Arc<Mutex<LogState>>,
 }
 
-struct Inner {
-    entries: Vec<Entry>,
-    // Fixed keys: the same in every process.
+struct LogState {
+    entries: Vec<LogEntry>,
+    // The hasher has fixed keys, so the hash is the same in every process.
     hash: DefaultHasher,
-    /// The moment of the last entry, and how many there are of it.
-    moment: (u64, u32),
-    /// The host that never came to rest.
-    restless: Option<Host>,
+    /// The time of the last entry, and how many earlier entries have the same time.
+    last_instant: (u64, u32),
+    livelocked_host: Option<Host>,
 }
 
-/// No host has so much to do at one moment, unless it never comes to rest.
-const MAX_AT_ONCE: u32 = 50_000;
+/// More entries than this with the same time indicate a livelock.
+const MAX_ENTRIES_PER_INSTANT: u32 = 50_000;
 
 impl Log {
     pub(crate) fn new(time: &TrueTime) -> Self {
-        let inner = Inner { entries: Vec::new(), hash: DefaultHasher::new(), moment: (0, 0), restless: None };
-        Self { time: time.clone(), inner: Arc::new(Mutex::new(inner)) }
+        let state = LogState {
+            entries: Vec::new(),
+            hash: DefaultHasher::new(),
+            last_instant: (0, 0),
+            livelocked_host: None,
+        };
+        Self { time: time.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// Marks a request that a node has read as refused by its wait list.
-    pub(crate) fn defer(&self, node: Host, number: (u64, u64)) {
-        for entry in self.inner().entries.iter_mut().rev().filter(|entry| entry.host == node) {
-            if let What::Served(served) = &mut entry.what
-                && served.number == number
+    pub(crate) fn defer(&self, node: Host, id: (u64, u64)) {
+        for entry in self.state().entries.iter_mut().rev().filter(|entry| entry.host == node) {
+            if let LogEvent::Served(served) = &mut entry.event
+                && served.id == id
             {
                 served.deferred = true;
                 return;
@@ -132,13 +134,12 @@ impl Log {
         }
     }
 
-    /// Replaces the reading of a request that its batch has declined. Like a deferral, that shows only in the
-    /// answer.
-    pub(crate) fn decline(&self, node: Host, number: (u64, u64)) {
-        for entry in self.inner().entries.iter_mut().rev().filter(|entry| entry.host == node) {
-            match &entry.what {
-                What::Served(served) | What::Declined(served) if served.number == number => {
-                    entry.what = What::Declined(served.clone());
+    /// Marks a logged request as declined by its batch. Like a deferral, that is known only from the reply.
+    pub(crate) fn decline(&self, node: Host, id: (u64, u64)) {
+        for entry in self.state().entries.iter_mut().rev().filter(|entry| entry.host == node) {
+            match &entry.event {
+                LogEvent::Served(served) | LogEvent::Declined(served) if served.id == id => {
+                    entry.event = LogEvent::Declined(served.clone());
                     return;
                 }
                 _ => {}
@@ -146,21 +147,24 @@ impl Log {
         }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, LogState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, host: Host, what: What) {
-        let entry = Entry { at: self.time.now(), host, what };
-        let mut inner = self.inner();
-        entry.hash(&mut inner.hash);
-        inner.moment =
-            if inner.moment.0 == entry.at { (entry.at, inner.moment.1 + 1) } else { (entry.at, 0) };
-        inner.entries.push(entry);
-        if inner.moment.1 > MAX_AT_ONCE {
-            inner.restless = Some(host);
-            drop(inner);
-            // Time would never go on: this ends the task that is to blame.
+    pub(crate) fn add(&self, host: Host, event: LogEvent) {
+        let entry = LogEntry { at: self.time.now(), host, event };
+        let mut state = self.state();
+        entry.hash(&mut state.hash);
+        state.last_instant = if state.last_instant.0 == entry.at {
+            (entry.at, state.last_instant.1 + 1)
+        } else {
+            (entry.at, 0)
+        };
+        state.entries.push(entry);
+        if state.last_instant.1 > MAX_ENTRIES_PER_INSTANT {
+            state.livelocked_host = Some(host);
+            drop(state);
+            // Simulated time would never advance. The panic ends the spinning task.
             panic!("{host} does not come to rest");
         }
     }
@@ -170,110 +174,116 @@ impl Log {
         self.time.now()
     }
 
-    /// A host that had something to do for ever at one moment.
-    pub(crate) fn restless(&self) -> Option<Host> {
-        self.inner().restless
+    /// The host that kept logging without letting time advance, if any.
+    pub(crate) fn livelocked_host(&self) -> Option<Host> {
+        self.state().livelocked_host
     }
 
     pub(crate) fn note(&self, host: Host, text: impl Into<String>) {
-        self.add(host, What::Note(text.into()));
+        self.add(host, LogEvent::Note(text.into()));
     }
 
-    /// One number for all that has happened.
+    /// A hash of all entries ever added.
     pub(crate) fn hash(&self) -> u64 {
-        self.inner().hash.finish()
+        self.state().hash.finish()
     }
 
-    /// All that has happened; the log is empty afterwards.
-    pub(crate) fn take(&self) -> Vec<Entry> {
-        std::mem::take(&mut self.inner().entries)
+    /// Removes and returns all entries.
+    pub(crate) fn take(&self) -> Vec<LogEntry> {
+        std::mem::take(&mut self.state().entries)
     }
 
     /// The last entries, one on each line.
     pub(super) fn tail(&self, last: usize) -> String {
-        let entries = &self.inner().entries;
+        let entries = &self.state().entries;
         entries[entries.len().saturating_sub(last)..].iter().map(|entry| format!("{entry}\n")).collect()
     }
 
-    /// How many entries there are.
     pub(crate) fn len(&self) -> usize {
-        self.inner().entries.len()
+        self.state().entries.len()
     }
 
-    /// How many entries satisfy `wanted`.
-    pub(crate) fn count(&self, wanted: impl Fn(&Entry) -> bool) -> usize {
-        self.inner().entries.iter().filter(|entry| wanted(entry)).count()
+    pub(crate) fn count(&self, filter: impl Fn(&LogEntry) -> bool) -> usize {
+        self.state().entries.iter().filter(|entry| filter(entry)).count()
     }
 
-    /// What `wanted` picks out.
-    pub(crate) fn collect<T>(&self, wanted: impl Fn(&Entry) -> Option<T>) -> Vec<T> {
-        self.inner().entries.iter().filter_map(wanted).collect()
+    /// Filters and maps the entries.
+    pub(crate) fn collect<T>(&self, filter: impl Fn(&LogEntry) -> Option<T>) -> Vec<T> {
+        self.state().entries.iter().filter_map(filter).collect()
     }
 }
 
-/// Hears a worker's attempts.
+/// Writes the inputs and outputs of a worker's sessions to the log.
 #[derive(Clone)]
-pub(crate) struct Ear {
+pub(crate) struct SessionRecorder {
     pub(crate) host: Host,
     pub(crate) log: Log,
 }
 
-impl fmt::Debug for Ear {
+impl fmt::Debug for SessionRecorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Ear({})", self.host)
+        write!(f, "SessionRecorder({})", self.host)
     }
 }
 
-impl Recorder for Ear {
+impl Recorder for SessionRecorder {
     fn record(&self, owner: Owner, step: Step<'_>) {
-        let what = match step {
-            Step::Start { resource, config, hint, now } => {
-                let (resource, config) = (resource.to_owned(), Box::new(*config));
-                What::Start { owner, resource, config, hint, now }
+        let event = match step {
+            Step::Start { resource: lock_name, config, hint, now } => {
+                let (lock_name, config) = (lock_name.to_owned(), Box::new(*config));
+                LogEvent::Start { owner, lock_name, config, hint, now }
             }
-            Step::Input { now, input } => What::Input { owner, now, input },
-            Step::Outputs(outputs) => What::Outputs { owner, outputs: outputs.to_vec() },
+            Step::Input { now, input } => LogEvent::Input { owner, now, input },
+            Step::Outputs(outputs) => LogEvent::Outputs { owner, outputs: outputs.to_vec() },
         };
-        self.log.add(self.host, what);
+        self.log.add(self.host, event);
     }
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>10.3}ms {:<9}", self.at as f64 / 1e3, self.host.to_string())?;
-        match &self.what {
-            What::Fault(text) => write!(f, "! {text}"),
-            What::Paused(pause) => write!(
+        match &self.event {
+            LogEvent::Fault(text) => write!(f, "! {text}"),
+            LogEvent::Paused(pause) => write!(
                 f,
                 "! paused at {:?} for {}ms{}",
                 pause.point,
                 pause.micros / 1_000,
-                if pause.with_clock { ", clock too" } else { "" }
+                if pause.stops_clock { ", clock too" } else { "" }
             ),
-            What::Crashed => f.write_str("! crashed"),
-            What::Restarted => f.write_str("! restarted"),
-            What::Wiped => f.write_str("! lost its data"),
-            What::Evicted { lock, record } => write!(f, "! drops its lock {lock:?}, its record: {record}"),
-            What::Muffled(how) => write!(f, "! a notification of it: {how:?}"),
-            What::Saved(_) => f.write_str("its data are copied"),
-            What::TurnedBack => f.write_str("! has older data"),
-            What::CopyOf(original) => write!(f, "! starts as a copy of {original}"),
-            What::Served(served) => write!(f, "{served}"),
-            What::Declined(served) => write!(f, "{served}, and declines it"),
-            What::Touched(millis) => write!(f, "reads a command of the client's own, its clock {millis}ms"),
-            What::Start { owner, resource, hint, now, .. } => {
-                write!(f, "{} begins on {resource}, hint {hint}, its clock {now}", owner.short())
+            LogEvent::Crashed => f.write_str("! crashed"),
+            LogEvent::Restarted => f.write_str("! restarted"),
+            LogEvent::Wiped => f.write_str("! lost its data"),
+            LogEvent::Evicted { lock, record } => {
+                write!(f, "! drops its lock {lock:?}, its record: {record}")
             }
-            What::Input { owner, now, input } => write!(f, "{} <- {input:?} at {now}", owner.short()),
-            What::Outputs { owner, outputs } => write!(f, "{} -> {outputs:?}", owner.short()),
-            What::Promised { resource, owner, begun, until } => {
-                write!(f, "{} holds {resource} until {until}, by a round begun at {begun}us", owner.short())
+            LogEvent::NotificationFault(fault) => write!(f, "! a notification of it: {fault:?}"),
+            LogEvent::DumpSaved(_) => f.write_str("its data are copied"),
+            LogEvent::DumpLoaded => f.write_str("! has older data"),
+            LogEvent::CopyOf(original) => write!(f, "! starts as a copy of {original}"),
+            LogEvent::Served(served) => write!(f, "{served}"),
+            LogEvent::Declined(served) => write!(f, "{served}, and declines it"),
+            LogEvent::ClockRead(millis) => {
+                write!(f, "reads a command of the client's own, its clock {millis}ms")
             }
-            What::Revoking(owner) => write!(f, "{} is being revoked", owner.short()),
-            What::Revoked(owner) => write!(f, "{} is revoked", owner.short()),
-            What::Access(access) => write!(f, "{access}"),
-            What::Note(text) => write!(f, "{text}"),
-            What::Done(number) => write!(f, "update {number} is done"),
+            LogEvent::Start { owner, lock_name, hint, now, .. } => {
+                write!(f, "{} begins on {lock_name}, hint {hint}, its clock {now}", owner.short())
+            }
+            LogEvent::Input { owner, now, input } => write!(f, "{} <- {input:?} at {now}", owner.short()),
+            LogEvent::Outputs { owner, outputs } => write!(f, "{} -> {outputs:?}", owner.short()),
+            LogEvent::ValidityReported { lock_name, owner, started_at, until } => {
+                write!(
+                    f,
+                    "{} holds {lock_name} until {until}, by a round begun at {started_at}us",
+                    owner.short()
+                )
+            }
+            LogEvent::Revoking(owner) => write!(f, "{} is being revoked", owner.short()),
+            LogEvent::Revoked(owner) => write!(f, "{} is revoked", owner.short()),
+            LogEvent::StoreAccess(access) => write!(f, "{access}"),
+            LogEvent::Note(text) => write!(f, "{text}"),
+            LogEvent::UpdateDone(index) => write!(f, "update {index} is done"),
         }
     }
 }
@@ -283,12 +293,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_never_comes_to_rest_is_stopped_and_named() {
+    fn a_livelocked_host_is_stopped_and_reported() {
         let log = Log::new(&TrueTime::default());
-        let busy = || (0..MAX_AT_ONCE).for_each(|_| log.add(Host::Worker(3), What::Done(0)));
+        let busy =
+            || (0..MAX_ENTRIES_PER_INSTANT).for_each(|_| log.add(Host::Worker(3), LogEvent::UpdateDone(0)));
         busy();
-        assert_eq!(log.restless(), None, "a busy moment");
+        assert_eq!(log.livelocked_host(), None, "a busy moment");
         let stopped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(busy));
-        assert!(stopped.is_err() && log.restless() == Some(Host::Worker(3)));
+        assert!(stopped.is_err() && log.livelocked_host() == Some(Host::Worker(3)));
     }
 }

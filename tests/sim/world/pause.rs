@@ -1,10 +1,9 @@
-//! Pauses: a process that stands still while time passes.
+//! Pauses a simulated process while time passes.
 //!
-//! turmoil cannot stop a host. So everything that moves a process is stopped: its streams neither
-//! take nor give bytes, its timers do not ring, and its own work waits at marked points. Within one
-//! step of its runtime a task that was woken runs on until it next waits for one of these: a pause
-//! begins at a point of waiting, as one by the scheduler may begin anywhere. The redis client's own
-//! queue between the driver and the stream goes on, but nothing leaves the host.
+//! turmoil cannot suspend a host, so a pause blocks everything that drives the process: its streams transfer
+//! no bytes, its timers do not fire, and its workload waits at *pause points*. A task that is already running
+//! continues until it next awaits one of these. The Redis client's internal queue also keeps working, but
+//! nothing leaves the host.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,14 +19,13 @@ use tokio::time::Sleep;
 
 use super::clock::{HostClock, TrueTime};
 
-/// How often a stopped process looks whether it may go on.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often a paused process checks whether it has been resumed.
+const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Where a process may be stopped.
+/// A point in a worker's code at which it can be paused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) enum Point {
-    /// In the driver, and in every look at the lease: the clock was read, and what follows from it
-    /// comes later.
+pub(crate) enum PausePoint {
+    /// Between any clock read, by the driver or a lease, and the use of its result.
     ClockRead,
     /// The lock is held, the value not yet read.
     BeforeRead,
@@ -37,54 +35,53 @@ pub(crate) enum Point {
     BeforeRelease,
 }
 
-/// What is drawn for the marked points.
+/// The probability and the length of random pauses.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(crate) struct PauseOdds {
-    /// At a look at the clock.
+pub(crate) struct PauseRates {
+    /// The probability at each clock read.
     pub(crate) clock_read: f64,
-    /// In the critical section.
-    pub(crate) critical: f64,
-    /// The longest pause, microseconds.
-    pub(crate) longest: u64,
-    /// How often the clock stands still as well.
-    pub(crate) with_clock: f64,
+    /// The probability at each pause point of the critical section.
+    pub(crate) critical_section: f64,
+    pub(crate) max_micros: u64,
+    /// The probability that a pause also stops the host's clock.
+    pub(crate) stops_clock: f64,
 }
 
-struct Inner {
+struct SwitchState {
     time: TrueTime,
-    /// Closed until this true time.
-    until: AtomicU64,
-    /// From when to when it was closed, for those who ask afterwards.
-    spans: Mutex<Vec<(u64, u64)>>,
-    /// Of these, when the whole machine was suspended, with its timers.
+    /// The process is paused until this true time.
+    paused_until: AtomicU64,
+    /// The start and end of every pause so far.
+    pauses: Mutex<Vec<(u64, u64)>>,
+    /// The pauses in which the whole machine was suspended, including its timers.
     suspended: Mutex<Vec<(u64, u64)>>,
-    /// The newest connection to each address: whether a firewall has forgotten it.
+    /// For each address: whether its newest connection drops all traffic.
     connections: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
     /// For each address: whether a firewall rejects what is sent to it.
     refusals: Mutex<BTreeMap<String, Arc<AtomicBool>>>,
     /// Addresses that lead to another server than the one they name.
     routes: Mutex<BTreeMap<String, String>>,
-    odds: Mutex<(PauseOdds, fastrand::Rng)>,
+    pause_rates: Mutex<(PauseRates, fastrand::Rng)>,
     clock: Option<HostClock>,
     on_pause: Box<dyn Fn(Pause) + Send + Sync>,
-    /// What a script does when the process next passes a point.
-    script: Mutex<Option<(Point, Script)>>,
+    /// A callback that runs when the process next reaches this point.
+    hook: Mutex<Option<(PausePoint, Hook)>>,
 }
 
-type Script = Box<dyn FnOnce() + Send>;
+type Hook = Box<dyn FnOnce() + Send>;
 
-/// A pause that a marked point has begun.
+/// A random pause that began at a pause point.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Pause {
-    pub(crate) point: Point,
+    pub(crate) point: PausePoint,
     pub(crate) micros: u64,
-    /// The host's clock stands still too.
-    pub(crate) with_clock: bool,
+    /// Whether the host's clock stops too.
+    pub(crate) stops_clock: bool,
 }
 
-/// Lets a process run, or not. Clones are the same switch.
+/// Pauses and resumes one process, and holds the faults of its connections. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct PauseSwitch(Arc<Inner>);
+pub(crate) struct PauseSwitch(Arc<SwitchState>);
 
 impl fmt::Debug for PauseSwitch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,41 +90,40 @@ impl fmt::Debug for PauseSwitch {
 }
 
 impl PauseSwitch {
-    /// `on_pause` is called for pauses at marked points; `clock` is what stands still with them
-    /// where that is drawn.
+    /// `on_pause` is called for each random pause. Some of these pauses also stop `clock`.
     pub(crate) fn new(
         time: &TrueTime,
         clock: Option<HostClock>,
         seed: u64,
         on_pause: impl Fn(Pause) + Send + Sync + 'static,
     ) -> Self {
-        let odds = Mutex::new((PauseOdds::default(), fastrand::Rng::with_seed(seed)));
-        let (time, until, on_pause) = (time.clone(), AtomicU64::new(0), Box::new(on_pause));
-        Self(Arc::new(Inner {
+        let pause_rates = Mutex::new((PauseRates::default(), fastrand::Rng::with_seed(seed)));
+        let (time, paused_until, on_pause) = (time.clone(), AtomicU64::new(0), Box::new(on_pause));
+        Self(Arc::new(SwitchState {
             time,
-            until,
-            spans: Mutex::default(),
+            paused_until,
+            pauses: Mutex::default(),
             suspended: Mutex::default(),
             connections: Mutex::default(),
             refusals: Mutex::default(),
             routes: Mutex::default(),
-            odds,
+            pause_rates,
             clock,
             on_pause,
-            script: Mutex::default(),
+            hook: Mutex::default(),
         }))
     }
 
-    pub(crate) fn set_odds(&self, odds: PauseOdds) {
-        self.0.odds.lock().unwrap_or_else(PoisonError::into_inner).0 = odds;
+    pub(crate) fn set_pause_rates(&self, pause_rates: PauseRates) {
+        self.0.pause_rates.lock().unwrap_or_else(PoisonError::into_inner).0 = pause_rates;
     }
 
     /// Stops the process for this long from now, or for ever if it is `u64::MAX`.
     pub(crate) fn pause(&self, micros: u64) {
         let now = self.0.time.now();
-        let until = now.saturating_add(micros);
-        self.0.until.fetch_max(until, Ordering::Relaxed);
-        self.spans().push((now, until));
+        let paused_until = now.saturating_add(micros);
+        self.0.paused_until.fetch_max(paused_until, Ordering::Relaxed);
+        self.pauses().push((now, paused_until));
     }
 
     /// Suspends the whole machine: its clock goes on, and its timers do not.
@@ -139,15 +135,17 @@ impl PauseSwitch {
     }
 
     /// How much of a wait until `end` was left when the machine was suspended during it.
-    pub(super) fn left_when_suspended(&self, begun: u64, end: u64) -> Option<u64> {
+    pub(super) fn remaining_at_suspension(&self, started_at: u64, end: u64) -> Option<u64> {
         let suspended = self.0.suspended.lock().unwrap_or_else(PoisonError::into_inner);
-        let during =
-            suspended.iter().rev().find(|(from, until)| *from >= begun && (*from..*until).contains(&end));
+        let during = suspended
+            .iter()
+            .rev()
+            .find(|(from, paused_until)| *from >= started_at && (*from..*paused_until).contains(&end));
         during.map(|(from, _)| end - from)
     }
 
-    /// A connection to this address is opened: whether it is dead.
-    fn connected(&self, address: &str) -> Arc<AtomicBool> {
+    /// Registers a new connection to this address, and returns the flag that makes it drop all traffic.
+    fn register_connection(&self, address: &str) -> Arc<AtomicBool> {
         let dead = Arc::<AtomicBool>::default();
         let mut connections = self.0.connections.lock().unwrap_or_else(PoisonError::into_inner);
         connections.insert(address.to_owned(), Arc::clone(&dead));
@@ -155,7 +153,7 @@ impl PauseSwitch {
     }
 
     /// The newest connection to this address is dead from now on; false if there is none.
-    pub(super) fn forget_connection(&self, address: &str) -> bool {
+    pub(super) fn blackhole_connection(&self, address: &str) -> bool {
         let connections = self.0.connections.lock().unwrap_or_else(PoisonError::into_inner);
         let open = connections.get(address).filter(|dead| Arc::strong_count(dead) > 1);
         open.is_some_and(|dead| !dead.swap(true, Ordering::Relaxed))
@@ -177,110 +175,114 @@ impl PauseSwitch {
         routes.get(address).map_or(address, String::as_str).to_owned()
     }
 
-    fn spans(&self) -> std::sync::MutexGuard<'_, Vec<(u64, u64)>> {
-        self.0.spans.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pauses(&self) -> std::sync::MutexGuard<'_, Vec<(u64, u64)>> {
+        self.0.pauses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it was closed at this true time.
-    pub(crate) fn was_closed(&self, at: u64) -> bool {
-        self.spans().iter().any(|(from, until)| (*from..*until).contains(&at))
+    /// Whether the process was paused at this true time.
+    pub(crate) fn was_paused(&self, at: u64) -> bool {
+        self.pauses().iter().any(|(from, paused_until)| (*from..*paused_until).contains(&at))
     }
 
-    /// Lets it go on.
     pub(crate) fn resume(&self) {
-        self.0.until.store(0, Ordering::Relaxed);
+        self.0.paused_until.store(0, Ordering::Relaxed);
         let now = self.0.time.now();
-        self.spans().iter_mut().for_each(|(_, until)| *until = now.min(*until));
+        self.pauses().iter_mut().for_each(|(_, paused_until)| *paused_until = now.min(*paused_until));
     }
 
-    /// True time left until it goes on.
-    fn left(&self) -> Duration {
-        let until = self.0.until.load(Ordering::Relaxed);
-        Duration::from_micros(until.saturating_sub(self.0.time.now()))
+    /// The remaining length of the pause, in true time.
+    fn remaining(&self) -> Duration {
+        let paused_until = self.0.paused_until.load(Ordering::Relaxed);
+        Duration::from_micros(paused_until.saturating_sub(self.0.time.now()))
     }
 
-    /// Scripted runs: does this when the process next comes to that point.
-    pub(crate) fn on_point(&self, point: Point, script: impl FnOnce() + Send + 'static) {
-        *self.0.script.lock().unwrap_or_else(PoisonError::into_inner) = Some((point, Box::new(script)));
+    /// Runs `hook` once, when the process next reaches `point`.
+    pub(crate) fn on_point(&self, point: PausePoint, hook: impl FnOnce() + Send + 'static) {
+        *self.0.hook.lock().unwrap_or_else(PoisonError::into_inner) = Some((point, Box::new(hook)));
     }
 
-    fn follow_script(&self, point: Point) {
-        let mut script = self.0.script.lock().unwrap_or_else(PoisonError::into_inner);
-        let due = script.take_if(|(at, _)| *at == point);
-        drop(script);
-        if let Some((_, script)) = due {
-            script();
+    fn run_hook(&self, point: PausePoint) {
+        let mut hook = self.0.hook.lock().unwrap_or_else(PoisonError::into_inner);
+        let due = hook.take_if(|(at, _)| *at == point);
+        drop(hook);
+        if let Some((_, hook)) = due {
+            hook();
         }
     }
 
-    /// A marked point: stops the process if a script or the dice say so.
-    pub(crate) fn may_pause(&self, point: Point) {
-        self.follow_script(point);
-        let mut odds = self.0.odds.lock().unwrap_or_else(PoisonError::into_inner);
-        let (odds, dice) = &mut *odds;
-        let chance = if point == Point::ClockRead { odds.clock_read } else { odds.critical };
-        if chance <= 0.0 || dice.f64() >= chance {
+    /// Runs the hook of this point, if any, and starts a pause with the configured probability.
+    pub(crate) fn may_pause(&self, point: PausePoint) {
+        self.run_hook(point);
+        let mut pause_rates = self.0.pause_rates.lock().unwrap_or_else(PoisonError::into_inner);
+        let (pause_rates, rng) = &mut *pause_rates;
+        let chance = if point == PausePoint::ClockRead {
+            pause_rates.clock_read
+        } else {
+            pause_rates.critical_section
+        };
+        if chance <= 0.0 || rng.f64() >= chance {
             return;
         }
-        let micros = dice.u64(1_000..=odds.longest.max(1_000));
-        let with_clock = dice.f64() < odds.with_clock;
+        let micros = rng.u64(1_000..=pause_rates.max_micros.max(1_000));
+        let stops_clock = rng.f64() < pause_rates.stops_clock;
         self.pause(micros);
-        if let Some(clock) = self.0.clock.as_ref().filter(|_| with_clock) {
+        if let Some(clock) = self.0.clock.as_ref().filter(|_| stops_clock) {
             clock.stop_until(self.0.time.now() + micros);
         }
-        (self.0.on_pause)(Pause { point, micros, with_clock });
+        (self.0.on_pause)(Pause { point, micros, stops_clock });
     }
 
-    /// A marked point where the process also waits while it is stopped.
-    pub(crate) async fn point(&self, point: Point) {
+    /// Like [`may_pause`](Self::may_pause), but also waits until the process is resumed.
+    pub(crate) async fn pause_point(&self, point: PausePoint) {
         self.may_pause(point);
-        self.pass().await;
+        self.wait_until_resumed().await;
     }
 
     /// Returns when the process may run.
-    pub(crate) async fn pass(&self) {
-        let mut nap = None;
-        poll_fn(|cx| self.poll_pass(cx, &mut nap)).await;
+    pub(crate) async fn wait_until_resumed(&self) {
+        let mut timer = None;
+        poll_fn(|cx| self.poll_resumed(cx, &mut timer)).await;
     }
 
-    fn poll_pass(&self, cx: &mut Context<'_>, nap: &mut Option<Pin<Box<Sleep>>>) -> Poll<()> {
+    fn poll_resumed(&self, cx: &mut Context<'_>, timer: &mut Option<Pin<Box<Sleep>>>) -> Poll<()> {
         loop {
-            let left = self.left();
-            if left.is_zero() {
-                *nap = None;
+            let remaining = self.remaining();
+            if remaining.is_zero() {
+                *timer = None;
                 return Poll::Ready(());
             }
-            let sleep = nap.get_or_insert_with(|| Box::pin(tokio::time::sleep(left.min(LOOK))));
+            let sleep = timer
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(remaining.min(RESUME_POLL_INTERVAL))));
             match sleep.as_mut().poll(cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(()) => *nap = None,
+                Poll::Ready(()) => *timer = None,
             }
         }
     }
 }
 
-/// A stream of a process that may be stopped.
+/// A stream that blocks while its process is paused.
 pub(crate) struct PausableStream<S> {
     stream: S,
     switch: PauseSwitch,
-    /// What is written goes nowhere, and nothing comes.
+    /// Writes are discarded, and reads never complete.
     dead: Arc<AtomicBool>,
     /// Writes fail.
     refused: Arc<AtomicBool>,
-    reading: Option<Pin<Box<Sleep>>>,
-    writing: Option<Pin<Box<Sleep>>>,
+    read_timer: Option<Pin<Box<Sleep>>>,
+    write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> PausableStream<S> {
     pub(crate) fn new(stream: S, switch: &PauseSwitch) -> Self {
         let (dead, refused) = Default::default();
-        Self { stream, switch: switch.clone(), dead, refused, reading: None, writing: None }
+        Self { stream, switch: switch.clone(), dead, refused, read_timer: None, write_timer: None }
     }
 
-    /// One to this address, which a firewall may forget.
-    pub(super) fn to(address: &str, stream: S, switch: &PauseSwitch) -> Self {
+    /// A stream that is also subject to the connection faults of this address.
+    pub(super) fn for_address(address: &str, stream: S, switch: &PauseSwitch) -> Self {
         Self {
-            dead: switch.connected(address),
+            dead: switch.register_connection(address),
             refused: switch.refusal(address),
             ..Self::new(stream, switch)
         }
@@ -294,8 +296,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PausableStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
-        match this.switch.poll_pass(cx, &mut this.reading) {
-            // Nobody wakes it: whoever waits here has a limit.
+        match this.switch.poll_resumed(cx, &mut this.read_timer) {
+            // No waker is registered, because every reader has a timeout.
             Poll::Ready(()) if this.dead.load(Ordering::Relaxed) => Poll::Pending,
             Poll::Ready(()) => Pin::new(&mut this.stream).poll_read(cx, buf),
             Poll::Pending => Poll::Pending,
@@ -306,7 +308,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PausableStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for PausableStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         let this = self.get_mut();
-        match this.switch.poll_pass(cx, &mut this.writing) {
+        match this.switch.poll_resumed(cx, &mut this.write_timer) {
             Poll::Ready(()) if this.refused.load(Ordering::Relaxed) => {
                 Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()))
             }

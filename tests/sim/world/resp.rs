@@ -1,6 +1,6 @@
-//! The Redis protocol as it passes by: enough to tell frames apart.
+//! A minimal parser of the Redis protocol (RESP), for captured traffic.
 
-/// One frame, of a request or an answer.
+/// One frame of a request or a reply.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Frame {
     Bulk(Vec<u8>),
@@ -10,7 +10,7 @@ pub(crate) enum Frame {
     Null,
     /// An array, a set, or the keys and values of a map.
     Array(Vec<Frame>),
-    /// Out of order: a message, or the answer to a subscription.
+    /// An out-of-band frame: a pub/sub message, or the reply to a subscription.
     Push(Vec<Frame>),
 }
 
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Frame {
 }
 
 impl Frame {
-    /// The first frame of these bytes and its length; `None` while it is not whole.
+    /// Returns the first frame and its length, or `None` if it is incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Option<(Self, usize)> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
         let line = std::str::from_utf8(&bytes[1..end]).ok()?;
@@ -50,7 +50,7 @@ impl Frame {
             }
             kind @ (b'*' | b'~' | b'>' | b'%') => {
                 let items = if kind == b'%' { count()? * 2 } else { count()? };
-                let (items, used) = Self::several(bytes, rest, items)?;
+                let (items, used) = Self::parse_many(bytes, rest, items)?;
                 let frame = if kind == b'>' { Self::Push(items) } else { Self::Array(items) };
                 return Some((frame, used));
             }
@@ -59,7 +59,7 @@ impl Frame {
         Some((frame, rest))
     }
 
-    fn several(bytes: &[u8], mut from: usize, number: usize) -> Option<(Vec<Self>, usize)> {
+    fn parse_many(bytes: &[u8], mut from: usize, number: usize) -> Option<(Vec<Self>, usize)> {
         let mut items = Vec::with_capacity(number);
         for _ in 0..number {
             let (item, used) = Self::parse(bytes.get(from..)?)?;
@@ -69,7 +69,7 @@ impl Frame {
         Some((items, from))
     }
 
-    /// The words of a request.
+    /// The command name and the arguments of a request.
     pub(crate) fn words(self) -> Vec<String> {
         let Self::Array(items) = self else { return Vec::new() };
         let word = |item| match item {
@@ -80,11 +80,11 @@ impl Frame {
     }
 }
 
-/// Bytes on their way, cut into frames.
+/// Splits a byte stream into frames.
 #[derive(Default)]
-pub(crate) struct Frames(Vec<u8>);
+pub(crate) struct FrameDecoder(Vec<u8>);
 
-impl Frames {
+impl FrameDecoder {
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> Vec<Frame> {
         self.0.extend_from_slice(bytes);
         let (mut frames, mut used) = (Vec::new(), 0);
@@ -104,17 +104,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_whole_however_the_bytes_are_cut() {
+    fn frames_are_reassembled_wherever_the_bytes_are_split() {
         let bytes = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n>2\r\n+a\r\n:7\r\n%1\r\n+x\r\n_\r\n$-1\r\n-ERR no\r\n";
-        let mut whole = Frames::default();
+        let mut whole = FrameDecoder::default();
         let expected = whole.feed(bytes);
         assert_eq!(expected.len(), 5);
         assert_eq!(expected[0].clone().words(), ["GET", "k"]);
-        for cut in 1..bytes.len() {
-            let mut frames = Frames::default();
-            let mut got = frames.feed(&bytes[..cut]);
-            got.extend(frames.feed(&bytes[cut..]));
-            assert_eq!(got, expected, "cut at {cut}");
+        for split in 1..bytes.len() {
+            let mut frames = FrameDecoder::default();
+            let mut got = frames.feed(&bytes[..split]);
+            got.extend(frames.feed(&bytes[split..]));
+            assert_eq!(got, expected, "cut at {split}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A worker's process: the real lock on simulated streams, and what it does with it.
+//! A worker process: the production lock client on simulated streams, and its critical section.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,43 +14,43 @@ use redfence_proto::{Drift, NodeId, Owner};
 use turmoil::net::TcpStream;
 
 use super::clock::WorkerClock;
-use super::log::{Ear, Log, What};
-use super::memory::{Answer, Ask, Line};
-use super::pause::{PausableStream, PauseSwitch, Point};
-use super::{Host, Lists, Shape, Votes};
+use super::counter_store::{StoreClient, StoreReply, StoreRequest};
+use super::log::{Log, LogEvent, SessionRecorder};
+use super::pause::{PausableStream, PausePoint, PauseSwitch};
+use super::{Host, NodeLists, NodeVotes, WorldConfig};
 
-/// Opens streams of this host, which stand still when its process does.
-pub(super) struct Roads(pub(super) PauseSwitch);
+/// Opens simulated connections, which block while the process is paused.
+pub(super) struct SimConnector(pub(super) PauseSwitch);
 
-impl fmt::Debug for Roads {
+impl fmt::Debug for SimConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Roads")
+        f.write_str("SimConnector")
     }
 }
 
-impl Connector for Roads {
+impl Connector for SimConnector {
     fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
         Box::pin(async move {
-            self.0.pass().await;
+            self.0.wait_until_resumed().await;
             if self.0.refusal(address).load(Ordering::Relaxed) {
                 return Err(std::io::ErrorKind::ConnectionRefused.into());
             }
             let stream = TcpStream::connect(self.0.resolve(address)).await?;
-            Ok(Box::new(PausableStream::to(address, stream, &self.0)) as Box<dyn ByteStream>)
+            Ok(Box::new(PausableStream::for_address(address, stream, &self.0)) as Box<dyn ByteStream>)
         })
     }
 }
 
-/// Owner values and jitter from the seed. No two are equal: the first half counts.
+/// Seeded owner values and jitter. A shared counter in the high bits makes the owner values unique.
 #[derive(Debug)]
-pub(crate) struct Dice {
-    drawn: Arc<AtomicU64>,
+pub(crate) struct SeededEntropy {
+    owner_count: Arc<AtomicU64>,
     rng: Mutex<fastrand::Rng>,
 }
 
-impl Dice {
-    pub(crate) fn new(drawn: &Arc<AtomicU64>, seed: u64) -> Self {
-        Self { drawn: Arc::clone(drawn), rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
+impl SeededEntropy {
+    pub(crate) fn new(owner_count: &Arc<AtomicU64>, seed: u64) -> Self {
+        Self { owner_count: Arc::clone(owner_count), rng: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }
 
     fn rng(&self) -> std::sync::MutexGuard<'_, fastrand::Rng> {
@@ -58,12 +58,12 @@ impl Dice {
     }
 }
 
-impl Entropy for Dice {
+impl Entropy for SeededEntropy {
     fn owner(&self) -> Owner {
-        let number = self.drawn.fetch_add(1, Ordering::Relaxed) + 1;
-        // The first eight digits name it in a printed history; from the low half an operator draws
-        // epochs.
-        Owner::from_bits(u128::from(number) << 96 | u128::from(self.rng().u64(..)))
+        let serial = self.owner_count.fetch_add(1, Ordering::Relaxed) + 1;
+        // The first eight hex digits identify the owner in the log. Joins take their epochs from the low
+        // half.
+        Owner::from_bits(u128::from(serial) << 96 | u128::from(self.rng().u64(..)))
     }
 
     fn chance(&self) -> f64 {
@@ -72,57 +72,56 @@ impl Entropy for Dice {
 }
 
 /// The default of `max_rejoin_wait`.
-pub(crate) const CAP: Duration = Duration::from_secs(30);
+pub(crate) const MAX_REJOIN_WAIT: Duration = Duration::from_secs(30);
 
-/// How the lock of a worker is set up.
+/// The settings of a worker's lock client.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct LockSettings {
     pub(crate) mode: Mode,
     pub(crate) ttl: Duration,
     pub(crate) node_timeout: Duration,
     pub(crate) drift: Drift,
-    /// The client's `max_rejoin_wait`.
-    pub(crate) cap: Duration,
-    /// Whether it brings nodes back that do not vote.
+    pub(crate) max_rejoin_wait: Duration,
+    /// Whether the client rejoins non-voting nodes.
     pub(crate) auto_join: bool,
-    /// The mutant that the protocol has in it, at workers and at nodes.
+    /// The protocol mutants that are enabled in the workers and the nodes.
     pub(crate) mutants: Mutants,
 }
 
-/// What a worker's software is given, fresh at each start of its process.
+/// The context of a [`Job`]. It is created anew at each start of the process.
 pub(crate) struct Worker {
     pub(crate) host: Host,
     pub(crate) locks: DistributedLock,
-    /// Those of a program that does not know all nodes.
-    pub(crate) outdated: Option<DistributedLock>,
-    pub(crate) memory: Line,
+    /// A second client, whose list lacks two nodes.
+    pub(crate) outdated_client: Option<DistributedLock>,
+    pub(crate) store: StoreClient,
     pub(crate) clock: Arc<WorkerClock>,
     pub(crate) log: Log,
-    pub(crate) votes: Votes,
-    pub(crate) dice: fastrand::Rng,
+    pub(crate) votes: NodeVotes,
+    pub(crate) rng: fastrand::Rng,
     urls: Vec<String>,
-    owners: Arc<AtomicU64>,
+    owner_count: Arc<AtomicU64>,
     #[cfg(feature = "mutants")]
     mutants: Mutants,
 }
 
-/// A worker's software.
+/// The program that a worker runs.
 pub(crate) type Job = Arc<dyn Fn(Worker) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 impl Worker {
     pub(super) fn new(
         host: Host,
-        shape: &Shape,
+        config: &WorldConfig,
         clock: &Arc<WorkerClock>,
         log: &Log,
-        votes: &Votes,
-        (owners, seed): (&Arc<AtomicU64>, u64),
+        votes: &NodeVotes,
+        (owner_count, seed): (&Arc<AtomicU64>, u64),
     ) -> Self {
-        let dice = Dice::new(owners, seed);
-        let seed = dice.rng().u64(..);
-        let node = |id| format!("redis://{}:{}", shape.node(host, NodeId::new(id)), super::PORT);
-        let build = |nodes: usize, dice: Dice| {
-            let settings = shape.lock;
+        let entropy = SeededEntropy::new(owner_count, seed);
+        let seed = entropy.rng().u64(..);
+        let node = |id| format!("redis://{}:{}", config.node(host, NodeId::new(id)), super::PORT);
+        let build = |nodes: usize, entropy: SeededEntropy| {
+            let settings = config.lock;
             let builder = DistributedLock::builder();
             #[cfg(feature = "mutants")]
             let builder = builder.mutants(settings.mutants);
@@ -134,34 +133,34 @@ impl Worker {
                 .drift(settings.drift)
                 .auto_join(settings.auto_join)
                 .clock(Arc::clone(clock) as Arc<dyn Clock>)
-                .entropy(Arc::new(dice))
-                .max_rejoin_wait(settings.cap)
-                .connector(Arc::new(Roads(clock.switch.clone())))
-                .recorder(Arc::new(Ear { host, log: log.clone() }))
-                // No operator is there.
+                .entropy(Arc::new(entropy))
+                .max_rejoin_wait(settings.max_rejoin_wait)
+                .connector(Arc::new(SimConnector(clock.switch.clone())))
+                .recorder(Arc::new(SessionRecorder { host, log: log.clone() }))
+                // The simulation has no operator who could run `redfence init`.
                 .restart_after_total_loss(true);
             builder.build().expect("drawn settings are sound")
         };
-        let locks = build(shape.nodes, dice);
-        let outdated =
-            (shape.lists == Lists::Outdated).then(|| build(shape.nodes - 2, Dice::new(owners, seed)));
-        let (memory, log) = (Line::new(clock), log.clone());
+        let locks = build(config.nodes, entropy);
+        let outdated_client = (config.node_lists == NodeLists::Outdated)
+            .then(|| build(config.nodes - 2, SeededEntropy::new(owner_count, seed)));
+        let (store, log) = (StoreClient::new(clock), log.clone());
         let (clock, votes) = (Arc::clone(clock), votes.clone());
-        let urls = (0..shape.nodes).map(node).collect();
-        let (dice, owners) = (fastrand::Rng::with_seed(seed), Arc::clone(owners));
+        let urls = (0..config.nodes).map(node).collect();
+        let (rng, owner_count) = (fastrand::Rng::with_seed(seed), Arc::clone(owner_count));
         Self {
             host,
             locks,
-            outdated,
-            memory,
+            outdated_client,
+            store,
             clock,
             log,
             votes,
-            dice,
+            rng,
             urls,
-            owners,
+            owner_count,
             #[cfg(feature = "mutants")]
-            mutants: shape.lock.mutants,
+            mutants: config.lock.mutants,
         }
     }
 
@@ -170,50 +169,52 @@ impl Worker {
         DistributedLock::builder()
             .nodes(&self.urls)
             .clock(Arc::clone(&self.clock) as Arc<dyn Clock>)
-            .entropy(Arc::new(Dice::new(&self.owners, self.dice.u64(..))))
-            .connector(Arc::new(Roads(self.clock.switch.clone())))
+            .entropy(Arc::new(SeededEntropy::new(&self.owner_count, self.rng.u64(..))))
+            .connector(Arc::new(SimConnector(self.clock.switch.clone())))
     }
 
-    /// The same, with the world's mutant, and with its attempts in the log.
+    /// Like [`client`](Self::client), but with the run's mutants, and with its sessions logged.
     pub(crate) fn recorded_client(&mut self) -> LockBuilder {
         let builder = self.client();
         #[cfg(feature = "mutants")]
         let builder = builder.mutants(self.mutants);
-        builder.recorder(Arc::new(Ear { host: self.host, log: self.log.clone() }))
+        builder.recorder(Arc::new(SessionRecorder { host: self.host, log: self.log.clone() }))
     }
 
-    /// Passes time as this process sees it.
-    pub(crate) async fn think(&mut self, longest: Duration) {
-        let span = longest.mul_f64(self.dice.f64());
-        self.clock.sleep(span).await;
+    /// Sleeps for a random time of up to `max`, on this host's clock.
+    pub(crate) async fn sleep_up_to(&mut self, max: Duration) {
+        let duration = max.mul_f64(self.rng.f64());
+        self.clock.sleep(duration).await;
     }
 
-    /// Adds one, in the critical section; false if the update has to be begun again.
-    pub(crate) async fn add_one(
+    /// Increments a counter in the critical section. Returns false if the update must be retried.
+    pub(crate) async fn increment(
         &mut self,
-        resource: &str,
+        lock_name: &str,
         guard: Option<&LockGuard>,
-        thinking: Duration,
-        operation: u128,
+        think_time: Duration,
+        operation_id: u128,
     ) -> bool {
         let token = guard.and_then(|guard| guard.token());
         let switch = self.clock.switch.clone();
-        switch.point(Point::BeforeRead).await;
-        let Answer::Value { value, version } = self.memory.ask(resource, token, &Ask::Read).await else {
+        switch.pause_point(PausePoint::BeforeRead).await;
+        let StoreReply::Value { value, version } =
+            self.store.send(lock_name, token, &StoreRequest::Read).await
+        else {
             return false;
         };
-        self.think(thinking).await;
+        self.sleep_up_to(think_time).await;
         if guard.is_some_and(|guard| !guard.is_held()) {
             return false;
         }
-        switch.point(Point::BeforeWrite).await;
-        let write = Ask::Write { value: value + 1, base: version, operation };
-        let done = self.memory.ask(resource, token, &write).await == Answer::Applied;
-        switch.point(Point::BeforeRelease).await;
+        switch.pause_point(PausePoint::BeforeWrite).await;
+        let write = StoreRequest::Write { value: value + 1, base: version, operation_id };
+        let done = self.store.send(lock_name, token, &write).await == StoreReply::Applied;
+        switch.pause_point(PausePoint::BeforeRelease).await;
         done
     }
 
-    pub(crate) fn done(&self, number: u64) {
-        self.log.add(self.host, What::Done(number));
+    pub(crate) fn log_done(&self, index: u64) {
+        self.log.add(self.host, LogEvent::UpdateDone(index));
     }
 }

@@ -1,8 +1,9 @@
 //! Mutual exclusion and finality over all rounds of a lease, in whichever process they ran.
 //!
-//! An owner holds its lock while its session does, and during every validity that a stateless round
-//! promised. It is unprotected once a stateless release of it has begun, or a node has read a break of it. After one has
-//! reported success, or left tombstones on a quorum of one epoch, no round of that owner that starts later may win.
+//! An owner holds its lock while its session does, and during every validity that a round by owner value
+//! reported. It is unprotected once a release by owner value has begun, or a node has read a break of it.
+//! After either has reported success, or left tombstones on a quorum of one epoch, no round of that owner
+//! that starts later may win.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,8 @@ use redfence_proto::operation::{Ending, Operation};
 use redfence_proto::{Event, Output, Owner, Quorum, Round};
 
 use super::Findings;
-use crate::world::call::Call;
-use crate::world::log::{Entry, What};
+use crate::world::call::NodeCall;
+use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World};
 
 /// A span of true time in which an owner may rely on a lock.
@@ -23,23 +24,23 @@ struct Hold {
 }
 
 /// The index and the true time of the entry at which each owner was revoked.
-pub(super) type Revoked = BTreeMap<Owner, (usize, u64)>;
+pub(super) type Revocations = BTreeMap<Owner, (usize, u64)>;
 
-pub(super) fn judge(
-    entries: &[Entry],
+pub(super) fn check(
+    entries: &[LogEntry],
     histories: &BTreeMap<String, History>,
     world: &World,
     findings: &mut Findings,
-) -> Revoked {
+) -> Revocations {
     let (mut revoking, mut revoked) = (BTreeMap::new(), BTreeMap::new());
     let mut tombstones: BTreeMap<(Owner, u64), BTreeSet<Host>> = BTreeMap::new();
-    let quorum = Quorum::of(world.shape.nodes);
+    let quorum = Quorum::of(world.config.nodes);
     let mut extensions = BTreeMap::new();
     let mut holds: BTreeMap<&str, Vec<Hold>> = BTreeMap::new();
     let mut revived: Vec<(&str, Hold)> = Vec::new();
-    for (index, &Entry { at, host, ref what }) in entries.iter().enumerate() {
-        let mut is_revival = |revoked: &Revoked, owner: Owner, begun: u64| {
-            let Some((_, ended)) = revoked.get(&owner).filter(|(_, ended)| *ended < begun) else {
+    for (index, &LogEntry { at, host, ref event }) in entries.iter().enumerate() {
+        let mut is_revival = |revoked: &Revocations, owner: Owner, started_at: u64| {
+            let Some((_, ended)) = revoked.get(&owner).filter(|(_, ended)| *ended < started_at) else {
                 return false;
             };
             let owner = owner.short();
@@ -48,14 +49,14 @@ pub(super) fn judge(
             findings.problems.push(text);
             true
         };
-        match *what {
-            What::Revoking(owner) => _ = revoking.entry(owner).or_insert(at),
-            What::Served(ref served) => {
-                let Call::Operation(Operation::End { owner, tombstone }) = served.call else { continue };
+        match *event {
+            LogEvent::Revoking(owner) => _ = revoking.entry(owner).or_insert(at),
+            LogEvent::Served(ref served) => {
+                let NodeCall::Operation(Operation::End { owner, tombstone }) = served.call else { continue };
                 if tombstone.ending == Ending::Broken {
                     revoking.entry(owner).or_insert(at);
                 }
-                // `break_lock` does not report whether its round won, so the answers of the nodes decide.
+                // `break_lock` does not report whether its round won, so that is derived from the replies.
                 if let Some(epoch) = served.epoch().filter(|_| revoking.contains_key(&owner)) {
                     let nodes = tombstones.entry((owner, epoch)).or_default();
                     if nodes.insert(host) && quorum.is_reached_by(nodes.len()) {
@@ -63,16 +64,16 @@ pub(super) fn judge(
                     }
                 }
             }
-            What::Revoked(owner) => _ = revoked.entry(owner).or_insert((index, at)),
-            What::Promised { resource, owner, begun, until } => {
-                let hold = Hold { owner, from: at, until: world.clock(host).when(until.as_micros()) };
-                match is_revival(&revoked, owner, begun) {
-                    true => revived.push((resource, hold)),
-                    false => holds.entry(resource).or_default().push(hold),
+            LogEvent::Revoked(owner) => _ = revoked.entry(owner).or_insert((index, at)),
+            LogEvent::ValidityReported { lock_name, owner, started_at, until } => {
+                let hold = Hold { owner, from: at, until: world.clock(host).true_time_of(until.as_micros()) };
+                match is_revival(&revoked, owner, started_at) {
+                    true => revived.push((lock_name, hold)),
+                    false => holds.entry(lock_name).or_default().push(hold),
                 }
-                findings.promises += 1;
+                findings.rounds_by_owner_won += 1;
             }
-            What::Outputs { owner, ref outputs } => {
+            LogEvent::Outputs { owner, ref outputs } => {
                 for output in outputs {
                     match *output {
                         Output::Send { round: Round::Extend(round), .. } => {
@@ -92,18 +93,18 @@ pub(super) fn judge(
             _ => {}
         }
     }
-    findings.revoked += revoked.len() as u64;
-    for (resource, history) in histories {
+    findings.leases_revoked += revoked.len() as u64;
+    for (lock_name, history) in histories {
         let sessions = history.acquisitions.iter();
         let hold = |owner, from, until| Hold { owner, from, until };
         let sessions = sessions.map(|won| hold(won.owner, won.won.as_micros(), won.until.as_micros()));
-        holds.entry(resource).or_default().extend(sessions);
+        holds.entry(lock_name).or_default().extend(sessions);
     }
     for hold in holds.values_mut().flatten() {
         hold.until = hold.until.min(revoking.get(&hold.owner).copied().unwrap_or(u64::MAX));
     }
-    for (resource, hold) in revived {
-        holds.entry(resource).or_default().push(hold);
+    for (lock_name, hold) in revived {
+        holds.entry(lock_name).or_default().push(hold);
     }
     findings.violations.extend(holds.into_values().flat_map(overlaps));
     revoked

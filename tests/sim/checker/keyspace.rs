@@ -1,4 +1,4 @@
-//! The data of one node, with any number of locks, as the protocol's reference changes them.
+//! The data of one node with any number of locks, on which the node specification operates.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use redfence_testing::ReferenceNode;
 #[derive(Clone, Copy)]
 pub(crate) struct Key {
     pub(crate) owner: Owner,
-    /// The last millisecond of its life.
-    pub(crate) end: u64,
-    /// The longest life asked for it.
+    /// The last millisecond in which the key exists.
+    pub(crate) expires_at: u64,
+    /// The longest TTL that was requested for the key.
     pub(super) ttl: u64,
     /// A rejoin created it, not its owner.
     pub(super) is_copy: bool,
@@ -27,9 +27,9 @@ pub(crate) struct Key {
 #[derive(Clone, Default)]
 pub(super) struct Keyspace {
     pub(super) record: Record,
-    /// The number of every slot that has none of its own.
+    /// The counter of every slot that is not in `counters`.
     pub(super) floor: u64,
-    pub(super) numbers: BTreeMap<usize, u64>,
+    pub(super) counters: BTreeMap<usize, u64>,
     pub(super) keys: BTreeMap<String, Key>,
     /// The owners of the key that a rejoin wrote last.
     pub(super) conflicts: BTreeMap<String, Owners>,
@@ -38,21 +38,21 @@ pub(super) struct Keyspace {
 }
 
 impl Keyspace {
-    pub(super) fn number(&self, resource: &str) -> u64 {
-        self.numbers.get(&Slot::of(resource).index()).copied().unwrap_or(self.floor)
+    pub(super) fn counter(&self, lock_name: &str) -> u64 {
+        self.counters.get(&Slot::of(lock_name).index()).copied().unwrap_or(self.floor)
     }
 
-    /// Keys whose time has passed are gone, also if the clock steps back later.
-    pub(super) fn pass_to(&mut self, now: u64) {
-        self.keys.retain(|_, key| key.end >= now);
-        self.tombstones.retain(|_, (_, end)| *end >= now);
-        self.quarantine.take_if(|end| *end < now);
+    /// Removes expired keys. They stay removed even if the clock later steps back.
+    pub(super) fn expire(&mut self, now: u64) {
+        self.keys.retain(|_, key| key.expires_at >= now);
+        self.tombstones.retain(|_, (_, expires_at)| *expires_at >= now);
+        self.quarantine.take_if(|expires_at| *expires_at < now);
     }
 
     pub(super) fn evict(&mut self, lock: Option<&str>, record: bool) {
         self.keys.retain(|name, _| Some(name.as_str()) != lock);
         if record {
-            (self.record, self.floor, self.numbers, self.conflicts) = Default::default();
+            (self.record, self.floor, self.counters, self.conflicts) = Default::default();
         }
     }
 
@@ -62,53 +62,56 @@ impl Keyspace {
         listed.cloned().unwrap_or_else(|| key.owner.into())
     }
 
-    /// The key, value and remaining life of every lease and tombstone, as a complete index lists them.
+    /// The key, value and remaining TTL of every lease and tombstone, as a complete index lists them.
     pub(super) fn entries(&self, now: u64) -> Vec<(String, String, u64)> {
-        let tombstones = self.tombstones.iter().map(|(owner, (ending, end))| {
-            (format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), end - now + 1)
+        let tombstones = self.tombstones.iter().map(|(owner, (ending, expires_at))| {
+            (format!("{TOMBSTONE_PREFIX}{owner}"), ending.as_str().to_owned(), expires_at - now + 1)
         });
         let mut entries: Vec<_> = tombstones.collect();
         for (name, key) in &self.keys {
             let row = |entry: Entry| (name.clone(), entry.owner.to_string(), entry.life);
-            entries.extend(self.owners(name, key).entries(name, key.owner, key.end - now + 1).map(row));
+            entries
+                .extend(self.owners(name, key).entries(name, key.owner, key.expires_at - now + 1).map(row));
         }
         entries.sort_by(|one, other| one.0.cmp(&other.0));
         entries
     }
 
     /// An existing tombstone keeps its ending, and is never shortened.
-    fn bury(&mut self, owner: Owner, ending: Ending, end: u64) {
-        let (_, was) = self.tombstones.entry(owner).or_insert((ending, end));
-        *was = end.max(*was);
+    fn add_tombstone(&mut self, owner: Owner, ending: Ending, expires_at: u64) {
+        let (_, expiry) = self.tombstones.entry(owner).or_insert((ending, expires_at));
+        *expiry = expires_at.max(*expiry);
     }
 
     /// Applies one write of a rejoin.
     pub(super) fn write(&mut self, now: u64, quarantine: u64, entries: &[Entry]) {
         self.quarantine = self.quarantine.max((quarantine > 0).then_some(now + quarantine));
-        for (at, &Entry { ref kind, owner, life }) in entries.iter().enumerate() {
-            let end = now + life;
+        for (at, &Entry { ref kind, owner, life: remaining_ttl }) in entries.iter().enumerate() {
+            let expires_at = now + remaining_ttl;
             match kind {
-                Kind::Lease(name) if life == 0 => _ = self.keys.remove(name),
+                Kind::Lease(name) if remaining_ttl == 0 => _ = self.keys.remove(name),
                 Kind::Lease(name) => {
-                    let own = self.keys.get(name).filter(|key| key.owner == owner);
-                    let (end, ttl) = own.map_or((end, life), |key| (key.end.max(end), key.ttl.max(life)));
-                    self.keys.insert(name.clone(), Key { owner, end, ttl, is_copy: true });
+                    let existing = self.keys.get(name).filter(|key| key.owner == owner);
+                    let (expires_at, ttl) = existing.map_or((expires_at, remaining_ttl), |key| {
+                        (key.expires_at.max(expires_at), key.ttl.max(remaining_ttl))
+                    });
+                    self.keys.insert(name.clone(), Key { owner, expires_at, ttl, is_copy: true });
                     self.conflicts.insert(name.clone(), Owners::of(entries, at));
                 }
-                Kind::Tombstone(ending) => self.bury(owner, *ending, end),
+                Kind::Tombstone(ending) => self.add_tombstone(owner, *ending, expires_at),
             }
         }
     }
 }
 
-/// One lock of a keyspace at one moment, for the reference to act on.
-pub(super) struct View<'a> {
+/// One lock of a keyspace at one time, in the form that the node specification needs.
+pub(super) struct LockView<'a> {
     pub(super) node: ReferenceNode,
     pub(super) data: &'a mut Keyspace,
     pub(super) now: u64,
 }
 
-impl Entries for View<'_> {
+impl Entries for LockView<'_> {
     fn life(&self) -> u64 {
         self.node.0.lock.map_or(0, |(_, left)| left)
     }
@@ -121,12 +124,12 @@ impl Entries for View<'_> {
         self.data.tombstones.contains_key(&owner)
     }
 
-    fn end(&mut self, owner: Owner, ending: Ending, life: u64) {
-        self.data.bury(owner, ending, self.now + life);
+    fn end(&mut self, owner: Owner, ending: Ending, remaining_ttl: u64) {
+        self.data.add_tombstone(owner, ending, self.now + remaining_ttl);
     }
 }
 
-impl Store for View<'_> {
+impl Store for LockView<'_> {
     fn record(&self) -> Result<Record, Obstacle> {
         self.node.record()
     }
@@ -151,8 +154,8 @@ impl Store for View<'_> {
         self.node.number()
     }
 
-    fn set_number(&mut self, number: u64) {
-        self.node.set_number(number);
+    fn set_number(&mut self, counter: u64) {
+        self.node.set_number(counter);
     }
 
     fn is_locked(&self) -> bool {

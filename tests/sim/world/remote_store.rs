@@ -10,55 +10,55 @@ use redfence::memory::{
     Action, BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Put, Read,
     SharedMemory, Store, StoreError, Written,
 };
-use redfence_proto::memory as reference;
+use redfence_proto::memory as specification;
 use redfence_proto::memory::fencing::{LockToken, Reading, Refusal};
 
 use super::clock::WorkerClock;
-use super::worker::Dice;
+use super::worker::SeededEntropy;
 
 /// Clones are the same store.
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteStore {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<StoreState>>,
     /// The time that a message takes.
     latency: Duration,
-    operations: Arc<AtomicU64>,
+    operation_ids: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
-pub(crate) struct State {
-    key: reference::Guarded<Vec<u8>>,
+pub(crate) struct StoreState {
+    key: specification::Guarded<Vec<u8>>,
     /// The value of each version, from 1.
     pub(crate) history: Vec<Option<Vec<u8>>>,
     /// The share of requests that get no reply. They arrive late.
     pub(crate) loss: f64,
-    dice: fastrand::Rng,
+    rng: fastrand::Rng,
 }
 
 impl RemoteStore {
     pub(crate) fn new(latency: Duration, seed: u64) -> Self {
-        let (key, history, dice) = (Default::default(), Vec::new(), fastrand::Rng::with_seed(seed));
-        let state = Arc::new(Mutex::new(State { key, history, loss: 0.0, dice }));
-        Self { state, latency, operations: Arc::default() }
+        let (key, history, rng) = (Default::default(), Vec::new(), fastrand::Rng::with_seed(seed));
+        let state = Arc::new(Mutex::new(StoreState { key, history, loss: 0.0, rng }));
+        Self { state, latency, operation_ids: Arc::default() }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock().expect("no panic")
     }
 
-    /// The memory of one process.
+    /// A `SharedMemory` on this store, for one process.
     pub(crate) fn memory(&self, locks: &DistributedLock, clock: &Arc<WorkerClock>) -> SharedMemory {
-        let dice = Dice::new(&self.operations, self.state().dice.u64(..));
-        SharedMemory::new(self.clone()).with_locks(locks.clone()).clock(clock.clone()).entropy(Arc::new(dice))
+        let rng = SeededEntropy::new(&self.operation_ids, self.state().rng.u64(..));
+        SharedMemory::new(self.clone()).with_locks(locks.clone()).clock(clock.clone()).entropy(Arc::new(rng))
     }
 
     async fn request<T: Send + 'static>(
         &self,
-        serve: impl FnOnce(&mut State, i64) -> T + Send + 'static,
+        serve: impl FnOnce(&mut StoreState, i64) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let delay = {
             let state = &mut *self.state();
-            (state.dice.f64() < state.loss).then(|| self.latency * state.dice.u32(1..40))
+            (state.rng.f64() < state.loss).then(|| self.latency * state.rng.u32(1..40))
         };
         let store = self.clone();
         let served = tokio::spawn(async move {
@@ -73,8 +73,8 @@ impl RemoteStore {
     }
 }
 
-fn micros(span: Duration) -> i64 {
-    span.as_micros().try_into().expect("a short run")
+fn micros(duration: Duration) -> i64 {
+    duration.as_micros().try_into().expect("a short run")
 }
 
 #[async_trait::async_trait]
@@ -88,7 +88,7 @@ impl Store for RemoteStore {
         let reading = options.reserve.map(micros).map_or(Reading::Plain, Reading::Reserving);
         Ok(
             match self
-                .request(move |state, now| reference::fetch(&mut state.key, fence, reading, now))
+                .request(move |state, now| specification::fetch(&mut state.key, fence, reading, now))
                 .await?
             {
                 Read::Value { value, version } => {
@@ -100,18 +100,18 @@ impl Store for RemoteStore {
         )
     }
 
-    async fn commit(&self, puts: &[Put<'_>], operation: Operation) -> Result<Committed, StoreError> {
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         let &[Put { action, expected, fence, yields, .. }] = puts else { unreachable!("one key") };
         let fence = fence.map(|fence| LockToken::unnamed(fence.token));
         let value = if let Action::Set(value) = action { Some(value.to_vec()) } else { None };
-        let commit = move |State { key, history, .. }: &mut State, now| {
-            let edit = value.clone().map_or(reference::Edit::Remove, reference::Edit::Set);
-            match reference::commit(
-                vec![reference::Put { key, edit, fence, expected, yields }],
-                operation,
+        let commit = move |StoreState { key, history, .. }: &mut StoreState, now| {
+            let edit = value.clone().map_or(specification::Edit::Remove, specification::Edit::Set);
+            match specification::commit(
+                vec![specification::Put { key, edit, fence, expected, yields }],
+                operation_id,
                 now,
             ) {
-                Ok(reference::Commit { versions, replayed }) => {
+                Ok(specification::Commit { versions, replayed }) => {
                     history.extend((!replayed).then_some(value));
                     Committed::Applied { versions, replayed, receipt: Vec::new() }
                 }

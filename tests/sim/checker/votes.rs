@@ -1,0 +1,215 @@
+//! The rules for changes to a node's record, counters and keys, and for the steps of a join across nodes.
+//!
+//! `nodes` only compares replies with the specification, and would miss a bug in the specification itself.
+//! These rules check it without depending on how it works.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redfence_proto::node::NodeState;
+use redfence_proto::operation::Operation;
+use redfence_proto::{Quorum, Reply, Request};
+
+use crate::world::Host;
+use crate::world::call::NodeCall;
+use crate::world::capture::ServedRequest;
+
+/// The message of the first rule that is broken.
+fn first_broken<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'static str> {
+    rules.into_iter().find_map(|(broken, text)| broken.then_some(text))
+}
+
+/// One operation at one node.
+pub(super) struct NodeStep {
+    pub(super) operation: Operation,
+    pub(super) request: Request,
+    pub(super) before: NodeState,
+    pub(super) after: NodeState,
+    pub(super) reply: Reply,
+    /// The operation's owner had a tombstone.
+    pub(super) had_tombstone: bool,
+    pub(super) was_quarantined: bool,
+}
+
+/// Checks R8, R10, R11, R15 and R21 at one node. Returns the first violation.
+pub(super) fn check_node_step(step: &NodeStep) -> Option<&'static str> {
+    let NodeStep { operation, request, ref before, ref after, reply, .. } = *step;
+    let (old, new) = (before.record, after.record);
+    let is_owned = |state: &NodeState| state.lock.map(|(owner, _)| owner) == request.owner();
+    // Data from an earlier incarnation may be stale. The node must drop its vote and its claim.
+    let is_stale = before.restarted && !old.terms.is_some_and(|terms| terms.trusts_restarts);
+    match request {
+        Request::Acquire { .. } | Request::Confirm { .. } => {
+            let Reply::Mine(vote) = reply else { return None };
+            let is_new = matches!(request, Request::Acquire { .. });
+            first_broken([
+                (old.epoch != Some(vote.epoch), "it has voted in an epoch that it is not in"),
+                (is_stale, "it has voted in a new life before it was greeted"),
+                (vote.number != after.number, "it has told a number that it does not keep"),
+                (after.number < before.number, "its number has fallen"),
+                (is_new && after.number == before.number, "a grant has not raised its number"),
+                (new.high.is_none_or(|high| high < after.number), "its number is above the bound of all"),
+                (!is_new && !is_owned(before), "it has confirmed a key that is another's"),
+                (!is_owned(after), "it has granted a key that is not there"),
+                (is_new && step.had_tombstone, "it has granted a key beside its tombstone"),
+                (
+                    is_new && step.was_quarantined && !matches!(operation, Operation::Restore { .. }),
+                    "it has granted a new lock during its quarantine",
+                ),
+            ])
+        }
+        Request::Extend { .. } if matches!(operation, Operation::Renew { .. }) => {
+            let Reply::Mine(vote) = reply else {
+                // If the reply only reported a missing key, the holder would restore it.
+                return first_broken([(
+                    step.had_tombstone && reply != Reply::Released,
+                    "it has concealed a tombstone",
+                )]);
+            };
+            first_broken([
+                (old.epoch != Some(vote.epoch), "it has extended in an epoch that it is not in"),
+                (is_stale, "it has extended in a new life before it was greeted"),
+                (!is_owned(before), "it has extended a key that is another's"),
+                (step.had_tombstone, "it has extended a key beside its tombstone"),
+                (after.lock < before.lock, "it has shortened a key"),
+            ])
+        }
+        Request::Extend { .. } => first_broken([(
+            reply == Reply::Extended && !is_owned(before),
+            "it has extended a key that is another's",
+        )]),
+        Request::AcquireClassic { .. } | Request::Release { .. } => None,
+        _ if is_stale => {
+            let claims = matches!(request, Request::Claim { epoch } if new.joining == Some(epoch));
+            first_broken([
+                (new.epoch.is_some(), "it votes although its numbers may be old"),
+                (new.joining.is_some() && !claims, "it shows a claim of another life"),
+            ])
+        }
+        Request::Admit { epoch, .. } => {
+            let claimed = old.epoch.is_none() && old.joining == Some(epoch);
+            first_broken([(
+                new.epoch != old.epoch && !claimed,
+                "it was admitted without the claim of that run",
+            )])
+        }
+        Request::Raise { from, .. } | Request::Forget { from } => {
+            let seen = old.epoch == Some(from);
+            first_broken([(
+                new.epoch != old.epoch && !seen,
+                "it has left an epoch that the run had not seen",
+            )])
+        }
+        _ => first_broken([(new.epoch != old.epoch, "its epoch has changed without reason")]),
+    }
+}
+
+/// One run of a join, as the nodes have seen it.
+#[derive(Default)]
+struct JoinRun {
+    from: Option<Host>,
+    /// Nodes that accepted the run's claim before its first raise.
+    claimed: BTreeSet<Host>,
+    /// Nodes that the run probed after all nodes had accepted its claim.
+    probed: BTreeSet<Host>,
+    has_raised: bool,
+    /// The position of the run's epoch, in the order in which epochs got their first voter.
+    rank: Option<usize>,
+    /// The nodes that were raised, each with the bound of its counters.
+    raised: BTreeMap<Host, u64>,
+}
+
+/// All runs of joins, by epoch.
+#[derive(Default)]
+pub(super) struct JoinChecker(BTreeMap<u64, JoinRun>);
+
+impl JoinChecker {
+    /// The position of an epoch that has had a voter.
+    pub(super) fn rank(&self, epoch: u64) -> Option<usize> {
+        self.0.get(&epoch)?.rank
+    }
+
+    /// Records one step at one node. Returns the rule of joins that it violates, if any.
+    pub(super) fn observe(
+        &mut self,
+        quorum: Quorum,
+        node: Host,
+        served: &ServedRequest,
+        &NodeStep { request, ref before, ref after, .. }: &NodeStep,
+    ) -> Option<&'static str> {
+        let node_count = quorum.nodes();
+        let epoch = match request {
+            _ if !matches!(served.call, NodeCall::Operation(_)) => return None,
+            Request::Greet { .. } => {
+                let senders_runs = self.0.values_mut().filter(|run| run.from == served.from);
+                senders_runs
+                    .filter(|run| run.claimed.len() == node_count && run.claimed.contains(&node))
+                    .for_each(|run| {
+                        run.probed.insert(node);
+                    });
+                return None;
+            }
+            Request::Claim { epoch }
+            | Request::Begin { epoch }
+            | Request::Raise { epoch, .. }
+            | Request::Admit { epoch, .. } => epoch,
+            _ => return None,
+        };
+        let ranked = self.0.values().filter(|run| run.rank.is_some()).count();
+        let previous_rank = before.record.epoch.and_then(|epoch| self.rank(epoch));
+        let run = self.0.entry(epoch).or_insert_with(|| JoinRun { from: served.from, ..JoinRun::default() });
+        let entered = before.record.epoch != Some(epoch) && after.record.epoch == Some(epoch);
+        let is_known = run.from == served.from || run.rank.is_some();
+        if entered {
+            run.rank.get_or_insert(ranked);
+        }
+        match request {
+            // Any client may let a voter catch up with an epoch that already has voters.
+            Request::Raise { from, .. } if is_known => {
+                run.has_raised = true;
+                let again = entered && run.raised.insert(node, after.record.high.unwrap_or(0)).is_some();
+                first_broken([
+                    (from == epoch, "a run takes an epoch that is in use"),
+                    (again, "a node was raised into one epoch twice"),
+                    (entered && previous_rank >= run.rank, "a node was raised into an earlier epoch"),
+                ])
+            }
+            _ if run.from != served.from => Some("two runs have one epoch"),
+            Request::Claim { .. } => {
+                if after.record.joining == Some(epoch) && !run.has_raised {
+                    run.claimed.insert(node);
+                }
+                None
+            }
+            Request::Begin { .. } => run.check_bootstrap(node_count).err(),
+            Request::Admit { floor, .. } if entered => run.check_admission(quorum, node, floor).err(),
+            _ => None,
+        }
+    }
+}
+
+impl JoinRun {
+    /// A bootstrap must claim all nodes, and then probe them all again.
+    fn check_bootstrap(&self, node_count: usize) -> Result<(), &'static str> {
+        match (self.claimed.len() == node_count, self.probed.len() == node_count) {
+            (false, _) => Err("a first start without the claims of all nodes"),
+            (true, false) => Err("a first start without a second look at all nodes"),
+            (true, true) => Ok(()),
+        }
+    }
+
+    fn check_admission(&self, quorum: Quorum, node: Host, floor: u64) -> Result<(), &'static str> {
+        if !self.claimed.contains(&node) {
+            return Err("a node was admitted that was not claimed before the others were raised");
+        }
+        if !self.has_raised {
+            return self.check_bootstrap(quorum.nodes());
+        }
+        // The log does not show which replies the run received, but it needs those of a quorum.
+        let below = self.raised.values().filter(|high| **high < floor).count();
+        match (quorum.is_reached_by(self.raised.len()), quorum.is_reached_by(below)) {
+            (false, _) => Err("a node was admitted before a quorum was raised"),
+            (true, false) => Err("a node was admitted at a number that others have told"),
+            (true, true) => Ok(()),
+        }
+    }
+}
