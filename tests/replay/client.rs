@@ -1,5 +1,4 @@
-//! A client: the shipped lock on a thread of its own, which can be frozen whole, as SIGSTOP freezes
-//! a process.
+//! Runs the production lock client on its own thread, which can be frozen as SIGSTOP freezes a process.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,33 +11,32 @@ use redfence::{DistributedLock, Lease, LockGuard};
 use redfence_proto::Timestamp;
 use tokio::sync::mpsc as queue;
 
-/// What is locked in every replay.
-pub(crate) const NAME: &str = "invoices/42";
+pub(crate) const LOCK_NAME: &str = "invoices/42";
 
 pub(crate) struct Client {
-    orders: Option<queue::UnboundedSender<Order>>,
-    seen: Arc<Mutex<Seen>>,
+    commands: Option<queue::UnboundedSender<Command>>,
+    status: Arc<Mutex<ClientStatus>>,
     thaw: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-enum Order {
+enum Command {
     Begin,
     Release,
-    /// Stand still until the other end speaks or is gone.
+    /// Acknowledges on the sender, and then blocks the thread until the receiver gets a message or is closed.
     Freeze(mpsc::Receiver<()>, mpsc::Sender<()>),
 }
 
-/// What is known of it from outside, frozen or not.
+/// A client's state, which can be read even while it is frozen.
 #[derive(Clone, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClientStatus {
     pub(crate) attempts: u64,
     pub(crate) lease: Option<Lease>,
     pub(crate) failed: Option<String>,
 }
 
-impl Seen {
-    /// Its attempts have come to an end, as far as it has made any.
+impl ClientStatus {
+    /// Whether the client has made no attempt, or has a result.
     pub(crate) const fn is_decided(&self) -> bool {
         self.attempts == 0 || self.lease.is_some() || self.failed.is_some()
     }
@@ -46,31 +44,31 @@ impl Seen {
 
 impl Client {
     pub(crate) fn start(locks: DistributedLock) -> Self {
-        let (orders, inbox) = queue::unbounded_channel();
-        let seen = Arc::<Mutex<Seen>>::default();
-        let shared = Arc::clone(&seen);
+        let (commands, inbox) = queue::unbounded_channel();
+        let status = Arc::<Mutex<ClientStatus>>::default();
+        let shared = Arc::clone(&status);
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let local = tokio::task::LocalSet::new();
-            local.block_on(&runtime.expect("a runtime"), live(locks, inbox, shared));
+            local.block_on(&runtime.expect("a runtime"), run_client(locks, inbox, shared));
         });
-        Self { orders: Some(orders), seen, thaw: None, thread: Some(thread) }
+        Self { commands: Some(commands), status, thaw: None, thread: Some(thread) }
     }
 
     pub(crate) fn begin(&self) {
-        self.order(Order::Begin);
+        self.send(Command::Begin);
     }
 
     pub(crate) fn release(&self) {
-        self.order(Order::Release);
+        self.send(Command::Release);
     }
 
-    /// Returns when it stands still.
+    /// Returns once the client's thread is blocked.
     pub(crate) fn freeze(&mut self) {
         let (thaw, thawed) = mpsc::channel();
-        let (frozen, stands_still) = mpsc::channel();
-        self.order(Order::Freeze(thawed, frozen));
-        stands_still.recv().expect("the client lives");
+        let (frozen, acknowledged) = mpsc::channel();
+        self.send(Command::Freeze(thawed, frozen));
+        acknowledged.recv().expect("the client lives");
         self.thaw = Some(thaw);
     }
 
@@ -82,12 +80,12 @@ impl Client {
         self.thaw.is_some()
     }
 
-    pub(crate) fn seen(&self) -> Seen {
-        lock(&self.seen).clone()
+    pub(crate) fn status(&self) -> ClientStatus {
+        lock(&self.status).clone()
     }
 
-    fn order(&self, order: Order) {
-        let sent = self.orders.as_ref().map(|orders| orders.send(order).is_ok());
+    fn send(&self, command: Command) {
+        let sent = self.commands.as_ref().map(|commands| commands.send(command).is_ok());
         assert_eq!(sent, Some(true), "the client lives");
     }
 }
@@ -95,81 +93,83 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.thaw = None;
-        self.orders = None;
+        self.commands = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-async fn live(locks: DistributedLock, mut inbox: queue::UnboundedReceiver<Order>, seen: Arc<Mutex<Seen>>) {
+async fn run_client(
+    locks: DistributedLock,
+    mut inbox: queue::UnboundedReceiver<Command>,
+    status: Arc<Mutex<ClientStatus>>,
+) {
     let held: Rc<RefCell<Option<LockGuard>>> = Rc::default();
-    while let Some(order) = inbox.recv().await {
-        match order {
-            Order::Begin => {
-                lock(&seen).attempts += 1;
-                let (locks, seen, held) = (locks.clone(), Arc::clone(&seen), Rc::clone(&held));
+    while let Some(command) = inbox.recv().await {
+        match command {
+            Command::Begin => {
+                lock(&status).attempts += 1;
+                let (locks, status, held) = (locks.clone(), Arc::clone(&status), Rc::clone(&held));
                 tokio::task::spawn_local(async move {
-                    match locks.try_acquire(NAME).await {
+                    match locks.try_acquire(LOCK_NAME).await {
                         Ok(guard) => {
                             let lease = guard.lease().clone();
-                            lock(&seen).lease = Some(lease.clone());
+                            lock(&status).lease = Some(lease.clone());
                             *held.borrow_mut() = Some(guard);
-                            // As in the model: whoever sees that the lock is lost lets it go, also
-                            // with a write on its way.
+                            // As in the model, a lost lock is released even if a write is pending.
                             lease.lost().await;
                             drop(held.borrow_mut().take());
                         }
-                        Err(error) => lock(&seen).failed = Some(error.to_string()),
+                        Err(error) => lock(&status).failed = Some(error.to_string()),
                     }
                 });
             }
-            Order::Release => {
+            Command::Release => {
                 let guard = held.borrow_mut().take();
                 if let Some(guard) = guard {
                     tokio::task::spawn_local(guard.release());
                 }
             }
-            Order::Freeze(thawed, frozen) => {
+            Command::Freeze(thawed, frozen) => {
                 let _ = frozen.send(());
-                let _ = thawed.recv(); // blocks the thread, and with it all that this client does
+                let _ = thawed.recv(); // Blocks the thread, and so all tasks of this client.
             }
         }
     }
 }
 
-/// A client's clock that can be made to stand still, as `CLOCK_MONOTONIC` does while a machine is
-/// suspended.
+/// A clock that can be stopped, as `CLOCK_MONOTONIC` is while a machine is suspended.
 ///
-/// The shipped clock counts that time; this one is what S8 needs to go wrong.
+/// Scenario S8 needs it, because the production clock counts that time.
 #[derive(Debug, Default)]
-pub(crate) struct StoppingClock {
+pub(crate) struct StoppableClock {
     real: SystemClock,
     stopped: AtomicBool,
-    at: AtomicU64,
-    missed: AtomicU64,
+    stopped_at: AtomicU64,
+    skipped_micros: AtomicU64,
 }
 
-impl StoppingClock {
+impl StoppableClock {
     pub(crate) fn stop(&self) {
-        self.at.store(self.now().as_micros(), Ordering::SeqCst);
+        self.stopped_at.store(self.now().as_micros(), Ordering::SeqCst);
         self.stopped.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn resume(&self) {
         let real = self.real.now().as_micros();
-        self.missed.store(real - self.at.load(Ordering::SeqCst), Ordering::SeqCst);
+        self.skipped_micros.store(real - self.stopped_at.load(Ordering::SeqCst), Ordering::SeqCst);
         self.stopped.store(false, Ordering::SeqCst);
     }
 }
 
-impl Clock for StoppingClock {
+impl Clock for StoppableClock {
     fn now(&self) -> Timestamp {
         if self.stopped.load(Ordering::SeqCst) {
-            return Timestamp::from_micros(self.at.load(Ordering::SeqCst));
+            return Timestamp::from_micros(self.stopped_at.load(Ordering::SeqCst));
         }
         let real = self.real.now().as_micros();
-        Timestamp::from_micros(real - self.missed.load(Ordering::SeqCst))
+        Timestamp::from_micros(real - self.skipped_micros.load(Ordering::SeqCst))
     }
 
     fn unix_micros(&self) -> u64 {

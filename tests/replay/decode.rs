@@ -1,4 +1,4 @@
-//! What went over the wire, as requests and replies of `proto`.
+//! Decodes Redis commands and replies into the types of `redfence_proto`.
 
 use redfence_proto::lua::Script;
 use redfence_proto::operation::{Ending, Operation, Tombstone};
@@ -10,9 +10,9 @@ fn script(digest: &str) -> Option<Script> {
     Script::ALL.into_iter().find(|script| redis::Script::new(script.text()).get_hash() == digest)
 }
 
-/// Whether this command is a step of a trace: not a greeting, not a look at the node record.
+/// Whether this command is a step of a trace, unlike a handshake or a probe.
 pub(crate) fn is_lock_request(words: &[String]) -> bool {
-    operation(words).is_some()
+    decode_operation(words).is_some()
 }
 
 /// Whether this command carries several lock requests.
@@ -20,8 +20,8 @@ pub(crate) fn is_batch(words: &[String]) -> bool {
     matches!(words, [name, digest, ..] if name == "EVALSHA" && script(digest).and_then(Script::member).is_some())
 }
 
-/// The operation that a command is.
-pub(crate) fn operation(words: &[String]) -> Option<Operation> {
+/// Decodes a command that operates on a lock.
+pub(crate) fn decode_operation(words: &[String]) -> Option<Operation> {
     let owner = |at: usize| words.get(at)?.parse::<Owner>().ok();
     let number = |at: usize| words.get(at)?.parse::<u64>().ok();
     let ttl = |at: usize| Ttl::from_millis(number(at)?);
@@ -50,7 +50,7 @@ pub(crate) fn operation(words: &[String]) -> Option<Operation> {
 }
 
 /// The session's request that an operation carries out.
-pub(crate) const fn request(operation: Operation) -> Request {
+pub(crate) const fn request_of(operation: Operation) -> Request {
     match operation {
         Operation::Request(request) => request,
         Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
@@ -59,60 +59,60 @@ pub(crate) const fn request(operation: Operation) -> Request {
     }
 }
 
-/// A reply without the key's exact remaining life, which the reference node does not count down.
-pub(crate) fn timeless(request: Request, reply: Reply) -> Reply {
+/// Removes the key's exact remaining TTL from a reply, because the specification does not count it down here.
+pub(crate) fn without_remaining_ttl(request: Request, reply: Reply) -> Reply {
     match (request, reply) {
-        (Request::Extend { .. } | Request::Release { .. }, Reply::Mine(stand)) => {
-            Reply::Mine(Stand { number: stand.number.min(1), ..stand })
+        (Request::Extend { .. } | Request::Release { .. }, Reply::Mine(vote)) => {
+            Reply::Mine(Stand { number: vote.number.min(1), ..vote })
         }
         _ => reply,
     }
 }
 
-/// What a node's answer to it says.
-pub(crate) fn reply(request: Request, answer: &BytesFrame) -> Result<Reply, String> {
-    let strange = || format!("{request:?} was answered with {answer:?}");
-    let numbers = || match answer {
+/// Decodes a node's reply to `request`.
+pub(crate) fn decode_reply(request: Request, frame: &BytesFrame) -> Result<Reply, String> {
+    let unexpected = || format!("{request:?} was answered with {frame:?}");
+    let numbers = || match frame {
         BytesFrame::Array { data, .. } => {
             let number = |frame: &BytesFrame| match frame {
                 BytesFrame::Number { data, .. } => Some(*data),
                 _ => None,
             };
-            data.iter().map(number).collect::<Option<Vec<i64>>>().ok_or_else(strange)
+            data.iter().map(number).collect::<Option<Vec<i64>>>().ok_or_else(unexpected)
         }
-        _ => Err(strange()),
+        _ => Err(unexpected()),
     };
-    let natural = |number: i64| u64::try_from(number).map_err(|_| strange());
-    match (request, answer) {
+    let unsigned = |number: i64| u64::try_from(number).map_err(|_| unexpected());
+    match (request, frame) {
         (_, BytesFrame::BlobString { data, .. }) => {
             let text = std::str::from_utf8(data).ok().and_then(|text| text.split_once(' '));
-            let stand = text.and_then(|(number, epoch)| {
+            let vote = text.and_then(|(number, epoch)| {
                 Some(Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? })
             });
-            stand.map(Reply::Mine).ok_or_else(strange)
+            vote.map(Reply::Mine).ok_or_else(unexpected)
         }
         (Request::AcquireClassic { .. }, BytesFrame::Null) => Ok(Reply::Taken { number: 0 }),
         (Request::AcquireClassic { .. }, BytesFrame::SimpleString { data, .. }) if data.as_ref() == b"OK" => {
             Ok(Reply::Mine(Stand::CLASSIC))
         }
         (_, BytesFrame::Array { .. }) => match numbers()?.as_slice() {
-            [0, number, _, _] => Ok(Reply::Taken { number: natural(*number)? }),
+            [0, number, _, _] => Ok(Reply::Taken { number: unsigned(*number)? }),
             [0] => Ok(Reply::NotMine),
             [-1] => Ok(Reply::Empty),
             [-2] => Ok(Reply::Released),
-            _ => Err(strange()),
+            _ => Err(unexpected()),
         },
         (Request::Extend { .. }, BytesFrame::Number { data: 1, .. }) => Ok(Reply::Extended),
         (Request::Release { .. }, BytesFrame::Number { data: 1, .. }) => Ok(Reply::Released),
         (Request::Extend { .. } | Request::Release { .. }, BytesFrame::Number { data: 0, .. }) => {
             Ok(Reply::NotMine)
         }
-        _ => Err(strange()),
+        _ => Err(unexpected()),
     }
 }
 
-/// A request in a word or two, as in traces of the model.
-pub(crate) fn asked(request: Request) -> &'static str {
+/// A short label for a request, as in the model's traces.
+pub(crate) fn request_label(request: Request) -> &'static str {
     match request {
         Request::Acquire { .. } | Request::AcquireClassic { .. } => "lock?",
         Request::Confirm { .. } => "confirm?",
@@ -122,11 +122,11 @@ pub(crate) fn asked(request: Request) -> &'static str {
     }
 }
 
-/// A reply in a word or two.
-pub(crate) fn answered(reply: Reply) -> String {
+/// A short label for a reply.
+pub(crate) fn reply_label(reply: Reply) -> String {
     match reply {
         Reply::Mine(Stand::CLASSIC) => "granted".into(),
-        Reply::Mine(stand) => format!("granted, counter {}", stand.number),
+        Reply::Mine(vote) => format!("granted, counter {}", vote.number),
         Reply::Taken { .. } => "taken".into(),
         Reply::NotMine => "not owner".into(),
         Reply::Empty => "non-voting".into(),

@@ -1,97 +1,91 @@
-//! One client's way to one node, on which every lock request and every answer waits until it is let
-//! through.
+//! A proxy between one client and one node, which holds every lock request and reply until the test passes it
+//! on.
 //!
-//! The proxies of `tests/support` hold a direction; a replay lets exactly one message of many pass.
-//! The client's side of a connection stays open while its node restarts, as with any proxy that
-//! pools connections: a request that was on its way then arrives at the node that came back.
-//! Greetings, looks at the node record and sweeps are not steps of any trace and pass at once. Their
-//! answers keep their places on the connection. A batch is declined, so that its members arrive one by one.
+//! The proxies of `redfence_testing` hold a whole direction, but a replay must deliver single messages. The
+//! client's connection stays open while the node restarts, as with a pooling proxy, so a request in flight
+//! reaches the restarted node. Handshakes, probes and index sweeps are not steps of a trace and pass at once,
+//! though their replies stay in order. A batch is declined, so that its members arrive singly.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use redfence_proto::batch::DECLINED;
 use redis_protocol::resp2::decode::decode_bytes_mut as decode_request;
 use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
-use redis_protocol::resp3::decode::complete::decode_bytes_mut as decode_answer;
-use redis_protocol::resp3::types::BytesFrame as AnswerFrame;
+use redis_protocol::resp3::decode::complete::decode_bytes_mut as decode_reply;
+use redis_protocol::resp3::types::BytesFrame as ReplyFrame;
 
 use crate::replay::decode::{is_batch, is_lock_request};
-use crate::replay::support::Port;
-
-/// The bound on what should be there at once.
-const SOON: Duration = Duration::from_secs(10);
+use crate::replay::support::{Port, SHORT_DEADLINE};
 
 pub(crate) struct Interceptor {
-    shared: Arc<Shared>,
+    proxy: Arc<Proxy>,
     port: Port,
 }
 
-struct Shared {
+struct Proxy {
     node: SocketAddr,
-    state: Mutex<State>,
+    state: Mutex<ProxyState>,
     changed: Condvar,
     closed: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
-    held: VecDeque<Held>,
-    answers: VecDeque<(Arc<Line>, Bytes)>,
-    lines: Vec<Arc<Line>>,
+struct ProxyState {
+    held: VecDeque<HeldRequest>,
+    replies: VecDeque<(Arc<Connection>, Bytes)>,
+    connections: Vec<Arc<Connection>>,
     arrived: usize,
-    /// Everything passes.
+    /// Whether messages pass without being held.
     open: bool,
 }
 
-/// A request on its way.
-struct Held {
-    line: Arc<Line>,
+struct HeldRequest {
+    connection: Arc<Connection>,
     words: Vec<String>,
     frame: Bytes,
 }
 
 /// One connection of the client.
-struct Line {
+struct Connection {
     client: Mutex<TcpStream>,
     node: Mutex<Upstream>,
-    /// The answers that the client waits for, in order; `None` for that of a lock request.
-    owed: Mutex<VecDeque<Option<Bytes>>>,
+    /// The replies that the client awaits, in order. `None` stands for that of a held lock request.
+    pending_replies: Mutex<VecDeque<Option<Bytes>>>,
 }
 
-/// The node's side of it.
+/// The proxy's connection to the node.
 struct Upstream {
     node: SocketAddr,
     stream: Option<TcpStream>,
     unread: BytesMut,
-    /// What the client said first: said again on a new connection.
-    greeting: Vec<Bytes>,
+    /// The client's connection setup commands, which are repeated on each new connection.
+    setup_commands: Vec<Bytes>,
 }
 
-/// What a request was, and what the node answered.
+/// A request and the node's reply.
 pub(crate) struct Exchange {
     pub(crate) words: Vec<String>,
-    pub(crate) answer: AnswerFrame,
+    pub(crate) reply: ReplyFrame,
 }
 
 impl Interceptor {
-    pub(crate) fn before(node: SocketAddr) -> Self {
+    pub(crate) fn in_front_of(node: SocketAddr) -> Self {
         let port = Port::reserve();
         let listener = TcpListener::bind(port.addr()).expect("a reserved port");
-        let shared = Arc::new(Shared {
+        let proxy = Arc::new(Proxy {
             node,
             state: Mutex::default(),
             changed: Condvar::new(),
             closed: AtomicBool::new(false),
         });
-        let accepting = Arc::clone(&shared);
+        let accepting = Arc::clone(&proxy);
         std::thread::spawn(move || accepting.accept(&listener));
-        Self { shared, port }
+        Self { proxy, port }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -100,80 +94,80 @@ impl Interceptor {
 
     /// How many lock requests have come from the client so far.
     pub(crate) fn arrived(&self) -> usize {
-        self.shared.state().arrived
+        self.proxy.state().arrived
     }
 
-    /// The request that is next to be done, once it is there.
+    /// Waits for a held request, and returns the oldest without executing it.
     pub(crate) fn next_request(&self) -> Vec<String> {
-        let state = self.shared.wait(|state| !state.held.is_empty(), "a request");
+        let state = self.proxy.wait(|state| !state.held.is_empty(), "a request");
         state.held.front().map(|held| held.words.clone()).unwrap_or_default()
     }
 
-    /// Whether an answer waits for the client.
-    pub(crate) fn has_answer(&self) -> bool {
-        !self.shared.state().answers.is_empty()
+    /// Whether a reply to the client is held.
+    pub(crate) fn has_reply(&self) -> bool {
+        !self.proxy.state().replies.is_empty()
     }
 
     pub(crate) fn has_request(&self) -> bool {
-        !self.shared.state().held.is_empty()
+        !self.proxy.state().held.is_empty()
     }
 
-    /// Lets the next request through, in other words if there are any, and keeps the answer back.
+    /// Sends the next request, or the command `instead`, to the node, and holds the reply.
     pub(crate) fn execute(&self, instead: Option<&[&str]>) -> Exchange {
-        let mut state = self.shared.wait(|state| !state.held.is_empty(), "a request");
+        let mut state = self.proxy.wait(|state| !state.held.is_empty(), "a request");
         let held = state.held.pop_front().expect("waited for");
         drop(state);
-        let frame = instead.map_or(held.frame, encoded);
-        let (bytes, answer) = held.line.ask(&frame).expect("the node answers");
-        self.shared.state().answers.push_back((held.line, bytes));
-        Exchange { words: held.words, answer }
+        let frame = instead.map_or(held.frame, encode_command);
+        let (bytes, reply) = held.connection.request(&frame).expect("the node answers");
+        self.proxy.state().replies.push_back((held.connection, bytes));
+        Exchange { words: held.words, reply }
     }
 
-    /// Lets the next answer through.
+    /// Delivers the oldest held reply.
     pub(crate) fn deliver(&self) {
-        let answer = self.shared.state().answers.pop_front();
-        let (line, bytes) = answer.expect("an answer waits");
-        line.send(bytes);
+        let reply = self.proxy.state().replies.pop_front();
+        let (connection, bytes) = reply.expect("an answer waits");
+        connection.send(bytes);
     }
 
-    /// The node's side of every connection is gone.
+    /// Drops the connections to the node. Those of the client stay open.
     pub(crate) fn node_restarted(&self) {
-        let lines = self.shared.state().lines.clone();
-        lines.iter().for_each(|line| lock(&line.node).hang_up());
+        let connections = self.proxy.state().connections.clone();
+        connections.iter().for_each(|connection| lock(&connection.node).disconnect());
     }
 
-    /// Lets everything through, from now on.
+    /// Delivers all held messages, and stops holding new ones.
     pub(crate) fn open(&self) {
-        // Under one lock, so that a new request neither overtakes these nor stays behind.
-        let mut state = self.shared.state();
+        // The mutex stays locked, so that a new request neither overtakes the held ones nor is left behind.
+        let mut state = self.proxy.state();
         state.open = true;
-        for (line, answer) in state.answers.drain(..) {
-            line.send(answer);
+        for (connection, reply) in state.replies.drain(..) {
+            connection.send(reply);
         }
-        for Held { line, frame, .. } in state.held.drain(..) {
-            line.send(line.ask(&frame).expect("the node answers").0);
+        for HeldRequest { connection, frame, .. } in state.held.drain(..) {
+            connection.send(connection.request(&frame).expect("the node answers").0);
         }
     }
 }
 
 impl Drop for Interceptor {
     fn drop(&mut self) {
-        self.shared.closed.store(true, Ordering::SeqCst);
-        for line in self.shared.state().lines.drain(..) {
-            let _ = lock(&line.client).shutdown(Shutdown::Both);
+        self.proxy.closed.store(true, Ordering::SeqCst);
+        for connection in self.proxy.state().connections.drain(..) {
+            let _ = lock(&connection.client).shutdown(Shutdown::Both);
         }
         let _ = TcpStream::connect(self.port.addr()); // wakes the listener
     }
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl Proxy {
+    fn state(&self) -> MutexGuard<'_, ProxyState> {
         lock(&self.state)
     }
 
     #[track_caller]
-    fn wait(&self, is_there: impl Fn(&State) -> bool, what: &str) -> MutexGuard<'_, State> {
-        let waited = self.changed.wait_timeout_while(self.state(), SOON, |state| !is_there(state));
+    fn wait(&self, condition: impl Fn(&ProxyState) -> bool, what: &str) -> MutexGuard<'_, ProxyState> {
+        let waited = self.changed.wait_timeout_while(self.state(), SHORT_DEADLINE, |state| !condition(state));
         let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         assert!(!timeout.timed_out(), "{what} does not come");
         state
@@ -185,107 +179,113 @@ impl Shared {
                 return;
             }
             let Ok(client) = client else { continue };
-            let shared = Arc::clone(&self);
-            std::thread::spawn(move || shared.serve(client));
+            let proxy = Arc::clone(&self);
+            std::thread::spawn(move || proxy.serve(client));
         }
     }
 
-    /// Until either side has gone.
+    /// Serves one connection until either side closes it.
     fn serve(&self, mut client: TcpStream) -> Option<()> {
         let _ = client.set_nodelay(true);
         let upstream =
-            Upstream { node: self.node, stream: None, unread: BytesMut::new(), greeting: Vec::new() };
+            Upstream { node: self.node, stream: None, unread: BytesMut::new(), setup_commands: Vec::new() };
         let writer = client.try_clone().ok()?;
-        let line =
-            Arc::new(Line { client: Mutex::new(writer), node: Mutex::new(upstream), owed: Mutex::default() });
-        self.state().lines.push(Arc::clone(&line));
+        let connection = Arc::new(Connection {
+            client: Mutex::new(writer),
+            node: Mutex::new(upstream),
+            pending_replies: Mutex::default(),
+        });
+        self.state().connections.push(Arc::clone(&connection));
         let mut unread = BytesMut::new();
-        let mut piece = [0; 16 * 1024];
+        let mut buffer = [0; 16 * 1024];
         loop {
             while let Some((frame, _, raw)) = decode_request(&mut unread).ok()? {
-                self.arrives(&line, words(frame)?, raw)?;
+                self.on_request(&connection, words(frame)?, raw)?;
             }
-            match client.read(&mut piece).ok()? {
+            match client.read(&mut buffer).ok()? {
                 0 => return None,
-                length => unread.extend_from_slice(&piece[..length]),
+                length => unread.extend_from_slice(&buffer[..length]),
             }
         }
     }
 
-    fn arrives(&self, line: &Arc<Line>, words: Vec<String>, frame: Bytes) -> Option<()> {
+    fn on_request(&self, connection: &Arc<Connection>, words: Vec<String>, frame: Bytes) -> Option<()> {
         if is_lock_request(&words) {
             let mut state = self.state();
             state.arrived += 1;
             if !state.open {
-                lock(&line.owed).push_back(None);
-                state.held.push_back(Held { line: Arc::clone(line), words, frame });
+                lock(&connection.pending_replies).push_back(None);
+                state.held.push_back(HeldRequest { connection: Arc::clone(connection), words, frame });
                 self.changed.notify_all();
                 return Some(());
             }
         }
-        let answer =
-            if is_batch(&words) { format!(":{DECLINED}\r\n").into() } else { line.ask(&frame).ok()?.0 };
+        let reply = if is_batch(&words) {
+            format!(":{DECLINED}\r\n").into()
+        } else {
+            connection.request(&frame).ok()?.0
+        };
         if matches!(words[0].as_str(), "HELLO" | "CLIENT" | "SELECT") {
-            lock(&line.node).greeting.push(frame);
+            lock(&connection.node).setup_commands.push(frame);
         }
-        let mut owed = lock(&line.owed);
-        owed.push_back(Some(answer));
-        line.flush(&mut owed);
+        let mut pending_replies = lock(&connection.pending_replies);
+        pending_replies.push_back(Some(reply));
+        connection.flush(&mut pending_replies);
         Some(())
     }
 }
 
-impl Line {
-    fn ask(&self, frame: &[u8]) -> io::Result<(Bytes, AnswerFrame)> {
-        lock(&self.node).ask(frame)
+impl Connection {
+    fn request(&self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
+        lock(&self.node).request(frame)
     }
 
-    /// Sends the answer to the oldest lock request, and those that waited behind it.
-    fn send(&self, answer: Bytes) {
-        let mut owed = lock(&self.owed);
-        *owed.front_mut().expect("a lock request that was held") = Some(answer);
-        self.flush(&mut owed);
+    /// Sends the reply to the oldest lock request, and the replies that waited behind it.
+    fn send(&self, reply: Bytes) {
+        let mut pending_replies = lock(&self.pending_replies);
+        *pending_replies.front_mut().expect("a lock request that was held") = Some(reply);
+        self.flush(&mut pending_replies);
     }
 
-    /// A client that is gone hears nothing.
-    fn flush(&self, owed: &mut VecDeque<Option<Bytes>>) {
-        while let Some(answer) = owed.front_mut().and_then(Option::take) {
-            owed.pop_front();
-            let _ = lock(&self.client).write_all(&answer);
+    /// Sends the replies that are ready. Write errors are ignored, because the client may have disconnected.
+    fn flush(&self, pending_replies: &mut VecDeque<Option<Bytes>>) {
+        while let Some(reply) = pending_replies.front_mut().and_then(Option::take) {
+            pending_replies.pop_front();
+            let _ = lock(&self.client).write_all(&reply);
         }
     }
 }
 
 impl Upstream {
-    fn ask(&mut self, frame: &[u8]) -> io::Result<(Bytes, AnswerFrame)> {
+    fn request(&mut self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
         if self.stream.is_none() {
             let stream = TcpStream::connect(self.node)?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(SOON))?;
+            stream.set_read_timeout(Some(SHORT_DEADLINE))?;
             self.stream = Some(stream);
-            for word in self.greeting.clone() {
-                self.exchange(&word)?;
+            for command in self.setup_commands.clone() {
+                self.exchange(&command)?;
             }
         }
         self.exchange(frame)
     }
 
-    fn exchange(&mut self, frame: &[u8]) -> io::Result<(Bytes, AnswerFrame)> {
+    fn exchange(&mut self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
         let stream = self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         stream.write_all(frame)?;
-        let mut piece = [0; 16 * 1024];
+        let mut buffer = [0; 16 * 1024];
         loop {
-            if let Some((answer, _, raw)) = decode_answer(&mut self.unread).map_err(io::Error::other)? {
-                return Ok((raw, answer));
+            if let Some((reply, _, raw)) = decode_reply(&mut self.unread).map_err(io::Error::other)? {
+                return Ok((raw, reply));
             }
-            match stream.read(&mut piece)? {
+            match stream.read(&mut buffer)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                length => self.unread.extend_from_slice(&piece[..length]),
+                length => self.unread.extend_from_slice(&buffer[..length]),
             }
         }
     }
 
-    fn hang_up(&mut self) {
+    fn disconnect(&mut self) {
         self.stream = None;
         self.unread.clear();
     }
@@ -295,7 +295,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The name in upper case, then the arguments.
+/// The command name in upper case, followed by the arguments.
 fn words(frame: BytesFrame) -> Option<Vec<String>> {
     let BytesFrame::Array(parts) = frame else { return None };
     let text = |part: &BytesFrame| part.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
@@ -304,7 +304,7 @@ fn words(frame: BytesFrame) -> Option<Vec<String>> {
     Some(words)
 }
 
-fn encoded(words: &[&str]) -> Bytes {
-    let parts: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+fn encode_command(words: &[&str]) -> Bytes {
+    let parts: String = words.iter().map(|command| format!("${}\r\n{command}\r\n", command.len())).collect();
     format!("*{}\r\n{parts}", words.len()).into()
 }

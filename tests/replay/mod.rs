@@ -1,17 +1,16 @@
-//! Counterexamples of the model, done again with real redis-server processes, message by message.
+//! Replays the model's counterexamples on real redis-server processes, one message at a time.
 //!
-//! Rules R3, R6, R9, R10 of `docs/safety.md`. The files in `tests/counterexamples` are the model's
-//! own traces, and `model/tests/model/counterexamples.rs` keeps them so. After every step what the
-//! servers and the clients say is compared with the model's moment, and every answer of a node with
-//! the reference node's. Each run is written as a trace as well, into `REDFENCE_REPLAY_FOLDER` if
-//! that is named.
+//! This covers R3, R6, R9 and R10 of `docs/safety.md`. The files in `tests/counterexamples` are traces of the
+//! model, and `model/tests/model/counterexamples.rs` keeps them current. After every step, the state of the
+//! servers and clients is compared with the model's, and every reply with the node specification's. If
+//! `REDFENCE_REPLAY_FOLDER` is set, each run is saved there as a trace.
 
 use redfence_testing as support;
 
 mod client;
 mod compare;
+mod counter;
 mod decode;
-mod guarded;
 mod interceptor;
 mod record;
 mod replayer;

@@ -10,31 +10,31 @@ use redfence_testing::trace::{
     Unit,
 };
 
-use crate::replay::client::{NAME, Seen};
-use crate::replay::decode::{answered, asked};
-use crate::replay::guarded::{Access, Shared};
+use crate::replay::client::{ClientStatus, LOCK_NAME};
+use crate::replay::counter::{AccessOutcome, FencedCounter};
+use crate::replay::decode::{reply_label, request_label};
 use crate::replay::support::{Cluster, RedisServer};
 
-/// A request or an answer, by client and node.
-type Way = (usize, usize);
+/// The indexes of a client and a node.
+type Link = (usize, usize);
 
-/// What a step has done.
+/// The description of one replayed step, for the trace.
 pub(crate) struct StepReport {
     sentence: String,
     marks: Vec<Mark>,
-    begun: Option<usize>,
-    executed: Option<(Way, Request, Reply)>,
-    /// An answer has arrived.
-    delivered: Option<Way>,
+    started_client: Option<usize>,
+    executed: Option<(Link, Request, Reply)>,
+    /// The link on which a reply was delivered.
+    delivered: Option<Link>,
 }
 
 impl StepReport {
     pub(crate) fn new(sentence: String) -> Self {
-        Self { sentence, marks: Vec::new(), begun: None, executed: None, delivered: None }
+        Self { sentence, marks: Vec::new(), started_client: None, executed: None, delivered: None }
     }
 
     pub(crate) fn begins(self, client: usize) -> Self {
-        Self { begun: Some(client), ..self }
+        Self { started_client: Some(client), ..self }
     }
 
     pub(crate) fn delivered(self, client: usize, node: usize) -> Self {
@@ -45,12 +45,12 @@ impl StepReport {
         self,
         client: usize,
         node: usize,
-        asks: Request,
-        says: Reply,
-        heard: bool,
+        request: Request,
+        reply: Reply,
+        was_delivered: bool,
     ) -> Self {
-        let way = (client, node);
-        Self { executed: Some((way, asks, says)), delivered: heard.then_some(way), ..self }
+        let link = (client, node);
+        Self { executed: Some((link, request, reply)), delivered: was_delivered.then_some(link), ..self }
     }
 
     pub(crate) fn fault(self, node: usize, text: &str) -> Self {
@@ -61,24 +61,24 @@ impl StepReport {
         self.mark(lane, MarkKind::Fault, text)
     }
 
-    pub(crate) fn damages(self, damaged: bool, node: usize) -> Self {
-        if damaged {
+    pub(crate) fn lost_key(self, is_lost: bool, node: usize) -> Self {
+        if is_lost {
             self.mark(format!("node {node}"), MarkKind::Violation, "another owner's key is lost")
         } else {
             self
         }
     }
 
-    pub(crate) fn access(client: usize, sentence: String, access: Access) -> Self {
+    pub(crate) fn access(client: usize, sentence: String, access: AccessOutcome) -> Self {
         let lane = String::from(char::from(b'A' + u8::try_from(client).unwrap_or(25)));
         match access {
-            Access::Done => Self::new(sentence),
-            Access::Damaged(violation) => Self::new(format!("{sentence}: {violation}")).mark(
+            AccessOutcome::Done => Self::new(sentence),
+            AccessOutcome::LostUpdate(violation) => Self::new(format!("{sentence}: {violation}")).mark(
                 lane,
                 MarkKind::Violation,
                 "an update is lost",
             ),
-            Access::Refused => Self::new(format!("{sentence}: rejected, its token is stale")).mark(
+            AccessOutcome::Refused => Self::new(format!("{sentence}: rejected, its token is stale")).mark(
                 lane,
                 MarkKind::Refused,
                 "refused",
@@ -94,16 +94,16 @@ impl StepReport {
 
 pub(crate) struct Recorder {
     trace: Trace,
-    /// Who signs what: client and attempt.
+    /// The client and the attempt number of each owner.
     owners: HashMap<Owner, (usize, u64)>,
     attempts: Vec<u64>,
-    begun: Vec<Duration>,
-    begins: Option<usize>,
+    started_at: Vec<Duration>,
+    just_started: Option<usize>,
     /// Requests seen at each interceptor so far.
     arrived: Vec<Vec<usize>>,
-    /// Messages on each way that have not arrived: requests, then answers.
-    requests: HashMap<Way, Vec<usize>>,
-    answers: HashMap<Way, Vec<usize>>,
+    /// The requests in flight on each link, as indexes into the trace's messages.
+    requests: HashMap<Link, Vec<usize>>,
+    replies: HashMap<Link, Vec<usize>>,
 }
 
 impl Recorder {
@@ -128,11 +128,11 @@ impl Recorder {
             trace,
             owners: HashMap::new(),
             attempts: vec![0; clients],
-            begun: vec![Duration::ZERO; clients],
-            begins: None,
+            started_at: vec![Duration::ZERO; clients],
+            just_started: None,
             arrived: vec![vec![0; model.start.nodes.len()]; clients],
             requests: HashMap::new(),
-            answers: HashMap::new(),
+            replies: HashMap::new(),
         }
     }
 
@@ -140,12 +140,12 @@ impl Recorder {
         self.trace.start = start;
     }
 
-    /// This owner value is of the attempt that the client has just begun.
-    pub(crate) fn signs(&mut self, owner: Owner, client: usize) {
+    /// Records the owner value of the attempt that the client has just started.
+    pub(crate) fn register_owner(&mut self, owner: Owner, client: usize) {
         if !self.owners.contains_key(&owner) {
             self.attempts[client] += 1;
             self.owners.insert(owner, (client, self.attempts[client]));
-            self.begins = Some(client);
+            self.just_started = Some(client);
         }
     }
 
@@ -154,7 +154,7 @@ impl Recorder {
         let before = self.trace.moment(number - 1).clone();
         self.messages(number, &report, arrived);
         let mut marks = report.marks;
-        if let Some(client) = report.begun {
+        if let Some(client) = report.started_client {
             marks.push(Mark { lane: lane(client), kind: MarkKind::Begins, text: "begins".into() });
         }
         for (old, new) in before.clients.iter().zip(&after.clients) {
@@ -187,28 +187,34 @@ impl Recorder {
 
     fn messages(&mut self, number: usize, report: &StepReport, arrived: Vec<Vec<usize>>) {
         let messages = &mut self.trace.messages;
-        if let Some(way) = report.delivered
-            && let Some(index) = pop(&mut self.answers, way)
+        if let Some(link) = report.delivered
+            && let Some(index) = pop(&mut self.replies, link)
         {
             messages[index].arrives = Some(number);
         }
         for (client, now) in arrived.iter().enumerate() {
             for (node, now) in now.iter().enumerate() {
                 for _ in self.arrived[client][node]..*now {
-                    let label = if report.begun == Some(client) { "lock?" } else { "release" };
+                    let label = if report.started_client == Some(client) { "lock?" } else { "release" };
                     self.requests.entry((client, node)).or_default().push(messages.len());
                     messages.push(message(lane(client), format!("node {node}"), label.into(), false, number));
                 }
             }
         }
         self.arrived = arrived;
-        if let Some((way, asks, says)) = report.executed {
-            if let Some(index) = pop(&mut self.requests, way) {
+        if let Some((link, request, reply)) = report.executed {
+            if let Some(index) = pop(&mut self.requests, link) {
                 messages[index].arrives = Some(number);
-                messages[index].label = asked(asks).into();
+                messages[index].label = request_label(request).into();
             }
-            self.answers.entry(way).or_default().push(messages.len());
-            messages.push(message(format!("node {}", way.1), lane(way.0), answered(says), true, number));
+            self.replies.entry(link).or_default().push(messages.len());
+            messages.push(message(
+                format!("node {}", link.1),
+                lane(link.0),
+                reply_label(reply),
+                true,
+                number,
+            ));
         }
     }
 
@@ -216,47 +222,47 @@ impl Recorder {
         self.trace
     }
 
-    /// All there is now.
+    /// The current state of all clients and nodes.
     pub(crate) fn moment(
         &mut self,
-        seen: &[Seen],
+        status: &[ClientStatus],
         frozen: &[bool],
-        guarded: &Shared,
+        counter: &FencedCounter,
         nodes: &Cluster,
         violated: BTreeSet<String>,
         at: Duration,
     ) -> Moment {
-        if let Some(client) = self.begins.take() {
-            self.begun[client] = at;
+        if let Some(client) = self.just_started.take() {
+            self.started_at[client] = at;
         }
-        let clients = seen.iter().zip(frozen).enumerate().map(|(id, (seen, frozen))| {
-            let outdated = guarded.is_outdated(id);
-            client(id, seen, *frozen, outdated, at.saturating_sub(self.begun[id]))
+        let clients = status.iter().zip(frozen).enumerate().map(|(id, (status, frozen))| {
+            let outdated = counter.is_outdated(id);
+            client(id, status, *frozen, outdated, at.saturating_sub(self.started_at[id]))
         });
         Moment {
             at: micros(at),
             clients: clients.collect(),
             nodes: nodes.iter().enumerate().map(|(id, node)| self.node(id, node)).collect(),
             operators: Vec::new(),
-            resource: Some(Resource { mark: guarded.mark() }),
+            resource: Some(Resource { mark: counter.max_token() }),
             violated: violated.into_iter().collect(),
         }
     }
 
     fn node(&self, id: usize, server: &RedisServer) -> Node {
-        let field = Keys::new("", NAME).slot.to_string();
-        let mut look = redis::pipe();
-        look.cmd("GET").arg(NAME).cmd("PTTL").arg(NAME);
-        look.cmd("HMGET").arg(NODE_RECORD).arg(&[field.as_str(), "vote", "floor", "high"]);
-        type Looked = (Option<String>, i64, (Option<u64>, Option<u64>, Option<u64>, Option<u64>));
-        let (owner, left, (own, epoch, floor, high)): Looked =
-            look.query(&mut server.connection()).expect("the node answers");
+        let field = Keys::new("", LOCK_NAME).slot.to_string();
+        let mut pipeline = redis::pipe();
+        pipeline.cmd("GET").arg(LOCK_NAME).cmd("PTTL").arg(LOCK_NAME);
+        pipeline.cmd("HMGET").arg(NODE_RECORD).arg(&[field.as_str(), "vote", "floor", "high"]);
+        type NodeReplies = (Option<String>, i64, (Option<u64>, Option<u64>, Option<u64>, Option<u64>));
+        let (owner, left, (slot_counter, epoch, floor, high)): NodeReplies =
+            pipeline.query(&mut server.connection()).expect("the node answers");
         let key = owner.map(|text| {
             let owner: Owner = text.parse().expect("an owner value");
             let (client, attempt) = self.owners.get(&owner).copied().expect("of a client of this replay");
             Key { client: lane(client), attempt, left: u64::try_from(left).ok().map(|left| left * 1_000) }
         });
-        let number = own.or(floor).unwrap_or(0);
+        let number = slot_counter.or(floor).unwrap_or(0);
         let held = key.as_ref().map_or("no key".to_owned(), |key| format!("key {}'s", key.client));
         Node {
             lane: format!("node {id}"),
@@ -271,22 +277,22 @@ impl Recorder {
     }
 }
 
-fn client(id: usize, seen: &Seen, frozen: bool, outdated: bool, clock: Duration) -> Client {
-    let held = seen.lease.as_ref().filter(|lease| lease.is_held());
-    let token = seen.lease.as_ref().and_then(redfence::Lease::token).map(FencingToken::get);
-    let does = match (seen, held) {
+fn client(id: usize, status: &ClientStatus, frozen: bool, outdated: bool, clock: Duration) -> Client {
+    let held = status.lease.as_ref().filter(|lease| lease.is_held());
+    let token = status.lease.as_ref().and_then(redfence::Lease::token).map(FencingToken::get);
+    let activity = match (status, held) {
         (_, Some(_)) => "holding",
-        (Seen { lease: Some(_), .. }, None) => "no longer holds",
-        (Seen { failed: Some(_), .. }, None) => "has failed",
-        (Seen { attempts: 0, .. }, None) => "idle",
+        (ClientStatus { lease: Some(_), .. }, None) => "no longer holds",
+        (ClientStatus { failed: Some(_), .. }, None) => "has failed",
+        (ClientStatus { attempts: 0, .. }, None) => "idle",
         _ => "waiting for the lock",
     };
-    let token_words = token.map_or(String::new(), |token| format!(", token {token}"));
+    let token_text = token.map_or(String::new(), |token| format!(", token {token}"));
     Client {
         lane: lane(id),
-        words: format!("{does}{token_words}"),
-        does: does.into(),
-        attempt: seen.attempts,
+        words: format!("{activity}{token_text}"),
+        does: activity.into(),
+        attempt: status.attempts,
         token,
         clock: i64::try_from(micros(clock)).unwrap_or(i64::MAX),
         pace: if frozen { "paused" } else { "running" }.into(),
@@ -297,16 +303,16 @@ fn client(id: usize, seen: &Seen, frozen: bool, outdated: bool, clock: Duration)
     }
 }
 
-fn message(from: String, to: String, label: String, answer: bool, sent: usize) -> Message {
-    Message { from, to, label, answer, sent, arrives: None, lost: None, late: false }
+fn message(from: String, to: String, label: String, is_reply: bool, sent: usize) -> Message {
+    Message { from, to, label, answer: is_reply, sent, arrives: None, lost: None, late: false }
 }
 
-fn pop(waiting: &mut HashMap<Way, Vec<usize>>, way: Way) -> Option<usize> {
-    let waiting = waiting.get_mut(&way)?;
+fn pop(waiting: &mut HashMap<Link, Vec<usize>>, link: Link) -> Option<usize> {
+    let waiting = waiting.get_mut(&link)?;
     (!waiting.is_empty()).then(|| waiting.remove(0))
 }
 
-/// The first is A.
+/// The client's name in a trace: A, B and so on.
 fn lane(client: usize) -> String {
     u8::try_from(client).map_or_else(|_| client.to_string(), |client| char::from(b'A' + client).into())
 }
