@@ -1,5 +1,5 @@
-//! `redfence-proof FOLDER [EDIT]` writes every obligation as a file, of the rules as they are or
-//! with one edit.
+//! `redfence-proof FOLDER [EDIT]` writes every obligation to a file, for the correct rules or for one
+//! variant.
 
 use std::path::Path;
 use std::process::ExitCode;

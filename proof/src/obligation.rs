@@ -1,9 +1,9 @@
-//! What is to be checked, as SMT-LIB 2.
+//! Generates the proof obligations as SMT-LIB 2.
 //!
-//! An invariant is inductive if the first state has it and every step keeps it. For one conjunct
-//! and one step that is the question whether a state has the whole invariant, the step is possible
-//! there, and the state after it lacks the conjunct: it must have no answer (`unsat`). Functions of
-//! the state after a step are written with a `'`, quoted as SMT-LIB wants it.
+//! An invariant is inductive if it holds initially and every step preserves it. For each conjunct and step,
+//! the solver searches for a state that satisfies the invariant and the step's guards, and whose successor
+//! violates the conjunct. The result must be `unsat`. Functions of the successor state are primed, as in
+//! `|name'|`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -11,69 +11,76 @@ use std::fmt::Write;
 use crate::rules::{Action, Argument, Assignment, Claim, Rules, Symbol};
 use crate::term::Term;
 
-/// The part that says that the first state has the invariant.
+/// The [`Obligation::part`] of the obligations that the invariant holds in the initial state.
 pub const FIRST_STATE: &str = "first-state";
 
-/// A question to a prover.
+/// A query for a solver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Obligation {
     /// [`FIRST_STATE`], `lemma`, `goal`, `possible`, or the name of the step.
     pub part: String,
-    /// The conjunct, the goal or the state.
+    /// The name of the conjunct, lemma, goal or state that is checked.
     pub about: String,
     /// The SMT-LIB 2 text.
     pub text: String,
 }
 
 impl Obligation {
-    /// A name for a file.
+    /// The name of the file for this obligation.
     pub fn file_name(&self) -> String {
         format!("{}-{}.smt2", self.part, self.about)
     }
 }
 
 impl Rules {
-    /// What proves the goals: each must be `unsat`.
+    /// The obligations that together prove the goals. Each must be `unsat`.
     pub fn obligations(&self) -> Result<Vec<Obligation>, String> {
-        let writer = Writer { rules: self, changed: BTreeSet::new() };
+        let writer = SmtWriter { rules: self, changed: BTreeSet::new() };
         let mut all = Vec::new();
-        let base = writer.base()?;
+        let preamble = writer.preamble()?;
         for conjunct in &self.conjuncts {
-            let mut text = base.clone();
+            let mut text = preamble.clone();
             for formula in &self.start {
-                writeln!(text, "(assert {})", writer.now(formula)?).map_err(broken)?;
+                writeln!(text, "(assert {})", writer.before(formula)?).map_err(format_error)?;
             }
-            all.push(conjunct.ask(FIRST_STATE, text, &writer.now(&conjunct.formula)?));
+            all.push(conjunct.obligation(FIRST_STATE, text, &writer.before(&conjunct.formula)?));
         }
         for (index, lemma) in self.lemmas.iter().enumerate() {
             let premises = writer.premises(lemma, &self.lemmas[..index])?;
-            all.push(lemma.ask("lemma", format!("{base}{premises}"), &writer.now(&lemma.formula)?));
+            all.push(lemma.obligation(
+                "lemma",
+                format!("{preamble}{premises}"),
+                &writer.before(&lemma.formula)?,
+            ));
         }
         for goal in &self.goals {
             let premises = writer.premises(goal, &self.lemmas)?;
-            all.push(goal.ask("goal", format!("{base}{premises}"), &writer.now(&goal.formula)?));
+            all.push(goal.obligation(
+                "goal",
+                format!("{preamble}{premises}"),
+                &writer.before(&goal.formula)?,
+            ));
         }
         let premises = self.conjuncts.iter().map(|conjunct| writer.premises(conjunct, &self.lemmas));
         let premises: Vec<_> = premises.collect::<Result<_, _>>()?;
         for action in &self.actions {
             let (step, writer) = self.step(action)?;
             for (conjunct, premises) in self.conjuncts.iter().zip(&premises) {
-                let text = format!("{base}{premises}{step}");
-                all.push(conjunct.ask(&action.name, text, &writer.after(&conjunct.formula)?));
+                let text = format!("{preamble}{premises}{step}");
+                all.push(conjunct.obligation(&action.name, text, &writer.after(&conjunct.formula)?));
             }
         }
         Ok(all)
     }
 
-    /// What shows that the proof speaks of something: each must be `sat`. There is a first state,
-    /// every step is possible in a state that has the invariant, and so are the states that the
-    /// description lists.
+    /// The vacuity checks, each of which must be `sat`: an initial state exists, and the invariant allows
+    /// every step and every state that the rules list as `possible`.
     pub fn possibilities(&self) -> Result<Vec<Obligation>, String> {
-        let writer = Writer { rules: self, changed: BTreeSet::new() };
-        let base = writer.base()?;
-        let mut start = base.clone();
+        let writer = SmtWriter { rules: self, changed: BTreeSet::new() };
+        let preamble = writer.preamble()?;
+        let mut start = preamble.clone();
         for formula in &self.start {
-            writeln!(start, "(assert {})", writer.now(formula)?).map_err(broken)?;
+            writeln!(start, "(assert {})", writer.before(formula)?).map_err(format_error)?;
         }
         let possible = |about: &str, text: String| Obligation {
             part: "possible".into(),
@@ -83,21 +90,21 @@ impl Rules {
         let mut all = vec![possible(FIRST_STATE, start)];
         let invariant = writer.assume(&self.conjuncts)?;
         for action in &self.actions {
-            all.push(possible(&action.name, format!("{base}{invariant}{}", self.step(action)?.0)));
+            all.push(possible(&action.name, format!("{preamble}{invariant}{}", self.step(action)?.0)));
         }
         for state in &self.possible {
-            let formula = writer.now(&state.formula)?;
+            let formula = writer.before(&state.formula)?;
             all.push(possible(
                 &state.name,
-                format!("{base}{invariant}; {}\n(assert {formula})\n", state.words),
+                format!("{preamble}{invariant}; {}\n(assert {formula})\n", state.words),
             ));
         }
         Ok(all)
     }
 
     /// The guards of a step, and the state after it.
-    fn step<'r>(&'r self, action: &Action) -> Result<(String, Writer<'r>), String> {
-        let mut writer = Writer { rules: self, changed: BTreeSet::new() };
+    fn step<'r>(&'r self, action: &Action) -> Result<(String, SmtWriter<'r>), String> {
+        let mut writer = SmtWriter { rules: self, changed: BTreeSet::new() };
         let mut text = format!("; {}: {}\n", action.name, action.words);
         for parameter in &self.parameters {
             text += &declaration(parameter);
@@ -122,29 +129,29 @@ impl Rules {
             }
         }
         for guard in &action.guards {
-            writeln!(text, "(assert {})", writer.now(guard)?).map_err(broken)?;
+            writeln!(text, "(assert {})", writer.before(guard)?).map_err(format_error)?;
         }
         Ok((text, writer))
     }
 }
 
 impl Claim {
-    fn ask(&self, part: &str, mut text: String, formula: &str) -> Obligation {
+    fn obligation(&self, part: &str, mut text: String, formula: &str) -> Obligation {
         text += &format!("; not {}: {}\n(assert (not {formula}))\n(check-sat)\n", self.name, self.words);
         Obligation { part: part.into(), about: self.name.clone(), text }
     }
 }
 
 /// Writes formulas of the state before a step and of the state after it.
-struct Writer<'r> {
+struct SmtWriter<'r> {
     rules: &'r Rules,
-    /// Functions and abbreviations that are others after the step.
+    /// The functions and abbreviations that the step changes.
     changed: BTreeSet<String>,
 }
 
-impl Writer<'_> {
-    /// Sorts, functions, axioms, abbreviations.
-    fn base(&self) -> Result<String, String> {
+impl SmtWriter<'_> {
+    /// Declares the sorts, functions, axioms and abbreviations.
+    fn preamble(&self) -> Result<String, String> {
         let rules = self.rules;
         let mut text = String::from("(set-logic ALL)\n");
         for sort in rules.sorts.iter().filter(|sort| !matches!(sort.name.as_str(), "Int" | "Real")) {
@@ -154,10 +161,10 @@ impl Writer<'_> {
             text += &declaration(symbol);
         }
         for axiom in &rules.axioms {
-            text += &format!("; {}\n(assert {})\n", axiom.words, self.now(&axiom.formula)?);
+            text += &format!("; {}\n(assert {})\n", axiom.words, self.before(&axiom.formula)?);
         }
         for definition in &rules.definitions {
-            let body = self.now(&definition.body)?;
+            let body = self.before(&definition.body)?;
             text += &self.define(&definition.name, &definition.variables, &definition.result, &body)?;
         }
         Ok(text)
@@ -180,7 +187,8 @@ impl Writer<'_> {
     }
 
     fn assume<'c>(&self, claims: impl IntoIterator<Item = &'c Claim>) -> Result<String, String> {
-        let assert = |claim: &Claim| Ok(format!("(assert {}) ; {}\n", self.now(&claim.formula)?, claim.name));
+        let assert =
+            |claim: &Claim| Ok(format!("(assert {}) ; {}\n", self.before(&claim.formula)?, claim.name));
         claims.into_iter().map(assert).collect()
     }
 
@@ -188,28 +196,28 @@ impl Writer<'_> {
         Ok(format!("(define-fun {name} {} {result} {body})\n", self.binder(variables)?))
     }
 
-    /// The function that an effect changes, as it is afterwards.
-    fn effect(&self, Assignment { symbol, place, value }: &Assignment<'_>) -> Result<String, String> {
-        let (mut binder, mut here, mut arguments) = (String::new(), String::new(), String::new());
-        for (index, (argument, sort)) in place.iter().zip(&symbol.arguments).enumerate() {
+    /// Defines the assigned function in the state after the step.
+    fn effect(&self, Assignment { symbol, indices, value }: &Assignment<'_>) -> Result<String, String> {
+        let (mut binder, mut condition, mut arguments) = (String::new(), String::new(), String::new());
+        for (index, (argument, sort)) in indices.iter().zip(&symbol.arguments).enumerate() {
             let variable = match *argument {
                 Argument::Every(variable) => variable.to_owned(),
                 Argument::Only(point) => {
-                    here += &format!("(= x{index} {}) ", self.now(point)?);
+                    condition += &format!("(= x{index} {}) ", self.before(point)?);
                     format!("x{index}")
                 }
             };
             binder += &format!("({variable} {sort})");
             arguments += &format!(" {variable}");
         }
-        let (name, mut body) = (&symbol.name, self.now(value)?);
-        if !here.is_empty() {
-            body = format!("(ite (and {here}true) {body} ({name}{arguments}))");
+        let (name, mut body) = (&symbol.name, self.before(value)?);
+        if !condition.is_empty() {
+            body = format!("(ite (and {condition}true) {body} ({name}{arguments}))");
         }
         Ok(format!("(define-fun {} ({binder}) {} {body})\n", primed(name), symbol.result))
     }
 
-    fn now(&self, term: &Term) -> Result<String, String> {
+    fn before(&self, term: &Term) -> Result<String, String> {
         self.write(term, false)
     }
 
@@ -237,7 +245,7 @@ impl Writer<'_> {
     }
 
     fn quantifier(&self, name: &str, variables: &[Term], body: &Term, after: bool) -> Result<String, String> {
-        let words: Option<Vec<_>> = variables.iter().map(|one| one.word().map(str::to_owned)).collect();
+        let words: Option<Vec<_>> = variables.iter().map(|item| item.word().map(str::to_owned)).collect();
         let words = words.ok_or_else(|| format!("`{name}` binds something that is no word: {body}"))?;
         Ok(format!("({name} {} {})", self.binder(&words)?, self.write(body, after)?))
     }
@@ -257,7 +265,7 @@ fn primed(name: &str) -> String {
     format!("|{name}'|")
 }
 
-fn broken(error: std::fmt::Error) -> String {
+fn format_error(error: std::fmt::Error) -> String {
     error.to_string()
 }
 
@@ -308,7 +316,7 @@ mod tests {
     #[test]
     fn a_claim_assumes_only_what_it_uses() {
         let all = with_lemmas("(uses L D K)").unwrap();
-        let lemma = all.iter().find(|one| one.file_name() == "lemma-L.smt2").unwrap();
+        let lemma = all.iter().find(|item| item.file_name() == "lemma-L.smt2").unwrap();
         let asserted: Vec<_> = lemma.text.lines().filter(|line| line.starts_with("(assert")).collect();
         assert_eq!(asserted, ["(assert d) ; D", "(assert k) ; K", "(assert (not l))"]);
     }

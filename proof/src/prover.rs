@@ -1,31 +1,31 @@
-//! The two provers, as programs of their own.
+//! Runs the SMT solvers as child processes.
 
 use std::fmt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// A program that answers whether a formula has a model.
+/// An SMT solver.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Prover {
-    /// z3, of Microsoft Research. It proves, and it finds models of formulas with quantifiers.
+    /// z3, which also finds models of quantified formulas.
     Z3,
-    /// cvc5, of Stanford and Iowa. It proves, by code that shares nothing with z3's.
+    /// cvc5, which shares no code with z3 and so confirms its proofs independently.
     Cvc5,
 }
 
-/// What a prover says.
+/// A solver's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is no model: proved.
+    /// The formula has no model, which proves an obligation.
     Unsat,
-    /// There is one: refuted.
+    /// The formula has a model, which refutes an obligation.
     Sat,
-    /// It gave up, or its time was over.
+    /// The solver gave up or timed out.
     Unknown,
 }
 
 impl Prover {
-    /// Both.
+    /// All supported solvers.
     pub const ALL: [Self; 2] = [Self::Z3, Self::Cvc5];
 
     /// The program's name.
@@ -36,7 +36,7 @@ impl Prover {
         }
     }
 
-    /// Its version, or why it cannot be run.
+    /// The solver's version, or the reason why it cannot be run.
     pub fn version(self) -> Result<String, String> {
         let program = self.program();
         let output =
@@ -51,8 +51,8 @@ impl Prover {
         Ok(line.trim_start_matches("This is ").split(" - ").next().unwrap_or_default().to_owned())
     }
 
-    /// How many questions one process should answer. Starting z3 costs as much as a proof, whereas
-    /// cvc5 is slower after a `(reset)` than in a new process.
+    /// How many queries one process should solve. Starting z3 costs as much as a proof, whereas cvc5 is
+    /// slower after a `(reset)` than in a new process.
     pub const fn batch(self) -> usize {
         match self {
             Self::Z3 => 64,
@@ -60,8 +60,7 @@ impl Prover {
         }
     }
 
-    /// Asks the `count` questions in a file, for so many seconds in total. An error of the prover is
-    /// an error.
+    /// Solves the `count` queries in a file, within `seconds` in total. Fails if the solver reports an error.
     pub fn ask(self, file: &Path, count: usize, seconds: u32) -> Result<Vec<Verdict>, String> {
         let mut command = Command::new(self.program());
         match self {
@@ -70,8 +69,8 @@ impl Prover {
         };
         let output = command.arg(file).stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let said = String::from_utf8_lossy(&output.stderr);
-        let failure = || format!("{self} on {}: {text}{said}", file.display());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let failure = || format!("{self} on {}: {text}{stderr}", file.display());
         let verdict = |line| match line {
             "unsat" => Ok(Verdict::Unsat),
             "sat" => Ok(Verdict::Sat),
@@ -79,7 +78,7 @@ impl Prover {
             _ => Err(failure()),
         };
         let mut verdicts = text.lines().map(verdict).collect::<Result<Vec<_>, _>>()?;
-        if text.contains("timeout") || said.contains("interrupted") {
+        if text.contains("timeout") || stderr.contains("interrupted") {
             verdicts.resize(count, Verdict::Unknown);
         }
         if verdicts.len() == count { Ok(verdicts) } else { Err(failure()) }

@@ -1,36 +1,34 @@
-//! The protocol, or the guarded resource, as a description that people read: the
-//! files of `rules/`.
+//! Parses the specifications in `rules/`, of the protocol and of the fenced store.
 //!
-//! | entry | says |
+//! | Entry | Meaning |
 //! |---|---|
 //! | `(sorts (Node n m) ..)` | the sorts, and the variables that range over each |
 //! | `(fixed (name Sort.. Result) ..)` | functions that no step changes |
-//! | `(axiom name "words" formula)` | what is taken for granted of them |
+//! | `(axiom name "text" formula)` | an assumption about the fixed functions |
 //! | `(state (name Sort.. Result) ..)` | functions that steps change |
 //! | `(parameters (N Node) ..)` | what a step may choose |
-//! | `(define (name n ..) body)` | an abbreviation; `(define (name v) Int body)` if it is no formula |
-//! | `(start formula ..)` | the first state |
-//! | `(conjunct name "words" formula)` | a part of the invariant |
-//! | `(goal name "words" formula)` | what the invariant must imply |
-//! | `(lemma name "words" formula)` | a consequence of the invariant, which other obligations can use |
+//! | `(define (name n ..) body)` | an abbreviation; `(define (name v) Int body)` if it is not Boolean |
+//! | `(start formula ..)` | the initial state |
+//! | `(conjunct name "text" formula)` | a part of the invariant |
+//! | `(goal name "text" formula)` | what the invariant must imply |
+//! | `(lemma name "text" formula)` | a consequence of the invariant, which other obligations can use |
 //! | `(uses name fact ..)` | the only other conjuncts and lemmas that the obligations of `name` assume |
-//! | `(action name "words" (when guard ..) (then effect ..))` | a step |
-//! | `(possible name "words" formula)` | a state that the invariant must allow |
-//! | `(wrong name "words" (in place old new) ..)` | an edit that must break the proof; `(action ..)` adds a step |
-//! | `(harmless ..)` | an edit that must not |
+//! | `(action name "text" (when guard ..) (then effect ..))` | a step |
+//! | `(possible name "text" formula)` | a state that the invariant must allow |
+//! | `(wrong name "text" (in entry old new) ..)` | an edit that breaks the proof; `(action ..)` adds a step |
+//! | `(harmless ..)` | an edit that must keep the proof |
 //! | `(loses step conjunct)` in a wrong edit | the obligation that the edit falsifies |
 //! | `(violates goal step ..)` in a wrong edit | a schedule that violates the goal with the edit |
-//! | `(example name "words" formula step ..)` | a schedule that can end in a state with this property |
+//! | `(example name "text" formula step ..)` | a schedule that can end in a state with this property |
 //! | `(cast (Node x y) ..)` | the constants of each sort in schedules; a schedule may begin with its own |
-//! | `(setting formula ..)` | what schedules assume of the first state |
+//! | `(setting formula ..)` | what schedules assume of the initial state |
 //! | `(during action formula)` | an additional guard in schedules |
 //! | `(phrase (name X ..) step ..)` | an abbreviation of steps |
 //!
-//! `(all (n a) formula)` and `(some (n) formula)` are the quantifiers. The effects of a step are
-//! `(set (name N) value)` for one point, `(becomes (name N e) value)` for every value of `e`, and
-//! `nothing` and `(both effect effect)`. Their values are of the state before. A guard
-//! `(after formula)` is of the state after. `Int` and `Real` are the solver's sorts, and a parameter
-//! can be a function.
+//! `(all (n a) formula)` and `(some (n) formula)` are the quantifiers. The effects of a step are `(set (name
+//! N) value)` for one point, `(becomes (name N e) value)` for every value of `e`, `nothing`, and `(both
+//! effect effect)`. Their values refer to the state before the step. A guard `(after formula)` refers to the
+//! state after it. `Int` and `Real` are the solver's sorts, and a parameter can be a function.
 
 use crate::term::Term;
 
@@ -41,7 +39,7 @@ pub(crate) struct Sort {
     pub(crate) variables: Vec<String>,
 }
 
-/// A function; without arguments a constant.
+/// The signature of a function, or of a constant if it has no arguments.
 #[derive(Clone, Debug)]
 pub(crate) struct Symbol {
     pub(crate) name: String,
@@ -49,7 +47,7 @@ pub(crate) struct Symbol {
     pub(crate) result: String,
 }
 
-/// An abbreviation.
+/// An abbreviation: a `define` entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Definition {
     pub(crate) name: String,
@@ -61,19 +59,19 @@ pub(crate) struct Definition {
 /// A formula with a name.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// Its name.
+    /// The name in the rules file.
     pub name: String,
-    /// What it says.
+    /// The formula's description in English.
     pub words: String,
     pub(crate) formula: Term,
 }
 
-/// A step.
+/// A step of the specification, with its guards and effects.
 #[derive(Clone, Debug)]
 pub struct Action {
-    /// Its name.
+    /// The name in the rules file.
     pub name: String,
-    /// What happens.
+    /// The step's description in English.
     pub words: String,
     pub(crate) guards: Vec<Term>,
     pub(crate) effects: Vec<Term>,
@@ -82,7 +80,7 @@ pub struct Action {
 /// One `set` or `becomes`.
 pub(crate) struct Assignment<'r> {
     pub(crate) symbol: &'r Symbol,
-    pub(crate) place: Vec<Argument<'r>>,
+    pub(crate) indices: Vec<Argument<'r>>,
     pub(crate) value: &'r Term,
 }
 
@@ -95,23 +93,23 @@ pub(crate) enum Argument<'r> {
     Only(&'r Term),
 }
 
-/// A small change of the rules.
+/// A wrong or harmless variant: a small change to the rules.
 #[derive(Clone, Debug)]
 pub struct Edit {
-    /// Its name.
+    /// The name in the rules file.
     pub name: String,
-    /// What is different.
+    /// The variant's description in English.
     pub words: String,
-    /// Whether the proof must fail with it.
+    /// Whether this is a wrong variant, with which the proof must fail.
     pub breaks: bool,
-    /// The part and the subject of the obligation that it falsifies, if it names one.
+    /// The `part` and `about` of the obligation that the variant falsifies, if it names one.
     pub loses: Option<(String, String)>,
-    /// A schedule that violates a goal with it.
+    /// A schedule that violates a goal under this variant.
     pub violation: Option<Schedule>,
     changes: Vec<Change>,
 }
 
-/// A sequence of steps from the first state, and a property of the last.
+/// A sequence of steps from the initial state, and a property of the final state.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     pub(crate) cast: Vec<Sort>,
@@ -129,11 +127,11 @@ pub(crate) struct Phrase {
 
 #[derive(Clone, Debug)]
 enum Change {
-    Replace { place: String, old: Term, new: Term },
+    Replace { target: String, old: Term, new: Term },
     Add(Action),
 }
 
-/// A description.
+/// A parsed rules file.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     pub(crate) sorts: Vec<Sort>,
@@ -145,17 +143,17 @@ pub struct Rules {
     pub(crate) start: Vec<Term>,
     /// The invariant.
     pub conjuncts: Vec<Claim>,
-    /// What it must imply.
+    /// The theorems that the invariant must imply.
     pub goals: Vec<Claim>,
     /// Consequences of the invariant. Each may use only those before it.
     pub(crate) lemmas: Vec<Claim>,
     /// The premises of the claims that do not assume the whole invariant.
     pub(crate) uses: Vec<(String, Vec<String>)>,
-    /// The steps.
+    /// The steps that must preserve the invariant.
     pub actions: Vec<Action>,
     /// States that must be possible.
     pub possible: Vec<Claim>,
-    /// Changes of the rules, wrong ones and harmless ones.
+    /// The wrong and harmless variants.
     pub edits: Vec<Edit>,
     /// Schedules that must be possible, by their names.
     pub examples: Vec<(String, Schedule)>,
@@ -166,27 +164,27 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// The rules of the shipped code that concern tokens.
+    /// The specification for the proof of token order.
     pub fn version_2() -> Result<Self, String> {
         Self::parse(include_str!("../rules/version-2.rules"))
     }
 
-    /// The rules of the shipped code that concern mutual exclusion.
+    /// The specification for the proof of mutual exclusion.
     pub fn exclusion() -> Result<Self, String> {
         Self::parse(include_str!("../rules/exclusion.rules"))
     }
 
-    /// The rules of the shipped code that concern copied and replaced servers.
+    /// The specification of copied and replaced servers.
     pub fn seats() -> Result<Self, String> {
         Self::parse(include_str!("../rules/seats.rules"))
     }
 
-    /// A guarded resource that compares tokens.
+    /// The specification of a store that checks fencing tokens.
     pub fn fence() -> Result<Self, String> {
         Self::parse(include_str!("../rules/fence.rules"))
     }
 
-    /// All descriptions, by their names.
+    /// All specifications, with their names.
     pub fn all() -> Result<Vec<(&'static str, Self)>, String> {
         Ok(vec![
             ("version-2", Self::version_2()?),
@@ -196,7 +194,7 @@ impl Rules {
         ])
     }
 
-    /// Reads a description.
+    /// Parses the text of a rules file.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Self::default();
         for entry in Term::parse(text)? {
@@ -208,10 +206,10 @@ impl Rules {
     fn read(&mut self, entry: &Term) -> Option<()> {
         let (kind, rest) = entry.call()?;
         match (kind, rest) {
-            ("sorts", sorts) => self.sorts = each(sorts, sort)?,
-            ("fixed", [one]) => self.fixed.push(symbol(one)?),
-            ("state", symbols) => self.state = each(symbols, symbol)?,
-            ("parameters", symbols) => self.parameters = each(symbols, symbol)?,
+            ("sorts", sorts) => self.sorts = parse_each(sorts, sort)?,
+            ("fixed", [item]) => self.fixed.push(symbol(item)?),
+            ("state", symbols) => self.state = parse_each(symbols, symbol)?,
+            ("parameters", symbols) => self.parameters = parse_each(symbols, symbol)?,
             ("define", [head, body]) => self.definitions.push(definition(head, "Bool", body)?),
             ("define", [head, result, body]) => {
                 self.definitions.push(definition(head, result.word()?, body)?);
@@ -221,7 +219,7 @@ impl Rules {
             ("conjunct", rest) => self.conjuncts.push(claim(rest)?),
             ("goal", rest) => self.goals.push(claim(rest)?),
             ("lemma", rest) => self.lemmas.push(claim(rest)?),
-            ("uses", [name, facts @ ..]) => self.uses.push((word(name)?, each(facts, word)?)),
+            ("uses", [name, facts @ ..]) => self.uses.push((word(name)?, parse_each(facts, word)?)),
             ("possible", rest) => self.possible.push(claim(rest)?),
             ("action", rest) => self.actions.push(action(rest)?),
             ("wrong", rest) => self.edits.push(edit(rest, true, &self.goals)?),
@@ -229,7 +227,7 @@ impl Rules {
             ("example", [name, Term::Text(_), outcome, steps @ ..]) => {
                 self.examples.push((word(name)?, schedule(outcome.clone(), steps)?));
             }
-            ("cast", sorts) => self.cast = each(sorts, sort)?,
+            ("cast", sorts) => self.cast = parse_each(sorts, sort)?,
             ("setting", formulas) => self.setting = formulas.to_vec(),
             ("during", [action, formula]) => self.during.push((word(action)?, formula.clone())),
             ("phrase", [head, steps @ ..]) => {
@@ -241,18 +239,18 @@ impl Rules {
         Some(())
     }
 
-    /// The rules with one change. What it replaces must stand in its place exactly once, or it
-    /// would say something else than it seems to.
+    /// Applies a variant. Each term that it replaces must occur exactly once in the named entry, so that a
+    /// variant cannot change more or less than it appears to.
     pub fn with(&self, edit: &Edit) -> Result<Self, String> {
         let mut rules = self.clone();
         for change in &edit.changes {
             match change {
                 Change::Add(action) => rules.actions.push(action.clone()),
-                Change::Replace { place, old, new } => {
+                Change::Replace { target, old, new } => {
                     let found: usize =
-                        rules.place(place).into_iter().map(|term| term.replace(old, new)).sum();
+                        rules.terms_of(target).into_iter().map(|term| term.replace(old, new)).sum();
                     if found != 1 {
-                        return Err(format!("`{}`: `{old}` stands in `{place}` {found} times", edit.name));
+                        return Err(format!("`{}`: `{old}` stands in `{target}` {found} times", edit.name));
                     }
                 }
             }
@@ -262,7 +260,7 @@ impl Rules {
 
     /// The sort over which a variable ranges.
     pub(crate) fn sort_of(&self, variable: &str) -> Result<&str, String> {
-        let sort = self.sorts.iter().find(|sort| sort.variables.iter().any(|one| one == variable));
+        let sort = self.sorts.iter().find(|sort| sort.variables.iter().any(|item| item == variable));
         sort.map(|sort| sort.name.as_str()).ok_or_else(|| format!("`{variable}` ranges over no sort"))
     }
 
@@ -270,41 +268,42 @@ impl Rules {
     pub(crate) fn assignments<'r>(&'r self, effects: &'r [Term]) -> Result<Vec<Assignment<'r>>, String> {
         let mut all = Vec::new();
         for effect in effects {
-            let odd = || format!("this effect is not understood: {effect}");
+            let malformed = || format!("this effect is not understood: {effect}");
             match effect.call() {
                 None if effect.word() == Some("nothing") => {}
                 Some(("both", effects)) => all.extend(self.assignments(effects)?),
                 Some((kind @ ("set" | "becomes"), [left, value])) => {
-                    let (name, place) =
-                        left.word().map(|name| (name, &[][..])).or(left.call()).ok_or_else(odd)?;
-                    let fits =
-                        |symbol: &&Symbol| symbol.name == name && symbol.arguments.len() == place.len();
-                    let symbol = self.state.iter().find(fits).ok_or_else(odd)?;
-                    let ranges = |word: &&str| kind == "becomes" && self.sort_of(word).is_ok();
+                    let (name, indices) =
+                        left.word().map(|name| (name, &[][..])).or(left.call()).ok_or_else(malformed)?;
+                    let has_signature =
+                        |symbol: &&Symbol| symbol.name == name && symbol.arguments.len() == indices.len();
+                    let symbol = self.state.iter().find(has_signature).ok_or_else(malformed)?;
+                    let is_variable = |word: &&str| kind == "becomes" && self.sort_of(word).is_ok();
                     let argument = |term: &'r Term| {
-                        term.word().filter(ranges).map_or(Argument::Only(term), Argument::Every)
+                        term.word().filter(is_variable).map_or(Argument::Only(term), Argument::Every)
                     };
-                    let place = place.iter().map(argument).collect();
-                    all.push(Assignment { symbol, place, value });
+                    let indices = indices.iter().map(argument).collect();
+                    all.push(Assignment { symbol, indices, value });
                 }
-                _ => return Err(odd()),
+                _ => return Err(malformed()),
             }
         }
         Ok(all)
     }
 
     /// The terms of an axiom, a definition or an action.
-    fn place(&mut self, name: &str) -> Vec<&mut Term> {
+    fn terms_of(&mut self, name: &str) -> Vec<&mut Term> {
         let axioms =
             self.axioms.iter_mut().filter(|axiom| axiom.name == name).map(|axiom| &mut axiom.formula);
-        let definitions = self.definitions.iter_mut().filter(|one| one.name == name).map(|one| &mut one.body);
+        let definitions =
+            self.definitions.iter_mut().filter(|item| item.name == name).map(|item| &mut item.body);
         let actions = self.actions.iter_mut().filter(|action| action.name == name);
         let steps = actions.flat_map(|action| action.guards.iter_mut().chain(&mut action.effects));
         axioms.chain(definitions).chain(steps).collect()
     }
 }
 
-fn each<V>(terms: &[Term], read: fn(&Term) -> Option<V>) -> Option<Vec<V>> {
+fn parse_each<V>(terms: &[Term], read: fn(&Term) -> Option<V>) -> Option<Vec<V>> {
     terms.iter().map(read).collect()
 }
 
@@ -314,13 +313,13 @@ fn word(term: &Term) -> Option<String> {
 
 fn sort(term: &Term) -> Option<Sort> {
     let (name, variables) = term.call()?;
-    Some(Sort { name: name.into(), variables: each(variables, word)? })
+    Some(Sort { name: name.into(), variables: parse_each(variables, word)? })
 }
 
 fn symbol(term: &Term) -> Option<Symbol> {
     let (name, sorts) = term.call()?;
     let (result, arguments) = sorts.split_last()?;
-    Some(Symbol { name: name.into(), arguments: each(arguments, word)?, result: word(result)? })
+    Some(Symbol { name: name.into(), arguments: parse_each(arguments, word)?, result: word(result)? })
 }
 
 fn definition(head: &Term, result: &str, body: &Term) -> Option<Definition> {
@@ -328,7 +327,7 @@ fn definition(head: &Term, result: &str, body: &Term) -> Option<Definition> {
         Some(name) => (name, &[][..]),
         None => head.call()?,
     };
-    let variables = each(variables, word)?;
+    let variables = parse_each(variables, word)?;
     Some(Definition { name: name.into(), variables, result: result.into(), body: body.clone() })
 }
 
@@ -355,7 +354,7 @@ fn edit(terms: &[Term], breaks: bool, goals: &[Claim]) -> Option<Edit> {
         match entry.call()? {
             ("loses", [part, about]) => loses = Some((word(part)?, word(about)?)),
             ("violates", [goal, steps @ ..]) => {
-                let goal = goals.iter().find(|one| goal.word() == Some(&one.name))?;
+                let goal = goals.iter().find(|item| goal.word() == Some(&item.name))?;
                 let outcome = Term::List(vec![Term::Word("not".into()), goal.formula.clone()]);
                 violation = Some(schedule(outcome, steps)?);
             }
@@ -367,7 +366,7 @@ fn edit(terms: &[Term], breaks: bool, goals: &[Claim]) -> Option<Edit> {
 
 fn schedule(outcome: Term, terms: &[Term]) -> Option<Schedule> {
     let (cast, steps) = match terms.first()?.call()? {
-        ("cast", sorts) => (each(sorts, sort)?, &terms[1..]),
+        ("cast", sorts) => (parse_each(sorts, sort)?, &terms[1..]),
         _ => (Vec::new(), terms),
     };
     Some(Schedule { cast, steps: steps.to_vec(), outcome })
@@ -375,8 +374,8 @@ fn schedule(outcome: Term, terms: &[Term]) -> Option<Schedule> {
 
 fn change(term: &Term) -> Option<Change> {
     match term.call()? {
-        ("in", [place, old, new]) => {
-            Some(Change::Replace { place: word(place)?, old: old.clone(), new: new.clone() })
+        ("in", [target, old, new]) => {
+            Some(Change::Replace { target: word(target)?, old: old.clone(), new: new.clone() })
         }
         ("action", rest) => Some(Change::Add(action(rest)?)),
         _ => None,
@@ -388,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_edit_changes_what_it_says() {
+    fn every_edit_applies() {
         for (_, rules) in Rules::all().unwrap() {
             for edit in &rules.edits {
                 rules.with(edit).unwrap();
@@ -397,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_of_something_that_does_not_stand_there_is_refused() {
+    fn an_edit_of_a_missing_term_is_refused() {
         let text = r#"(action end "A key ends." (when) (then (set locked false)))
                       (wrong one "It stays." (in end (set locked true) nothing))
                       (wrong two "Elsewhere." (in start (set locked false) nothing))"#;

@@ -1,8 +1,8 @@
 //! Executions of a finite instance of the rules, as SMT-LIB 2.
 //!
-//! A schedule fixes the order of the steps and the nodes, owners, rounds and runs that they involve.
-//! The solver chooses everything else. Quantifiers are expanded over the cast, so the formula is
-//! decidable, and a model of it is an execution from the initial state.
+//! A schedule fixes the order of the steps and the nodes, owners, rounds and runs that they involve. The
+//! solver chooses everything else. Quantifiers are expanded over the constants of the `cast` entry, so the
+//! formula is decidable, and a model of it is an execution from the initial state.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::rules::{Action, Argument, Assignment, Rules, Schedule, Sort, Symbol};
 use crate::term::Term;
 
 /// The values of variables and parameters.
-type Bound = BTreeMap<String, String>;
+type Bindings = BTreeMap<String, String>;
 
 impl Rules {
     /// Asks whether the schedule can run and end in its outcome; `sat` means that it can.
@@ -24,14 +24,14 @@ impl Rules {
             .iter()
             .map(|sort| schedule.cast.iter().find(|own| own.name == sort.name).unwrap_or(sort));
         let mut run =
-            Execution { rules: self, cast: cast.collect(), names: Bound::new(), text: String::new() };
+            Execution { rules: self, cast: cast.collect(), names: Bindings::new(), text: String::new() };
         run.begin()?;
         let mut steps = Vec::new();
         schedule.steps.iter().try_for_each(|step| self.expand(step, &mut steps))?;
         for (index, step) in steps.iter().enumerate() {
             run.step(index + 1, step)?;
         }
-        run.assert(&schedule.outcome, &Bound::new())?;
+        run.assert(&schedule.outcome, &Bindings::new())?;
         Ok(Obligation { part: "schedule".into(), about: name.into(), text: run.text + "(check-sat)\n" })
     }
 
@@ -48,7 +48,8 @@ impl Rules {
                 }
                 self.expand(&inner, into)?;
             }
-        } else if let Some(list @ Term::List(elements)) = arguments.iter().find(|one| one.word().is_none()) {
+        } else if let Some(list @ Term::List(elements)) = arguments.iter().find(|item| item.word().is_none())
+        {
             for element in elements {
                 let mut single = step.clone();
                 single.replace(list, element);
@@ -65,7 +66,7 @@ struct Execution<'r> {
     rules: &'r Rules,
     cast: Vec<&'r Sort>,
     /// The current names of the state's functions and of the step's parameters.
-    names: Bound,
+    names: Bindings,
     text: String,
 }
 
@@ -76,14 +77,17 @@ impl Execution<'_> {
         for sort in &self.cast {
             self.text += &format!("(declare-datatype {} (({})))\n", sort.name, sort.variables.join(") ("));
         }
-        rules.fixed.iter().chain(&rules.state).for_each(|symbol| self.renew(symbol, 0));
+        rules.fixed.iter().chain(&rules.state).for_each(|symbol| self.declare_version(symbol, 0));
         // A quorum is named after its nodes, which have one letter each.
         for point in self.points(&["Node", "Quorum"])? {
             let is_member = point[1].contains(&point[0]);
             self.text += &format!("(assert (= (member@0 {}) {is_member}))\n", point.join(" "));
         }
         let axioms = rules.axioms.iter().map(|axiom| &axiom.formula);
-        axioms.chain(&rules.start).chain(&rules.setting).try_for_each(|fact| self.assert(fact, &Bound::new()))
+        axioms
+            .chain(&rules.start)
+            .chain(&rules.setting)
+            .try_for_each(|fact| self.assert(fact, &Bindings::new()))
     }
 
     fn step(&mut self, index: usize, step: &Term) -> Result<(), String> {
@@ -101,15 +105,15 @@ impl Execution<'_> {
         for (parameter, argument) in given.iter().zip(arguments) {
             self.names.insert(parameter.name.clone(), argument.to_string());
         }
-        chosen.into_iter().for_each(|parameter| self.renew(parameter, index));
+        chosen.into_iter().for_each(|parameter| self.declare_version(parameter, index));
         let limits = rules.during.iter().filter(|(step, _)| step == name).map(|(_, limit)| limit);
-        action.guards.iter().chain(limits).try_for_each(|guard| self.assert(guard, &Bound::new()))?;
+        action.guards.iter().chain(limits).try_for_each(|guard| self.assert(guard, &Bindings::new()))?;
 
         // Every value refers to the state before the step.
         let assignments = rules.assignments(&action.effects)?;
-        let values: Vec<_> = assignments.iter().map(|one| self.effect(one)).collect::<Result<_, _>>()?;
+        let values: Vec<_> = assignments.iter().map(|item| self.effect(item)).collect::<Result<_, _>>()?;
         for (Assignment { symbol, .. }, values) in assignments.iter().zip(values) {
-            self.renew(symbol, index);
+            self.declare_version(symbol, index);
             for (point, value) in self.points(&symbol.arguments)?.iter().zip(values) {
                 self.text += &format!("(assert (= {} {value}))\n", self.call(&symbol.name, point));
             }
@@ -118,30 +122,32 @@ impl Execution<'_> {
     }
 
     /// The new value of the assigned function at every point.
-    fn effect(&self, Assignment { symbol, place, value }: &Assignment<'_>) -> Result<Vec<String>, String> {
+    fn effect(&self, Assignment { symbol, indices, value }: &Assignment<'_>) -> Result<Vec<String>, String> {
         let at = |point: Vec<String>| {
-            let (mut bound, mut here) = (Bound::new(), String::new());
-            for (argument, constant) in place.iter().zip(&point) {
+            let (mut bindings, mut condition) = (Bindings::new(), String::new());
+            for (argument, constant) in indices.iter().zip(&point) {
                 match *argument {
-                    Argument::Every(variable) => drop(bound.insert(variable.into(), constant.clone())),
-                    Argument::Only(term) => here += &format!(" (= {} {constant})", self.write(term, &bound)?),
+                    Argument::Every(variable) => drop(bindings.insert(variable.into(), constant.clone())),
+                    Argument::Only(term) => {
+                        condition += &format!(" (= {} {constant})", self.write(term, &bindings)?)
+                    }
                 }
             }
-            let (new, old) = (self.write(value, &bound)?, self.call(&symbol.name, &point));
-            Ok(format!("(ite (and true{here}) {new} {old})"))
+            let (new, old) = (self.write(value, &bindings)?, self.call(&symbol.name, &point));
+            Ok(format!("(ite (and true{condition}) {new} {old})"))
         };
         self.points(&symbol.arguments)?.into_iter().map(at).collect()
     }
 
     /// Declares a new version of a function.
-    fn renew(&mut self, symbol: &Symbol, index: usize) {
+    fn declare_version(&mut self, symbol: &Symbol, index: usize) {
         let name = format!("{}@{index}", symbol.name);
         self.text += &format!("(declare-fun {name} ({}) {})\n", symbol.arguments.join(" "), symbol.result);
         self.names.insert(symbol.name.clone(), name);
     }
 
-    fn assert(&mut self, formula: &Term, bound: &Bound) -> Result<(), String> {
-        self.text += &format!("(assert {})\n", self.write(formula, bound)?);
+    fn assert(&mut self, formula: &Term, bindings: &Bindings) -> Result<(), String> {
+        self.text += &format!("(assert {})\n", self.write(formula, bindings)?);
         Ok(())
     }
 
@@ -150,8 +156,8 @@ impl Execution<'_> {
         sorts.iter().map(AsRef::as_ref).try_fold(vec![Vec::new()], |points, name| {
             let sort = self.cast.iter().find(|sort| sort.name == name);
             let constants = &sort.ok_or_else(|| format!("the cast has no `{name}`"))?.variables;
-            let longer = |point: &Vec<String>, last: &String| point.iter().chain([last]).cloned().collect();
-            Ok(points.iter().flat_map(|point| constants.iter().map(|last| longer(point, last))).collect())
+            let append = |point: &Vec<String>, last: &String| point.iter().chain([last]).cloned().collect();
+            Ok(points.iter().flat_map(|point| constants.iter().map(|last| append(point, last))).collect())
         })
     }
 
@@ -161,25 +167,26 @@ impl Execution<'_> {
     }
 
     /// A term without quantifiers and abbreviations.
-    fn write(&self, term: &Term, bound: &Bound) -> Result<String, String> {
+    fn write(&self, term: &Term, bindings: &Bindings) -> Result<String, String> {
         let call = term.word().map(|word| (word, &[][..])).or(term.call());
         let (name, terms) = call.ok_or_else(|| format!("this is not understood: {term}"))?;
-        if let Some(value) = bound.get(name) {
+        if let Some(value) = bindings.get(name) {
             return Ok(value.clone());
         }
         if let ("all" | "some", [Term::List(variables), body]) = (name, terms) {
             let variables: Vec<_> = variables.iter().map(Term::to_string).collect();
             let sorts: Vec<_> =
-                variables.iter().map(|one| self.rules.sort_of(one)).collect::<Result<_, _>>()?;
+                variables.iter().map(|item| self.rules.sort_of(item)).collect::<Result<_, _>>()?;
             let cases = self.points(&sorts)?.into_iter().map(|point| {
-                let mut bound = bound.clone();
-                bound.extend(variables.iter().cloned().zip(point));
-                self.write(body, &bound)
+                let mut bindings = bindings.clone();
+                bindings.extend(variables.iter().cloned().zip(point));
+                self.write(body, &bindings)
             });
             let cases: Vec<_> = cases.collect::<Result<_, _>>()?;
             return Ok(self.call(if name == "all" { "and" } else { "or" }, &cases));
         }
-        let arguments: Vec<_> = terms.iter().map(|term| self.write(term, bound)).collect::<Result<_, _>>()?;
+        let arguments: Vec<_> =
+            terms.iter().map(|term| self.write(term, bindings)).collect::<Result<_, _>>()?;
         match self.rules.definitions.iter().find(|definition| definition.name == name) {
             Some(definition) => {
                 self.write(&definition.body, &definition.variables.iter().cloned().zip(arguments).collect())

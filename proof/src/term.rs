@@ -1,20 +1,20 @@
-//! The text of a description: words, quoted texts and lists in parentheses, as in SMT-LIB.
+//! The S-expressions of a rules file: atoms, quoted strings and lists, as in SMT-LIB.
 
 use std::fmt;
 
-/// One term.
+/// An S-expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Term {
     /// A name or a number.
     Word(String),
-    /// A text in quotes, for readers.
+    /// A quoted description.
     Text(String),
     /// Terms in parentheses.
     List(Vec<Term>),
 }
 
 impl Term {
-    /// All terms of a text. A comment reaches from `;` to the end of its line.
+    /// Parses a sequence of terms. A comment extends from `;` to the end of its line.
     pub fn parse(text: &str) -> Result<Vec<Self>, String> {
         let mut open: Vec<Vec<Self>> = vec![Vec::new()];
         let mut rest = text;
@@ -27,7 +27,7 @@ impl Term {
                 }
                 ')' => {
                     let list = open.pop().filter(|_| !open.is_empty());
-                    let list = list.ok_or_else(|| format!("a `)` too many before `{}`", opening(rest)))?;
+                    let list = list.ok_or_else(|| format!("a `)` too many before `{}`", first_line(rest)))?;
                     push(&mut open, Self::List(list));
                     1
                 }
@@ -52,7 +52,7 @@ impl Term {
         }
     }
 
-    /// The word, if it is one.
+    /// The text of a [`Term::Word`].
     pub fn word(&self) -> Option<&str> {
         match self {
             Self::Word(word) => Some(word),
@@ -83,12 +83,12 @@ impl Term {
         }
     }
 
-    /// Whether one of these words occurs in it.
-    pub fn mentions(&self, is_one: &dyn Fn(&str) -> bool) -> bool {
+    /// Whether any word in the term satisfies the predicate.
+    pub fn mentions(&self, predicate: &dyn Fn(&str) -> bool) -> bool {
         match self {
-            Self::Word(word) => is_one(word),
+            Self::Word(word) => predicate(word),
             Self::Text(_) => false,
-            Self::List(terms) => terms.iter().any(|term| term.mentions(is_one)),
+            Self::List(terms) => terms.iter().any(|term| term.mentions(predicate)),
         }
     }
 }
@@ -99,7 +99,7 @@ fn push(open: &mut [Vec<Term>], term: Term) {
     }
 }
 
-fn opening(text: &str) -> &str {
+fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_read_as_it_is_written() {
+    fn a_term_prints_as_it_was_parsed() {
         let text = "(wrong a-b \"in words (all of them)\" ; a remark\n (in won (said a) true))";
         let terms = Term::parse(text).unwrap();
         assert_eq!(terms[0].to_string(), "(wrong a-b \"in words (all of them)\" (in won (said a) true))");

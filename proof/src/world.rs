@@ -1,21 +1,20 @@
-//! One concrete state, in which the steps of a description happen one by one.
+//! Evaluates the steps of a specification on a concrete state.
 //!
-//! The same text that is proved is evaluated here, so that a run of the shipped code can be held to
-//! it. Everything is a whole number: the members of a sort by their index, a quorum by the set of its
-//! nodes (bit n: node n), true is 1. Quantifiers range over the members that the world is told of;
-//! over `Int` they range over the numbers that any node has told, which is enough where they occur
-//! in `said` alone. What only the invariant reads is not kept (`UNKEPT`): the steps do not depend on
-//! it, and its tables are large. The caller sets fixed functions and parameters that are functions.
+//! This lets tests check the production code against the same text that is proved. Every value is an integer:
+//! a member of a sort is its index, a quorum is a bit set of nodes, and true is 1. Quantifiers range over the
+//! sizes given to [`World::new`]. Over `Int` they range over the counters that nodes have voted, which
+//! suffices for variables that occur only in `said`. Ghost functions, which no step reads, are not stored,
+//! because their tables are large. The caller sets fixed functions and parameters that are functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rules::{Argument, Assignment, Rules};
 use crate::term::Term;
 
-/// What no step reads: it is for the invariant and the goals.
-const UNKEPT: [&str; 4] = ["before", "past", "earlier", "later"];
+/// The functions that only the invariant and the goals read.
+const GHOST_FUNCTIONS: [&str; 4] = ["before", "past", "earlier", "later"];
 
-/// A state.
+/// A concrete state of a specification.
 #[derive(Clone, Debug)]
 pub struct World<'r> {
     rules: &'r Rules,
@@ -25,10 +24,11 @@ pub struct World<'r> {
     state: BTreeMap<&'r str, BTreeMap<Vec<i64>, i64>>,
 }
 
-type Bound<'t> = Vec<(&'t str, i64)>;
+type Bindings<'t> = Vec<(&'t str, i64)>;
 
 impl<'r> World<'r> {
-    /// Everything is 0 or false. The quorums are the majorities of the sort `Node`.
+    /// Creates a state in which every function is 0 or false. The quorums are the majorities of the sort
+    /// `Node`.
     pub fn new(rules: &'r Rules, sizes: &[(&'static str, usize)]) -> Self {
         let functions = rules.parameters.iter().filter(|symbol| !symbol.arguments.is_empty());
         let fixed = rules.fixed.iter().filter(|symbol| symbol.name != "member");
@@ -38,7 +38,7 @@ impl<'r> World<'r> {
         Self { rules, sizes: sizes.collect(), state }
     }
 
-    /// Checks that this is a first state in which the axioms hold.
+    /// Checks that this is an initial state in which the axioms hold.
     pub fn begin(&self) -> Result<(), String> {
         for formula in self.rules.axioms.iter().map(|axiom| &axiom.formula).chain(&self.rules.start) {
             if self.evaluate(formula, &mut Vec::new())? == 0 {
@@ -53,7 +53,7 @@ impl<'r> World<'r> {
         self.state.get(function).and_then(|points| points.get(point)).copied().unwrap_or(0)
     }
 
-    /// Sets it, as no step does.
+    /// Sets a function's value at a point directly, without taking a step.
     pub fn set(&mut self, function: &str, point: &[i64], value: i64) {
         let Some(points) = self.state.get_mut(function) else { return };
         if value == 0 {
@@ -70,36 +70,36 @@ impl<'r> World<'r> {
         self.state.get(function).into_iter().flat_map(|points| points.keys().map(Vec::as_slice))
     }
 
-    /// Whether an abbreviation of the description is true of these arguments.
+    /// Whether a defined predicate holds for these arguments.
     pub fn is(&self, definition: &str, arguments: &[i64]) -> Result<bool, String> {
         Ok(self.apply(definition, arguments)? != 0)
     }
 
-    /// Does a step. An error names the guard that forbids it.
+    /// Takes a step. An error names the guard that forbids it.
     pub fn step(&mut self, action: &str, parameters: &[(&str, i64)]) -> Result<(), String> {
-        let found = self.rules.actions.iter().find(|one| one.name == action);
+        let found = self.rules.actions.iter().find(|item| item.name == action);
         let found = found.ok_or_else(|| format!("there is no step `{action}`"))?;
-        let mut bound: Bound<'_> = parameters.to_vec();
+        let mut bindings: Bindings<'_> = parameters.to_vec();
         let forbidden = |guard: &Term| format!("`{action}` {parameters:?} is forbidden by {guard}");
         let mut after = Vec::new();
         for guard in &found.guards {
             match guard.call() {
                 Some(("after", [formula])) => after.push(formula),
-                _ if self.evaluate(guard, &mut bound)? != 0 => {}
+                _ if self.evaluate(guard, &mut bindings)? != 0 => {}
                 _ => return Err(forbidden(guard)),
             }
         }
         let mut changes = Vec::new();
         let rules = self.rules;
         for assignment in rules.assignments(&found.effects)? {
-            self.effect(&assignment, &mut bound, &mut changes)?;
+            self.effect(&assignment, &mut bindings, &mut changes)?;
         }
         let before = (!after.is_empty()).then(|| self.clone());
         for (function, point, value) in changes {
             self.set(function, &point, value);
         }
         for guard in after {
-            if self.evaluate(guard, &mut bound)? == 0 {
+            if self.evaluate(guard, &mut bindings)? == 0 {
                 if let Some(before) = before {
                     *self = before;
                 }
@@ -111,48 +111,48 @@ impl<'r> World<'r> {
 
     fn effect<'t>(
         &self,
-        &Assignment { symbol, ref place, value }: &Assignment<'t>,
-        bound: &mut Bound<'t>,
+        &Assignment { symbol, ref indices, value }: &Assignment<'t>,
+        bindings: &mut Bindings<'t>,
         changes: &mut Vec<(&'t str, Vec<i64>, i64)>,
     ) -> Result<(), String> {
-        if UNKEPT.contains(&symbol.name.as_str()) {
+        if GHOST_FUNCTIONS.contains(&symbol.name.as_str()) {
             return Ok(());
         }
         let every = |argument: &Argument<'t>| match *argument {
             Argument::Every(variable) => Some(variable),
             Argument::Only(_) => None,
         };
-        let variables: Vec<_> = place.iter().filter_map(every).collect();
-        let first = bound.len();
-        self.each(&variables, bound, &mut |bound| {
+        let variables: Vec<_> = indices.iter().filter_map(every).collect();
+        let first = bindings.len();
+        self.for_all(&variables, bindings, &mut |bindings| {
             let (mut point, mut next) = (Vec::new(), first);
-            for argument in place {
+            for argument in indices {
                 point.push(match argument {
-                    Argument::Every(_) => bound[next].1,
-                    Argument::Only(term) => self.evaluate(term, bound)?,
+                    Argument::Every(_) => bindings[next].1,
+                    Argument::Only(term) => self.evaluate(term, bindings)?,
                 });
                 next += usize::from(every(argument).is_some());
             }
-            changes.push((&symbol.name, point, self.evaluate(value, bound)?));
+            changes.push((&symbol.name, point, self.evaluate(value, bindings)?));
             Ok(true)
         })?;
         Ok(())
     }
 
-    /// Calls with every value of these variables while it is answered `true`; says whether it
-    /// always was.
-    fn each<'t>(
+    /// Returns whether `call` is true for every assignment of these variables. Stops at the first false
+    /// result.
+    fn for_all<'t>(
         &self,
         variables: &[&'t str],
-        bound: &mut Bound<'t>,
-        call: &mut dyn FnMut(&mut Bound<'t>) -> Result<bool, String>,
+        bindings: &mut Bindings<'t>,
+        call: &mut dyn FnMut(&mut Bindings<'t>) -> Result<bool, String>,
     ) -> Result<bool, String> {
-        let Some((variable, rest)) = variables.split_first() else { return call(bound) };
+        let Some((variable, rest)) = variables.split_first() else { return call(bindings) };
         for value in self.range(variable)? {
-            bound.push((variable, value));
-            let go_on = self.each(rest, bound, call);
-            bound.pop();
-            if !go_on? {
+            bindings.push((variable, value));
+            let holds = self.for_all(rest, bindings, call);
+            bindings.pop();
+            if !holds? {
                 return Ok(false);
             }
         }
@@ -170,8 +170,8 @@ impl<'r> World<'r> {
                 Ok((0..1_i64 << nodes).filter(|set| i64::from(set.count_ones()) * 2 > nodes).collect())
             }
             "Int" => {
-                let told: BTreeSet<i64> = self.points("said").map(|said| said[2]).collect();
-                Ok(told.into_iter().collect())
+                let counters: BTreeSet<i64> = self.points("said").map(|vote| vote[2]).collect();
+                Ok(counters.into_iter().collect())
             }
             sort => Ok((0..size(sort)?).collect()),
         }
@@ -185,16 +185,16 @@ impl<'r> World<'r> {
         if let ("member", [node, quorum]) = (name, arguments) {
             return Ok(quorum >> node & 1);
         }
-        let definition = self.rules.definitions.iter().find(|one| one.name == name);
+        let definition = self.rules.definitions.iter().find(|item| item.name == name);
         let definition = definition.ok_or_else(|| format!("`{name}` is not known"))?;
-        let mut bound: Bound<'_> =
+        let mut bindings: Bindings<'_> =
             definition.variables.iter().map(String::as_str).zip(arguments.iter().copied()).collect();
-        self.evaluate(&definition.body, &mut bound)
+        self.evaluate(&definition.body, &mut bindings)
     }
 
-    fn evaluate<'t>(&self, term: &'t Term, bound: &mut Bound<'t>) -> Result<i64, String> {
+    fn evaluate<'t>(&self, term: &'t Term, bindings: &mut Bindings<'t>) -> Result<i64, String> {
         if let Some(word) = term.word() {
-            if let Some((_, value)) = bound.iter().rev().find(|(name, _)| *name == word) {
+            if let Some((_, value)) = bindings.iter().rev().find(|(name, _)| *name == word) {
                 return Ok(*value);
             }
             return match word {
@@ -208,33 +208,35 @@ impl<'r> World<'r> {
             ("all" | "some", [Term::List(variables), body]) => {
                 let variables: Vec<&str> = variables.iter().filter_map(Term::word).collect();
                 let wanted = i64::from(name == "all");
-                let same =
-                    self.each(&variables, bound, &mut |bound| Ok(self.evaluate(body, bound)? == wanted))?;
+                let same = self.for_all(&variables, bindings, &mut |bindings| {
+                    Ok(self.evaluate(body, bindings)? == wanted)
+                })?;
                 return Ok(if same { wanted } else { 1 - wanted });
             }
             ("and" | "or", terms) => {
                 let wanted = i64::from(name == "and");
                 for term in terms {
-                    if self.evaluate(term, bound)? != wanted {
+                    if self.evaluate(term, bindings)? != wanted {
                         return Ok(1 - wanted);
                     }
                 }
                 return Ok(wanted);
             }
             ("=>", [condition, term]) => {
-                return if self.evaluate(condition, bound)? == 0 {
+                return if self.evaluate(condition, bindings)? == 0 {
                     Ok(1)
                 } else {
-                    self.evaluate(term, bound)
+                    self.evaluate(term, bindings)
                 };
             }
             ("ite", [condition, yes, no]) => {
-                let chosen = if self.evaluate(condition, bound)? != 0 { yes } else { no };
-                return self.evaluate(chosen, bound);
+                let chosen = if self.evaluate(condition, bindings)? != 0 { yes } else { no };
+                return self.evaluate(chosen, bindings);
             }
             _ => {}
         }
-        let values: Result<Vec<i64>, String> = terms.iter().map(|term| self.evaluate(term, bound)).collect();
+        let values: Result<Vec<i64>, String> =
+            terms.iter().map(|term| self.evaluate(term, bindings)).collect();
         Ok(match (name, values?.as_slice()) {
             ("not", [value]) => 1 - value,
             ("=", [left, right]) => i64::from(left == right),
@@ -255,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_of_the_description_happens_once() {
+    fn a_grant_step_locks_the_node_and_cannot_repeat() {
         let rules = Rules::version_2().unwrap();
         let mut world = World::new(&rules, &[("Node", 3), ("Attempt", 2), ("Epoch", 1)]);
         let grant = [("A", 1), ("N", 2), ("V", 7), ("H", 9)];
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_of_the_state_after_forbids_and_changes_nothing() {
+    fn a_failed_after_guard_leaves_the_state_unchanged() {
         let rules = Rules::version_2().unwrap();
         let mut world = World::new(&rules, &[("Node", 3), ("Attempt", 1), ("Epoch", 1)]);
         world.step("begin", &[("A", 0)]).unwrap();
@@ -289,18 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn no_step_reads_what_is_not_kept() {
-        let unkept = |term: &Term| term.mentions(&|word| UNKEPT.contains(&word));
+    fn no_step_reads_a_ghost_function() {
+        let is_ghost = |term: &Term| term.mentions(&|word| GHOST_FUNCTIONS.contains(&word));
         for rules in [Rules::version_2().unwrap(), Rules::exclusion().unwrap(), Rules::seats().unwrap()] {
             // `finality` is a goal.
-            assert!(rules.definitions.iter().all(|one| one.name == "finality" || !unkept(&one.body)));
+            assert!(rules.definitions.iter().all(|item| item.name == "finality" || !is_ghost(&item.body)));
             for action in &rules.actions {
-                let changes_kept = |effect: &&Term| {
+                let changes_stored_state = |effect: &&Term| {
                     let left = effect.call().map(|(_, terms)| &terms[0]);
-                    !left.is_some_and(unkept)
+                    !left.is_some_and(is_ghost)
                 };
-                let read = action.guards.iter().chain(action.effects.iter().filter(changes_kept));
-                assert!(!read.into_iter().any(unkept), "{}", action.name);
+                let read = action.guards.iter().chain(action.effects.iter().filter(changes_stored_state));
+                assert!(!read.into_iter().any(is_ghost), "{}", action.name);
             }
         }
     }

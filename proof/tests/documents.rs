@@ -1,4 +1,4 @@
-//! The numbers that the documents give are those of the rules.
+//! Checks the counts and names in `docs/proof.md` against the rules.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +22,8 @@ fn the_table_of_the_rules_is_up_to_date() {
     }
 }
 
-/// Every wrong rule that the text names exists.
 #[test]
-fn the_wrong_rules_that_the_text_names_exist() {
+fn the_wrong_variants_that_the_manual_names_exist() {
     let rules = Rules::version_2().unwrap();
     for name in [
         "raise-any-epoch",
@@ -43,7 +42,7 @@ fn the_wrong_rules_that_the_text_names_exist() {
 }
 
 #[test]
-fn the_text_lists_every_limit_of_the_proofs() {
+fn the_manual_lists_every_limit_of_the_proofs() {
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
     let (exclusion, seats) = (Rules::exclusion().unwrap(), Rules::seats().unwrap());
     let examples = exclusion.examples.iter().map(|(name, _)| name.as_str());

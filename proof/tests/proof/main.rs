@@ -1,20 +1,20 @@
-//! The protocol and the fence are proved by two provers; every wrong rule breaks its proof; and the
-//! proof speaks of something.
+//! Checks the proofs with two solvers, that every wrong variant breaks its proof, and that no proof is
+//! vacuous.
 //!
-//! Where z3 or cvc5 is missing the tests that need it are ignored, with the reason; with
-//! `REDFENCE_REQUIRE_LIVE=1` they fail then. At the end stands how many obligations each prover has
-//! proved, and in which time. The files of the obligations stay in `target/tmp/proof`.
+//! Tests whose solver is missing are ignored, or fail with `REDFENCE_REQUIRE_LIVE=1`. A final report lists
+//! how many obligations each solver proved, and how long it took. The obligations' files remain in
+//! `target/tmp/proof`.
 //!
 //! For the proofs of exclusion and of seats, cvc5 and all but a few wrong variants run only with `--ignored`.
 
-mod questions;
+mod queries;
 mod report;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use redfence_proof::prover::Prover;
 use redfence_proof::rules::Rules;
 
-use questions::Version;
+use queries::Proof;
 
 /// The long proofs, and those of their wrong variants that every run checks.
 const QUICK_CONTROLS: [(&str, &[&str]); 2] = [
@@ -26,46 +26,48 @@ fn main() {
     let arguments = Arguments::from_args();
     let mut trials = Vec::new();
     for (name, rules) in Rules::all().expect("the rules are readable") {
-        let version: &'static Version = Box::leak(Box::new(Version::new(name, rules)));
+        let proof: &'static Proof = Box::leak(Box::new(Proof::new(name, rules)));
         let controls = QUICK_CONTROLS.iter().find(|(long, _)| *long == name).map(|(_, controls)| *controls);
         let (is_long, controls) = (controls.is_some(), controls.unwrap_or_default());
         for prover in Prover::ALL {
-            for part in version.parts() {
+            for part in proof.parts() {
                 let test = format!("{name}::{prover}::{part}");
-                let proves = trial(test, prover, move || version.proves(prover, part));
+                let proves = trial(test, prover, move || proof.prove(prover, part));
                 trials.push(proves.with_ignored_flag(is_long && prover == Prover::Cvc5));
             }
         }
-        for possibility in &version.possible {
+        for possibility in &proof.possible {
             let test = format!("{name}::possible::{}", possibility.about);
             // Models of the whole invariant of seats are slow to find. Its example schedules always run.
             let is_slow = name == "seats" && possibility.part == "possible";
             trials.push(
-                trial(test, Prover::Z3, move || version.is_possible(possibility)).with_ignored_flag(is_slow),
+                trial(test, Prover::Z3, move || proof.check_satisfiable(possibility))
+                    .with_ignored_flag(is_slow),
             );
         }
         for &control in controls {
             assert!(
-                version.rules.edits.iter().any(|edit| edit.name == control),
+                proof.rules.edits.iter().any(|edit| edit.name == control),
                 "{name} has no variant {control}"
             );
         }
-        for edit in &version.rules.edits {
+        for edit in &proof.rules.edits {
             let is_long = is_long && !controls.contains(&edit.name.as_str());
             if edit.breaks {
                 let test = format!("{name}::wrong::{}", edit.name);
-                trials
-                    .push(trial(test, Prover::Z3, move || version.refuted(edit)).with_ignored_flag(is_long));
+                trials.push(
+                    trial(test, Prover::Z3, move || proof.check_refuted(edit)).with_ignored_flag(is_long),
+                );
             } else {
                 for prover in Prover::ALL {
                     let test = format!("{name}::harmless::{prover}::{}", edit.name);
-                    let harmless = trial(test, prover, move || version.harmless(prover, edit));
+                    let harmless = trial(test, prover, move || proof.check_harmless(prover, edit));
                     trials.push(harmless.with_ignored_flag(is_long));
                 }
             }
             if let Some(schedule) = &edit.violation {
                 let test = format!("{name}::violation::{}", edit.name);
-                let violated = trial(test, Prover::Z3, move || version.violated(edit, schedule));
+                let violated = trial(test, Prover::Z3, move || proof.check_violation(edit, schedule));
                 trials.push(violated.with_ignored_flag(is_long));
             }
         }
@@ -75,7 +77,7 @@ fn main() {
     conclusion.exit();
 }
 
-/// A test that needs this prover.
+/// A test that is ignored if its solver is missing, unless `REDFENCE_REQUIRE_LIVE` is 1.
 fn trial(name: String, prover: Prover, test: impl FnOnce() -> Result<(), String> + Send + 'static) -> Trial {
     let required = std::env::var_os("REDFENCE_REQUIRE_LIVE").is_some_and(|value| value == "1");
     Trial::ignorable_test(name, move || match prover.version() {

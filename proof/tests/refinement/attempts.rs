@@ -1,5 +1,4 @@
-//! Single attempts that hear anything from anybody: what they believe to have won must be a win all
-//! the same.
+//! Feeds arbitrary replies to single attempts. Every win that they report must be a win of the rules.
 
 use std::time::Duration;
 
@@ -13,12 +12,12 @@ use redfence_proto::{
     Drift, Input, NodeId, Output, Quorum, Reply, Request, Round, Session, Stand, Timestamp, Ttl,
 };
 
-use crate::mirror::{ensure, index, number, owner};
+use crate::token_rules::{ensure, index, owner, to_i64};
 
-/// The epochs that nodes tell.
+/// The epochs that occur in votes.
 const EPOCHS: [u64; 2] = [1, 2];
 
-/// What every attempt of these tests goes by.
+/// The session configuration of these tests.
 pub(crate) fn config(quorum: Quorum, mutants: Mutants) -> Config {
     let millis = Duration::from_millis;
     Config {
@@ -35,7 +34,7 @@ pub(crate) fn config(quorum: Quorum, mutants: Mutants) -> Config {
     }
 }
 
-/// Whether a quorum has told the attempt this number with one epoch, as the description says it.
+/// Whether, by the rules, a quorum has voted for this attempt and token in one epoch.
 pub(crate) fn has_won(
     world: &World<'_>,
     quorum: Quorum,
@@ -43,10 +42,10 @@ pub(crate) fn has_won(
     token: u64,
     epochs: impl IntoIterator<Item = i64>,
 ) -> Result<bool, String> {
-    let (a, v) = (index(attempt), number(token));
+    let (a, v) = (index(attempt), to_i64(token));
     for epoch in epochs {
-        let told = (0..quorum.nodes()).map(index).filter(|&n| world.value("said", &[a, n, v, epoch]) != 0);
-        let nodes = told.fold(0_i64, |nodes, node| nodes | 1 << node);
+        let voters = (0..quorum.nodes()).map(index).filter(|&n| world.value("said", &[a, n, v, epoch]) != 0);
+        let nodes = voters.fold(0_i64, |nodes, node| nodes | 1 << node);
         if nodes.count_ones() as usize >= quorum.needed() && world.is("won", &[a, v, epoch, nodes])? {
             return Ok(true);
         }
@@ -54,20 +53,20 @@ pub(crate) fn has_won(
     Ok(false)
 }
 
-/// Runs so many attempts; says how many have won.
+/// Runs this many attempts, and returns how many won.
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, attempts: usize) -> Result<usize, String> {
-    let mut dice = Rng::with_seed(seed);
+    let mut rng = Rng::with_seed(seed);
     let mut wins = 0;
     for attempt in 0..attempts {
         let won =
-            check_one(rules, mutants, &mut dice).map_err(|error| format!("attempt {attempt}: {error}"))?;
+            check_one(rules, mutants, &mut rng).map_err(|error| format!("attempt {attempt}: {error}"))?;
         wins += usize::from(won);
     }
     Ok(wins)
 }
 
-fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, String> {
-    let quorum = Quorum::of([3, 4, 5, 7][dice.usize(..4)]);
+fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, String> {
+    let quorum = Quorum::of([3, 4, 5, 7][rng.usize(..4)]);
     let config = config(quorum, mutants);
     let mut world = World::new(rules, &[("Node", quorum.nodes()), ("Attempt", 1), ("Epoch", 3)]);
     let (mut out, mut won, mut now) = (Vec::new(), false, 0);
@@ -78,51 +77,51 @@ fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, St
             match output {
                 Output::Event(Event::Acquired { token, .. }) => {
                     let token = token.ok_or("won without a token")?.get();
-                    let is_win = has_won(&world, quorum, 0, token, EPOCHS.map(number))?;
+                    let is_win = has_won(&world, quorum, 0, token, EPOCHS.map(to_i64))?;
                     ensure(is_win, || {
                         format!("{token} is not won: {:?}", world.points("said").collect::<Vec<_>>())
                     })?;
                     won = true;
                 }
                 Output::Send { round, request, .. } => {
-                    asks_what_it_may(round, request)?;
+                    check_request(round, request)?;
                     rounds.push(round);
                 }
                 Output::Event(_) => {}
             }
         }
-        now += dice.u64(..2);
+        now += rng.u64(..2);
         let now = Timestamp::from_millis(now);
-        if won && dice.u8(..6) == 0 {
+        if won && rng.u8(..6) == 0 {
             session.handle(&config, now, Input::Extend { ttl: config.ttl }, &mut out);
             continue;
         }
-        let node = dice.usize(..quorum.nodes());
-        let reply = match dice.u8(..16) {
-            0 => Reply::Taken { number: dice.u64(..4) },
+        let node = rng.usize(..quorum.nodes());
+        let reply = match rng.u8(..16) {
+            0 => Reply::Taken { number: rng.u64(..4) },
             1 => Reply::NotMine,
             2 => Reply::Unknown,
             3 => Reply::Empty,
             4 => Reply::Extended,
-            _ => Reply::Mine(Stand { number: 1 + dice.u64(..6) / 4, epoch: EPOCHS[dice.usize(..6) / 5] }),
+            _ => Reply::Mine(Stand { number: 1 + rng.u64(..6) / 4, epoch: EPOCHS[rng.usize(..6) / 5] }),
         };
-        if let Reply::Mine(stand) = reply {
-            world.set("said", &[0, index(node), number(stand.number), number(stand.epoch)], 1);
+        if let Reply::Mine(vote) = reply {
+            world.set("said", &[0, index(node), to_i64(vote.number), to_i64(vote.epoch)], 1);
         }
-        let round = rounds[dice.usize(..rounds.len())];
+        let round = rounds[rng.usize(..rounds.len())];
         session.handle(&config, now, Input::Reply { node: NodeId::new(node), round, reply }, &mut out);
     }
     Ok(won)
 }
 
-/// Its own owner, and the request that the round is named after.
-fn asks_what_it_may(round: Round, request: Request) -> Result<(), String> {
-    let fits = matches!(
+/// Checks that a request has the attempt's owner, and is of the kind that belongs to its round.
+fn check_request(round: Round, request: Request) -> Result<(), String> {
+    let matches_round = matches!(
         (round, request),
         (Round::Grant | Round::Restore(_), Request::Acquire { .. })
             | (Round::Confirm, Request::Confirm { .. })
             | (Round::Extend(_), Request::Extend { .. })
             | (Round::Release, Request::Release { .. })
     );
-    ensure(fits && request.owner() == Some(owner(0)), || format!("{round:?} asks {request:?}"))
+    ensure(matches_round && request.owner() == Some(owner(0)), || format!("{round:?} asks {request:?}"))
 }

@@ -1,7 +1,8 @@
-//! Replays a trace of the shipped code as steps of `rules/exclusion.rules`.
+//! Replays a trace of the production code as steps of `rules/exclusion.rules`.
 //!
-//! After every fact, each node's vote, epoch, claim and entries must equal those of the rules. Whenever a
-//! session reports a win, a round of the rules must have won and must stay valid for at least as long.
+//! After every trace event, each node's vote, epoch, claim and entries must equal those of the rules.
+//! Whenever a session reports a win, a round of the rules must have won and must stay valid for at least as
+//! long.
 //!
 //! The owners of the rules are the quarantine (0), the leases (odd) and their tombstones (even). The
 //! conflict value is an entry of each lease that it lists.
@@ -17,54 +18,66 @@ use redfence_proto::rejoin::{Command, Entry, Kind, Page, Response, Server, Setti
 use redfence_proto::session::Event;
 use redfence_proto::{Owner, Quorum, Reply, Request, Round, Timestamp};
 
-use crate::mirror::{attempt, ensure, index, number, owner, voting};
-use crate::rounds::{Guess, guess};
-use crate::trace::{Asker, Deed, Fact, Role, Work};
+use crate::rounds::{InferredRound, infer_rounds};
+use crate::token_rules::{attempt, ensure, index, owner, record_after_handshake, to_i64};
+use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 
 const QUARANTINE: i64 = 0;
 
-/// How often each step was taken, and how often other things of interest occurred.
-pub(crate) type Tally = BTreeMap<&'static str, u64>;
+/// How often each step was taken and each coverage mark was reached.
+pub(crate) type StepCounts = BTreeMap<&'static str, u64>;
 
-pub(crate) fn replay(rules: &Rules, quorum: Quorum, trace: &[Fact]) -> Result<Tally, String> {
-    let rounds = guess(trace, quorum);
+pub(crate) fn replay(rules: &Rules, quorum: Quorum, trace: &[TraceEvent]) -> Result<StepCounts, String> {
+    let rounds = infer_rounds(trace, quorum);
     let mut replay = Replay::new(rules, quorum, trace, &rounds)?;
-    for (at, fact) in trace.iter().enumerate() {
-        replay.follow(at, fact).map_err(|rule| format!("{rule}\n  fact {at}: {fact:?}"))?;
+    for (at, trace_event) in trace.iter().enumerate() {
+        replay.follow(at, trace_event).map_err(|rule| format!("{rule}\n  fact {at}: {trace_event:?}"))?;
     }
-    Ok(replay.tally)
+    Ok(replay.counts)
 }
 
 struct Replay<'t> {
     world: World<'t>,
-    rounds: &'t [Guess],
+    rounds: &'t [InferredRound],
     runs: Vec<&'t Settings>,
     attempts: usize,
     /// The longest TTL that each node has accepted since it last lost data.
-    longest: Vec<u64>,
+    max_ttls: Vec<u64>,
     /// For each client, the round with the latest end of validity among those that it has won.
-    best: BTreeMap<usize, i64>,
+    best_round: BTreeMap<usize, i64>,
     /// The leases whose tombstones each run has read.
-    buried: BTreeSet<(i64, i64)>,
-    tally: Tally,
+    tombstones_read: BTreeSet<(i64, i64)>,
+    counts: StepCounts,
 }
 
 impl<'t> Replay<'t> {
-    fn new(rules: &'t Rules, quorum: Quorum, trace: &'t [Fact], rounds: &'t [Guess]) -> Result<Self, String> {
-        let runs = trace.iter().filter_map(|fact| if let Fact::Draws(run) = fact { Some(run) } else { None });
+    fn new(
+        rules: &'t Rules,
+        quorum: Quorum,
+        trace: &'t [TraceEvent],
+        rounds: &'t [InferredRound],
+    ) -> Result<Self, String> {
+        let runs = trace.iter().filter_map(|trace_event| {
+            if let TraceEvent::JoinStarted(run) = trace_event { Some(run) } else { None }
+        });
         let runs: Vec<_> = runs.collect();
-        let attempts =
-            trace.iter().filter(|fact| matches!(fact, Fact::Begins { role: Role::Holder, .. })).count();
+        let attempts = trace
+            .iter()
+            .filter(|trace_event| {
+                matches!(trace_event, TraceEvent::SessionStarted { role: Role::Holder, .. })
+            })
+            .count();
         let sizes = [
             ("Node", quorum.nodes()),
             ("Owner", 2 * attempts + 1),
             ("Round", rounds.len()),
             ("Run", runs.len() + 1),
         ];
-        let (world, origin, longest) =
+        let (world, origin, max_ttls) =
             (World::new(rules, &sizes), index(runs.len()), vec![0; quorum.nodes()]);
-        let (best, buried, tally) = Default::default();
-        let mut replay = Self { world, rounds, runs, attempts, longest, best, buried, tally };
+        let (best_round, tombstones_read, counts) = Default::default();
+        let mut replay =
+            Self { world, rounds, runs, attempts, max_ttls, best_round, tombstones_read, counts };
         replay.world.set("origin", &[], origin);
         replay.world.set("closings", &[], 1);
         replay.world.set("closed", &[origin], 1);
@@ -75,16 +88,16 @@ impl<'t> Replay<'t> {
                 .for_each(|other| replay.world.set("excludes", &[one, other], i64::from(one != other)));
             replay.world.set("excludes", &[one + 1, one], 1);
         }
-        for (r, guess) in (0..).zip(rounds) {
-            let is_break = guess.role == Role::End;
+        for (r, round) in (0..).zip(rounds) {
+            let is_break = round.role == Role::End;
             let values = [
-                ("owner", lease(guess.owner) + i64::from(is_break)),
-                ("ttl", number(guess.ttl)),
-                ("quorum", guess.quorum),
-                ("epoch-of", guess.epoch.map_or(Ok(origin), |epoch| replay.run(epoch))?),
-                ("grants", i64::from(guess.round == Round::Grant)),
-                ("extends", i64::from(matches!(guess.round, Round::Extend(_)))),
-                ("timely", i64::from(guess.role == Role::Holder && guess.win.is_some())),
+                ("owner", lease(round.owner) + i64::from(is_break)),
+                ("ttl", to_i64(round.ttl)),
+                ("quorum", round.quorum),
+                ("epoch-of", round.epoch.map_or(Ok(origin), |epoch| replay.run(epoch))?),
+                ("grants", i64::from(round.round == Round::Grant)),
+                ("extends", i64::from(matches!(round.round, Round::Extend(_)))),
+                ("timely", i64::from(round.role == Role::Holder && round.win.is_some())),
             ];
             values.into_iter().for_each(|(function, value)| replay.world.set(function, &[r], value));
         }
@@ -92,80 +105,84 @@ impl<'t> Replay<'t> {
         Ok(replay)
     }
 
-    fn follow(&mut self, at: usize, fact: &Fact) -> Result<(), String> {
-        match *fact {
-            Fact::Begins { .. } | Fact::Draws(_) => Ok(()),
-            Fact::Sends { operation, .. } => self.sends(at, operation),
-            Fact::Reports { event, now, .. } => self.reports(at, event, now),
-            Fact::Closes { run, is_bootstrap: false } => self.step("close", &[("J", index(run))]),
-            Fact::Closes { run, is_bootstrap: true } => {
+    fn follow(&mut self, at: usize, trace_event: &TraceEvent) -> Result<(), String> {
+        match *trace_event {
+            TraceEvent::SessionStarted { .. } | TraceEvent::JoinStarted(_) => Ok(()),
+            TraceEvent::Sent { operation, .. } => self.on_send(at, operation),
+            TraceEvent::Reported { event, now, .. } => self.on_report(at, event, now),
+            TraceEvent::JoinClosed { run, is_bootstrap: false } => self.step("close", &[("J", index(run))]),
+            TraceEvent::JoinClosed { run, is_bootstrap: true } => {
                 // The quarantine covers every TTL that a node or the client still knows of, up to the cap.
                 let Settings { cap, remembered, .. } = self.runs[run];
                 let span =
-                    self.longest.iter().chain([remembered]).max().map_or(0, |ttl| cap.as_millis().min(*ttl));
-                self.world.set("span", &[index(run)], number(span));
+                    self.max_ttls.iter().chain([remembered]).max().map_or(0, |ttl| cap.as_millis().min(*ttl));
+                self.world.set("span", &[index(run)], to_i64(span));
                 self.step("bootstrap", &[("J", index(run))])
             }
-            Fact::Does(ref deed) => {
-                match deed.work {
-                    Work::Operation(operation, Ok(reply)) => self.performs(at, deed, operation, reply)?,
-                    Work::Operation(_, Err(_)) => {}
-                    Work::Command(ref command, ref response) => self.executes(deed, command, response)?,
+            TraceEvent::Executed(ref executed) => {
+                match executed.exchange {
+                    Exchange::Operation(operation, Ok(reply)) => {
+                        self.on_operation(at, executed, operation, reply)?
+                    }
+                    Exchange::Operation(_, Err(_)) => {}
+                    Exchange::Command(ref command, ref response) => {
+                        self.on_command(executed, command, response)?
+                    }
                 }
-                self.compare(deed.node, &deed.after)
+                self.compare(executed.node, &executed.after)
             }
-            Fact::Returns { node, is_intact, ref after } => {
+            TraceEvent::Restarted { node, is_intact, ref after } => {
                 let is_trusted = after.state.record.terms.is_some_and(|terms| terms.trusts_restarts);
                 if !is_intact {
-                    self.longest[node] = 0;
-                    self.owners().for_each(|o| self.world.set("Lives", &[o], life(after, o)));
+                    self.max_ttls[node] = 0;
+                    self.owners().for_each(|o| self.world.set("Lives", &[o], remaining_ttl(after, o)));
                     self.step("crash", &[("N", index(node))])?;
                 } else if !is_trusted {
                     self.step("restart", &[("N", index(node))])?;
                 }
                 self.compare(node, after)
             }
-            Fact::Ticks { most, ref clients, ref after } => {
+            TraceEvent::TimePassed { max_millis, ref clients, ref after } => {
                 for (n, node) in (0..).zip(after) {
-                    self.owners().for_each(|o| self.world.set("Aged", &[n, o], life(node, o)));
+                    self.owners().for_each(|o| self.world.set("Aged", &[n, o], remaining_ttl(node, o)));
                 }
-                for (r, guess) in (0..).zip(self.rounds) {
-                    let passed = clients.get(guess.client).unwrap_or(&most);
-                    self.world.set("Clock", &[r], self.world.value("elapsed", &[r]) + number(*passed));
+                for (r, round) in (0..).zip(self.rounds) {
+                    let passed = clients.get(round.client).unwrap_or(&max_millis);
+                    self.world.set("Clock", &[r], self.world.value("elapsed", &[r]) + to_i64(*passed));
                 }
-                self.step("tick", &[("D", number(most))])
+                self.step("tick", &[("D", to_i64(max_millis))])
             }
-            Fact::Evicts { .. } => Err("the rules have no eviction".into()),
-            Fact::Counts { node, ref after } => self.compare(node, after),
+            TraceEvent::KeyEvicted { .. } => Err("the rules have no eviction".into()),
+            TraceEvent::CountersRaised { node, ref after } => self.compare(node, after),
         }
     }
 
-    fn sends(&mut self, at: usize, operation: Operation) -> Result<(), String> {
+    fn on_send(&mut self, at: usize, operation: Operation) -> Result<(), String> {
         if let Operation::Request(Request::Release { owner }) | Operation::End { owner, .. } = operation {
-            self.meant(owner).try_for_each(|o| self.step("end", &[("O", o)]))?;
+            self.released_leases(owner).try_for_each(|o| self.step("end", &[("O", o)]))?;
         }
-        let Some((r, guess)) = self.round(|guess| guess.start == at) else { return Ok(()) };
-        self.world.set("parent", &[r], self.best.get(&guess.client).copied().unwrap_or(r));
+        let Some((r, round)) = self.round(|round| round.start == at) else { return Ok(()) };
+        self.world.set("parent", &[r], self.best_round.get(&round.client).copied().unwrap_or(r));
         self.step("start", &[("R", r)])
     }
 
-    fn reports(&mut self, at: usize, event: Event, now: Timestamp) -> Result<(), String> {
-        let Some((r, guess)) = self.round(|guess| guess.win == Some(at)) else { return Ok(()) };
-        ensure(self.world.is("won", &[r])?, || format!("no quorum of one epoch has accepted {guess:?}"))?;
+    fn on_report(&mut self, at: usize, event: Event, now: Timestamp) -> Result<(), String> {
+        let Some((r, round)) = self.round(|round| round.win == Some(at)) else { return Ok(()) };
+        ensure(self.world.is("won", &[r])?, || format!("no quorum of one epoch has accepted {round:?}"))?;
         let remaining = |r| self.world.apply("remaining", &[r]);
-        let earlier = self.best.get(&guess.client).copied().unwrap_or(r);
-        let best = if remaining(earlier)? > remaining(r)? { earlier } else { r };
+        let earlier = self.best_round.get(&round.client).copied().unwrap_or(r);
+        let best_round = if remaining(earlier)? > remaining(r)? { earlier } else { r };
         if let Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. } = event {
             // From here on, the session and the rules count down by the same clock.
             let (believed, proved) =
-                (number(valid_until.since(now).as_micros() as u64), 10 * remaining(best)?);
-            let is_over = believed == 0 && guess.role != Role::Holder;
+                (to_i64(valid_until.since(now).as_micros() as u64), 10 * remaining(best_round)?);
+            let is_over = believed == 0 && round.role != Role::Holder;
             ensure(is_over || (proved > 0 && believed <= proved), || {
                 format!("the lease is believed valid for {believed} us, and proved for {proved} us")
             })?;
         }
-        self.best.insert(guess.client, best);
-        self.count(match (guess.role, guess.round) {
+        self.best_round.insert(round.client, best_round);
+        self.count(match (round.role, round.round) {
             (Role::Holder, Round::Grant) => "won grant",
             (Role::Holder, _) => "won extension",
             (Role::Renew, _) => "won renewal",
@@ -175,14 +192,20 @@ impl<'t> Replay<'t> {
         Ok(())
     }
 
-    fn performs(&mut self, at: usize, deed: &Deed, operation: Operation, reply: Reply) -> Result<(), String> {
-        let n = index(deed.node);
+    fn on_operation(
+        &mut self,
+        at: usize,
+        executed: &ExecutedRequest,
+        operation: Operation,
+        reply: Reply,
+    ) -> Result<(), String> {
+        let n = index(executed.node);
         match (operation, reply) {
             (Operation::Request(Request::Release { owner }) | Operation::End { owner, .. }, _) => {
-                for o in self.meant(owner).filter(|o| life(&deed.after, *o) == 0) {
+                for o in self.released_leases(owner).filter(|o| remaining_ttl(&executed.after, *o) == 0) {
                     if self.world.value("life", &[n, o]) > 0 {
                         self.step("erase", &[("N", n), ("O", o)])?;
-                        if deed.after.state.lock.is_some() {
+                        if executed.after.state.lock.is_some() {
                             self.count("left conflict");
                         }
                     }
@@ -194,28 +217,33 @@ impl<'t> Replay<'t> {
                 | Operation::Renew { ttl, .. },
                 Reply::Mine(_),
             ) if ttl.as_millis() > 1 => {
-                self.longest[deed.node] = self.longest[deed.node].max(ttl.as_millis())
+                self.max_ttls[executed.node] = self.max_ttls[executed.node].max(ttl.as_millis())
             }
             _ => {}
         }
-        if let Some((r, guess)) = self.round(|guess| guess.replies.contains(&at)) {
-            if guess.role == Role::Holder && guess.round != Round::Grant && guess.win.is_some() {
+        if let Some((r, round)) = self.round(|round| round.replies.contains(&at)) {
+            if round.role == Role::Holder && round.round != Round::Grant && round.win.is_some() {
                 let parent = [self.world.value("parent", &[r])];
                 ensure(self.world.is("believed", &parent)?, || "a holder extends after its validity".into())?;
-                // Only a break, or a quarantine that was too short, takes a holder out of that theorem.
+                // Only a break, or too short a quarantine, exempts a holder from the Quarantine theorem.
                 if !self.world.is("unbroken", &parent)? {
                     self.world.set("timely", &[r], 0);
                 }
             }
             self.step("reply", &[("R", r), ("N", n)])?;
         }
-        self.owners().try_for_each(|o| self.lengthen(n, o, &deed.after))
+        self.owners().try_for_each(|o| self.follow_longer_ttl(n, o, &executed.after))
     }
 
-    fn executes(&mut self, deed: &Deed, command: &Command, response: &Response) -> Result<(), String> {
-        let n = index(deed.node);
-        let heard_by = if let Asker::Join(run) = deed.from { Some(index(run)) } else { None };
-        let record = voting(&deed.after.state);
+    fn on_command(
+        &mut self,
+        executed: &ExecutedRequest,
+        command: &Command,
+        response: &Response,
+    ) -> Result<(), String> {
+        let n = index(executed.node);
+        let recipient = if let Sender::Join(run) = executed.from { Some(index(run)) } else { None };
+        let record = record_after_handshake(&executed.after.state);
         let voted = (self.world.value("votes", &[n]) != 0).then(|| self.world.value("epoch", &[n]));
         let moved = record.epoch.map(|epoch| self.run(epoch)).transpose()? != voted;
         match (command, response) {
@@ -226,31 +254,33 @@ impl<'t> Replay<'t> {
                 Request::Raise { epoch, .. } if moved => {
                     let j = self.run(epoch)?;
                     self.step("raise", &[("J", j), ("N", n)])?;
-                    if heard_by.is_some_and(|run| run != j) {
+                    if recipient.is_some_and(|run| run != j) {
                         self.count("caught up");
                     }
                 }
-                Request::Admit { epoch, .. } if moved => self.admits(self.run(epoch)?, n, &deed.after)?,
+                Request::Admit { epoch, .. } if moved => {
+                    self.on_admission(self.run(epoch)?, n, &executed.after)?
+                }
                 Request::Forget { .. } if moved => self.step("restart", &[("N", n)])?,
                 _ => {}
             },
             (Command::Read { after, .. }, Response::Page(page)) => {
-                heard_by.map_or(Ok(()), |j| self.reads(j, n, after.as_deref(), page))?;
+                recipient.map_or(Ok(()), |j| self.on_read(j, n, after.as_deref(), page))?;
             }
             (&Command::Write { epoch, quarantine, ref entries }, Response::Written) => {
-                self.writes(self.run(epoch)?, n, quarantine, entries, &deed.after)?;
+                self.on_write(self.run(epoch)?, n, quarantine, entries, &executed.after)?;
             }
             _ => {}
         }
-        match heard_by.filter(|j| self.world.value("closed", &[*j]) == 0) {
+        match recipient.filter(|j| self.world.value("closed", &[*j]) == 0) {
             Some(j) if record.epoch.is_some() => self.step("look", &[("J", j), ("N", n)]),
             _ => Ok(()),
         }
     }
 
-    fn reads(&mut self, j: i64, n: i64, after: Option<&str>, page: &Page) -> Result<(), String> {
+    fn on_read(&mut self, j: i64, n: i64, after: Option<&str>, page: &Page) -> Result<(), String> {
         let ended = page.entries.iter().filter(|entry| matches!(entry.kind, Kind::Tombstone(_)));
-        self.buried.extend(
+        self.tombstones_read.extend(
             ended.filter(|entry| entry.owner != Owner::CONFLICT).map(|entry| (j, lease(entry.owner))),
         );
         // A rejoin reads its targets only to find what it can delete.
@@ -275,7 +305,7 @@ impl<'t> Replay<'t> {
         self.step("read", &[("J", j), ("N", n)])
     }
 
-    fn writes(
+    fn on_write(
         &mut self,
         j: i64,
         n: i64,
@@ -284,7 +314,7 @@ impl<'t> Replay<'t> {
         after: &Server,
     ) -> Result<(), String> {
         let mut page = Vec::from_iter((quarantine > 0).then_some(QUARANTINE));
-        for Entry { kind, owner, life } in entries {
+        for Entry { kind, owner, life: ttl } in entries {
             match kind {
                 // The lock key is one value, so writing it decides the entries of all leases.
                 Kind::Lease(_) => page.extend(self.leases()),
@@ -293,7 +323,7 @@ impl<'t> Replay<'t> {
             }
             self.count(match kind {
                 Kind::Tombstone(_) => "copied tombstone",
-                Kind::Lease(_) if *life == 0 => "pruned lease",
+                Kind::Lease(_) if *ttl == 0 => "pruned lease",
                 Kind::Lease(_) if *owner == Owner::CONFLICT => "copied conflict",
                 Kind::Lease(_) => "copied lease",
             });
@@ -301,38 +331,38 @@ impl<'t> Replay<'t> {
         if page.is_empty() {
             return Ok(());
         }
-        self.read_if_alone(j, n)?;
+        self.read_if_single_node(j, n)?;
         for o in self.owners() {
-            let is_written = page.contains(&o) && !self.buries(j, n, o, life(after, o), after)?;
+            let is_written = page.contains(&o) && !self.try_bury(j, n, o, remaining_ttl(after, o), after)?;
             self.world.set("Page", &[o], i64::from(is_written));
-            self.world.set("Lives", &[o], life(after, o));
+            self.world.set("Lives", &[o], remaining_ttl(after, o));
         }
         self.step("write", &[("J", j), ("N", n)])
     }
 
-    fn admits(&mut self, j: i64, n: i64, after: &Server) -> Result<(), String> {
-        if self.read_if_alone(j, n)? {
+    fn on_admission(&mut self, j: i64, n: i64, after: &Server) -> Result<(), String> {
+        if self.read_if_single_node(j, n)? {
             for o in self.owners() {
                 self.world.set(
                     "Page",
                     &[o],
                     i64::from(o != QUARANTINE || self.world.value("wrote", &[j, n, o]) == 0),
                 );
-                self.world.set("Lives", &[o], life(after, o));
+                self.world.set("Lives", &[o], remaining_ttl(after, o));
             }
             self.step("write", &[("J", j), ("N", n)])?;
         }
         for o in self.leases() {
             if self.world.value("wrote", &[j, n, o]) == 0 {
-                self.buries(j, n, o, 0, after)?;
+                self.try_bury(j, n, o, 0, after)?;
             }
         }
         self.step("admit", &[("J", j), ("N", n)])
     }
 
     /// A single node keeps its entries, which equals reading them and writing them back at once.
-    fn read_if_alone(&mut self, j: i64, n: i64) -> Result<bool, String> {
-        let is_alone = self.longest.len() == 1;
+    fn read_if_single_node(&mut self, j: i64, n: i64) -> Result<bool, String> {
+        let is_alone = self.max_ttls.len() == 1;
         if is_alone {
             self.owners().for_each(|o| self.world.set("Page", &[o], 1));
             self.step("read", &[("J", j), ("N", n)])?;
@@ -340,34 +370,40 @@ impl<'t> Replay<'t> {
         Ok(is_alone)
     }
 
-    /// Takes the step `bury` if the run has read the lease's tombstone and gives it less than it needs.
-    fn buries(&mut self, j: i64, n: i64, o: i64, given: i64, after: &Server) -> Result<bool, String> {
-        let buries = self.buried.contains(&(j, o)) && !self.world.is("enough", &[j, n, o, given])?;
-        if buries {
+    /// Takes the step `bury` if the run has read the lease's tombstone, and `given` is too short to protect
+    /// the lease.
+    fn try_bury(&mut self, j: i64, n: i64, o: i64, given: i64, after: &Server) -> Result<bool, String> {
+        let should_bury =
+            self.tombstones_read.contains(&(j, o)) && !self.world.is("enough", &[j, n, o, given])?;
+        if should_bury {
             self.step("bury", &[("J", j), ("N", n), ("O", o)])?;
-            self.lengthen(n, o, after)?;
+            self.follow_longer_ttl(n, o, after)?;
         }
-        Ok(buries)
+        Ok(should_bury)
     }
 
-    fn lengthen(&mut self, n: i64, o: i64, after: &Server) -> Result<(), String> {
-        let is_longer = life(after, o) > self.world.value("life", &[n, o]);
-        if is_longer { self.step("stray", &[("N", n), ("O", o), ("L", life(after, o))]) } else { Ok(()) }
+    fn follow_longer_ttl(&mut self, n: i64, o: i64, after: &Server) -> Result<(), String> {
+        let is_longer = remaining_ttl(after, o) > self.world.value("life", &[n, o]);
+        if is_longer {
+            self.step("stray", &[("N", n), ("O", o), ("L", remaining_ttl(after, o))])
+        } else {
+            Ok(())
+        }
     }
 
     fn compare(&self, node: usize, state: &Server) -> Result<(), String> {
-        let (n, record) = (index(node), voting(&state.state));
-        let same = |what: &str, point: &[i64], is: i64| {
-            let should = self.world.value(what, point);
-            ensure(is == should, || format!("`{what}` of {point:?} is {is}, should be {should}"))
+        let (n, record) = (index(node), record_after_handshake(&state.state));
+        let ensure_equal = |name: &str, point: &[i64], actual: i64| {
+            let expected = self.world.value(name, point);
+            ensure(actual == expected, || format!("`{name}` of {point:?} is {actual}, should be {expected}"))
         };
         for (flag, function, epoch) in
             [("votes", "epoch", record.epoch), ("joining", "claim", record.joining)]
         {
-            same(flag, &[n], i64::from(epoch.is_some()))?;
-            epoch.map_or(Ok(()), |epoch| same(function, &[n], self.run(epoch)?))?;
+            ensure_equal(flag, &[n], i64::from(epoch.is_some()))?;
+            epoch.map_or(Ok(()), |epoch| ensure_equal(function, &[n], self.run(epoch)?))?;
         }
-        self.owners().try_for_each(|o| same("life", &[n, o], life(state, o)))
+        self.owners().try_for_each(|o| ensure_equal("life", &[n, o], remaining_ttl(state, o)))
     }
 
     fn step(&mut self, name: &'static str, parameters: &[(&str, i64)]) -> Result<(), String> {
@@ -375,12 +411,12 @@ impl<'t> Replay<'t> {
         self.world.step(name, parameters)
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.tally.entry(what).or_default() += 1;
+    fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
-    fn round(&self, is_it: impl Fn(&Guess) -> bool) -> Option<(i64, &'t Guess)> {
-        (0..).zip(self.rounds).find(|(_, guess)| is_it(guess))
+    fn round(&self, predicate: impl Fn(&InferredRound) -> bool) -> Option<(i64, &'t InferredRound)> {
+        (0..).zip(self.rounds).find(|(_, round)| predicate(round))
     }
 
     fn run(&self, epoch: u64) -> Result<i64, String> {
@@ -397,7 +433,7 @@ impl<'t> Replay<'t> {
     }
 
     /// The leases that a release of this value ends.
-    fn meant(&self, value: Owner) -> impl Iterator<Item = i64> + use<> {
+    fn released_leases(&self, value: Owner) -> impl Iterator<Item = i64> + use<> {
         self.leases().filter(move |o| value == Owner::CONFLICT || *o == lease(value))
     }
 }
@@ -406,11 +442,11 @@ fn lease(owner: Owner) -> i64 {
     2 * attempt(owner) + 1
 }
 
-/// The state mapping of entries.
-fn life(node: &Server, o: i64) -> i64 {
-    number(match o {
+/// The remaining TTL of the node's entry for owner `o`, which the rules call `life`.
+fn remaining_ttl(node: &Server, o: i64) -> i64 {
+    to_i64(match o {
         QUARANTINE => node.quarantine,
-        _ if o % 2 == 0 => node.tombstones.get(&owner(o as usize / 2 - 1)).map_or(0, |(_, life)| *life),
+        _ if o % 2 == 0 => node.tombstones.get(&owner(o as usize / 2 - 1)).map_or(0, |(_, ttl)| *ttl),
         _ => node.protection(owner(o as usize / 2)),
     })
 }

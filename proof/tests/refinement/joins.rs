@@ -1,5 +1,5 @@
-//! Rejoins, of which each may die at any moment: many at once in whole executions, and single ones
-//! between whose commands anything happens.
+//! Drives rejoins, which may crash at any time: concurrent ones in whole executions, and single ones on nodes
+//! whose state changes arbitrarily.
 
 use std::time::Duration;
 
@@ -12,44 +12,44 @@ use redfence_proto::node::NodeState;
 use redfence_proto::rejoin::{Command, DEFAULT_CAP, History, Lineage, Rejoin, Response, Server, Settings};
 use redfence_proto::{Drift, NodeId, NodeSet, Quorum, Request, Timestamp, Ttl};
 
-use crate::lists::List;
-use crate::mirror::{Mirror, ensure, number};
-use crate::system::{Content, Message, System};
-use crate::trace::{Asker, Deed, Fact, Work};
+use crate::lists::HostList;
+use crate::system::{Message, Payload, System};
+use crate::token_rules::{TokenRules, ensure, to_i64};
+use crate::trace::{Exchange, ExecutedRequest, Sender, TraceEvent};
 
-/// Runs in one whole execution.
-pub(crate) const RUNS: usize = 16;
+/// The maximum number of joins in one execution.
+pub(crate) const MAX_JOINS: usize = 16;
 
-/// One shipped rejoin, and the place that it has in the description.
+/// A production `Rejoin`, and the index of its run in the rules.
 pub(crate) struct Joiner {
     rejoin: Rejoin<5>,
     run: usize,
     epoch: u64,
-    list: List,
-    /// The position whose responses it never gets, and which it therefore leaves behind.
+    list: HostList,
+    /// The list position of a node whose responses are all lost, so that the join proceeds without it.
     unreachable: Option<usize>,
-    /// It has claimed all nodes: a bootstrap.
+    /// The join has claimed all nodes, so it is a bootstrap.
     claims_all: bool,
     is_closed: bool,
-    /// Its own clock, on which nobody else's depends.
+    /// The join's clock, which is independent of all others.
     now: Timestamp,
-    pub(crate) state: State,
+    pub(crate) state: JoinerState,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum State {
-    Asking,
+pub(crate) enum JoinerState {
+    AwaitingReplies,
     Waiting(Timestamp),
     Done(JoinOutcome),
     Dead,
 }
 
 impl Joiner {
-    fn new(run: usize, settings: Settings, list: List, dice: &mut Rng) -> (Self, Step) {
+    fn new(run: usize, settings: Settings, list: HostList, rng: &mut Rng) -> (Self, Step) {
         let (epoch, now) = (settings.plan.epoch, Timestamp::ORIGIN);
         let (mut rejoin, step) = Rejoin::new(settings, now);
-        if dice.bool() {
-            rejoin.observe(dice.u64(1..9), dice.u64(..9));
+        if rng.bool() {
+            rejoin.observe(rng.u64(1..9), rng.u64(..9));
         }
         (
             Self {
@@ -61,37 +61,37 @@ impl Joiner {
                 claims_all: false,
                 is_closed: false,
                 now,
-                state: State::Asking,
+                state: JoinerState::AwaitingReplies,
             },
             step,
         )
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
-        matches!(self.state, State::Asking | State::Waiting(_))
+        matches!(self.state, JoinerState::AwaitingReplies | JoinerState::Waiting(_))
     }
 
-    fn hear(&mut self, node: NodeId, response: Response) -> Option<Step> {
+    fn receive(&mut self, node: NodeId, response: Response) -> Option<Step> {
         let step = self.is_under_way().then(|| self.rejoin.handle(self.now, node, response));
         step.flatten()
     }
 
-    /// The time has come that it waits for, if it does.
+    /// If the join waits for a timer, advances its clock and fires the timer.
     fn wake(&mut self) -> Option<Step> {
-        let State::Waiting(until) = self.state else { return None };
+        let JoinerState::Waiting(until) = self.state else { return None };
         self.now = until;
         self.rejoin.wake(until)
     }
 
-    /// Says what is asked of the nodes, and whether the run closes with it.
-    fn go_on(&mut self, step: Step) -> Result<(Vec<Message>, Option<Fact>), String> {
+    /// Returns the step's requests, and the trace event if the run closes with this step.
+    fn apply_step(&mut self, step: Step) -> Result<(Vec<Message>, Option<TraceEvent>), String> {
         let nodes;
         (self.state, nodes) = match step {
-            Step::Ask(nodes) => (State::Asking, nodes),
-            Step::Wait(until) => (State::Waiting(until), NodeSet::EMPTY),
-            Step::Done(outcome) => (State::Done(outcome), NodeSet::EMPTY),
+            Step::Ask(nodes) => (JoinerState::AwaitingReplies, nodes),
+            Step::Wait(until) => (JoinerState::Waiting(until), NodeSet::EMPTY),
+            Step::Done(outcome) => (JoinerState::Done(outcome), NodeSet::EMPTY),
         };
-        let (mut asked, mut claims, mut raises) = (Vec::new(), 0, 0);
+        let (mut requests, mut claims, mut raises) = (Vec::new(), 0, 0);
         for node in nodes.iter() {
             let command = self.rejoin.command(node);
             if let Command::Join { request, .. } = command {
@@ -102,30 +102,31 @@ impl Joiner {
                 // A raise into another run's epoch is a catch-up, and closes nothing.
                 raises += usize::from(matches!(request, Request::Raise { epoch, .. } if epoch == self.epoch));
             }
-            asked.push(Message {
-                from: Asker::Join(self.run),
+            requests.push(Message {
+                from: Sender::Join(self.run),
                 node: self.list[node.index()],
-                content: Content::Command(command),
+                payload: Payload::Command(command),
                 lineage: self.rejoin.lineage(),
             });
         }
         let closes = self.is_under_way() && !self.is_closed && (self.claims_all || raises > 0);
-        let fact = closes.then_some(Fact::Closes { run: self.run, is_bootstrap: self.claims_all });
+        let trace_event =
+            closes.then_some(TraceEvent::JoinClosed { run: self.run, is_bootstrap: self.claims_all });
         self.is_closed |= closes;
         self.claims_all |= claims == self.list.len();
-        Ok((asked, fact))
+        Ok((requests, trace_event))
     }
 }
 
-fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, dice: &mut Rng) -> Settings {
-    let is_polite = dice.u8(..6) == 0;
+fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, rng: &mut Rng) -> Settings {
+    let yields_to_others = rng.u8(..6) == 0;
     let plan = Plan {
         epoch,
         longest: Ttl::from_millis(50).expect("a TTL"),
         drift: Drift::default(),
-        floor: dice.u64(..9),
-        courtesy: Duration::from_millis(if is_polite { 20 } else { 0 }),
-        start: if dice.u8(..4) > 0 { Start::Always } else { Start::UnlessLost },
+        floor: rng.u64(..9),
+        courtesy: Duration::from_millis(if yields_to_others { 20 } else { 0 }),
+        start: if rng.u8(..4) > 0 { Start::Always } else { Start::UnlessLost },
         trust_restarts: false,
         mutants,
     };
@@ -134,60 +135,61 @@ fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, dice: &mut Rng) -> Set
         plan,
         cap: DEFAULT_CAP,
         remembered: 0,
-        exact_floor: dice.bool(),
+        exact_floor: rng.bool(),
         places: Vec::new(),
         previous: 0,
         stragglers: NodeSet::EMPTY,
     }
 }
 
-// ---------------------------------------------------------------- in whole runs
+// Joins in whole executions.
 
 impl System<'_> {
-    /// Somebody finds nodes that should join; sometimes where none should.
-    pub(crate) fn join_if_called_for(&mut self) -> Result<(), String> {
+    /// Usually starts a join if a node needs one, and occasionally if none does.
+    pub(crate) fn maybe_join(&mut self) -> Result<(), String> {
         let first = self.nodes[self.list[0]].state.record.epoch;
         let votes =
             |node: &Server| !node.state.restarted && node.state.record.epoch == first && first.is_some();
         let is_settled = self.list.iter().all(|host| votes(&self.nodes[*host]));
         let is_under_way = self.joiners.iter().any(Joiner::is_under_way);
-        let is_unlikely = is_settled || (is_under_way && !self.rivals);
-        if (is_unlikely && self.dice.u8(..if is_settled { 30 } else { 6 }) > 0) || self.joiners.len() == RUNS
+        let is_unlikely = is_settled || (is_under_way && !self.concurrent_joins);
+        if (is_unlikely && self.rng.u8(..if is_settled { 30 } else { 6 }) > 0)
+            || self.joiners.len() == MAX_JOINS
         {
             return Ok(());
         }
         let run = self.join()?;
-        self.joiners[run].unreachable = (self.dice.u8(..4) == 0).then(|| self.dice.usize(..self.list.len()));
+        self.joiners[run].unreachable = (self.rng.u8(..4) == 0).then(|| self.rng.usize(..self.list.len()));
         // A run that is much faster than the clients overtakes their rounds.
-        if self.dice.u8(..3) == 0 { self.finish(run).map(drop) } else { Ok(()) }
+        if self.rng.u8(..3) == 0 { self.finish(run).map(drop) } else { Ok(()) }
     }
 
     pub(crate) fn join(&mut self) -> Result<usize, String> {
         let run = self.joiners.len();
-        // The order of epochs means nothing.
-        let epoch = self.dice.u64(1 << 20..1 << 53);
-        let mut settings = settings(self.quorum, epoch, self.mutants, &mut self.dice);
-        settings.plan.trust_restarts = self.trusted;
-        let list = self.any_list();
-        settings.places = list.iter().map(|host| self.place(*host)).collect();
-        if !self.clients.is_empty() && self.dice.bool() {
-            (settings.cap, settings.remembered) = (self.any_ttl(), self.any_ttl().as_millis());
+        // The numeric order of epochs must not matter.
+        let epoch = self.rng.u64(1 << 20..1 << 53);
+        let mut settings = settings(self.quorum, epoch, self.mutants, &mut self.rng);
+        settings.plan.trust_restarts = self.trusts_restarts;
+        let list = self.random_list();
+        settings.places = list.iter().map(|host| self.address_digest(*host)).collect();
+        if !self.clients.is_empty() && self.rng.bool() {
+            (settings.cap, settings.remembered) = (self.random_ttl(), self.random_ttl().as_millis());
         }
-        self.record(Fact::Draws(settings.clone()))?;
-        let (joiner, step) = Joiner::new(run, settings, list, &mut self.dice);
+        self.record(TraceEvent::JoinStarted(settings.clone()))?;
+        let (joiner, step) = Joiner::new(run, settings, list, &mut self.rng);
         self.joiners.push(joiner);
-        self.joiner_goes_on(run, Some(step))?;
+        self.advance_joiner(run, Some(step))?;
         Ok(run)
     }
 
-    pub(crate) fn a_joiner_dies(&mut self) {
-        let living = self.joiners.iter_mut().find(|joiner| joiner.is_under_way());
-        if let Some(joiner) = living {
-            joiner.state = State::Dead;
+    pub(crate) fn crash_a_joiner(&mut self) {
+        let running = self.joiners.iter_mut().find(|joiner| joiner.is_under_way());
+        if let Some(joiner) = running {
+            joiner.state = JoinerState::Dead;
         }
     }
 
-    pub(crate) fn tell_joiner(
+    pub(crate) fn deliver_to_joiner(
         &mut self,
         run: usize,
         node: NodeId,
@@ -200,32 +202,32 @@ impl System<'_> {
             // Safety must not depend on `same_process`.
             joiner
                 .rejoin
-                .learn(node, History { lineage, same_process: self.lists_differ && self.dice.bool() });
+                .learn(node, History { lineage, same_process: self.lists_differ && self.rng.bool() });
         }
-        let step = joiner.hear(node, response);
-        self.joiner_goes_on(run, step)
+        let step = joiner.receive(node, response);
+        self.advance_joiner(run, step)
     }
 
-    /// The time has come that one of them waits for.
+    /// Fires the timer of the first waiting join.
     pub(crate) fn wake_a_joiner(&mut self) -> Result<(), String> {
-        let waiting = self.joiners.iter().position(|joiner| matches!(joiner.state, State::Waiting(_)));
+        let waiting = self.joiners.iter().position(|joiner| matches!(joiner.state, JoinerState::Waiting(_)));
         waiting.map_or(Ok(()), |run| self.wake_joiner(run))
     }
 
     pub(crate) fn wake_joiner(&mut self, run: usize) -> Result<(), String> {
         let step = self.joiners[run].wake();
-        self.joiner_goes_on(run, step)
+        self.advance_joiner(run, step)
     }
 
-    fn joiner_goes_on(&mut self, run: usize, step: Option<Step>) -> Result<(), String> {
+    fn advance_joiner(&mut self, run: usize, step: Option<Step>) -> Result<(), String> {
         let Some(step) = step else { return Ok(()) };
-        let (asked, fact) = self.joiners[run].go_on(step)?;
-        self.wire.extend(asked);
-        fact.map_or(Ok(()), |fact| self.record(fact))
+        let (requests, trace_event) = self.joiners[run].apply_step(step)?;
+        self.in_flight.extend(requests);
+        trace_event.map_or(Ok(()), |trace_event| self.record(trace_event))
     }
 
-    /// A run from its beginning to its end, while nothing else happens.
-    pub(crate) fn join_at_once(&mut self) -> Result<JoinOutcome, String> {
+    /// Runs a whole join without interleaving other events.
+    pub(crate) fn run_whole_join(&mut self) -> Result<JoinOutcome, String> {
         let run = self.join()?;
         self.finish(run)
     }
@@ -233,96 +235,104 @@ impl System<'_> {
     fn finish(&mut self, run: usize) -> Result<JoinOutcome, String> {
         loop {
             match self.joiners[run].state {
-                State::Done(outcome) => return Ok(outcome),
-                State::Dead => return Err("the run has died".into()),
-                State::Waiting(_) if self.joiners[run].rejoin.survey().needs_rejoin() => {
+                JoinerState::Done(outcome) => return Ok(outcome),
+                JoinerState::Dead => return Err("the run has died".into()),
+                JoinerState::Waiting(_) if self.joiners[run].rejoin.survey().needs_rejoin() => {
                     self.wake_joiner(run)?
                 }
-                // It waits for the end of a quarantine.
-                State::Waiting(_) => self.joiners[run].state = State::Done(JoinOutcome::NotNeeded),
-                State::Asking => self.deliver_all(|message| message.from == Asker::Join(run))?,
+                // The join only waits for the end of a quarantine.
+                JoinerState::Waiting(_) => {
+                    self.joiners[run].state = JoinerState::Done(JoinOutcome::NotNeeded)
+                }
+                JoinerState::AwaitingReplies => {
+                    self.deliver_all(|message| message.from == Sender::Join(run))?
+                }
             }
         }
     }
 }
 
-// ---------------------------------------------------------------- alone among nodes that do anything
+// A single join on nodes that change arbitrarily.
 
-/// The epoch of the run; smaller ones are others'.
-const OWN: u64 = 4;
+/// The epoch of the join under test. Smaller epochs belong to other joins.
+const OWN_EPOCH: u64 = 4;
 
-/// Runs so many joins. Between any two requests of a join, a node may get into any state that the
-/// join has not brought it to. Says how many have given a node an epoch.
+/// Runs this many joins, and returns how many moved a node into their epoch. Between any two requests, a node
+/// may change to any state that does not involve that epoch.
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, joins: usize) -> Result<usize, String> {
-    let mut dice = Rng::with_seed(seed);
+    let mut rng = Rng::with_seed(seed);
     let mut successes = 0;
     for join in 0..joins {
-        let success =
-            check_one(rules, mutants, &mut dice).map_err(|error| format!("join {join}: {error}"))?;
+        let success = check_one(rules, mutants, &mut rng).map_err(|error| format!("join {join}: {error}"))?;
         successes += usize::from(success);
     }
     Ok(successes)
 }
 
-fn check_one(rules: &Rules, mutants: Mutants, dice: &mut Rng) -> Result<bool, String> {
-    let quorum = Quorum::of([3, 4, 5][dice.usize(..3)]);
-    let mut mirror = Mirror::new(rules, quorum, 0, 5);
-    mirror.runs = (1..=OWN).map(|epoch| (epoch, number(epoch))).collect();
+fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, String> {
+    let quorum = Quorum::of([3, 4, 5][rng.usize(..3)]);
+    let mut token_rules = TokenRules::new(rules, quorum, 0, 5);
+    token_rules.runs = (1..=OWN_EPOCH).map(|epoch| (epoch, to_i64(epoch))).collect();
     let mut nodes = vec![Server::default(); quorum.nodes()];
-    // Without others the join gets far more often.
-    let (disturbance, is_new) = (dice.u8(2..40), dice.u8(..3) == 0);
+    // Less interference lets the join reach its later steps more often.
+    let (interfere_one_in, is_new) = (rng.u8(2..40), rng.u8(..3) == 0);
     for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {
-        mirror.stand_beside(node, replace(&mut state.state, dice));
+        token_rules.set_node_state(node, randomize(&mut state.state, rng));
     }
-    let (mut joiner, step) =
-        Joiner::new(OWN as usize, settings(quorum, OWN, mutants, dice), (0..nodes.len()).collect(), dice);
-    let mut wire: Vec<Message> = Vec::new();
+    let (mut joiner, step) = Joiner::new(
+        OWN_EPOCH as usize,
+        settings(quorum, OWN_EPOCH, mutants, rng),
+        (0..nodes.len()).collect(),
+        rng,
+    );
+    let mut in_flight: Vec<Message> = Vec::new();
     let mut next = Some(step);
     loop {
         if let Some(step) = next.take() {
-            let (asked, fact) = joiner.go_on(step)?;
-            wire.extend(asked);
-            fact.map_or(Ok(()), |fact| mirror.observe(&fact))?;
+            let (requests, trace_event) = joiner.apply_step(step)?;
+            in_flight.extend(requests);
+            trace_event.map_or(Ok(()), |trace_event| token_rules.observe(&trace_event))?;
         }
-        if wire.is_empty() && !matches!(joiner.state, State::Waiting(_)) {
-            return Ok(nodes.iter().any(|node| node.state.record.epoch == Some(OWN)));
+        if in_flight.is_empty() && !matches!(joiner.state, JoinerState::Waiting(_)) {
+            return Ok(nodes.iter().any(|node| node.state.record.epoch == Some(OWN_EPOCH)));
         }
-        if wire.is_empty() || dice.u8(..20) == 0 {
+        if in_flight.is_empty() || rng.u8(..20) == 0 {
             next = joiner.wake();
             continue;
         }
-        let Message { from, node, content, .. } = wire.swap_remove(dice.usize(..wire.len()));
-        match content {
-            Content::Response(response) if from != Asker::Nobody => {
-                next = joiner.hear(NodeId::new(node), response)
+        let Message { from, node, payload, .. } = in_flight.swap_remove(rng.usize(..in_flight.len()));
+        match payload {
+            Payload::Response(response) if from != Sender::Nobody => {
+                next = joiner.receive(NodeId::new(node), response)
             }
-            // The command is given up, and arrives all the same.
-            Content::Command(_) if dice.u8(..40) == 0 => {
-                wire.push(Message::new(Asker::Nobody, node, content));
-                wire.push(Message::new(from, node, Content::Response(Response::Failed)));
+            // The command times out, but still arrives.
+            Payload::Command(_) if rng.u8(..40) == 0 => {
+                in_flight.push(Message::new(Sender::Nobody, node, payload));
+                in_flight.push(Message::new(from, node, Payload::Response(Response::Failed)));
             }
-            Content::Command(command) => {
-                if dice.u8(..disturbance) == 0 {
-                    mirror.stand_beside(node, replace(&mut nodes[node].state, dice));
+            Payload::Command(command) => {
+                if rng.u8(..interfere_one_in) == 0 {
+                    token_rules.set_node_state(node, randomize(&mut nodes[node].state, rng));
                 }
                 let response = nodes[node].execute(&command, 1, mutants);
-                let work = Work::Command(command, response.clone());
-                let deed = Deed { node, from, work, after: nodes[node].clone() };
-                mirror.follow(&deed).map_err(|rule| format!("{rule}\n  {deed:?}"))?;
-                wire.push(Message::new(from, node, Content::Response(response)));
+                let exchange = Exchange::Command(command, response.clone());
+                let executed = ExecutedRequest { node, from, exchange, after: nodes[node].clone() };
+                token_rules.follow(&executed).map_err(|rule| format!("{rule}\n  {executed:?}"))?;
+                in_flight.push(Message::new(from, node, Payload::Response(response)));
             }
             _ => {}
         }
     }
 }
 
-/// Other runs, losses and restarts have done something to a node: it shows nothing of this run.
-fn replace<'n>(node: &'n mut NodeState, dice: &mut Rng) -> &'n NodeState {
-    let epoch = (dice.u8(..4) > 0).then(|| 1 + dice.u64(..6) / 4);
-    let joining = (epoch.is_none() && dice.bool()).then(|| dice.u64(1..OWN));
-    let own = dice.u64(..9);
+/// Gives a node a random state that other joins, data loss or restarts could leave, without this join's
+/// epoch.
+fn randomize<'n>(node: &'n mut NodeState, rng: &mut Rng) -> &'n NodeState {
+    let epoch = (rng.u8(..4) > 0).then(|| 1 + rng.u64(..6) / 4);
+    let joining = (epoch.is_none() && rng.bool()).then(|| rng.u64(1..OWN_EPOCH));
+    let counter = rng.u64(..9);
     let terms = Some(Terms { cluster: 1, nodes: 0, longest: 0, trusts_restarts: false });
-    let record = Record { epoch, joining, high: Some(own + dice.u64(..3)), terms };
-    *node = NodeState { record, number: own, lock: None, restarted: false };
+    let record = Record { epoch, joining, high: Some(counter + rng.u64(..3)), terms };
+    *node = NodeState { record, number: counter, lock: None, restarted: false };
     node
 }

@@ -1,24 +1,24 @@
-//! Executions in which each node has two hosts, and clients disagree about which of them it is.
+//! Executions in which each node has two hosts, and clients disagree about which one to use.
 //!
-//! With N nodes, the hosts `n` and `n + N` stand at position `n` of a client's list. A node moves when one of
-//! them starts with the other's data, or empty. The other keeps running.
+//! With N nodes, position `n` of a client's list has host `n` or `n + N`. A node moves when one of them
+//! starts with the other's data, or without data. The other keeps running.
 
 use redfence_proto::NodeId;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::rejoin::Server;
 
-use crate::mirror::voting;
 use crate::system::System;
+use crate::token_rules::record_after_handshake;
 
 /// The host at each position.
-pub(crate) type List = Vec<usize>;
+pub(crate) type HostList = Vec<usize>;
 
 /// How clients find the two hosts of a node.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Addresses {
     /// By one address, which can lead to the other host at any request.
     Shared,
-    /// By two addresses.
+    /// Each host has its own address.
     Separate,
 }
 
@@ -31,9 +31,9 @@ impl System<'_> {
         seed: u64,
     ) -> Result<Self, String> {
         let mut system = Self::new(None, mutants, nodes, seed);
-        (system.trusted, system.addresses) = (false, Some(addresses));
+        (system.trusts_restarts, system.addresses) = (false, Some(addresses));
         system.nodes.resize(2 * nodes, Server::default());
-        system.join_at_once()?;
+        system.run_whole_join()?;
         Ok(system)
     }
 
@@ -41,23 +41,25 @@ impl System<'_> {
     pub(crate) fn move_node(&mut self, position: usize) -> Result<(), String> {
         let original = self.list[position];
         self.list[position] = self.other_host(original);
-        self.returns_with(self.list[position], self.nodes[original].clone()).map(drop)
+        self.restart_from(self.list[position], self.nodes[original].clone()).map(drop)
     }
 
-    /// Most faults wait until the listed hosts vote again, so that most bootstraps meet the assumption of the rules.
+    /// Most faults wait until the listed hosts vote again, so that most bootstraps meet the assumption of the
+    /// rules.
     pub(crate) fn skips_a_fault(&mut self) -> bool {
-        let is_recovering = self.list.iter().any(|host| voting(&self.nodes[*host].state).epoch.is_none());
-        self.addresses.is_some() && is_recovering && self.dice.u8(..6) > 0
+        let is_recovering =
+            self.list.iter().any(|host| record_after_handshake(&self.nodes[*host].state).epoch.is_none());
+        self.addresses.is_some() && is_recovering && self.rng.u8(..6) > 0
     }
 
     /// A new client's list, which may be outdated at some positions.
-    pub(crate) fn any_list(&mut self) -> List {
-        self.list.clone().into_iter().map(|host| self.mistake(host, 10)).collect()
+    pub(crate) fn random_list(&mut self) -> HostList {
+        self.list.clone().into_iter().map(|host| self.maybe_other_host(host, 10)).collect()
     }
 
-    /// The host that a request for this one reaches.
+    /// The host that a request addressed to `host` actually reaches.
     pub(crate) fn route(&mut self, host: usize) -> usize {
-        if self.addresses == Some(Addresses::Shared) { self.mistake(host, 60) } else { host }
+        if self.addresses == Some(Addresses::Shared) { self.maybe_other_host(host, 60) } else { host }
     }
 
     pub(crate) fn position(&self, host: usize) -> NodeId {
@@ -65,13 +67,13 @@ impl System<'_> {
     }
 
     /// The digest of the host's address.
-    pub(crate) fn place(&self, host: usize) -> u64 {
+    pub(crate) fn address_digest(&self, host: usize) -> u64 {
         1 + if self.addresses == Some(Addresses::Separate) { host } else { self.position(host).index() }
             as u64
     }
 
-    fn mistake(&mut self, host: usize, one_in: u8) -> usize {
-        if self.lists_differ && self.dice.u8(..one_in) == 0 { self.other_host(host) } else { host }
+    fn maybe_other_host(&mut self, host: usize, one_in: u8) -> usize {
+        if self.lists_differ && self.rng.u8(..one_in) == 0 { self.other_host(host) } else { host }
     }
 
     fn other_host(&self, host: usize) -> usize {

@@ -1,9 +1,8 @@
-//! The shipped code keeps to the rules that are proved: every step of its nodes, sessions and rejoins
-//! is one of `rules/version-2.rules` and of `rules/exclusion.rules`, or with copied servers of
-//! `rules/seats.rules`. They are evaluated here from the same text that the provers are asked about.
+//! Checks that the production code refines the proved rules. Every step of its nodes, sessions and rejoins
+//! must be a step of `rules/version-2.rules` and `rules/exclusion.rules`, or with copied servers of
+//! `rules/seats.rules`. The tests evaluate the same text that the solvers check.
 //!
-//! The sources are those that ship, built once more with mutants (`model/proto`), so that the tests
-//! can show what a difference is.
+//! The production sources are built with mutants (`model/proto`), to show that the tests detect a deviation.
 
 mod attempts;
 mod clients;
@@ -11,14 +10,14 @@ mod copies;
 mod exclusion;
 mod joins;
 mod lists;
-mod mirror;
+mod repeated_tokens;
 mod rounds;
 mod schedules;
 mod seats;
 mod steps;
 mod system;
+mod token_rules;
 mod trace;
-mod traces;
 mod wins;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,15 +28,14 @@ use redfence_proof::rules::Rules;
 use redfence_proto::join::JoinOutcome;
 use redfence_proto::mutant::{Mutant, Mutants};
 
-use exclusion::Tally;
-use joins::State;
+use exclusion::StepCounts;
+use joins::JoinerState;
 use system::System;
 
-/// Things that happen in one execution.
-const HAPPENINGS: usize = 600;
+const STEPS_PER_EXECUTION: usize = 600;
 
 /// Mutants that take no step which the rules forbid, and why not.
-const SURVIVORS: &[(Mutant, &str)] = &[
+const SURVIVING_MUTANTS: &[(Mutant, &str)] = &[
     (Mutant::ReleaseOnlySigned, "a key may stay as long as it likes"),
     (Mutant::NeverConfirms, "an attempt may fail at any time"),
     (Mutant::ForgetAnyEpoch, "a node may be distrusted at any moment"),
@@ -60,21 +58,21 @@ fn exclusion_rules() -> Rules {
     Rules::exclusion().expect("the rules are readable")
 }
 
-fn run(tokens: Option<&Rules>, mutants: Mutants, seed: u64) -> Result<System<'_>, String> {
+fn run(token_rules: Option<&Rules>, mutants: Mutants, seed: u64) -> Result<System<'_>, String> {
     let nodes = [1, 2, 3, 3, 3, 3, 3, 4, 5, 5][Rng::with_seed(!seed).usize(..10)];
-    let mut system = System::new(tokens, mutants, nodes, seed);
-    system.run(HAPPENINGS).map_err(|error| format!("seed {seed}: {error}"))?;
+    let mut system = System::new(token_rules, mutants, nodes, seed);
+    system.run(STEPS_PER_EXECUTION).map_err(|error| format!("seed {seed}: {error}"))?;
     Ok(system)
 }
 
 /// Replays these executions against the exclusion rules.
-fn excludes(rules: &Rules, mutants: Mutants, seeds: Range<u64>) -> Result<Tally, String> {
-    let mut total = Tally::new();
+fn check_exclusion(rules: &Rules, mutants: Mutants, seeds: Range<u64>) -> Result<StepCounts, String> {
+    let mut total = StepCounts::new();
     for seed in seeds {
         let system = run(None, mutants, seed)?;
-        let tally = exclusion::replay(rules, system.quorum, &system.trace);
-        for (what, times) in tally.map_err(|error| format!("seed {seed}: {error}"))? {
-            *total.entry(what).or_default() += times;
+        let counts = exclusion::replay(rules, system.quorum, &system.trace);
+        for (name, times) in counts.map_err(|error| format!("seed {seed}: {error}"))? {
+            *total.entry(name).or_default() += times;
         }
     }
     Ok(total)
@@ -86,7 +84,7 @@ fn every_request_at_any_node_is_a_proved_step_or_changes_nothing() {
 }
 
 #[test]
-fn every_attempt_wins_what_is_proved_to_be_a_win_whatever_it_hears() {
+fn with_arbitrary_replies_every_reported_win_is_a_win_of_the_rules() {
     let wins = attempts::check(&rules(), Mutants::NONE, 9, 30_000).unwrap();
     assert!(wins > 5_000, "{wins} wins");
 }
@@ -99,32 +97,32 @@ fn every_join_takes_proved_steps_whatever_happens_to_the_nodes_between_them() {
 }
 
 #[test]
-fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
+fn every_execution_follows_the_token_rules() {
     let rules = rules();
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut wins, mut later, mut restored, mut joined, mut started, mut catch_ups) = (0, 0, 0, 0, 0, 0);
+    let (mut wins, mut later, mut restored, mut joined, mut bootstrapped, mut catch_ups) = (0, 0, 0, 0, 0, 0);
     for seed in 0..1_500 {
         let system = run(Some(&rules), Mutants::NONE, seed).unwrap();
-        let mirror = system.tokens.expect("it was given the rules");
-        for (step, times) in mirror.taken {
+        let token_rules = system.token_rules.expect("it was given the rules");
+        for (step, times) in token_rules.taken {
             *taken.entry(step).or_default() += times;
         }
-        restored += system.trace.iter().filter(|fact| fact.is_restoration()).count();
+        restored += system.trace.iter().filter(|trace_event| trace_event.is_restoration()).count();
         for joiner in system.joiners {
             match joiner.state {
-                State::Done(JoinOutcome::Joined { .. }) => joined += 1,
-                State::Done(JoinOutcome::Started { .. }) => started += 1,
+                JoinerState::Done(JoinOutcome::Joined { .. }) => joined += 1,
+                JoinerState::Done(JoinOutcome::Started { .. }) => bootstrapped += 1,
                 _ => {}
             }
         }
-        catch_ups += mirror.catch_ups;
-        wins += mirror.wins.len();
-        later += mirror.wins.len().saturating_sub(1);
+        catch_ups += token_rules.catch_ups;
+        wins += token_rules.wins.len();
+        later += token_rules.wins.len().saturating_sub(1);
     }
     println!("{wins} wins, {later} of them after another; {restored} keys set again;");
-    println!("{joined} joins and {started} first starts that ended well; steps: {taken:?}");
+    println!("{joined} joins and {bootstrapped} first starts that ended well; steps: {taken:?}");
     assert!(wins > 1_000 && later > 300, "{wins} wins, {later} of them after another");
-    assert!(restored > 100 && joined > 100 && started > 100, "{restored}, {joined}, {started}");
+    assert!(restored > 100 && joined > 100 && bootstrapped > 100, "{restored}, {joined}, {bootstrapped}");
     assert!(catch_ups > 50, "{catch_ups} voters caught up");
     let described: BTreeSet<&str> = rules.actions.iter().map(|action| action.name.as_str()).collect();
     assert_eq!(taken.keys().copied().collect::<BTreeSet<_>>(), described, "steps that no run takes");
@@ -134,35 +132,35 @@ fn every_run_takes_proved_steps_and_wins_what_is_proved_to_be_a_win() {
 #[test]
 fn every_lease_that_the_code_believes_valid_is_a_valid_round() {
     let rules = exclusion_rules();
-    let tally = excludes(&rules, Mutants::NONE, 0..400).unwrap();
-    println!("{tally:?}");
+    let counts = check_exclusion(&rules, Mutants::NONE, 0..400).unwrap();
+    println!("{counts:?}");
     let wins = ["won grant", "won extension", "won renewal", "won check", "won break"];
     let copies = ["copied lease", "copied conflict", "copied tombstone", "pruned lease", "partial page"];
-    for what in
+    for name in
         rules.actions.iter().map(|action| action.name.as_str()).chain(wins).chain(copies).chain(["caught up"])
     {
-        assert!(tally.get(what).is_some_and(|times| *times >= 10), "too few of `{what}`: {tally:?}");
+        assert!(counts.get(name).is_some_and(|times| *times >= 10), "too few of `{name}`: {counts:?}");
     }
 }
 
 #[test]
 #[ignore = "takes half a minute"]
 fn many_more_executions_keep_to_the_exclusion_rules() {
-    let tally = excludes(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
-    assert!(tally["left conflict"] >= 10, "{tally:?}");
+    let counts = check_exclusion(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
+    assert!(counts["left conflict"] >= 10, "{counts:?}");
 }
 
 /// Runs all checks in small batches, and prints the first step of the mutant that is not proved.
 fn survives(mutant: Mutant, batches: u64) -> bool {
-    let (tokens, exclusion, mutants) = (rules(), exclusion_rules(), Mutants::only(mutant));
+    let (token_rules, exclusion, mutants) = (rules(), exclusion_rules(), Mutants::only(mutant));
     let seats = copies::rules();
     let found = (0..batches).try_for_each(|batch| {
         let seeds = 3 * batch..3 * batch + 3;
-        steps::check(&tokens, mutants, batch, 500)?;
-        attempts::check(&tokens, mutants, batch, 100)?;
-        joins::check(&tokens, mutants, batch, 50)?;
-        seeds.clone().try_for_each(|seed| run(Some(&tokens), mutants, seed).map(drop))?;
-        excludes(&exclusion, mutants, seeds.clone())?;
+        steps::check(&token_rules, mutants, batch, 500)?;
+        attempts::check(&token_rules, mutants, batch, 100)?;
+        joins::check(&token_rules, mutants, batch, 50)?;
+        seeds.clone().try_for_each(|seed| run(Some(&token_rules), mutants, seed).map(drop))?;
+        check_exclusion(&exclusion, mutants, seeds.clone())?;
         copies::check(&seats, mutants, seeds).map(drop)
     });
     let verdict = found.as_ref().err().and_then(|error| error.lines().next());
@@ -172,17 +170,19 @@ fn survives(mutant: Mutant, batches: u64) -> bool {
 
 #[test]
 fn every_mutant_that_can_break_a_theorem_takes_a_step_that_is_not_proved() {
-    let harmful = Mutant::REDLOCK.iter().filter(|mutant| SURVIVORS.iter().all(|(other, _)| other != *mutant));
+    let harmful =
+        Mutant::REDLOCK.iter().filter(|mutant| SURVIVING_MUTANTS.iter().all(|(other, _)| other != *mutant));
     let missed: Vec<_> = harmful.filter(|mutant| survives(**mutant, 300)).collect();
     assert!(missed.is_empty(), "{missed:?}");
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
-    let caught = format!("{} of the {} do", Mutant::REDLOCK.len() - SURVIVORS.len(), Mutant::REDLOCK.len());
+    let caught =
+        format!("{} of the {} do", Mutant::REDLOCK.len() - SURVIVING_MUTANTS.len(), Mutant::REDLOCK.len());
     assert!(document.contains(&caught), "docs/proof.md does not say: {caught}");
 }
 
 #[test]
 #[ignore = "takes a quarter of a minute"]
 fn every_other_mutant_takes_only_proved_steps() {
-    let found: Vec<_> = SURVIVORS.iter().filter(|(mutant, _)| !survives(*mutant, 70)).collect();
+    let found: Vec<_> = SURVIVING_MUTANTS.iter().filter(|(mutant, _)| !survives(*mutant, 70)).collect();
     assert!(found.is_empty(), "{found:?}");
 }

@@ -9,36 +9,36 @@ use redfence_proto::operation::{Operation, TOMBSTONE_MARGIN};
 use redfence_proto::session::{Event, ReleaseOutcome};
 use redfence_proto::{Owner, Quorum, Reply, Request, Round, Stand};
 
-use crate::trace::{Asker, Deed, Fact, Role, Work};
+use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 
 /// A grant, extension, check or break. Positions are indices into the trace.
 #[derive(Debug)]
-pub(crate) struct Guess {
+pub(crate) struct InferredRound {
     pub(crate) client: usize,
     pub(crate) round: Round,
     pub(crate) role: Role,
     pub(crate) owner: Owner,
     pub(crate) ttl: u64,
     pub(crate) start: usize,
-    /// Where the session reports that it has won.
+    /// The position at which the session reports that the round has won.
     pub(crate) win: Option<usize>,
     /// The epoch, if any voter has accepted.
     pub(crate) epoch: Option<u64>,
     /// Bit n is node n.
     pub(crate) quorum: i64,
-    /// Where the nodes of the quorum accept.
+    /// The positions at which the nodes of the quorum accept the round.
     pub(crate) replies: Vec<usize>,
 }
 
-pub(crate) fn guess(trace: &[Fact], quorum: Quorum) -> Vec<Guess> {
-    let (mut roles, mut rounds) = (Vec::new(), Vec::<Guess>::new());
-    for (at, fact) in trace.iter().enumerate() {
-        let find = |rounds: &[Guess], client, round| {
+pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<InferredRound> {
+    let (mut roles, mut rounds) = (Vec::new(), Vec::<InferredRound>::new());
+    for (at, trace_event) in trace.iter().enumerate() {
+        let find = |rounds: &[InferredRound], client, round| {
             rounds.iter().position(|one| (one.client, one.round) == (client, round))
         };
-        match *fact {
-            Fact::Begins { role, .. } => roles.push(role),
-            Fact::Sends { client, round, operation } if find(&rounds, client, round).is_none() => {
+        match *trace_event {
+            TraceEvent::SessionStarted { role, .. } => roles.push(role),
+            TraceEvent::Sent { client, round, operation } if find(&rounds, client, round).is_none() => {
                 let (role, start) = (roles[client], at);
                 let (owner, ttl) = match operation {
                     Operation::Request(Request::Acquire { owner, ttl, .. })
@@ -49,7 +49,7 @@ pub(crate) fn guess(trace: &[Fact], quorum: Quorum) -> Vec<Guess> {
                     _ => continue,
                 };
                 let (quorum, replies) = ((1 << quorum.nodes()) - 1, Vec::new());
-                rounds.push(Guess {
+                rounds.push(InferredRound {
                     client,
                     round,
                     role,
@@ -62,7 +62,7 @@ pub(crate) fn guess(trace: &[Fact], quorum: Quorum) -> Vec<Guess> {
                     replies,
                 });
             }
-            Fact::Reports { client, event, .. } => {
+            TraceEvent::Reported { client, event, .. } => {
                 let round = match event {
                     Event::Acquired { .. } => Round::Grant,
                     Event::Extended { round, .. } => Round::Extend(round),
@@ -76,24 +76,30 @@ pub(crate) fn guess(trace: &[Fact], quorum: Quorum) -> Vec<Guess> {
             _ => {}
         }
     }
-    rounds.iter_mut().for_each(|round| round.choose(trace, quorum));
+    rounds.iter_mut().for_each(|round| round.choose_quorum(trace, quorum));
     rounds
 }
 
-impl Guess {
-    /// Takes the epoch in which most nodes accepted. Unless they are a quorum and the session has
-    /// won, the round waits for all nodes. A confirmation only serves the token, and is no reply.
-    fn choose(&mut self, trace: &[Fact], quorum: Quorum) {
+impl InferredRound {
+    /// Chooses the epoch in which most nodes accepted. Unless they are a quorum and the session has won, the
+    /// round's quorum is all nodes. Replies to a confirm round concern only the token, and are ignored.
+    fn choose_quorum(&mut self, trace: &[TraceEvent], quorum: Quorum) {
         let mut accepted: BTreeMap<u64, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
-        for (at, fact) in trace.iter().enumerate().take(self.win.unwrap_or(usize::MAX)).skip(self.start) {
-            if let Fact::Does(Deed { node, from, work: Work::Operation(_, Ok(Reply::Mine(stand))), .. }) =
-                *fact
-                && from == Asker::Client(self.client, self.round)
-                && stand.epoch != 0
+        for (at, trace_event) in
+            trace.iter().enumerate().take(self.win.unwrap_or(usize::MAX)).skip(self.start)
+        {
+            if let TraceEvent::Executed(ExecutedRequest {
+                node,
+                from,
+                exchange: Exchange::Operation(_, Ok(Reply::Mine(vote))),
+                ..
+            }) = *trace_event
+                && from == Sender::Client(self.client, self.round)
+                && vote.epoch != 0
             {
-                let Stand { number, epoch } = stand;
+                let Stand { number, epoch } = vote;
                 let first = accepted.entry(epoch).or_default().entry(node).or_insert((at, number));
-                // Of a check that was executed twice, the session may have heard either reply.
+                // If a check was executed twice, the session may have received either reply.
                 if self.role == Role::Check && number > first.1 {
                     *first = (at, number);
                 }
@@ -106,7 +112,7 @@ impl Guess {
         });
         let Some((shortest, _, epoch, mut nodes)) = ranked.max() else { return };
         if let Some(shortest) = shortest.filter(|_| self.win.is_some()) {
-            // A check is a round whose TTL is the shortest life that its quorum reported.
+            // A check is a round whose TTL is the shortest remaining TTL that its quorum reported.
             if self.role == Role::Check {
                 nodes.truncate(quorum.needed());
                 self.ttl = shortest;

@@ -8,14 +8,14 @@ use redfence_proto::{Request, Round};
 
 use crate::exclusion::replay;
 use crate::exclusion_rules;
-use crate::system::{Content, Fate, Message, System};
-use crate::trace::Asker;
-use crate::traces::TTL;
+use crate::repeated_tokens::TTL;
+use crate::system::{Delivery, Message, Payload, System};
+use crate::trace::Sender;
 
 type Schedule = fn(Mutants) -> Result<System<'static>, String>;
 
-/// The shipped code ends with one holder. The mutant ends with two, and the replay names this rule.
-fn needs_its_safeguard(schedule: Schedule, mutant: Mutant, rule: &str) {
+/// The production code ends with one holder. The mutant ends with two, and the replay's error names `rule`.
+fn assert_needs_safeguard(schedule: Schedule, mutant: Mutant, rule: &str) {
     let outcome = |mutants| {
         let system = schedule(mutants).expect("the schedule can be followed");
         (system.holders(), replay(&exclusion_rules(), system.quorum, &system.trace).err())
@@ -28,52 +28,52 @@ fn needs_its_safeguard(schedule: Schedule, mutant: Mutant, rule: &str) {
 /// A is granted in two epochs, and its confirmations are slow. B wins, and all its nodes lose their data. The
 /// bootstrap copies A's remaining key to every node, where the confirmations find it during the quarantine.
 fn confirmation_of_a_copy(mutants: Mutants) -> Result<System<'static>, String> {
-    let mut system = System::started(None, mutants, 3)?;
+    let mut system = System::bootstrapped(None, mutants, 3)?;
     let a = system.begin(TTL, 0)?;
     let grant = |node| {
-        move |message: &Message| message.from == Asker::Client(a, Round::Grant) && message.node == node
+        move |message: &Message| message.from == Sender::Client(a, Round::Grant) && message.node == node
     };
     system.deliver_all(grant(0))?;
     system.wipe(0)?;
-    system.join_at_once()?;
+    system.run_whole_join()?;
     system.deliver_all(grant(1))?;
     assert!(system.acquire(&[0, 2])?.is_some(), "two nodes are free");
     system.wipe(0)?;
     system.restart(1)?;
     system.wipe(2)?;
-    while matches!(system.join_at_once()?, JoinOutcome::NumbersLost { .. }) {}
-    system.hears(a, &[0, 1])?;
+    while matches!(system.run_whole_join()?, JoinOutcome::NumbersLost { .. }) {}
+    system.deliver_attempt(a, &[0, 1])?;
     Ok(system)
 }
 
 #[test]
 fn a_confirmation_does_not_count_a_copied_key() {
-    needs_its_safeguard(confirmation_of_a_copy, Mutant::ConfirmCountsCopy, "no quorum of one epoch");
+    assert_needs_safeguard(confirmation_of_a_copy, Mutant::ConfirmCountsCopy, "no quorum of one epoch");
 }
 
 /// A run gives up on its claim of node 1, which another run admits. It raises that node, which then loses
 /// its data and receives the old claim. Its empty page must not refute A's lease.
 fn late_claim_at_a_source(mutants: Mutants) -> Result<System<'static>, String> {
-    let mut system = System::started(None, mutants, 5)?;
+    let mut system = System::bootstrapped(None, mutants, 5)?;
     assert!(system.acquire(&[0, 1, 2])?.is_some(), "all nodes are free");
     system.restart(0)?;
     system.restart(1)?;
-    let run = Asker::Join(system.join()?);
+    let run = Sender::Join(system.join()?);
     let claims = |message: &Message| {
-        matches!(message.content, Content::Command(Command::Join { request: Request::Claim { .. }, .. }))
+        matches!(message.payload, Payload::Command(Command::Join { request: Request::Claim { .. }, .. }))
     };
     system.deliver_all(|message| message.from == run && !claims(message))?;
-    system.join_at_once()?;
+    system.run_whole_join()?;
     system.wipe(0)?;
-    // Without a later clock, the run would give way to the generation that the other run took.
+    // Without a later wall clock, the run would yield to the generation that the other run took.
     system.has_clocks = true;
     let late =
-        system.wire.iter_mut().find(|message| claims(message) && message.node == 1).ok_or("no claim")?;
-    let content = std::mem::replace(&mut late.content, Content::Response(Response::Failed));
-    let reads = |message: &Message| matches!(message.content, Content::Command(Command::Read { .. }));
+        system.in_flight.iter_mut().find(|message| claims(message) && message.node == 1).ok_or("no claim")?;
+    let payload = std::mem::replace(&mut late.payload, Payload::Response(Response::Failed));
+    let reads = |message: &Message| matches!(message.payload, Payload::Command(Command::Read { .. }));
     system.deliver_all(|message| message.from == run && !reads(message))?;
     system.wipe(1)?;
-    system.deliver(Message::new(Asker::Nobody, 1, content), Fate::Answered)?;
+    system.deliver(Message::new(Sender::Nobody, 1, payload), Delivery::Normal)?;
     system.deliver_all(|message| message.from == run)?;
     assert!(system.nodes[0].state.record.epoch.is_some(), "node 0 is admitted");
     system.acquire(&[0, 3, 4])?;
@@ -81,6 +81,6 @@ fn late_claim_at_a_source(mutants: Mutants) -> Result<System<'static>, String> {
 }
 
 #[test]
-fn a_late_claim_does_not_make_a_restarted_node_a_witness() {
-    needs_its_safeguard(late_claim_at_a_source, Mutant::PageWithoutVote, "`read`");
+fn a_late_claim_does_not_let_a_restarted_node_refute_a_lease() {
+    assert_needs_safeguard(late_claim_at_a_source, Mutant::PageWithoutVote, "`read`");
 }

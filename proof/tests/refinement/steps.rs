@@ -1,4 +1,4 @@
-//! Single requests at nodes in any state, also in states that no run gets to.
+//! Checks single requests at nodes in arbitrary states, including unreachable ones.
 
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
@@ -10,94 +10,100 @@ use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Server};
 use redfence_proto::{Owner, Quorum, Request, Ttl};
 
-use crate::mirror::{Mirror, index, number, owner};
-use crate::system::Content;
-use crate::trace::{Asker, Deed, Work};
+use crate::system::Payload;
+use crate::token_rules::{TokenRules, index, owner, to_i64};
+use crate::trace::{Exchange, ExecutedRequest, Sender};
 
 const OWNERS: usize = 3;
-/// Epochs that nodes are in, and one more that runs draw.
+/// Nodes are in epochs up to this one. Requests also use the next.
 const EPOCHS: u64 = 5;
 
-/// Executes so many random requests.
+/// Executes `steps` random requests.
 pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) -> Result<(), String> {
-    let mut dice = Rng::with_seed(seed);
+    let mut rng = Rng::with_seed(seed);
     for step in 0..steps {
-        let (mut before, request) = (Server::new(node(&mut dice)), request(&mut dice));
-        before.quarantine = u64::from(dice.u8(..8) == 0);
-        before.tombstones.extend((dice.u8(..8) == 0).then(|| (owner(0), (Ending::Broken, 9))));
-        // Nothing is asked of a server before it is greeted.
-        before.state.restarted &= matches!(request, Content::Command(_));
+        let (mut before, request) = (Server::new(random_node(&mut rng)), random_request(&mut rng));
+        before.quarantine = u64::from(rng.u8(..8) == 0);
+        before.tombstones.extend((rng.u8(..8) == 0).then(|| (owner(0), (Ending::Broken, 9))));
+        // A restarted server gets a handshake before any lock operation.
+        before.state.restarted &= matches!(request, Payload::Command(_));
         let mut after = before.clone();
-        let mut mirror = stand_beside(rules, &before.state, &request);
-        let work = match request {
-            Content::Operation(operation) => Work::Operation(operation, after.perform(operation, mutants)),
-            Content::Command(command) => Work::Command(command.clone(), after.execute(&command, 1, mutants)),
-            Content::Reply(_) | Content::Response(_) => continue,
+        let mut token_rules = initial_rules_state(rules, &before.state, &request);
+        let exchange = match request {
+            Payload::Operation(operation) => {
+                Exchange::Operation(operation, after.perform(operation, mutants))
+            }
+            Payload::Command(command) => {
+                Exchange::Command(command.clone(), after.execute(&command, 1, mutants))
+            }
+            Payload::Reply(_) | Payload::Response(_) => continue,
         };
-        let deed = Deed { node: 0, from: Asker::Nobody, work, after };
-        mirror.follow(&deed).map_err(|rule| format!("step {step}: {rule}\n  {before:?}\n  {deed:?}"))?;
+        let executed = ExecutedRequest { node: 0, from: Sender::Nobody, exchange, after };
+        token_rules
+            .follow(&executed)
+            .map_err(|rule| format!("step {step}: {rule}\n  {before:?}\n  {executed:?}"))?;
     }
     Ok(())
 }
 
-/// The state of the description: the run that asks has done what entitles it to.
-fn stand_beside<'r>(rules: &'r Rules, node: &NodeState, request: &Content) -> Mirror<'r> {
-    let mut mirror = Mirror::new(rules, Quorum::of(1), OWNERS, EPOCHS as usize + 2);
-    mirror.runs = (1..=EPOCHS + 1).map(|epoch| (epoch, number(epoch))).collect();
-    let world = &mut mirror.world;
+/// Builds a state of the rules in which the sender has met the preconditions of its request.
+fn initial_rules_state<'r>(rules: &'r Rules, node: &NodeState, request: &Payload) -> TokenRules<'r> {
+    let mut token_rules = TokenRules::new(rules, Quorum::of(1), OWNERS, EPOCHS as usize + 2);
+    token_rules.runs = (1..=EPOCHS + 1).map(|epoch| (epoch, to_i64(epoch))).collect();
+    let world = &mut token_rules.world;
     (0..OWNERS).for_each(|owner| world.set("begun", &[index(owner)], 1));
     match *request {
-        Content::Command(Command::Join { request: Request::Raise { from, epoch }, .. }) => {
-            world.set("closed", &[number(epoch)], 1);
-            world.set("lineage", &[number(epoch), number(from)], 1);
+        Payload::Command(Command::Join { request: Request::Raise { from, epoch }, .. }) => {
+            world.set("closed", &[to_i64(epoch)], 1);
+            world.set("lineage", &[to_i64(epoch), to_i64(from)], 1);
         }
-        Content::Command(Command::Join { request: Request::Admit { epoch, floor, .. }, .. }) => {
-            world.set("closed", &[number(epoch)], 1);
-            world.set("counted", &[number(epoch), 0], 1);
-            world.set("raised", &[number(epoch), 0], 1);
-            world.set("told", &[number(epoch), 0], number(floor) - 1);
+        Payload::Command(Command::Join { request: Request::Admit { epoch, floor, .. }, .. }) => {
+            world.set("closed", &[to_i64(epoch)], 1);
+            world.set("counted", &[to_i64(epoch), 0], 1);
+            world.set("raised", &[to_i64(epoch), 0], 1);
+            world.set("told", &[to_i64(epoch), 0], to_i64(floor) - 1);
         }
         _ => {}
     }
-    mirror.stand_beside(0, node);
-    mirror
+    token_rules.set_node_state(0, node);
+    token_rules
 }
 
-fn node(dice: &mut Rng) -> NodeState {
-    let lock = dice.bool().then(|| (owner(dice.usize(..OWNERS)), dice.u64(1..9)));
-    let restarted = dice.u8(..4) == 0;
-    let epoch = (dice.u8(..4) > 0).then(|| dice.u64(1..=EPOCHS));
-    let joining = (epoch.is_none() && dice.bool()).then(|| dice.u64(1..=EPOCHS));
-    if epoch.is_none() && dice.bool() {
+fn random_node(rng: &mut Rng) -> NodeState {
+    let lock = rng.bool().then(|| (owner(rng.usize(..OWNERS)), rng.u64(1..9)));
+    let restarted = rng.u8(..4) == 0;
+    let epoch = (rng.u8(..4) > 0).then(|| rng.u64(1..=EPOCHS));
+    let joining = (epoch.is_none() && rng.bool()).then(|| rng.u64(1..=EPOCHS));
+    if epoch.is_none() && rng.bool() {
         return NodeState { record: Record { joining, ..Record::default() }, number: 0, lock, restarted };
     }
-    let own = any_number(dice).min(MAX_NUMBER);
-    let high = Some((own + dice.u64(..3)).min(MAX_NUMBER));
-    let trusts_restarts = dice.u8(..4) == 0;
-    let terms = Some(Terms { cluster: 1, nodes: 3, longest: dice.u64(..99), trusts_restarts });
-    NodeState { record: Record { epoch, joining, high, terms }, number: own, lock, restarted }
+    let counter = random_counter(rng).min(MAX_NUMBER);
+    let high = Some((counter + rng.u64(..3)).min(MAX_NUMBER));
+    let trusts_restarts = rng.u8(..4) == 0;
+    let terms = Some(Terms { cluster: 1, nodes: 3, longest: rng.u64(..99), trusts_restarts });
+    NodeState { record: Record { epoch, joining, high, terms }, number: counter, lock, restarted }
 }
 
-fn request(dice: &mut Rng) -> Content {
-    let owner = owner(dice.usize(..OWNERS));
-    let ttl = Ttl::from_millis(dice.u64(1..9)).expect("a TTL");
-    let (from, epoch) = (dice.u64(1..=EPOCHS), dice.u64(1..=EPOCHS + 1));
-    let number = any_number(dice);
-    let tombstone = Tombstone { ending: Ending::Released, ttl, unless: dice.bool().then_some(from) };
-    let value = if dice.u8(..4) == 0 { Owner::CONFLICT } else { owner };
-    let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, life: dice.u64(..3) };
-    let plain = |request| Content::Operation(Operation::Request(request));
-    let join = |request| Content::Command(Command::Join { request, seating: None });
-    match dice.u8(..17) {
+fn random_request(rng: &mut Rng) -> Payload {
+    let owner = owner(rng.usize(..OWNERS));
+    let ttl = Ttl::from_millis(rng.u64(1..9)).expect("a TTL");
+    let (from, epoch) = (rng.u64(1..=EPOCHS), rng.u64(1..=EPOCHS + 1));
+    let number = random_counter(rng);
+    let tombstone = Tombstone { ending: Ending::Released, ttl, unless: rng.bool().then_some(from) };
+    let value = if rng.u8(..4) == 0 { Owner::CONFLICT } else { owner };
+    let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, life: rng.u64(..3) };
+    let plain = |request| Payload::Operation(Operation::Request(request));
+    let join = |request| Payload::Command(Command::Join { request, seating: None });
+    match rng.u8(..17) {
         0..=2 => plain(Request::Acquire { owner, ttl, hint: number }),
         3 | 4 => plain(Request::Confirm { owner, number }),
         5 => plain(Request::Release { owner }),
-        6 => Content::Operation(Operation::Renew { owner, ttl }),
-        7 => Content::Operation(Operation::Restore { owner, ttl }),
-        8 => Content::Operation(Operation::End { owner, tombstone }),
-        9 => Content::Command(Command::Probe),
-        10 => Content::Command(Command::Read { epoch, claimed: dice.bool(), after: None }),
-        11 => Content::Command(Command::Write { epoch, quarantine: 0, entries: vec![entry] }),
+        6 => Payload::Operation(Operation::Renew { owner, ttl }),
+        7 => Payload::Operation(Operation::Restore { owner, ttl }),
+        8 => Payload::Operation(Operation::End { owner, tombstone }),
+        9 => Payload::Command(Command::Probe),
+        10 => Payload::Command(Command::Read { epoch, claimed: rng.bool(), after: None }),
+        11 => Payload::Command(Command::Write { epoch, quarantine: 0, entries: vec![entry] }),
         12 => join(Request::Claim { epoch }),
         13 => join(Request::Raise { from, epoch }),
         14 => join(Request::Forget { from }),
@@ -106,12 +112,12 @@ fn request(dice: &mut Rng) -> Content {
     }
 }
 
-/// Mostly small, sometimes at the end of the numbers or as far ahead as a hint may be.
-fn any_number(dice: &mut Rng) -> u64 {
-    match dice.u8(..12) {
-        0 => MAX_NUMBER - dice.u64(..2),
+/// Usually a small value; sometimes one near the maximum counter, or near the limit of a hint's lead.
+fn random_counter(rng: &mut Rng) -> u64 {
+    match rng.u8(..12) {
+        0 => MAX_NUMBER - rng.u64(..2),
         1 => MAX_NUMBER + 1,
-        2 => (1 << 32) + dice.u64(..4),
-        _ => dice.u64(..8),
+        2 => (1 << 32) + rng.u64(..4),
+        _ => rng.u64(..8),
     }
 }

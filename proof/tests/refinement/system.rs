@@ -1,9 +1,9 @@
-//! Whole executions: the shipped sessions, rejoins and reference nodes, with messages in any order,
-//! late, lost or executed twice, and with drifting clocks.
+//! Whole executions of the production sessions and rejoins with the node specification. Messages are
+//! reordered, delayed, lost or executed twice, and clocks drift.
 //!
-//! Servers restart with their data, with an old dump or with nothing. The schedule grants what the
-//! rules assume: a server is greeted before anything else is asked of it, no claim is executed twice,
-//! and a run hears one response to each command.
+//! Servers restart with their data, an old dump or no data. The schedule meets the rules' assumptions: a
+//! handshake precedes all other requests to a server, no claim is executed twice, and a join receives one
+//! response per command.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,18 @@ use redfence_proto::operation::Operation;
 use redfence_proto::rejoin::{Command, Lineage, Response, Server};
 use redfence_proto::{Input, Quorum, Reply, Request, Ttl};
 
-use crate::clients::{ATTEMPTS, Client};
-use crate::joins::{Joiner, RUNS};
-use crate::lists::{Addresses, List};
-use crate::mirror::{ASSUMPTION, Mirror, owner};
-use crate::trace::{Asker, Deed, Fact, Work};
+use crate::clients::{Client, MAX_ATTEMPTS};
+use crate::joins::{Joiner, MAX_JOINS};
+use crate::lists::{Addresses, HostList};
+use crate::token_rules::{ASSUMPTION, TokenRules, owner};
+use crate::trace::{Exchange, ExecutedRequest, Sender, TraceEvent};
 
 pub(crate) struct System<'r> {
-    /// The token rules, which follow each fact at once and veto the loss of all counters. With them,
-    /// keys are also evicted. Without them, the trace is for the exclusion rules.
-    pub(crate) tokens: Option<Mirror<'r>>,
-    pub(crate) trace: Vec<Fact>,
-    pub(crate) dice: Rng,
+    /// The token rules, which follow each event at once and veto the loss of all counters. With them, keys
+    /// are also evicted. Without them, the trace is for the exclusion rules.
+    pub(crate) token_rules: Option<TokenRules<'r>>,
+    pub(crate) trace: Vec<TraceEvent>,
+    pub(crate) rng: Rng,
     pub(crate) mutants: Mutants,
     pub(crate) quorum: Quorum,
     /// The state of each host.
@@ -34,77 +34,75 @@ pub(crate) struct System<'r> {
     /// The lineage that each host has recorded.
     lineages: BTreeMap<usize, Option<Lineage>>,
     /// The hosts that new clients should use.
-    pub(crate) list: List,
+    pub(crate) list: HostList,
     /// `None` if each node has one host.
     pub(crate) addresses: Option<Addresses>,
     /// Some clients use a node's other host.
     pub(crate) lists_differ: bool,
     /// Probes report a wall clock, with arbitrary values.
     pub(crate) has_clocks: bool,
-    /// Older states, with which a node may come back.
+    /// Earlier states from which a node may restart.
     dumps: Vec<(usize, Server)>,
     /// An operator vouches that restarts lose nothing.
-    pub(crate) trusted: bool,
+    pub(crate) trusts_restarts: bool,
     /// Every client rejoins nodes at once, even if another already does.
-    pub(crate) rivals: bool,
+    pub(crate) concurrent_joins: bool,
     /// Entries in a page.
-    page: usize,
-    /// One message in so many is held up for long.
-    slowness: u8,
+    page_size: usize,
+    /// On average, one in this many messages gets a long delay.
+    delay_one_in: u8,
     pub(crate) clients: Vec<Client>,
     pub(crate) joiners: Vec<Joiner>,
-    pub(crate) wire: Vec<Message>,
-    /// Messages that are held up.
-    parked: Vec<Message>,
+    pub(crate) in_flight: Vec<Message>,
+    delayed: Vec<Message>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
-    pub(crate) from: Asker,
+    pub(crate) from: Sender,
     pub(crate) node: usize,
-    pub(crate) content: Content,
-    /// What a command asks the node to record, or what the node had recorded when it responded.
+    pub(crate) payload: Payload,
+    /// The lineage that a command writes, or that the node had when it responded.
     pub(crate) lineage: Option<Lineage>,
 }
 
 impl Message {
-    pub(crate) fn new(from: Asker, node: usize, content: Content) -> Self {
-        Self { from, node, content, lineage: None }
+    pub(crate) fn new(from: Sender, node: usize, payload: Payload) -> Self {
+        Self { from, node, payload, lineage: None }
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Content {
+pub(crate) enum Payload {
     Operation(Operation),
     Reply(Reply),
     Command(Command),
     Response(Response),
 }
 
-/// What becomes of a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Fate {
-    Answered,
+pub(crate) enum Delivery {
+    Normal,
     /// The sender gives up. The request may arrive later.
     Late,
-    /// It is executed, and the answer is lost.
-    Unheard,
-    /// It is executed again later.
-    Twice,
+    /// The request is executed, but its reply is lost.
+    ReplyLost,
+    /// The request is executed, and again later.
+    Duplicated,
 }
 
 impl<'r> System<'r> {
-    /// New nodes.
-    pub(crate) fn new(tokens: Option<&'r Rules>, mutants: Mutants, nodes: usize, seed: u64) -> Self {
-        let (quorum, mut dice) = (Quorum::of(nodes), Rng::with_seed(seed));
+    /// Creates a system whose nodes are not bootstrapped.
+    pub(crate) fn new(token_rules: Option<&'r Rules>, mutants: Mutants, nodes: usize, seed: u64) -> Self {
+        let (quorum, mut rng) = (Quorum::of(nodes), Rng::with_seed(seed));
         Self {
-            tokens: tokens.map(|rules| Mirror::new(rules, quorum, ATTEMPTS, RUNS)),
+            token_rules: token_rules.map(|rules| TokenRules::new(rules, quorum, MAX_ATTEMPTS, MAX_JOINS)),
             trace: Vec::new(),
-            trusted: dice.u8(..12) == 0,
-            rivals: dice.u8(..3) == 0,
-            page: dice.usize(1..4),
-            slowness: [4, 12, 60][dice.usize(..3)],
-            dice,
+            trusts_restarts: rng.u8(..12) == 0,
+            concurrent_joins: rng.u8(..3) == 0,
+            page_size: rng.usize(1..4),
+            delay_one_in: [4, 12, 60][rng.usize(..3)],
+            rng,
             mutants,
             quorum,
             nodes: vec![Server::default(); nodes],
@@ -116,256 +114,267 @@ impl<'r> System<'r> {
             dumps: Vec::new(),
             clients: Vec::new(),
             joiners: Vec::new(),
-            wire: Vec::new(),
-            parked: Vec::new(),
+            in_flight: Vec::new(),
+            delayed: Vec::new(),
         }
     }
 
-    /// So many things happen, in most executions after a first bootstrap.
-    pub(crate) fn run(&mut self, happenings: usize) -> Result<(), String> {
-        if self.dice.u8(..8) > 0 {
-            self.join_at_once()?;
+    /// Takes this many random steps, in most executions after a bootstrap.
+    pub(crate) fn run(&mut self, steps: usize) -> Result<(), String> {
+        if self.rng.u8(..8) > 0 {
+            self.run_whole_join()?;
         }
-        (0..happenings).try_for_each(|_| self.happen())
+        (0..steps).try_for_each(|_| self.random_step())
     }
 
-    fn happen(&mut self) -> Result<(), String> {
-        let node = self.dice.usize(..self.nodes.len());
-        match self.dice.u16(..1_000) {
-            0..20 => self.begin_if_one_more_may(),
-            20..35 => self.act_by_owner(),
-            35..53 => self.tell_a_client(Input::Wake),
-            53..55 => self.tell_a_client(Input::raise_ttl()),
-            55..59 => self.tell_a_client(Input::Release),
+    fn random_step(&mut self) -> Result<(), String> {
+        let node = self.rng.usize(..self.nodes.len());
+        match self.rng.u16(..1_000) {
+            0..20 => self.maybe_begin_attempt(),
+            20..35 => self.start_round_by_owner(),
+            35..53 => self.input_to_random_client(Input::Wake),
+            53..55 => self.input_to_random_client(Input::raise_ttl()),
+            55..59 => self.input_to_random_client(Input::Release),
             59..75 => {
-                let ttl = self.any_ttl();
-                self.tell_a_client(Input::Extend { ttl })
+                let ttl = self.random_ttl();
+                self.input_to_random_client(Input::Extend { ttl })
             }
-            75..115 => self.join_if_called_for(),
+            75..115 => self.maybe_join(),
             115..130 => self.wake_a_joiner(),
             130..132 => {
-                self.a_joiner_dies();
+                self.crash_a_joiner();
                 Ok(())
             }
             132..148 | 185..191 if self.skips_a_fault() => Ok(()),
             132..136 => self.restart(node),
             136..141 => self.wipe(node),
-            141..146 => self.return_with_a_dump(),
+            141..146 => self.restart_from_random_dump(),
             146..148 => self.power_cut(),
             148..165 => {
                 self.dumps.push((node, self.nodes[node].clone()));
                 Ok(())
             }
-            165..185 => self.any_tick(),
-            185..195 if self.tokens.is_some() => self.key_ends(node),
-            195..203 if self.tokens.is_some() => self.neighbour(node),
+            165..185 => self.random_tick(),
+            185..195 if self.token_rules.is_some() => self.evict_key(node),
+            195..203 if self.token_rules.is_some() => self.grant_other_lock(node),
             185..191 if self.addresses.is_some() => self.move_node(self.position(node).index()),
-            203..230 if !self.parked.is_empty() => {
-                let message = self.parked.swap_remove(self.dice.usize(..self.parked.len()));
-                self.deliver(message, Fate::Answered)
+            203..230 if !self.delayed.is_empty() => {
+                let message = self.delayed.swap_remove(self.rng.usize(..self.delayed.len()));
+                self.deliver(message, Delivery::Normal)
             }
             _ => self.deliver_any(),
         }
     }
 
     fn deliver_any(&mut self) -> Result<(), String> {
-        if self.wire.is_empty() {
+        if self.in_flight.is_empty() {
             return Ok(());
         }
-        // Mostly one of those that have waited for long.
-        let last = self.dice.usize(..self.wire.len());
-        let message = self.wire.remove(self.dice.usize(..=last));
-        // A run sends many messages and waits for each, so it would rarely end.
-        let is_run = matches!(message.from, Asker::Join(_));
-        if self.dice.u8(..self.slowness * if is_run { 4 } else { 1 }) == 0 {
-            self.parked.push(message);
+        // Prefer the older messages.
+        let last = self.rng.usize(..self.in_flight.len());
+        let message = self.in_flight.remove(self.rng.usize(..=last));
+        // A join awaits many replies, and would rarely finish at the sessions' fault rate.
+        let is_run = matches!(message.from, Sender::Join(_));
+        if self.rng.u8(..self.delay_one_in * if is_run { 4 } else { 1 }) == 0 {
+            self.delayed.push(message);
             return Ok(());
         }
-        let fate = match self.dice.u8(..if is_run { 100 } else { 30 }) {
-            0 => Fate::Late,
-            1 => Fate::Unheard,
-            2 => Fate::Twice,
-            _ => Fate::Answered,
+        let delivery = match self.rng.u8(..if is_run { 100 } else { 30 }) {
+            0 => Delivery::Late,
+            1 => Delivery::ReplyLost,
+            2 => Delivery::Duplicated,
+            _ => Delivery::Normal,
         };
-        self.deliver(message, fate)
+        self.deliver(message, delivery)
     }
 
-    pub(crate) fn record(&mut self, fact: Fact) -> Result<(), String> {
-        if let Some(tokens) = &mut self.tokens {
-            tokens.observe(&fact)?;
+    pub(crate) fn record(&mut self, trace_event: TraceEvent) -> Result<(), String> {
+        if let Some(token_rules) = &mut self.token_rules {
+            token_rules.observe(&trace_event)?;
         }
-        self.trace.push(fact);
+        self.trace.push(trace_event);
         Ok(())
     }
 
-    /// Records the fact unless it would lose all counters; says which.
-    fn record_if_assumed(&mut self, fact: Fact) -> Result<bool, String> {
-        match self.record(fact) {
+    /// Records the event unless it would lose all counters. Returns whether it was recorded.
+    fn record_if_allowed(&mut self, trace_event: TraceEvent) -> Result<bool, String> {
+        match self.record(trace_event) {
             Err(rule) if rule.ends_with(ASSUMPTION) => Ok(false),
             other => other.map(|()| true),
         }
     }
 
-    fn any_tick(&mut self) -> Result<(), String> {
-        let most = match self.dice.u8(..40) {
+    fn random_tick(&mut self) -> Result<(), String> {
+        let max_millis = match self.rng.u8(..40) {
             0 => 100_000,
-            1..12 => 100 * self.dice.u64(1..12),
-            _ => self.dice.u64(1..50),
+            1..12 => 100 * self.rng.u64(1..12),
+            _ => self.rng.u64(1..50),
         };
-        self.tick(most)
+        self.tick(max_millis)
     }
 
     /// Most clocks run at the limit of what the rules allow: the nodes' fast, and the clients' slow.
-    fn tick(&mut self, most: u64) -> Result<(), String> {
-        let mut dice = self.dice.fork();
-        let mut slack = || if dice.u8(..8) == 0 { dice.u64(..=most / 8) } else { 0 };
-        self.nodes.iter_mut().for_each(|node| node.advance(most - slack()));
-        let clients: Vec<_> = self.clients.iter().map(|_| (most * 99).div_ceil(100) + slack()).collect();
+    fn tick(&mut self, max_millis: u64) -> Result<(), String> {
+        let mut rng = self.rng.fork();
+        let mut slack = || if rng.u8(..8) == 0 { rng.u64(..=max_millis / 8) } else { 0 };
+        self.nodes.iter_mut().for_each(|node| node.advance(max_millis - slack()));
+        let clients: Vec<_> =
+            self.clients.iter().map(|_| (max_millis * 99).div_ceil(100) + slack()).collect();
         self.clients.iter_mut().zip(&clients).for_each(|(client, millis)| client.now += millis);
-        self.record(Fact::Ticks { most, clients, after: self.nodes.clone() })
+        self.record(TraceEvent::TimePassed { max_millis, clients, after: self.nodes.clone() })
     }
 
-    pub(crate) fn key_ends(&mut self, node: usize) -> Result<(), String> {
+    pub(crate) fn evict_key(&mut self, node: usize) -> Result<(), String> {
         self.nodes[node].state.expire();
-        self.record(Fact::Evicts { node })
+        self.record(TraceEvent::KeyEvicted { node })
     }
 
-    /// The server starts again and has all its data, which nobody can know.
+    /// Restarts a server with all its data. Clients cannot know that nothing was lost.
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), String> {
-        self.comes_back(node, self.nodes[node].clone(), true).map(drop)
+        self.restart_as(node, self.nodes[node].clone(), true).map(drop)
     }
 
     pub(crate) fn wipe(&mut self, node: usize) -> Result<(), String> {
-        self.returns_with(node, Server::default()).map(drop)
+        self.restart_from(node, Server::default()).map(drop)
     }
 
-    /// All servers start again, and some or all have lost their data.
+    /// Restarts all servers. Any number of them may lose their data.
     fn power_cut(&mut self) -> Result<(), String> {
         // With copied servers, nothing is proved once a quorum has lost its data.
-        let losses = self.dice.u8(..=if self.addresses.is_some() { 1 } else { 3 });
-        (0..self.nodes.len()).try_for_each(|node| {
-            if self.dice.u8(..3) < losses { self.wipe(node) } else { self.restart(node) }
-        })
+        let losses = self.rng.u8(..=if self.addresses.is_some() { 1 } else { 3 });
+        (0..self.nodes.len())
+            .try_for_each(|node| if self.rng.u8(..3) < losses { self.wipe(node) } else { self.restart(node) })
     }
 
-    /// The server starts again with older data, as from a snapshot or as a replica that was behind.
-    fn return_with_a_dump(&mut self) -> Result<(), String> {
-        if self.dumps.is_empty() || self.trusted {
+    /// Restarts a server with older data, as from a snapshot or a lagging replica.
+    fn restart_from_random_dump(&mut self) -> Result<(), String> {
+        if self.dumps.is_empty() || self.trusts_restarts {
             return Ok(());
         }
-        let (node, dump) = self.dumps[self.dice.usize(..self.dumps.len())].clone();
-        self.returns_with(node, dump).map(drop)
+        let (node, dump) = self.dumps[self.rng.usize(..self.dumps.len())].clone();
+        self.restart_from(node, dump).map(drop)
     }
 
-    /// Says whether the assumption about losses allows it.
-    pub(crate) fn returns_with(&mut self, node: usize, dump: Server) -> Result<bool, String> {
-        self.comes_back(node, dump, false)
+    /// Restarts a server from this dump. Returns false if the assumption about data loss forbids that.
+    pub(crate) fn restart_from(&mut self, node: usize, dump: Server) -> Result<bool, String> {
+        self.restart_as(node, dump, false)
     }
 
-    fn comes_back(&mut self, node: usize, mut after: Server, is_intact: bool) -> Result<bool, String> {
+    fn restart_as(&mut self, node: usize, mut after: Server, is_intact: bool) -> Result<bool, String> {
         after.state.restarted = true;
-        let allowed = self.record_if_assumed(Fact::Returns { node, is_intact, after: after.clone() })?;
+        let allowed =
+            self.record_if_allowed(TraceEvent::Restarted { node, is_intact, after: after.clone() })?;
         if allowed {
             self.nodes[node] = after;
         }
         Ok(allowed)
     }
 
-    /// Another resource is granted at the node, of the same slot or of another.
-    fn neighbour(&mut self, node: usize) -> Result<(), String> {
+    /// Grants another lock at the node, in the same hash slot or a different one.
+    fn grant_other_lock(&mut self, node: usize) -> Result<(), String> {
         let own = self.nodes[node].state;
         if own.restarted || own.record.epoch.is_none() {
             return Ok(());
         }
-        let same_slot = self.dice.bool();
-        let number_there = if same_slot { own.number } else { own.record.high.unwrap_or(0) };
-        let mut other = NodeState { lock: None, number: number_there, ..own };
-        let request = Request::Acquire { owner: owner(ATTEMPTS), ttl: Ttl::MIN, hint: self.dice.u64(..9) };
+        let same_slot = self.rng.bool();
+        let other_counter = if same_slot { own.number } else { own.record.high.unwrap_or(0) };
+        let mut other = NodeState { lock: None, number: other_counter, ..own };
+        let request = Request::Acquire { owner: owner(MAX_ATTEMPTS), ttl: Ttl::MIN, hint: self.rng.u64(..9) };
         let _ = execute_mutated(&mut other, request, self.mutants);
         let own = &mut self.nodes[node].state;
         own.record = other.record;
         own.number = if same_slot { other.number } else { own.number };
-        self.record(Fact::Counts { node, after: self.nodes[node].clone() })
+        self.record(TraceEvent::CountersRaised { node, after: self.nodes[node].clone() })
     }
 
-    /// Delivers these messages, and what follows of their kind.
-    pub(crate) fn deliver_all(&mut self, are_these: impl Fn(&Message) -> bool) -> Result<(), String> {
-        while let Some(place) = self.wire.iter().position(&are_these) {
-            let message = self.wire.remove(place);
-            self.deliver(message, Fate::Answered)?;
+    /// Delivers all matching messages, including those that these deliveries cause.
+    pub(crate) fn deliver_all(&mut self, filter: impl Fn(&Message) -> bool) -> Result<(), String> {
+        while let Some(position) = self.in_flight.iter().position(&filter) {
+            let message = self.in_flight.remove(position);
+            self.deliver(message, Delivery::Normal)?;
         }
         Ok(())
     }
 
-    pub(crate) fn deliver(&mut self, message: Message, fate: Fate) -> Result<(), String> {
-        let Message { from, node, ref content, ref lineage } = message;
-        let silence = match (from, content) {
-            (Asker::Client(client, round), &Content::Reply(reply)) => {
-                return self.hear(client, Input::Reply { node: self.position(node), round, reply });
+    pub(crate) fn deliver(&mut self, message: Message, delivery: Delivery) -> Result<(), String> {
+        let Message { from, node, ref payload, ref lineage } = message;
+        let timeout_reply = match (from, payload) {
+            (Sender::Client(client, round), &Payload::Reply(reply)) => {
+                return self.handle_input(client, Input::Reply { node: self.position(node), round, reply });
             }
-            (Asker::Join(run), Content::Response(response)) => {
-                return self.tell_joiner(run, self.position(node), response.clone(), lineage.clone());
+            (Sender::Join(run), Payload::Response(response)) => {
+                return self.deliver_to_joiner(run, self.position(node), response.clone(), lineage.clone());
             }
-            (_, Content::Reply(_) | Content::Response(_)) => return Ok(()),
-            (_, Content::Operation(_)) => Content::Reply(Reply::Unknown),
-            (_, Content::Command(_)) => Content::Response(Response::Failed),
+            (_, Payload::Reply(_) | Payload::Response(_)) => return Ok(()),
+            (_, Payload::Operation(_)) => Payload::Reply(Reply::Unknown),
+            (_, Payload::Command(_)) => Payload::Response(Response::Failed),
         };
-        // A session knows which request a reply belongs to. A run hears one response to each.
-        let unheard = if matches!(from, Asker::Join(_)) { Asker::Nobody } else { from };
+        // A session can match a late reply to its request, but a join must get only one response per command.
+        let late_sender = if matches!(from, Sender::Join(_)) { Sender::Nobody } else { from };
         let node = self.route(node);
         let before = self.nodes[node].state.record.epoch;
-        let answer = match fate {
-            Fate::Late => None,
-            Fate::Unheard => self.execute(node, unheard, content)?.and(None),
-            Fate::Answered | Fate::Twice => self.execute(node, from, content)?,
+        let response_content = match delivery {
+            Delivery::Late => None,
+            Delivery::ReplyLost => self.execute(node, late_sender, payload)?.and(None),
+            Delivery::Normal | Delivery::Duplicated => self.execute(node, from, payload)?,
         };
         if self.nodes[node].state.record.epoch.is_some_and(|epoch| before != Some(epoch)) {
             self.lineages.insert(node, lineage.clone());
         }
-        if let (Fate::Twice, Asker::Client(client, round)) = (fate, from)
+        if let (Delivery::Duplicated, Sender::Client(client, round)) = (delivery, from)
             && round.sets_key()
         {
-            self.hear(client, Input::resent(self.position(node)))?;
+            self.handle_input(client, Input::resent(self.position(node)))?;
         }
         let is_claim =
-            matches!(content, Content::Command(Command::Join { request: Request::Claim { .. }, .. }));
-        if fate == Fate::Late || (fate == Fate::Twice && !is_claim) {
-            self.parked.push(Message { from: unheard, ..message });
+            matches!(payload, Payload::Command(Command::Join { request: Request::Claim { .. }, .. }));
+        if delivery == Delivery::Late || (delivery == Delivery::Duplicated && !is_claim) {
+            self.delayed.push(Message { from: late_sender, ..message });
         }
         let lineage = self.lineages.get(&node).cloned().flatten();
-        self.wire.push(Message { from, node, content: answer.unwrap_or(silence), lineage });
+        self.in_flight.push(Message {
+            from,
+            node,
+            payload: response_content.unwrap_or(timeout_reply),
+            lineage,
+        });
         Ok(())
     }
 
-    /// Executes a request at a node. One that would take the last counters away is lost.
-    fn execute(&mut self, node: usize, from: Asker, request: &Content) -> Result<Option<Content>, String> {
-        // A restarted server has no connections. Whoever connects greets it first.
-        let greets =
-            matches!(request, Content::Operation(_)) && self.mutants != Mutants::only(Mutant::UngreetedVotes);
-        if self.nodes[node].state.restarted && greets {
-            self.execute(node, Asker::Nobody, &Content::Command(Command::Probe))?;
+    /// Executes a request at a node, or drops it if it would destroy the last counters.
+    fn execute(&mut self, node: usize, from: Sender, request: &Payload) -> Result<Option<Payload>, String> {
+        // A restarted server has no connections, and each new one starts with a handshake.
+        let needs_handshake =
+            matches!(request, Payload::Operation(_)) && self.mutants != Mutants::only(Mutant::UngreetedVotes);
+        if self.nodes[node].state.restarted && needs_handshake {
+            self.execute(node, Sender::Nobody, &Payload::Command(Command::Probe))?;
         }
         let mut after = self.nodes[node].clone();
-        let (work, answer) = match *request {
-            Content::Operation(operation) => {
+        let (exchange, response_content) = match *request {
+            Payload::Operation(operation) => {
                 let reply = after.perform(operation, self.mutants);
-                (Work::Operation(operation, reply), Content::Reply(reply.unwrap_or(Reply::Refused)))
+                (Exchange::Operation(operation, reply), Payload::Reply(reply.unwrap_or(Reply::Refused)))
             }
-            Content::Command(ref command) => {
-                let mut response = after.execute(command, self.page, self.mutants);
+            Payload::Command(ref command) => {
+                let mut response = after.execute(command, self.page_size, self.mutants);
                 if let (Response::Probed(probe), true) = (&mut response, self.has_clocks) {
-                    probe.time = self.dice.u64(1 << 50..1 << 51);
+                    probe.time = self.rng.u64(1 << 50..1 << 51);
                 }
-                (Work::Command(command.clone(), response.clone()), Content::Response(response))
+                (Exchange::Command(command.clone(), response.clone()), Payload::Response(response))
             }
-            Content::Reply(_) | Content::Response(_) => return Ok(None),
+            Payload::Reply(_) | Payload::Response(_) => return Ok(None),
         };
-        let done = self.record_if_assumed(Fact::Does(Deed { node, from, work, after: after.clone() }));
+        let done = self.record_if_allowed(TraceEvent::Executed(ExecutedRequest {
+            node,
+            from,
+            exchange,
+            after: after.clone(),
+        }));
         let before = &self.nodes[node];
         if !done.map_err(|rule| format!("{rule}\n  node {node}: {before:?}\n  {request:?}\n  {after:?}"))? {
             return Ok(None);
         }
         self.nodes[node] = after;
-        Ok(Some(answer))
+        Ok(Some(response_content))
     }
 }

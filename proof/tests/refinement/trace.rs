@@ -1,4 +1,4 @@
-//! What happens in an execution of the shipped code, in order. The mirrors map it to the rules.
+//! The events of an execution, which `token_rules`, `exclusion` and `seats` map to steps of the rules.
 
 use redfence_proto::node::Obstacle;
 use redfence_proto::operation::Operation;
@@ -6,30 +6,30 @@ use redfence_proto::rejoin::{Command, Response, Server, Settings};
 use redfence_proto::session::Event;
 use redfence_proto::{Owner, Reply, Request, Round, Timestamp};
 
-/// One entry of a trace. Clients and runs are numbered in the order of their beginnings.
+/// One entry of a trace. Clients and runs of joins are numbered in the order in which they start.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "most facts are deeds")]
-pub(crate) enum Fact {
+#[expect(clippy::large_enum_variant, reason = "most events are executed requests")]
+pub(crate) enum TraceEvent {
     /// A session begins.
-    Begins { role: Role, owner: Owner },
-    /// It sends the operation to some nodes.
-    Sends { client: usize, round: Round, operation: Operation },
-    /// It reports an event at this time of its clock.
-    Reports { client: usize, event: Event, now: Timestamp },
-    /// A run begins.
-    Draws(Settings),
-    /// It has sent its first raise, or a bootstrap has heard the answers to its claims.
-    Closes { run: usize, is_bootstrap: bool },
+    SessionStarted { role: Role, owner: Owner },
+    /// A session sends an operation to some nodes.
+    Sent { client: usize, round: Round, operation: Operation },
+    /// A session reports an event, at this time of its clock.
+    Reported { client: usize, event: Event, now: Timestamp },
+    /// A run of a join begins.
+    JoinStarted(Settings),
+    /// A rejoin has sent its first raise, or a bootstrap has received the replies to its claims.
+    JoinClosed { run: usize, is_bootstrap: bool },
     /// A node executes a request.
-    Does(Deed),
+    Executed(ExecutedRequest),
     /// A node restarts, with its latest data or with other data.
-    Returns { node: usize, is_intact: bool, after: Server },
-    /// Time passes: at most `most` milliseconds at the nodes, and `clients` on each client's clock.
-    Ticks { most: u64, clients: Vec<u64>, after: Vec<Server> },
-    /// A lock key disappears before its time.
-    Evicts { node: usize },
+    Restarted { node: usize, is_intact: bool, after: Server },
+    /// Time passes: at most `max_millis` at the nodes, and `clients` on each client's clock.
+    TimePassed { max_millis: u64, clients: Vec<u64>, after: Vec<Server> },
+    /// A lock key disappears before it expires.
+    KeyEvicted { node: usize },
     /// A grant of another lock raises the node's counters.
-    Counts { node: usize, after: Server },
+    CountersRaised { node: usize, after: Server },
 }
 
 /// How a session was created.
@@ -43,41 +43,48 @@ pub(crate) enum Role {
 
 /// One request, executed at a node.
 #[derive(Clone, Debug)]
-pub(crate) struct Deed {
+pub(crate) struct ExecutedRequest {
     pub(crate) node: usize,
-    pub(crate) from: Asker,
-    pub(crate) work: Work,
+    pub(crate) from: Sender,
+    pub(crate) exchange: Exchange,
     pub(crate) after: Server,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Work {
+pub(crate) enum Exchange {
     Operation(Operation, Result<Reply, Obstacle>),
     Command(Command, Response),
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Sender {
     Client(usize, Round),
-    /// A run that gets the response.
+    /// The join with this index, which receives the response.
     Join(usize),
-    /// Nobody waits for the answer.
+    /// The response is discarded.
     Nobody,
 }
 
-impl Deed {
+impl ExecutedRequest {
     /// The request, if it is a step of a join.
     pub(crate) fn join_request(&self) -> Option<Request> {
-        if let Work::Command(Command::Join { request, .. }, _) = self.work { Some(request) } else { None }
+        if let Exchange::Command(Command::Join { request, .. }, _) = self.exchange {
+            Some(request)
+        } else {
+            None
+        }
     }
 }
 
-impl Fact {
+impl TraceEvent {
     /// Whether a node has set a holder's missing key again.
     pub(crate) fn is_restoration(&self) -> bool {
         matches!(
             self,
-            Self::Does(Deed { work: Work::Operation(Operation::Restore { .. }, Ok(Reply::Mine(_))), .. })
+            Self::Executed(ExecutedRequest {
+                exchange: Exchange::Operation(Operation::Restore { .. }, Ok(Reply::Mine(_))),
+                ..
+            })
         )
     }
 }

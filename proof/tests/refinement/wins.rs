@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use redfence_proto::session::Event;
 use redfence_proto::{Owner, Quorum, Reply, Round};
 
-use crate::rounds::{Guess, guess};
-use crate::trace::{Asker, Deed, Fact, Role, Work};
+use crate::rounds::{InferredRound, infer_rounds};
+use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 
 /// A round that a session has reported as won. Positions are indices into the trace.
 #[derive(Debug)]
@@ -22,12 +22,12 @@ pub(crate) struct Win {
     pub(crate) replies: Vec<usize>,
 }
 
-pub(crate) fn wins(trace: &[Fact], quorum: Quorum) -> Vec<Win> {
+pub(crate) fn wins(trace: &[TraceEvent], quorum: Quorum) -> Vec<Win> {
     let mut wins = Vec::new();
-    for Guess { client, role, owner, ttl, start, win, replies, .. } in guess(trace, quorum) {
+    for InferredRound { client, role, owner, ttl, start, win, replies, .. } in infer_rounds(trace, quorum) {
         let Some(end) = win.filter(|_| role != Role::End) else { continue };
         wins.push(Win { owner, token: None, ttl, start, end, replies });
-        if let Fact::Reports { event: Event::Acquired { token: Some(token), .. }, .. } = trace[end] {
+        if let TraceEvent::Reported { event: Event::Acquired { token: Some(token), .. }, .. } = trace[end] {
             let replies = votes(&trace[..end], client, token.get());
             wins.push(Win { owner, token: Some(token.get()), ttl, start, end, replies });
         }
@@ -36,11 +36,16 @@ pub(crate) fn wins(trace: &[Fact], quorum: Quorum) -> Vec<Win> {
 }
 
 /// The votes for this token, in the epoch that has the most.
-fn votes(trace: &[Fact], client: usize, token: u64) -> Vec<usize> {
+fn votes(trace: &[TraceEvent], client: usize, token: u64) -> Vec<usize> {
     let mut votes: BTreeMap<u64, BTreeMap<usize, usize>> = BTreeMap::new();
-    for (at, fact) in trace.iter().enumerate() {
-        if let Fact::Does(Deed { node, from, work: Work::Operation(_, Ok(Reply::Mine(vote))), .. }) = *fact
-            && matches!(from, Asker::Client(asker, Round::Grant | Round::Confirm) if asker == client)
+    for (at, trace_event) in trace.iter().enumerate() {
+        if let TraceEvent::Executed(ExecutedRequest {
+            node,
+            from,
+            exchange: Exchange::Operation(_, Ok(Reply::Mine(vote))),
+            ..
+        }) = *trace_event
+            && matches!(from, Sender::Client(sender, Round::Grant | Round::Confirm) if sender == client)
             && vote.number == token
         {
             votes.entry(vote.epoch).or_default().insert(node, at);
