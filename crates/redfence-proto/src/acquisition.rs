@@ -28,7 +28,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// The settings of an [`Acquisition`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// The nodes.
+    /// The size of the cluster.
     pub quorum: Quorum,
     /// The pauses between attempts.
     pub backoff: Backoff,
@@ -43,7 +43,7 @@ pub struct Config {
 impl Config {
     /// The settings for the wait lists.
     pub fn list(&self) -> waitlist::Config {
-        // Attempts at the pace of the backoff replace most polls.
+        // If attempts are limited, they follow the backoff and replace most polls.
         let max = self.backoff.max.saturating_mul(if self.max_attempts.is_some() { 4 } else { 1 });
         let backoff = Backoff { max, ..self.backoff };
         waitlist::Config { quorum: self.quorum, backoff, node_timeout: self.node_timeout }
@@ -64,7 +64,7 @@ pub enum Wakeup {
 /// What the client knows when an acquisition begins.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Start {
-    /// How it will be woken.
+    /// How the waiter will be woken.
     pub wakeup: Wakeup,
     /// The last acquisition of this lock waited behind others, so an attempt would probably be refused.
     pub busy: bool,
@@ -82,18 +82,18 @@ pub enum Failure {
         /// A minority granted the attempt.
         split: bool,
     },
-    /// A fault that may pass, including the loss of a place in the service's own queue.
+    /// A temporary fault, including the loss of an entry in the service's own queue.
     Transient,
     /// Another attempt cannot succeed.
     Final,
 }
 
-/// What the host tells an [`Acquisition`].
+/// An input from the host to an [`Acquisition`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// The attempt failed.
     Failed(Failure),
-    /// Exactly one for each node of [`Output::enter`].
+    /// A node's reply to [`Output::enter`]. Pass exactly one for each node.
     Reply(NodeId, Reply),
     /// A node has published a notice for this waiter.
     Notice(NodeId, Notice),
@@ -137,11 +137,11 @@ pub enum Step {
 /// How an attempt relates to the wait lists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Rank {
-    /// It is refused during a waiter's turn.
+    /// The attempt is refused during a waiter's turn.
     Newcomer,
-    /// It names this waiter's entry.
+    /// The attempt names this waiter's entry.
     Listed,
-    /// It ignores the lists, which would otherwise starve a client that cannot enter them.
+    /// The attempt ignores the lists, which would otherwise starve a client that cannot enter them.
     Unordered,
 }
 
@@ -154,7 +154,6 @@ enum Phase {
     Attempting,
     /// With limited attempts, the next is due at this time even without a turn.
     Listed(Option<Timestamp>),
-    /// `wakes`: a release ends the pause.
     Pausing {
         until: Timestamp,
         wakes: bool,
@@ -167,7 +166,7 @@ enum Phase {
 pub struct Acquisition<const MAX: usize = MAX_NODES> {
     phase: Phase,
     wakeup: Wakeup,
-    /// Its entry in the lists.
+    /// The entry in the wait lists.
     waiter: Option<Waiter<MAX>>,
     attempts_left: Option<u32>,
     /// Nodes that were asked for a subscription on their current connection, and those that confirmed it.
@@ -179,7 +178,7 @@ pub struct Acquisition<const MAX: usize = MAX_NODES> {
     refused: bool,
     /// The exponent of the backoff. A release resets it.
     pauses: u8,
-    /// Split votes outside the lists.
+    /// The number of split votes while the client was not in the wait lists.
     splits: u8,
 }
 
@@ -200,7 +199,8 @@ impl<const MAX: usize> Acquisition<MAX> {
         };
         let (mut out, busy) = (Output::default(), start.busy && config.max_attempts.is_none());
         if start.follows {
-            // Only briefly: another process can release or break that lease, and only the nodes report that.
+            // Wait only briefly: another process can release or break that lease, and only the nodes report
+            // that.
             let patience = (config.list().turn_timeout() / 8).min(config.backoff.max);
             new.phase = Phase::Following { until: now + patience, busy };
         } else {
@@ -261,7 +261,7 @@ impl<const MAX: usize> Acquisition<MAX> {
             .min()
     }
 
-    /// Its entry in the wait lists, if it has one.
+    /// The entry in the wait lists, if there is one.
     pub fn waiter(&self) -> Option<&Waiter<MAX>> {
         self.waiter.as_ref()
     }
@@ -273,7 +273,7 @@ impl<const MAX: usize> Acquisition<MAX> {
         self.waiter.as_ref().map(nodes).unwrap_or_default()
     }
 
-    /// The first contact with the nodes.
+    /// Enters the wait lists if the lock is busy, and otherwise makes the first attempt.
     fn approach(&mut self, config: &Config, now: Timestamp, busy: bool, out: &mut Output) {
         if busy && self.wakeup == Wakeup::Turn {
             self.phase = Phase::Listed(None);
@@ -311,7 +311,7 @@ impl<const MAX: usize> Acquisition<MAX> {
             };
         }
         let wakes = contended && self.wakeup == Wakeup::Release;
-        // With a subscription, polls only find what nobody published.
+        // With a subscription, polls are needed only for unpublished releases, so use the longest pause.
         let mut pause = match wakes && self.hears_releases(config) {
             true => config.backoff.delay(u32::MAX, chance),
             false => self.back_off(config, chance),
@@ -343,7 +343,8 @@ impl<const MAX: usize> Acquisition<MAX> {
 
     /// Keeps track of subscriptions and releases. Returns what the input means for the entry in the lists.
     fn note(&mut self, config: &Config, now: Timestamp, input: Input) -> Option<waitlist::Input> {
-        // An extra attempt closes each gap in the subscription, unless attempts are limited.
+        // A release can be missed while there is no subscription. An extra attempt makes up for that, unless
+        // attempts are limited.
         let (heard, closes_gaps) = (self.hears_releases(config), config.max_attempts.is_none());
         match input {
             Input::Subscribed(node) => {
@@ -396,7 +397,7 @@ impl<const MAX: usize> Acquisition<MAX> {
     ) {
         let (Some(waiter), mut requests) = (&mut self.waiter, Vec::new()) else { return };
         waiter.handle(&config.list(), now, input, chance, &mut requests);
-        // Only after a reply, so that a subscription that fails is repeated at the pace of the polls.
+        // Subscribe only after a reply, so that a failing subscription is retried once per poll.
         if waiter.wants_releases() && matches!(input, waitlist::Input::Reply(_, Reply::Listed(_))) {
             self.subscribe(config, out);
         }

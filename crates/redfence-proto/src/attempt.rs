@@ -1,6 +1,7 @@
 //! Whether a failed attempt is repeated before its caller learns of it.
 //!
-//! Some failures say nothing about the lock: the attempt met its client's own key, or nodes that are about to rejoin.
+//! Some failures say nothing about the lock: the attempt met its client's own key, or nodes that are about to
+//! rejoin.
 
 use crate::Quorum;
 use crate::join::Signs;
@@ -9,9 +10,9 @@ use crate::session::AcquireFailure;
 /// A failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The session's verdict.
+    /// Why the session failed.
     pub reason: AcquireFailure,
-    /// What its replies show of the epochs.
+    /// Whether the replies show that a rejoin is needed.
     pub signs: Signs,
     /// A resent grant found a key that its first copy may have set.
     pub lost_a_reply: bool,
@@ -42,7 +43,7 @@ pub enum Next {
     Report,
 }
 
-/// The attempts that a caller sees as one.
+/// The retries already made within what the caller sees as one attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Retries {
     has_repeated: bool,

@@ -1,13 +1,13 @@
 //! Batches: several operations of one kind in one script call.
 //!
-//! A batch has the effect and the answers of its members run singly, in order. It may *decline* a member,
+//! A batch has the effect and the replies of its members run singly, in order. It may *decline* a member,
 //! which then has no effect and must be sent singly. The single scripts therefore handle everything unusual,
 //! and produce every error text.
 //!
 //! | Script | KEYS | ARGV | Usual outcome |
 //! |---|---|---|---|
-//! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, hint, TTL | Granted; the number is the hint |
-//! | [`Script::RenewMany`] | n locks, node record | n owners, TTL above 1 | Extended; the life is the TTL |
+//! | [`Script::AcquireMany`] | n locks, node record | n owners, n slot fields, hint, TTL | Granted; the counter is the hint |
+//! | [`Script::RenewMany`] | n locks, node record | n owners, TTL above 1 | Extended; the whole TTL remains |
 //! | [`Script::ReleaseMany`] | n locks | n owners, notice | Released |
 //! | The same, declined in any other epoch | n locks, node record | n owners, notice, `epoch`, the epoch | Released |
 //!
@@ -15,7 +15,7 @@
 //! and tokens are compared within one lock. Their notices are hints too.
 //!
 //! The reply is `{epoch, index, answer, index, answer, ..}`. The epoch is a text, `'0'` for releases.
-//! Indexes ascend from 1, and name the members that did not have the usual outcome. An answer is that of the
+//! Indexes ascend from 1, and name the members that did not have the usual outcome. A reply is that of the
 //! single script, or [`DECLINED`]. The whole reply can also be [`DECLINED`].
 //!
 //! A server refuses the whole call if the ACL denies one of its keys, so the members of a batch that fails
@@ -27,15 +27,15 @@ use crate::{Operation, Reply, Request, Stand, Ttl};
 /// The largest number of members that a client sends in one call.
 pub const MAX_MEMBERS: usize = 32;
 
-/// Nothing was done for this member, or for any member.
+/// The reply code for a member, or a whole batch, that was not executed.
 pub const DECLINED: i64 = -3;
 
-/// One operation of a batch. `W` is a word of the call.
+/// One operation of a batch. `W` is the type of a script argument.
 #[derive(Debug)]
 pub struct Member<'a, W> {
     /// The lock key.
     pub lock: &'a W,
-    /// What is done to it.
+    /// The operation on that key.
     pub operation: Operation,
     /// The slot field of a grant, or the notice of a release.
     pub detail: Option<&'a W>,

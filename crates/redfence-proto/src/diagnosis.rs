@@ -1,8 +1,7 @@
-//! What a failed attempt means for its caller: wait, page somebody, or change a setting.
+//! Classifies a failed attempt, so that its caller knows whether to wait or to fix the nodes or a setting.
 //!
-//! A session knows grants, refusals and silence. Why a node refused is known to the host alone,
-//! which sorts the reasons and counts them here; what the counts mean is decided by
-//! [`AcquireFailure::diagnose`].
+//! A session sees only grants, refusals and missing replies. The host knows why each node refused, and counts
+//! the reasons for [`AcquireFailure::diagnose`].
 
 use crate::session::AcquireFailure;
 use crate::tally::Quorum;
@@ -12,7 +11,7 @@ use crate::tally::Quorum;
 pub struct Refusals {
     /// Nodes where the key holds data that is not a lock.
     pub not_a_lock: usize,
-    /// Nodes that refuse until somebody changes something, those of `not_a_lock` included.
+    /// Nodes that refuse until an operator intervenes, including those of `not_a_lock`.
     pub permanent: usize,
 }
 
@@ -21,7 +20,7 @@ pub struct Refusals {
 pub enum Diagnosis {
     /// Another owner holds the lock. Waiting helps.
     Contended,
-    /// Too many nodes are down, empty or silent.
+    /// Too many nodes are down, non-voting or unresponsive.
     NoQuorum,
     /// The nodes were too slow for the TTL.
     ValidityExhausted,
@@ -34,7 +33,7 @@ pub enum Diagnosis {
 }
 
 impl AcquireFailure {
-    /// Reads a failure together with the reasons for which nodes refused.
+    /// Classifies this failure, given the reasons for which nodes refused.
     ///
     /// Foreign data at the key outweighs every other reason: nothing else would help before it is
     /// gone.

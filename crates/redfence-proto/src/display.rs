@@ -6,8 +6,8 @@
 //! acquired token 7 until 9898.000ms                              reply 2 grant taken 7
 //! ```
 //!
-//! The wording is stable: the histories under `tests/testdata/` hold it word for word, and people
-//! search their logs for it. A stand is written `number/epoch`; an owner by its first eight digits.
+//! The wording is stable: the histories under `tests/testdata/` compare it exactly, and users search their
+//! logs for it. A vote is written as `counter/epoch`, and an owner as its first eight digits.
 
 use core::fmt;
 
@@ -86,7 +86,7 @@ impl fmt::Display for Obstacle {
 impl core::error::Error for Obstacle {}
 
 impl fmt::Display for NodeState {
-    /// The node record, the number, and who holds the lock: `epoch 1 high 7; number 7; A 500ms`.
+    /// The node record, the counter and the lock key: `epoch 1 high 7; number 7; A 500ms`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; number {}", self.record, self.number)?;
         if self.restarted {

@@ -1,12 +1,12 @@
 //! Decides which server is the primary, from what the Sentinels or the members of a cluster report.
 //!
-//! The host asks all of [`Election::members`] at once and passes each answer to [`Election::hear`]. Once
+//! The host asks all of [`Election::members`] at once and passes each reply to [`Election::hear`]. Once
 //! [`Election::has_enough`], it waits only briefly for the others. [`Election::result`] is valid at any time.
 //! [`replication`](crate::replication) says when a primary must be confirmed in this way.
 //!
 //! One server can have several addresses, so servers are compared as [`Server`] describes.
 
-/// Who is asked.
+/// The kind of servers that report the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Electorate {
     /// A primary under Sentinel does not know that it was replaced, so all Sentinels that answer must agree.
@@ -15,7 +15,7 @@ pub enum Electorate {
     Cluster,
 }
 
-/// Why they are asked.
+/// Why the client needs to know the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     /// One voter is enough: a confirmation follows under Sentinel, and a cluster redirects.
@@ -27,12 +27,12 @@ pub enum Purpose {
 /// A server, as one member describes it. `A` is an address.
 ///
 /// Two descriptions are of the same server if they have the same ID, or if they have the same address, or if
-/// other descriptions link them in these ways. The address counts because a Sentinel learns an ID late: it has
-/// none just after a failover, and an outdated one just after a restart. A cluster's IDs are never late, so
-/// there two different IDs are two servers, even at one address.
+/// other descriptions link them in these ways. The address counts because a Sentinel learns an ID late: it
+/// has none just after a failover, and an outdated one just after a restart. A cluster's IDs are never late,
+/// so there two different IDs are two servers, even at one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server<A> {
-    /// Where it is reached.
+    /// The server's address.
     pub address: A,
     /// Its run ID or cluster node ID. Empty if unknown.
     pub id: String,
@@ -44,7 +44,8 @@ impl<A: PartialEq> Server<A> {
         Self { address, id: String::new() }
     }
 
-    /// Whether they have the same address or the same ID. [`Election::are_one`] decides whether they are one server.
+    /// Whether they have the same address or the same ID. [`Election::are_one`] decides whether they are one
+    /// server.
     pub fn is(&self, other: &Self) -> bool {
         self.address == other.address || (!self.id.is_empty() && self.id == other.id)
     }
@@ -62,9 +63,9 @@ pub enum View<A, D> {
 /// The primary.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Elected<'a, A, D> {
-    /// As most members describe it.
+    /// The primary's most frequently reported address and ID.
     pub primary: &'a Server<A>,
-    /// From the last member that described it so.
+    /// The detail from the last member that reported that address and ID.
     pub detail: &'a D,
     /// Whether a majority of all voters named it.
     pub by_majority: bool,
@@ -81,12 +82,12 @@ pub enum Undecided<A> {
     Rivals(A, A),
 }
 
-/// One round of questions.
+/// One round of requests for the current primary.
 #[derive(Debug)]
 pub struct Election<A, D> {
     electorate: Electorate,
     purpose: Purpose,
-    /// The voters come first.
+    /// The addresses to query, with the voters first.
     members: Vec<A>,
     /// The number of voters' addresses.
     listed: usize,
@@ -99,7 +100,8 @@ pub struct Election<A, D> {
 }
 
 impl<A: Clone + PartialEq, D> Election<A, D> {
-    /// The voters are the cluster's known `primaries`, or else the configured `seeds`. The others are asked too.
+    /// The voters are the cluster's known `primaries`, or else the configured `seeds`. The others are asked
+    /// too.
     pub fn new(
         electorate: Electorate,
         purpose: Purpose,
@@ -117,12 +119,12 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         Self { electorate, purpose, members, listed: voters, heard: Vec::new(), voters, views: Vec::new() }
     }
 
-    /// Whom to ask.
+    /// The addresses to query.
     pub fn members(&self) -> &[A] {
         &self.members
     }
 
-    /// Takes the answer of one member. A voter that answers at two addresses has one vote.
+    /// Takes the reply of one member. A voter that answers at two addresses has one vote.
     pub fn hear(&mut self, member: Server<A>, view: View<A, D>) {
         let is_listed = self.members[..self.listed].contains(&member.address);
         let votes = is_listed && !self.heard.iter().any(|earlier| earlier.is(&member));
@@ -143,10 +145,10 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         }
     }
 
-    /// The primary according to the answers so far.
+    /// The primary according to the replies so far.
     ///
     /// # Errors
-    /// Why they do not determine one.
+    /// The reason why the replies determine no primary.
     pub fn result(&self) -> Result<Elected<'_, A, D>, Undecided<&A>> {
         let is_replaced = |primary| {
             self.views
@@ -172,7 +174,7 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         Ok(Elected { primary, detail, by_majority: votes * 2 > self.voters })
     }
 
-    /// Whether both describe the same server, given the answers so far.
+    /// Whether both describe the same server, given the replies so far.
     pub fn are_one(&self, one: &Server<A>, other: &Server<A>) -> bool {
         if self.electorate == Electorate::Cluster && !one.id.is_empty() && !other.id.is_empty() {
             return one.id == other.id;
@@ -202,7 +204,7 @@ mod tests {
     use super::Electorate::{Cluster, Sentinels};
     use super::*;
 
-    /// The units are its address. The tens are its ID, if there are any.
+    /// The last digit of `code` is the address. The digit before it, if any, is the ID.
     fn server(code: i8) -> Server<i8> {
         Server { address: code % 10, id: if code < 10 { String::new() } else { (code / 10).to_string() } }
     }

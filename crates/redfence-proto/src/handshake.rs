@@ -4,18 +4,18 @@ use core::time::Duration;
 
 use crate::Timestamp;
 
-/// How long a handshake is good for. A server that became a replica and a primary again has other data
-/// in the same process, and keeps its connections: only a handshake sees it.
+/// How long a handshake stays valid. A server that became a replica and then a primary again has other data,
+/// but keeps its process and its connections. Only a handshake detects that.
 const GOOD_FOR: Duration = Duration::from_secs(5);
 
 /// Whether a request needs a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Due {
-    /// It does not.
+    /// No handshake is needed.
     No,
-    /// Perform one, and wait for its result.
+    /// Perform a handshake, and wait for its result.
     First,
-    /// Queue one before the request, on the same connection, without waiting for it.
+    /// Queue a handshake before the request, on the same connection, without waiting for it.
     InPassing,
 }
 
@@ -52,7 +52,7 @@ impl Handshakes {
         let is_new = core::mem::replace(&mut self.connection, connection) != connection;
         // Requests may queue behind a handshake only if it is a single script.
         self.done &= !(is_new && self.blind);
-        // Whoever waits to hear that a mistake was corrected hears it on this connection, too.
+        // An unusable node may have been repaired meanwhile, so its request waits for the new result.
         if is_new || !self.done || is_stale && unusable {
             Due::First
         } else if is_stale {

@@ -1,61 +1,58 @@
-//! What "safe" means.
+//! The safety properties of the lock.
 //!
-//! The same judge for a state of the model, a simulated history and a recorded one. Each rule looks
-//! at the few facts it needs and names what is wrong; [`judge`] applies all of them to a whole
-//! [`History`]. Mutual exclusion and lost updates are kept apart: most texts mix them up, and the
-//! repair for one is not the repair for the other.
+//! The model, the simulation and the live tests share these checks. Each function checks one property, and
+//! [`judge`] checks a whole [`History`]. Mutual exclusion and lost updates are separate properties, because
+//! different mechanisms provide them.
 
 use core::fmt;
 
 use crate::{FencingToken, Owner, Request, Timestamp};
 
-/// Something happened that a safe lock does not allow.
+/// A violation of a safety property.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Violation {
-    /// Two clients considered themselves the holder at once: both were inside their validity
-    /// (`mutual-exclusion`).
+    /// Two leases were valid at the same time (`mutual-exclusion`).
     TwoHolders(Owner, Owner),
     /// Two acquisitions won with one token (`token-order`).
     TokenRepeated(FencingToken),
     /// An acquisition that began after another had been won got a token that is not larger
     /// (`token-order`).
     TokenBehind {
-        /// The later holder's.
+        /// The later holder's token.
         won: FencingToken,
-        /// Already won when the later attempt began.
+        /// A token that had been issued before the later attempt began.
         before: FencingToken,
     },
-    /// A write was accepted that rests on a read older than another accepted write: that one's
-    /// update is gone (`no-lost-update`).
+    /// An accepted write was computed from an outdated version, and overwrote another update
+    /// (`no-lost-update`).
     LostUpdate {
         /// The version the write was computed from.
         base: u64,
         /// The version it replaced.
         current: u64,
     },
-    /// A request of one owner ended another owner's key (`release-safety`).
+    /// A request of one owner deleted or replaced another owner's key (`release-safety`).
     ForeignKeyEnded {
-        /// Whose request.
+        /// The owner that sent the request.
         by: Owner,
-        /// Whose key.
+        /// The owner of the key.
         of: Owner,
     },
     /// An extension made a key that was not there (`release-safety`).
     KeyCreated {
-        /// Whose extension.
+        /// The owner that sent the request.
         by: Owner,
     },
     /// A key lives longer than the TTL it was given (`orphan`).
     KeyOutlivesTtl {
-        /// Left to live, milliseconds.
+        /// The key's remaining TTL, in milliseconds.
         left: u64,
-        /// Given, milliseconds.
+        /// The requested TTL, in milliseconds.
         ttl: u64,
     },
 }
 
-/// At most one client may consider itself the holder. `holders` are those inside their validity
-/// now.
+/// Checks that at most one lease is valid. `holders` are the owners of the leases that are valid now.
 pub fn exclusion(holders: impl IntoIterator<Item = Owner>) -> Result<(), Violation> {
     let mut holders = holders.into_iter();
     match (holders.next(), holders.next()) {
@@ -83,7 +80,7 @@ pub fn no_lost_update(base: u64, current: u64) -> Result<(), Violation> {
     if base == current { Ok(()) } else { Err(Violation::LostUpdate { base, current }) }
 }
 
-/// A request ends no key but its owner's, and an extension creates none.
+/// Checks that a request removes no other owner's key, and that an extension creates no key.
 pub fn release_safety(
     request: Request,
     before: Option<Owner>,
@@ -99,15 +96,15 @@ pub fn release_safety(
     }
 }
 
-/// No key is left to live longer than it was given: whatever went wrong, one TTL ends it.
+/// Checks that a key's remaining TTL is at most the requested one, so that an abandoned key expires.
 pub fn no_orphan(left: u64, ttl: u64) -> Result<(), Violation> {
     if left <= ttl { Ok(()) } else { Err(Violation::KeyOutlivesTtl { left, ttl }) }
 }
 
-/// One acquisition that was won.
+/// One successful acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Acquisition {
-    /// Signs its keys.
+    /// The owner value.
     pub owner: Owner,
     /// When the attempt began, in the observer's time.
     pub begun: Timestamp,
@@ -128,7 +125,7 @@ pub struct Write {
     pub current: u64,
 }
 
-/// What an observer with one clock has seen of one resource.
+/// The history of one lock and its resource, timed by one observer's clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     /// All acquisitions that were won.
@@ -137,7 +134,7 @@ pub struct History {
     pub writes: Vec<Write>,
 }
 
-/// Everything that is wrong with a history.
+/// Checks a history, and returns all its violations.
 pub fn judge(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     found.extend(overlaps(&history.acquisitions));
@@ -146,7 +143,7 @@ pub fn judge(history: &History) -> Vec<Violation> {
     found
 }
 
-/// Validities that overlap: one sweep over the acquisitions in the order in which they were won.
+/// Finds leases that were valid at the same time, in one pass in the order of acquisition.
 fn overlaps(acquisitions: &[Acquisition]) -> Vec<Violation> {
     let mut by_start: Vec<&Acquisition> = acquisitions.iter().collect();
     by_start.sort_by_key(|acquisition| (acquisition.won, acquisition.until));

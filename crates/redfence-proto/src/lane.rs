@@ -1,7 +1,7 @@
 //! The order of one session's requests to one node (`R12`).
 //!
 //! A request starts when the one before it has been answered, so none overtakes another. A release may
-//! follow an unanswered request, so that the next client does not find the old key at a slow node. Its answer
+//! follow an unanswered request, so that the next client does not find the old key at a slow node. Its reply
 //! counts only if the node executed both in order, on one connection. Otherwise the release is sent again.
 
 use std::collections::VecDeque;
@@ -10,25 +10,25 @@ use crate::Round;
 
 /// What a lane must know of a request.
 pub trait Ordered {
-    /// The round that it belongs to.
+    /// The request's round.
     fn round(&self) -> Round;
 
-    /// The connection on which the node executes it. `None` if it has not left, or has left more than once.
+    /// The connection on which the node executes the request. `None` unless it has been sent exactly once.
     fn connection(&self) -> Option<u64>;
 }
 
-/// What a lane must know of an answer.
+/// What a lane must know of a reply.
 pub trait Outcome: Clone {
-    /// What it says of the owner's key.
+    /// The request's effect on the owner's key, according to the reply.
     fn effect(&self) -> Effect;
 }
 
-/// What an answer says of the owner's key.
+/// The request's effect on the owner's key, according to the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// The node has removed it.
+    /// The node has removed the key.
     Removed,
-    /// The node did not have it.
+    /// The node did not have the key.
     Absent,
     /// The request failed, and may or may not have been executed.
     Failed,
@@ -36,13 +36,13 @@ pub enum Effect {
     Other,
 }
 
-/// The requests `R` of one session to one node, whose answers are `A`.
+/// The requests `R` of one session to one node, whose replies are `A`.
 #[derive(Debug)]
 pub struct Lane<R, A> {
-    /// Under way.
+    /// The earliest request in flight.
     first: Option<R>,
     second: Option<Box<Second<R, A>>>,
-    /// The answer of an early release that removed the key. The repetition can only find it missing.
+    /// The reply of an early release that removed the key. The repetition can only find it missing.
     removed: Option<Box<A>>,
     waiting: VecDeque<R>,
 }
@@ -51,7 +51,7 @@ pub struct Lane<R, A> {
 #[derive(Debug)]
 struct Second<R, A> {
     release: R,
-    /// Its answer, if that came first.
+    /// The reply to the release, once it has arrived.
     answer: Option<A>,
     /// The connection on which the request before it was executed, once that is answered.
     behind: Option<u64>,
@@ -64,27 +64,28 @@ impl<R, A> Default for Lane<R, A> {
 }
 
 impl<R: Ordered, A: Outcome> Lane<R, A> {
-    /// The earliest request under way.
+    /// The earliest request in flight.
     pub const fn first(&self) -> Option<&R> {
         self.first.as_ref()
     }
 
-    /// Whether that is a release.
+    /// Whether the earliest request in flight is a release.
     pub fn is_releasing(&self) -> bool {
         self.first.as_ref().is_some_and(|first| first.round() == Round::Release)
     }
 
-    /// Whether no request is under way.
+    /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
         self.first.is_none() && self.second.is_none()
     }
 
-    /// Drops the extensions that a slow node has kept from leaving.
+    /// Drops the extensions that are still queued behind a slow request.
     pub fn forget_extensions(&mut self) {
         self.waiting.retain(|request| !matches!(request.round(), Round::Extend(_)));
     }
 
-    /// Adds a request. Returns the one to send now, if any. `follows`: a release need not wait.
+    /// Adds a request. Returns the one to send now, if any. With `pipelines`, a release may be sent behind an
+    /// unanswered request.
     pub fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
         if !self.waiting.is_empty() && matches!(request.round(), Round::Extend(_) | Round::Release) {
             self.forget_extensions();
@@ -96,15 +97,16 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
         self.next(follows)
     }
 
-    /// The request to send after an answer, if any.
+    /// The request to send after a reply, if any.
     pub fn next(&mut self, follows: bool) -> Option<&mut R> {
         let is_due = self.admits(self.waiting.front()?, follows);
         let request = self.waiting.pop_front_if(|_| is_due)?;
         Some(self.start(request))
     }
 
-    /// Takes the answer to the request that `is_it`. Returns that request if its answer counts now, which may
-    /// then be another. Call [`early_release`](Self::early_release) next.
+    /// Takes the reply to the request for which `matches` is true. Returns that request if the reply counts
+    /// now. If an earlier copy of a release removed the key, its reply replaces this one. Call
+    /// [`early_release`](Self::early_release) next.
     pub fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: &mut A) -> Option<R> {
         let Some(first) = self.first.take_if(|first| is_it(first)) else {
             self.second.as_mut().filter(|second| is_it(&second.release))?.answer = Some(answer.clone());
@@ -117,7 +119,8 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
         Some(first)
     }
 
-    /// A release that was sent behind another request, once both are answered, if its answer counts.
+    /// Returns a release that was sent behind another request, with its reply, once both are answered. If
+    /// that reply does not count, queues the release again instead.
     pub fn early_release(&mut self) -> Option<Box<(R, A)>> {
         let second = self.second.take_if(|second| self.first.is_none() && second.answer.is_some())?;
         let Second { release, answer, behind } = *second;
@@ -125,7 +128,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
         if behind.is_some() && behind == release.connection() && answer.effect() != Effect::Failed {
             return Some(Box::new((release, answer)));
         }
-        // It may have been executed too early, or not at all.
+        // The release may have been executed too early, or not at all.
         self.removed = (answer.effect() == Effect::Removed).then(|| Box::new(answer));
         self.waiting.push_front(release);
         None

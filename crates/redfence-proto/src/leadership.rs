@@ -9,7 +9,7 @@ use crate::{FencingToken, Timestamp};
 /// What the host of a [`Candidacy`] must do now. A step may be interrupted and started again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
-    /// Nothing.
+    /// Do nothing.
     Idle,
     /// Wait for the lock, and then pass [`Input::Granted`].
     Acquire,
@@ -117,7 +117,7 @@ pub enum Change {
 pub struct Observer {
     newest: Option<FencingToken>,
     reported: Option<Change>,
-    /// Until then, the reported leader outlasts readings that say nothing about it.
+    /// Until then, failed and outdated readings do not withdraw the reported leader.
     until: Timestamp,
 }
 

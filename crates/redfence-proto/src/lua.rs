@@ -1,10 +1,11 @@
 //! The Lua scripts that a node runs, for node record 3. The header of each file lists its arguments.
 //!
-//! [`perform`](crate::node::perform) and [`rejoin::node`](crate::rejoin::node) say the same in Rust, and
-//! `tests/conformance` compares them with Redis. The scripts name some keys themselves, so send them through
-//! [`Namespace::script`](crate::namespace::Namespace::script).
+//! [`perform`](crate::node::perform) and [`rejoin::node`](crate::rejoin::node) are their executable
+//! specification, and `tests/conformance` compares the two on Redis. The scripts name some keys themselves,
+//! so send them through [`Namespace::script`](crate::namespace::Namespace::script).
 
-/// A sorted set of the keys of all leases and tombstones. Hash tags keep these keys in the node record's slot.
+/// A sorted set of the keys of all leases and tombstones. Hash tags keep these keys in the node record's
+/// slot.
 pub const INDEX: &str = "redfence:index:{redfence:node}";
 
 /// Followed by an owner value, names its tombstone.
@@ -13,7 +14,7 @@ pub const TOMBSTONE_PREFIX: &str = "redfence:ended:{redfence:node}:";
 /// While this key exists, the node grants no new lock.
 pub const QUARANTINE: &str = "redfence:quarantine:{redfence:node}";
 
-/// Outlives every lease and tombstone that could not be indexed.
+/// A marker key that outlives every lease and tombstone that could not be indexed.
 pub const UNLISTED: &str = "redfence:unlisted:{redfence:node}";
 
 /// A hash that lists the [owners](crate::rejoin::Owners) of each lock's conflict value.
@@ -22,7 +23,7 @@ pub const CONFLICTS: &str = "redfence:conflicts:{redfence:node}";
 /// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
 pub const CLOCK_BOUND: &str = include_str!("lua/clock.lua");
 
-// These two include their text twice, so that a call without waiters creates no closure.
+// This script and the release include their text twice, so that a call without waiters creates no closure.
 const ACQUIRE: &str = concat!(
     "local redis, KEYS, ARGV, tonumber = redis, KEYS, ARGV, tonumber\n",
     "if ARGV[5] or redis.pcall('GET', 'redfence:turn:' .. KEYS[1]) then\n",
@@ -53,7 +54,7 @@ macro_rules! release {
     };
 }
 
-/// One of the scripts.
+/// A Lua script that a node runs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Script {
     /// A grant or a restoration, refused during another waiter's turn. A fifth argument is the caller's
@@ -67,7 +68,7 @@ pub enum Script {
     Extend,
     /// A fenced extension or check.
     Renew,
-    /// A release, which then calls the first waiter.
+    /// A release, which then gives the turn to the first waiter.
     Release,
     /// A release that leaves a tombstone, unless the node is still in a given epoch.
     End,
@@ -83,7 +84,7 @@ pub enum Script {
     Convert,
     /// Raises the token floor of a voting node, or declares its restarts safe.
     Amend,
-    /// A [batch](crate::batch) of newcomers' grants.
+    /// A [batch](crate::batch) of grants for clients that are not in the wait list.
     AcquireMany,
     /// A [batch](crate::batch) of fenced extensions.
     RenewMany,
@@ -92,7 +93,7 @@ pub enum Script {
 }
 
 impl Script {
-    /// All of them.
+    /// All scripts.
     pub const ALL: [Self; 16] = [
         Self::Acquire,
         Self::AcquireClassic,

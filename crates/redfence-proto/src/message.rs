@@ -1,19 +1,19 @@
-//! What is asked of one node, and what it may answer.
+//! The requests to one node, and its replies.
 
 use core::fmt;
 use core::str::FromStr;
 
 use super::validity::Ttl;
 
-/// The random value that signs a lock key: 128 bits, fresh for each attempt.
+/// The 128-bit value of a lock key, which identifies one attempt.
 ///
-/// Unique over all clients and all attempts (Redis page: "unique across all clients and all lock
-/// requests"); it is drawn by the host, never by a caller, and no two attempts share one (`R6`).
+/// The host generates it at random, and callers cannot choose it. No two attempts share one (`R6`; Redis
+/// page: "unique across all clients and all lock requests").
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Owner(u128);
 
 impl Owner {
-    /// The owner with these bits: for hosts that draw them, and for tests.
+    /// The owner with these bits, for hosts that generate them and for tests.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
@@ -71,7 +71,7 @@ impl fmt::Display for ParseOwnerError {
 
 impl core::error::Error for ParseOwnerError {}
 
-/// A number that grows with each new holder of a resource.
+/// A number that grows with each new holder of a lock.
 ///
 /// A resource that remembers the largest token it has seen, on reads and on writes, can refuse a
 /// holder whose lease has passed to another (Kleppmann, "How to do distributed locking"; `R9`).
@@ -122,140 +122,138 @@ impl<'de> serde_core::Deserialize<'de> for FencingToken {
     }
 }
 
-/// The largest number a node keeps: Lua computes in doubles, which are exact up to here.
+/// The largest counter. Lua computes in doubles, which are exact up to this value.
 pub const MAX_NUMBER: u64 = (1 << 53) - 1;
 
-/// A hint (a lower bound for the number) further above a node's number than this is ignored, so
-/// that one absurd hint cannot use the numbers up.
+/// A hint that exceeds a node's counter by more than this is ignored, so that one wrong hint cannot exhaust
+/// the tokens.
 pub const MAX_HINT_LEAD: u64 = 1 << 32;
 
-/// A node's number for the resource, and the epoch it belongs to, read while the key was the asking
-/// owner's.
+/// A vote: the counter and the epoch that a node returns to the key's owner.
 ///
-/// The token is a number for which a quorum has answered equal stands.
+/// A counter becomes the token when a quorum has returned equal votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Stand {
-    /// The node's counter for the resource.
+    /// The node's counter for the lock.
     pub number: u64,
-    /// Which set of intact data the node belongs to.
+    /// The node's epoch. Votes of different epochs never combine.
     pub epoch: u64,
 }
 
 impl Stand {
-    /// What classic Redlock answers: no number. All such stands are equal, so Q grants are a win.
+    /// The vote of classic mode, which has no counter. All are equal, so any quorum of grants wins.
     pub const CLASSIC: Self = Self { number: 0, epoch: 0 };
 }
 
-/// How far a node writes its largest number ahead, so that most grants need not write it.
+/// How far [`Record::high`] is set ahead of the largest counter, so that most grants need not write it.
 pub const HIGH_LEAD: u64 = 4_096;
 
-/// What a node says of itself: the answer to a greeting and to every step of a join (`R10`).
+/// The node record: the reply to a handshake and to every step of a join (`R10`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Record {
-    /// `None`: the node is empty (new, restarted, or it lost its data) and does not vote.
+    /// The node's epoch. `None` for a non-voting node, which is new, has restarted or has lost its data.
     pub epoch: Option<u64>,
-    /// An empty node's claim: the epoch of the join that wants it.
+    /// The epoch of the join that has claimed this non-voting node.
     pub joining: Option<u64>,
-    /// No number ever told here is larger. `None`: the node has no numbers at all.
+    /// An upper bound on every counter that the node has returned. `None` if it has no counters.
     pub high: Option<u64>,
-    /// What it has in common with the other nodes; `None` where it has no numbers.
+    /// The cluster's settings. `None` if the node has no counters.
     pub terms: Option<Terms>,
 }
 
-/// What all nodes of one cluster have in common.
+/// The settings that all nodes of a cluster record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Terms {
-    /// Names the cluster: the epoch of its first start.
+    /// The cluster's ID: the epoch of its first bootstrap.
     pub cluster: u64,
     /// How many nodes every client's list has.
     pub nodes: u8,
-    /// The longest TTL in use, in milliseconds: how long a node may have forgotten a lock for.
+    /// The longest TTL in use, in milliseconds. A lease that a node has lost can stay valid for this long.
     pub longest: u64,
     /// An operator vouches that a restart loses nothing: `appendfsync always`, and no replica that
     /// may be promoted.
     pub trusts_restarts: bool,
 }
 
-/// What is asked of one node about one resource. Each is atomic there.
+/// A request to one node, which executes it atomically.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Request {
-    /// Set the key if it is absent, and raise the number.
+    /// Set the key if it is absent, and raise the counter.
     Acquire {
-        /// Signs the key.
+        /// The owner value to store in the lock key.
         owner: Owner,
-        /// Life of the key.
+        /// The key's TTL.
         ttl: Ttl,
-        /// A lower bound for the number: raise it to at least this. Advice: any value is safe.
+        /// A proposed lower bound for the counter. Any value is safe.
         hint: u64,
     },
     /// Classic Redlock: set the key if it is absent.
     AcquireClassic {
-        /// Signs the key.
+        /// The owner value to store in the lock key.
         owner: Owner,
-        /// Life of the key.
+        /// The key's TTL.
         ttl: Ttl,
     },
-    /// If the key is mine, raise the number to at least `number` and tell it.
+    /// If the owner has the key, raise the counter to at least `number`, and return it.
     Confirm {
-        /// Must have signed the key.
+        /// The value that the key must have.
         owner: Owner,
-        /// Raise the number to at least this.
+        /// The lower bound for the counter.
         number: u64,
     },
-    /// If the key is mine, let it live at least `ttl` from now. Never creates a key, never shortens
-    /// its life.
+    /// If the owner has the key, raise its remaining TTL to `ttl`. Never creates a key or shortens a TTL.
     Extend {
-        /// Must have signed the key.
+        /// The value that the key must have.
         owner: Owner,
-        /// Life of the key from now.
+        /// The new TTL, counted from now.
         ttl: Ttl,
     },
-    /// If the key is mine, delete it.
+    /// If the owner has the key, delete it.
     Release {
-        /// Must have signed the key.
+        /// The value that the key must have.
         owner: Owner,
     },
-    /// First on every connection: tell the node record. A record that belongs to another life of
-    /// the server loses its epoch and its claim before anything else is asked.
+    /// The handshake, which is the first request on every connection and returns the node record. A record of
+    /// another incarnation of the server first loses its epoch and its claim.
     Greet {
         /// The longest TTL that the client uses.
         longest: Ttl,
     },
-    /// Join: if the node is empty, note that this run wants it, whoever wanted it before.
+    /// Join: claim a non-voting node, replacing any earlier claim.
     Claim {
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
     },
-    /// Join: if the node is empty, claimed by this run and without numbers, note that it has told none.
+    /// Join: if the node has this claim and no counters, record that it is new and has issued no token.
     Begin {
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
     },
-    /// Join: if the node is in the epoch that the run saw, take the one of the run.
+    /// Join: if the node is in the epoch `from`, move it to the new epoch.
     Raise {
-        /// The epoch that the run saw.
+        /// The node's epoch at the join's probe.
         from: u64,
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
     },
-    /// Join: if the node is empty and claimed by this run, it takes part from this number on.
+    /// Join: if the non-voting node has this claim, give it a vote in the new epoch.
     Admit {
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
-        /// Above every number that a quorum of nodes has ever told.
+        /// Where the node's counters start: above every token issued so far.
         floor: u64,
-        /// What it has in common with the other nodes.
+        /// The cluster's settings.
         terms: Terms,
     },
-    /// Join: if the node is in the epoch that the run saw, leave it. Its numbers stay known.
+    /// Join: if the node is in the epoch `from`, revoke its vote. It keeps its counters.
     Forget {
-        /// The epoch that the run saw.
+        /// The node's epoch at the join's probe.
         from: u64,
     },
 }
 
 impl Request {
-    /// Who signs the request; `None` if it is about the node itself and not about one lock.
+    /// The owner value. `None` if the request concerns the node itself, and not a lock.
     #[must_use]
     pub const fn owner(self) -> Option<Owner> {
         match self {
@@ -274,28 +272,28 @@ impl Request {
     }
 }
 
-/// What one node answers.
+/// One node's reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Reply {
-    /// To an acquire or a confirm: the key is yours, and this is where the node stands.
+    /// To an acquire or a confirm: the owner has the key, and this is the node's vote.
     Mine(Stand),
-    /// To an acquire: the key is another's. The number is the node's, 0 if not told.
+    /// To an acquire: the key already exists. The counter is 0 if the node did not report it.
     Taken {
-        /// The node's number for the resource.
+        /// The node's counter for the lock.
         number: u64,
     },
-    /// To a confirm, extend or release: the key is not yours; absent is not yours.
+    /// To a confirm, extend or release: the key is absent or has another owner.
     NotMine,
     /// To an acquire or a confirm: the node has no epoch and does not vote.
     Empty,
-    /// To an extend: the key is yours and lives at least the TTL from now.
+    /// To an extend: the owner has the key, with at least the requested TTL.
     Extended,
-    /// To a release: the key was yours and is gone.
+    /// To a release: the owner's key was deleted.
     Released,
-    /// To a greeting and the steps of a join: the node record as it now is.
+    /// To a handshake or a step of a join: the resulting node record.
     Record(Record),
-    /// The node did not do it and will not: it answered with an error, or the request never left.
+    /// The request was not executed and never will be: the node returned an error, or it was not sent.
     Refused,
-    /// No answer. *Not a refusal: the node may have done it, or may still do it.*
+    /// No reply. Unlike after a refusal, the node may have executed the request, or may still do so.
     Unknown,
 }

@@ -46,7 +46,7 @@ macro_rules! mutated {
     };
 }
 
-/// Whether any mutant is in force, or the named one: never.
+/// Always false, because this build has no mutants.
 #[cfg(not(feature = "mutants"))]
 macro_rules! mutated {
     ($mutants:expr $(, $name:ident)?) => {
@@ -83,8 +83,8 @@ mod list {
             self.only
         }
 
-        /// With this feature the variable `REDFENCE_MUTANT` puts a mutant in force everywhere: also
-        /// in tests that know of none. So each suite shows which mutants it finds.
+        /// With this feature, the variable `REDFENCE_MUTANT` enables a mutant everywhere, even in tests that
+        /// configure none. That shows which mutants each suite detects.
         #[cfg(feature = "mutant-by-variable")]
         pub(crate) fn in_force(self) -> Option<Mutant> {
             static NAMED: std::sync::LazyLock<Option<Mutant>> = std::sync::LazyLock::new(|| {
@@ -107,11 +107,11 @@ mod list {
             }
 
             impl Mutant {
-                /// All of them.
+                /// All mutants.
                 pub const ALL: &[Self] = &[$($(Self::$name,)+)+];
                 $($(#[doc = $about])+ pub const $list: &[Self] = &[$(Self::$name,)+];)+
 
-                /// Its name in scenarios.
+                /// The mutant's name in scenarios.
                 pub const fn name(self) -> &'static str {
                     match self {
                         $($(Self::$name => $text,)+)+
@@ -243,7 +243,7 @@ mod list {
             ExtensionWithoutVote "extension-without-vote";
             /// Replies to a holder's extension count together whatever their epochs.
             ExtensionIgnoresEpoch "extension-ignores-epoch";
-            /// The same for an extension or a check by owner value.
+            /// Replies to an extension or a check by owner value count together whatever their epochs.
             RenewalIgnoresEpoch "renewal-ignores-epoch";
             /// A break succeeds with tombstones from different epochs.
             BreakIgnoresEpoch "break-ignores-epoch";
@@ -287,7 +287,8 @@ mod list {
             ResendIgnored "resend-ignored";
             /// A rejoin does not list the owners of a conflict value.
             ConflictWithoutOwners "conflict-without-owners";
-            /// A failed attempt is not released where it was refused, although a rejoin may have copied its key.
+            /// A failed attempt is not released where it was refused, although a rejoin may have copied its
+            /// key.
             RefusalSettles "refusal-settles";
         }
         /// Mutants of what a client remembers and reports.

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use crate::scripts::RESERVED;
 
-/// Stands between a namespace and the name of a lock, and in neither of them.
+/// Separates a namespace from a lock name, and may occur in neither.
 pub const LOCK_INFIX: &str = "redfence:lock:";
 
 /// Follows a namespace that has no hash tag, where one is needed.
@@ -53,12 +53,12 @@ impl Namespace {
         self.0.strip_suffix(DEFAULT_TAG).unwrap_or(&self.0)
     }
 
-    /// A key or channel of redfence's own, by the name that it has without a namespace.
+    /// Prepends the namespace to one of redfence's internal keys or channels.
     pub fn own(&self, name: &str) -> String {
         [&self.0, name].concat()
     }
 
-    /// The key of a lock, by the key that it has without a namespace.
+    /// The key in this namespace of the lock whose key is `name` without a namespace.
     pub fn lock(&self, name: String) -> String {
         if self.0.is_empty() { name } else { [&self.0, LOCK_INFIX, &name].concat() }
     }

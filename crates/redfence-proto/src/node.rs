@@ -1,16 +1,13 @@
-//! The reference of one Redis node: what each request does there, exactly.
+//! The executable specification of one Redis node.
 //!
-//! [`perform`] is the scripts of [`lua`](crate::lua) in Rust, and [`execute`] is the part of it that
-//! concerns only the lock key and the node record. It runs on anything that
-//! can hold a lock key and a node record ([`Store`]): the model's few bytes ([`NodeState`]) and the
-//! embedded node's whole keyspace. `tests/conformance` holds it to a real Redis, answer by answer.
+//! [`perform`] is the Rust equivalent of the [`lua`](crate::lua) scripts, and [`execute`] is the part that
+//! concerns only the lock key and the node record. It runs on any [`Store`], such as the model's
+//! [`NodeState`] or the embedded node's keyspace. `tests/conformance` compares each reply with that of Redis.
 //!
-//! **The node record is one key.** It holds the epoch, a number for each slot of resources, a bound
-//! of all numbers, and the life of the server that it belongs to. It is there as a whole, or the
-//! node does not vote.
+//! The node record holds the epoch, a counter for each hash slot, an upper bound on all counters, and the
+//! server's incarnation. It is one key, so a node cannot lose its counters and keep its vote.
 //!
-//! This room never reads a clock: a key's life is counted down, or expired, by the host that owns the
-//! store.
+//! This module reads no clock. The host that owns the store expires the keys.
 
 mod entries;
 
@@ -20,57 +17,57 @@ use super::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Reply,
 use super::mutant::{Mutants, mutated};
 use super::validity::Ttl;
 
-/// Why a node could not do what was asked. It changed nothing.
+/// Why a node could not execute a request. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Obstacle {
     /// The lock key or the node record holds another type.
     WrongType,
     /// The lock key has no TTL: it is not a lock.
     NoTtl,
-    /// The numbers are used up: the next would exceed [`MAX_NUMBER`].
+    /// The counter would exceed [`MAX_NUMBER`].
     Exhausted,
 }
 
-/// The lock key of one resource, and the node record, at one node.
+/// One lock key and the node record, at one node.
 pub trait Store {
-    /// How far the bound of all numbers is written ahead.
+    /// How far [`Record::high`] is set ahead of the largest counter.
     const HIGH_LEAD: u64 = HIGH_LEAD;
 
     /// The node record.
     fn record(&self) -> Result<Record, Obstacle>;
-    /// Writes what the node says of itself; the numbers of the slots stay.
+    /// Writes the node record, and keeps the slots' counters.
     fn set_record(&mut self, record: Record);
     /// Deletes the node record and writes a new one: every slot starts from `floor`.
     fn replace_record(&mut self, record: Record, floor: u64);
-    /// Whether the node record belongs to another life of the server. False where lives cannot be
-    /// told apart.
+    /// Whether the node record belongs to another incarnation of the server. False if that cannot be
+    /// detected.
     fn is_of_another_life(&self) -> bool;
-    /// Lets the node record belong to this life of the server.
+    /// Stores the server's current incarnation in the node record.
     fn sign_life(&mut self);
-    /// The number of the resource's slot.
+    /// The counter of the lock's slot.
     fn number(&self) -> u64;
-    /// Writes the number of the resource's slot.
+    /// Writes the counter of the lock's slot.
     fn set_number(&mut self, number: u64);
     /// Whether a lock key exists, whatever it holds.
     fn is_locked(&self) -> bool;
     /// Why the existing lock key cannot be a lock, if so.
     fn lock_obstacle(&self) -> Result<(), Obstacle>;
-    /// Whether the lock key exists and is signed by `owner`.
+    /// Whether the lock key has the value `owner`.
     fn is_signed_by(&self, owner: Owner) -> Result<bool, Obstacle>;
     /// Creates the lock key.
     fn set_lock(&mut self, owner: Owner, ttl: Ttl);
-    /// Lets the lock key live at least `ttl` from now.
+    /// Raises the lock key's remaining TTL to at least `ttl`.
     fn extend_lock(&mut self, ttl: Ttl);
     /// Deletes the lock key.
     fn delete_lock(&mut self);
 }
 
-/// Does one request at a node. An `Err` has changed nothing.
+/// Executes one request at a node. An `Err` has changed nothing.
 pub fn execute<S: Store>(store: &mut S, request: Request) -> Result<Reply, Obstacle> {
     execute_mutated(store, request, Mutants::NONE)
 }
 
-/// The same with a mutant in force, for tests of the tests.
+/// Like [`execute`], with a mutant enabled.
 pub fn execute_mutated<S: Store>(
     store: &mut S,
     request: Request,
@@ -135,9 +132,8 @@ fn acquire<S: Store>(
         store.lock_obstacle()?;
         return Ok(Reply::Taken { number });
     }
-    // The hint is a lower bound: a node that is behind catches up at once, and a quorum agrees
-    // without a confirm round. One that is far ahead is ignored, so that a single client with a
-    // wrong number cannot use the numbers up.
+    // The hint lets a lagging node catch up, so that a quorum agrees without a confirm round. A hint that is
+    // far ahead is ignored, so that one faulty client cannot exhaust the tokens.
     let mut raised = number.saturating_add(1);
     if hint > raised && hint - raised <= MAX_HINT_LEAD {
         raised = hint;
@@ -149,7 +145,7 @@ fn acquire<S: Store>(
     if mutated!(mutants, HintAssigned) && hint > 0 {
         raised = hint;
     }
-    // The last check stands before the first write: an error must not leave half of a grant.
+    // All checks precede the first write, so that an error leaves no partial grant.
     if raised > MAX_NUMBER {
         return Err(Obstacle::Exhausted);
     }
@@ -171,8 +167,8 @@ fn confirm<S: Store>(store: &mut S, owner: Owner, number: u64, mutants: Mutants)
     if number > MAX_NUMBER {
         return Err(Obstacle::Exhausted);
     }
-    // Never lowers; and a number above the one asked for is told as it is: the client compares.
-    // At most as far ahead as a hint may be: one client with a wrong number cannot use them up.
+    // A larger counter is returned unchanged, for the client to compare. The increase is limited like a hint,
+    // so that one faulty client cannot exhaust the tokens.
     let own = store.number();
     let asked = number.min(own.saturating_add(MAX_HINT_LEAD));
     let raised = if mutated!(mutants, ConfirmLowers) { number } else { own.max(asked) };
@@ -186,7 +182,7 @@ fn confirm<S: Store>(store: &mut S, owner: Owner, number: u64, mutants: Mutants)
 
 fn raise<S: Store>(store: &mut S, record: Record, number: u64, mutants: Mutants) {
     store.set_number(number);
-    // The bound covers all resources: a join reads one number of a node, and not every slot's.
+    // The bound covers all locks, so that a join need not read every slot's counter.
     let above = record.high.is_none_or(|high| number > high) || mutated!(mutants, HighFalls);
     if above && !mutated!(mutants, HighNotKept) {
         let high = Some(number.saturating_add(S::HIGH_LEAD).min(MAX_NUMBER));
@@ -194,8 +190,8 @@ fn raise<S: Store>(store: &mut S, record: Record, number: u64, mutants: Mutants)
     }
 }
 
-/// Tells the node record, after taking the vote of one that belongs to another life of the server:
-/// what it remembers may be old.
+/// Returns the node record. A record of another incarnation first loses its vote, because the node's data may
+/// be outdated.
 fn greet<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Record, Obstacle> {
     let mut record = store.record()?;
     if record == Record::default() {
@@ -218,9 +214,9 @@ fn greet<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Reco
     Ok(record)
 }
 
-/// One step of a join. What does not fit the node changes nothing; the record tells.
+/// Executes one step of a join if its precondition holds, and returns the node record.
 fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<Record, Obstacle> {
-    // A step is a greeting too: it may be the first request in a new life of the server.
+    // Each step includes the handshake, because it may be the first request to a new incarnation.
     let record = greet(store, 0, mutants)?;
     match request {
         Request::Claim { epoch } if record.epoch.is_none() => {
@@ -255,50 +251,50 @@ fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<R
     store.record()
 }
 
-/// One resource at one node, as a value: what a model holds.
+/// The state of one lock at one node, as a model stores it.
 ///
-/// The life of the key is in whole milliseconds and counted down by [`NodeState::advance`]; an
-/// untimed model calls [`NodeState::expire`] instead.
+/// [`NodeState::advance`] counts the key's TTL down in whole milliseconds. An untimed model calls
+/// [`NodeState::expire`] instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct NodeState {
-    /// What the node says of itself.
+    /// The node record.
     pub record: Record,
-    /// The number of the resource's slot.
+    /// The counter of the lock's slot.
     pub number: u64,
-    /// The lock key: who signed it, and its remaining life in milliseconds.
+    /// The lock key's owner and remaining TTL in milliseconds.
     pub lock: Option<(Owner, u64)>,
-    /// The server has been started again, and nobody has greeted it since.
+    /// The server has restarted, and has had no handshake since.
     pub restarted: bool,
 }
 
 impl NodeState {
-    /// A node that takes part: `epoch`, and numbers starting from `floor`.
+    /// A voter in `epoch`, whose counters start at `floor`.
     pub const fn member(epoch: u64, floor: u64) -> Self {
         let terms = Some(Terms { cluster: 1, nodes: 0, longest: 0, trusts_restarts: false });
         let record = Record { epoch: Some(epoch), joining: None, high: Some(floor), terms };
         Self { record, number: floor, lock: None, restarted: false }
     }
 
-    /// Lets the key's life run out by `millis`.
+    /// Reduces the key's remaining TTL by `millis`, and expires it at zero.
     pub fn advance(&mut self, millis: u64) {
         self.lock = self
             .lock
             .and_then(|(owner, left)| left.checked_sub(millis).filter(|&l| l > 0).map(|l| (owner, l)));
     }
 
-    /// Ends the key now.
+    /// Expires the key now.
     pub fn expire(&mut self) {
         self.lock = None;
     }
 
-    /// Loses all data: the node becomes empty.
+    /// Erases all data, and with it the node's vote.
     pub fn wipe(&mut self) {
         *self = Self::default();
     }
 }
 
 impl Store for NodeState {
-    // The smallest lead is the hardest case for a join, and keeps a model's numbers small.
+    // A tight bound is the hardest case for a join, and keeps a model's counters small.
     const HIGH_LEAD: u64 = 0;
 
     fn record(&self) -> Result<Record, Obstacle> {
@@ -479,7 +475,7 @@ mod tests {
 
     #[test]
     fn the_numbers_end_with_an_error_and_never_repeat() {
-        // P8, and the bound on hints.
+        // P8. The hint is too far ahead, so it is ignored.
         let mut node = NodeState::member(1, MAX_NUMBER - 1);
         let acquire = Request::Acquire { owner: A, ttl: ttl(9), hint: u64::MAX };
         assert_eq!(execute(&mut node, acquire), mine(MAX_NUMBER));

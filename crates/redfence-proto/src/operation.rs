@@ -1,8 +1,8 @@
 //! What a node executes for a session's request.
 //!
-//! [`Request`] and [`Reply`](crate::Reply) are closed types, so [`Session::operation`](crate::Session::operation)
-//! supplies the distinctions that they lack. A host calls it for each request, directly after the session
-//! has made it.
+//! [`Request`] and [`Reply`](crate::Reply) cannot gain variants without breaking compatibility, so
+//! [`Session::operation`](crate::Session::operation) supplies the distinctions that they lack. A host calls
+//! it for each request, directly after the session has made it.
 
 use crate::{Owner, Request, Ttl};
 
@@ -17,29 +17,29 @@ pub enum Operation {
     Request(Request),
     /// A grant that ignores the quarantine, for a holder whose key is missing.
     Restore {
-        /// Signs the key.
+        /// The owner value to store in the lock key.
         owner: Owner,
-        /// Life of the key.
+        /// The key's TTL.
         ttl: Ttl,
     },
     /// A fenced extension, which only a voter executes. With [`Ttl::MIN`] it is a check.
     ///
-    /// Answers `Mine` with the key's remaining milliseconds and the epoch; `NotMine` if the key is absent;
+    /// Returns `Mine` with the key's remaining milliseconds and the epoch; `NotMine` if the key is absent;
     /// `Taken` if it is another's; `Released` if the owner has a tombstone; `Empty` without a vote.
     Renew {
-        /// Must have signed the key.
+        /// The value that the key must have.
         owner: Owner,
-        /// Life of the key from now.
+        /// The new TTL, counted from now.
         ttl: Ttl,
     },
     /// A release that leaves a tombstone, also at a node without a vote.
     ///
-    /// Answers `Mine` with the milliseconds that the key had left and the epoch; either is 0 if there is
+    /// Returns `Mine` with the milliseconds that the key had left and the epoch; either is 0 if there is
     /// none. Where it leaves no tombstone, it answers as a release.
     End {
         /// The owner whose lease ends.
         owner: Owner,
-        /// What to leave.
+        /// The tombstone to write.
         tombstone: Tombstone,
     },
 }
@@ -59,9 +59,9 @@ pub struct Tombstone {
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Ending {
-    /// Its holder gave it back.
+    /// The holder released it.
     Released,
-    /// An operator took it away.
+    /// An operator broke it.
     Broken,
 }
 
@@ -76,7 +76,7 @@ impl Ending {
 }
 
 impl Operation {
-    /// Who signs it; `None` if it is about the node itself.
+    /// The owner value. `None` if the request concerns the node itself, and not a lock.
     pub const fn owner(self) -> Option<Owner> {
         match self {
             Self::Request(request) => request.owner(),

@@ -1,4 +1,4 @@
-//! How long a client waits for a silent node, and how many of its messages do.
+//! Timeouts, and limits on the requests in flight to an unresponsive node.
 
 use core::time::Duration;
 
@@ -7,39 +7,38 @@ use crate::Timestamp;
 /// A connection that has been unused for this long may have died without notice.
 pub const IDLE: Duration = Duration::from_secs(1);
 
-/// Messages that wait for a node which has just fallen silent. More are not sent: they could not help,
-/// and each costs memory.
+/// The most requests in flight to a node that has stopped replying. More could not help, and each costs
+/// memory.
 const MAX_UNHEARD: usize = 128;
 
-/// The same for a node that has left messages without an answer: they find out when it is back.
+/// The most requests in flight once one has ended without a reply. They detect the node's return.
 const MAX_PROBES: usize = 4;
 
-/// The messages of one client to one node.
+/// Tracks one client's requests to one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Traffic {
-    /// Messages under way.
     open: usize,
-    /// When it answered last, or was asked first after a time without requests.
+    /// The time of the latest reply, or of the first request after an idle period.
     heard: Option<Timestamp>,
-    /// The last message that ended had no answer.
+    /// The latest completed request had no reply.
     silent: bool,
 }
 
-/// Whether to send a message.
+/// Whether to send a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Admission {
-    /// Send it.
+    /// Send the request.
     Send,
-    /// The connection may have died while nobody used it.
+    /// Send the request, but the connection may have died while it was idle.
     AfterPause,
-    /// Enough others wait for this node.
+    /// Do not send it: too many requests already await this node.
     Refuse,
 }
 
 impl Traffic {
-    /// Counts a message as open. A node that has been silent for `suspicion` receives only a few.
+    /// Counts a request as in flight. Once a node has been silent for `max_silence`, their number is limited.
     pub fn enter(&mut self, now: Timestamp, suspicion: Duration) -> Admission {
-        // A node that was never asked has not been silent.
+        // Silence counts only from the first request.
         let silence = self.heard.map_or(Duration::ZERO, |heard| now.since(heard));
         self.open += 1;
         if self.open == 1 {
@@ -53,7 +52,7 @@ impl Traffic {
         }
     }
 
-    /// An open message has ended, also if it was refused.
+    /// Counts a request as completed. Call it for a refused one too.
     pub const fn leave(&mut self) {
         self.open -= 1;
     }
@@ -64,7 +63,7 @@ impl Traffic {
     }
 }
 
-/// The wait for one answer: a node timeout, and up to two more while the connection is being set up.
+/// The wait for one reply: a node timeout, and up to two more while the connection is being set up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Wait {
     begun: Timestamp,
@@ -83,8 +82,8 @@ impl Wait {
         self.begun + self.timeout
     }
 
-    /// That time has come. Returns whether another timeout follows. `advanced_since` tells whether a step of
-    /// setting up the connection has completed since a given time.
+    /// Call when the timeout ends. Returns whether another follows. `advanced_since` reports whether a step
+    /// of the connection setup has completed since a given time.
     pub fn prolong(&mut self, now: Timestamp, advanced_since: impl FnOnce(Timestamp) -> bool) -> bool {
         let goes_on = self.spare > 0 && advanced_since(self.begun);
         if goes_on {

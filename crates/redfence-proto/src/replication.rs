@@ -27,11 +27,11 @@ impl core::fmt::Display for Wait {
     }
 }
 
-/// What follows from a count of replicas.
+/// What to do, given how many replicas are attached or have acknowledged a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[must_use]
 pub enum Verdict {
-    /// Go on.
+    /// Enough replicas: proceed.
     Proceed,
     /// Go on if the primary is confirmed, and then call [`Replication::confirmed`].
     Confirm,
@@ -43,7 +43,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Replication {
     wait: Wait,
-    /// The replicas that keep up. Only a confirmation lowers it.
+    /// The number of replicas that keep up. Only a confirmation of the primary lowers it.
     attached: u32,
     /// A replica that was left behind counts again from this offset.
     caught_up: u64,

@@ -1,4 +1,4 @@
-//! When to try again: arithmetic only. Chance comes in as a number.
+//! Backoff with jitter. The host supplies the random numbers.
 
 use core::time::Duration;
 
@@ -16,8 +16,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The delay before attempt number `attempt + 1`, counting from 0; `chance` in 0..1 places it
-    /// in its range.
+    /// The delay after attempt number `attempt`, counted from 0. `chance` is a random number in 0..1.
     pub fn delay(self, attempt: u32, chance: f64) -> Duration {
         let half = self.initial.saturating_mul(1 << attempt.min(20)).min(self.max) / 2;
         // `max` and `min`, not `clamp`: they turn a NaN into a number.

@@ -1,6 +1,7 @@
 //! What a lease is for, as its owner value shows to other clients.
 //!
-//! A role never affects who holds a lock. Release 0.4.0 records none, and a random value can have one by chance.
+//! A role never affects who holds a lock. Release 0.4.0 records none, and a random value can have one by
+//! chance.
 
 use crate::Owner;
 

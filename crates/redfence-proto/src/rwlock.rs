@@ -47,7 +47,7 @@ pub fn parse_reader(slot: &str) -> Option<(&str, u32)> {
 pub enum Access {
     /// A lease that other readers share.
     Read,
-    /// The only lease.
+    /// An exclusive lease.
     Write,
 }
 
@@ -111,7 +111,7 @@ impl Entry {
         Self::with_slots::<MAX_READERS>(access)
     }
 
-    /// The same with fewer slots, for a model.
+    /// Like [`new`](Self::new), with fewer slots, for a model.
     pub const fn with_slots<const SLOTS: u32>(access: Access) -> Self {
         const { assert!(SLOTS >= 1 && SLOTS <= MAX_READERS) };
         Self { access, slots: SLOTS, open: (1 << SLOTS) - 1, step: Step::AcquireGate }

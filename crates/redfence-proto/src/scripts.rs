@@ -3,14 +3,13 @@
 #[allow(deprecated)]
 pub use crate::deprecated::{AMEND, CLOCK_BOUND, PEEK, RECOVERY, RESTORE, STOPWATCH, Script};
 
-/// The keys of one resource, and the channel that tells of its release. With the node record they
-/// are all that is ever touched on a node (`R14`).
+/// The key, counter slot and release channel of one lock (`R14`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Keys {
-    /// The lock key: the resource name itself behind the configured prefix, so that other Redlock
-    /// clients on the same nodes and this one exclude each other.
+    /// The lock key: the configured prefix and the lock name, so that this client and other Redlock clients
+    /// on the same nodes exclude each other.
     pub lock: String,
-    /// Which number of the node record is the resource's.
+    /// Selects the lock's counter in the node record.
     pub slot: Slot,
     /// Where releases are published.
     pub channel: String,
@@ -36,36 +35,35 @@ pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_repli
     ))
 }
 
-/// The channels that tell of releases begin with this.
+/// The prefix of the channels on which releases are published.
 const RELEASED: &str = "redfence:released:";
 
 /// Lock keys may not begin with this: they could collide with our own keys.
 pub const RESERVED: &str = "redfence:";
 
 impl Keys {
-    /// The keys of `resource` behind `prefix`.
+    /// The keys of the lock `name`, with this key prefix.
     pub fn new(prefix: &str, resource: &str) -> Self {
         let lock = [prefix, resource].concat();
         let (slot, channel) = (Slot::of(&lock), [RELEASED, &lock].concat());
         Self { lock, slot, channel }
     }
 
-    /// For questions about the node itself: a key that never exists, inside our own namespace, so
-    /// that a user who may touch nothing else may ask.
+    /// Keys for requests about the node itself. The lock key never exists, and has the reserved prefix, so
+    /// that even a restricted ACL allows it.
     pub fn of_no_resource() -> Self {
         Self::new(RESERVED, "none")
     }
 }
 
-/// Resources share numbers by slot, so that a node keeps a bounded amount for any number of them.
+/// A hash slot. Its locks share one counter, which bounds the size of the node record.
 ///
-/// Two resources of one slot raise each other's number. That costs at most a confirm round when
-/// both are acquired at one moment, and never a token.
+/// If two locks of one slot are acquired at once, they may need a confirm round. Token order is unaffected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// How many there are.
+    /// The number of slots.
     pub const COUNT: usize = 16_384;
 
     /// CRC16 of the lock key (XMODEM, as Redis Cluster takes it), modulo [`Slot::COUNT`].
@@ -83,19 +81,19 @@ impl Slot {
         Self(crc % Self::COUNT as u16)
     }
 
-    /// The slot of the resource whose releases are told on a channel.
+    /// The slot of the lock whose releases are published on this channel.
     pub fn of_channel(channel: &str) -> Option<Self> {
         channel.strip_prefix(RELEASED).map(Self::of)
     }
 
-    /// Its place among the others, from 0.
+    /// The slot's index, from 0.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 }
 
 impl core::fmt::Display for Slot {
-    /// The field of the node record that holds its number: `n12739`.
+    /// The field of the node record that holds the slot's counter: `n12739`.
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "n{}", self.0)
     }

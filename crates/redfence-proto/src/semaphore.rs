@@ -88,7 +88,7 @@ pub enum Advice {
     Mismatch(Size),
 }
 
-/// What the nodes have said about the locks of one semaphore.
+/// The state of one semaphore's locks, as the nodes have reported it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Survey {
     size: Size,
@@ -98,12 +98,12 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// A survey without answers.
+    /// A survey without replies.
     pub const fn new(size: Size, quorum: Quorum) -> Self {
         Self { size, quorum, nodes: Vec::new() }
     }
 
-    /// Adds one node's answer: the permits in order, then the queue.
+    /// Adds one node's reply: the permits in order, then the queue.
     pub fn note(&mut self, sightings: Vec<Sighting>) {
         self.nodes.push(sightings);
     }
@@ -138,8 +138,8 @@ impl Survey {
         }
     }
 
-    /// The free permits that the first waiter, which takes `own`, may offer to the next waiters of its process.
-    /// A quarter stays for other processes.
+    /// The free permits that the first waiter, which takes `own`, may offer to the next waiters of its
+    /// process. A quarter stays for other processes.
     pub fn spare(&self, own: u32) -> impl Iterator<Item = u32> {
         let free = self.free().count();
         self.free().filter(move |index| *index != own).take(free.saturating_sub(1 + free.div_ceil(4)))
@@ -157,7 +157,8 @@ impl Survey {
         (0..self.size.0).filter(|index| self.quorum.is_reached_by(self.free_at(*index)))
     }
 
-    /// A key that a release missed on a minority is no disagreement.
+    /// Another size that holders of this lock use. It needs a quorum, since a minority's keys may be
+    /// leftovers.
     fn other_size(&self, index: u32) -> Option<Size> {
         let others = self.sightings(index).filter_map(|sighting| match sighting {
             Sighting::Taken(Some(size)) if size != self.size => Some(size),

@@ -1,8 +1,9 @@
 //! A server has one vote, however many of a client's addresses reach it (`R29`).
 //!
-//! A server counts for the first node whose handshake shows its incarnation, until a handshake of that node shows
-//! another. After this *departure* it may count for another node, but only in rounds that begin later. No time limit
-//! could replace that condition: releases are repeated for long, and a process can pause in any round.
+//! A server counts for the first node whose handshake shows its incarnation, until a handshake of that node
+//! shows another. After this *departure* it may count for another node, but only in rounds that begin later.
+//! No time limit could replace that condition: releases are repeated for long, and a process can pause in any
+//! round.
 //!
 //! A host must follow these rules:
 //!
@@ -21,14 +22,15 @@ use crate::{NodeId, Request, Round};
 /// Whose server a connection has reached.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Identity {
-    /// No handshake has completed on it.
+    /// No handshake has completed on the connection.
     #[default]
     Unknown,
-    /// That of its own node, or one that hides its incarnation.
+    /// The server of the connection's own node, or one that hides its incarnation.
     Own,
-    /// That of this other node. Its own node has never had a separate server, as when one is listed twice.
+    /// The server of this other node. The connection's own node has never had a separate server, as when one
+    /// is listed twice.
     Alias(NodeId),
-    /// That of this other node, although its own node has had a server.
+    /// The server of this other node, although the connection's own node has had a separate server.
     Misrouted(NodeId),
 }
 
@@ -46,8 +48,8 @@ impl Identity {
         }
     }
 
-    /// Whether a join may use the server as a voter, or else as a non-voting node. An alias can be the latter, so
-    /// that a list which names a server twice can be bootstrapped.
+    /// Whether a join may use the server as a voter, or else as a non-voting node. An alias can be the
+    /// latter, so that a list which names a server twice can be bootstrapped.
     pub const fn joins(self, as_voter: bool) -> bool {
         self.counts() || matches!(self, Self::Alias(_)) && !as_voter
     }
@@ -73,7 +75,8 @@ impl Departures {
     }
 }
 
-/// Whether a session's request begins a round. A confirm continues its grant, and a repeated release the first.
+/// Whether a session's request begins a round. A confirm continues its grant, and a repeated release the
+/// first.
 pub fn begins_round(previous: Round, next: Round) -> bool {
     next != previous && matches!(next, Round::Extend(_) | Round::Release)
 }
@@ -85,7 +88,7 @@ pub struct Servers<I> {
     /// The latest departures, oldest first.
     recent: Vec<(I, NodeId, Departures)>,
     capacity: usize,
-    /// The departures before those. Any server may have been among them.
+    /// The departures that were dropped from `recent`. Any server may have been among them.
     forgotten: Departures,
     mutants: Mutants,
 }
@@ -95,9 +98,9 @@ struct Claim<I> {
     server: Option<I>,
     has_departed: bool,
     required: Departures,
-    /// The node whose server its latest handshake has shown.
+    /// The other node whose server this node's latest handshake reached.
     refused_for: Option<NodeId>,
-    /// A node that is its alias. After a restart, the two can swap roles.
+    /// Another node that lists the same server. After a restart, the two can swap roles.
     alias: Option<NodeId>,
 }
 

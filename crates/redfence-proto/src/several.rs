@@ -92,7 +92,7 @@ impl Renewal {
         (remaining / 3).max(self.ttl / 32)
     }
 
-    /// Whether the caller would miss the time that the lease has spent waiting.
+    /// Whether more than an eighth of the TTL has passed, so that the lease is extended before the grant.
     pub fn has_aged(self, remaining: Duration) -> bool {
         remaining < self.ttl - self.ttl / 8
     }

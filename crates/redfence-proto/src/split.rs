@@ -69,7 +69,7 @@ impl Votes {
     /// Attempts that may time out while connections are set up and scripts are loaded.
     const WARM_UP: u32 = 4;
 
-    /// Judges the call's attempt number `attempt`, counted from 1.
+    /// Decides what follows the call's attempt number `attempt`, counted from 1.
     pub fn judge(self, quorum: Quorum, attempt: u32) -> Shortfall {
         let warming = if attempt <= Self::WARM_UP { self.warming } else { NodeSet::EMPTY };
         let (open, skipped) = (self.taken + warming.len(), self.silent.without(warming));
@@ -88,13 +88,14 @@ impl Votes {
 pub struct Connections {
     /// The first attempt does not wait for connections.
     pub are_open: bool,
-    /// One has been unused for [`IDLE`](crate::patience::IDLE).
+    /// Some connection has been unused for [`IDLE`](crate::patience::IDLE).
     pub has_idle: bool,
 }
 
 impl Connections {
-    /// Whether to repeat an attempt without a quorum, because these connections were dead. `broken` counts those that
-    /// failed during the attempt, and `is_connecting` tells whether a slow step is delaying a new one.
+    /// Whether to repeat an attempt without a quorum, because these connections were dead. `broken` counts
+    /// those that failed during the attempt, and `is_connecting` tells whether a slow step is delaying a new
+    /// one.
     pub const fn were_dead(self, attempt: u32, broken: usize, is_connecting: bool) -> bool {
         attempt == 1 && (self.has_idle && broken > 0 || self.are_open && is_connecting)
     }
@@ -119,7 +120,7 @@ impl TryOnce {
         quorum.is_reached_by(most_keys(seen))
     }
 
-    /// Judges one read, which took `round_trip`. `chance` is a random number in 0..1.
+    /// Decides what follows one read, which took `round_trip`. `chance` is a random number in 0..1.
     pub fn judge(&mut self, quorum: Quorum, seen: Vec<Sighting>, round_trip: Duration, chance: f64) -> Next {
         let count = |kind| seen.iter().filter(|sighting| **sighting == kind).count();
         let (own, free, unknown) = (count(Sighting::Own), count(Sighting::Free), count(Sighting::Unknown));

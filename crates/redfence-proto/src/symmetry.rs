@@ -1,18 +1,17 @@
-//! What a machine knows, cut by node.
+//! Symmetry reduction for model checkers.
 //!
-//! Nodes are alike: two states that differ only in which node is called 0 have the same future. A
-//! checker that wants to count them once needs a machine's knowledge in two parts, what concerns
-//! one node and what concerns none. Both parts together are the whole state except the owner value,
-//! which whoever renames clients renames as well.
+//! States that differ only in the numbering of the nodes behave alike. To count them once, a checker hashes a
+//! machine's state in parts: one for each node, and one for the rest. The parts omit the owner value, so that
+//! the checker can renumber the clients too.
 
 use core::hash::Hasher;
 
 use super::tally::NodeId;
 
-/// A machine whose knowledge can be cut by node.
+/// A machine whose state can be hashed node by node.
 pub trait ByNode {
-    /// Feeds everything that concerns no node in particular, without the owner value.
+    /// Hashes the state that concerns no particular node, except the owner value.
     fn hash_shared<H: Hasher>(&self, state: &mut H);
-    /// Feeds everything that concerns this node.
+    /// Hashes the state that concerns this node.
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H);
 }

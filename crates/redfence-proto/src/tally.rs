@@ -1,4 +1,4 @@
-//! Counting: who said what, and whether that decides.
+//! Node sets and quorum arithmetic.
 
 use core::fmt;
 use core::time::Duration;
@@ -8,7 +8,7 @@ use core::time::Duration;
 /// Five is the usual number; beyond a handful, more nodes make a quorum slower and not safer.
 pub const MAX_NODES: usize = 16;
 
-/// One node, by its place in the configured list.
+/// A node, identified by its position in the configured list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(u8);
 
@@ -24,7 +24,7 @@ impl NodeId {
         Self(index as u8)
     }
 
-    /// Place in the configured list, from 0.
+    /// The position in the configured list, from 0.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -56,14 +56,14 @@ impl NodeSet {
         Self(1 << node.0)
     }
 
-    /// Adds a node; says whether it is new.
+    /// Adds a node. Returns whether it was absent.
     pub fn insert(&mut self, node: NodeId) -> bool {
         let new = !self.contains(node);
         self.0 |= 1 << node.0;
         new
     }
 
-    /// Removes a node; says whether it was there.
+    /// Removes a node. Returns whether it was present.
     pub fn remove(&mut self, node: NodeId) -> bool {
         let was = self.contains(node);
         self.0 &= !(1 << node.0);
@@ -140,8 +140,7 @@ impl fmt::Debug for NodeSet {
     }
 }
 
-/// How many of `nodes` nodes must agree: `floor(N/2) + 1`, the smallest number of which any two
-/// sets meet.
+/// How many of N nodes must agree: `floor(N/2) + 1`, the smallest size at which any two sets intersect.
 ///
 /// Derived, never configured (`R1`; Redis page, "the Redlock algorithm"). Of 1, 2, 3, 4, 5 nodes,
 /// 0, 0, 1, 1, 2 may fail.
@@ -191,21 +190,21 @@ impl Quorum {
         no > self.spare()
     }
 
-    /// The time after which a quorum is possible again, where `taken` says for how long other
-    /// owners' keys live on at the nodes that told it. `None`: these keys do not block a quorum.
+    /// The time until a quorum is possible again, given the remaining TTLs of other owners' keys. `None` if
+    /// these keys do not block a quorum.
     ///
     /// Sorts `taken`.
     pub fn free_after(self, taken: &mut [Duration]) -> Option<Duration> {
         taken.sort_unstable();
-        // The longest-lived keys may stay on the spare nodes; the next one must end first.
+        // The N - Q keys with the longest TTLs may remain. The next one must expire first.
         let last = taken.len().checked_sub(self.spare() + 1)?;
         taken.get(last).copied()
     }
 
-    /// Whether `yes` nodes for and `no` nodes against decide.
+    /// The result of a round in which `yes` nodes have agreed and `no` nodes have refused.
     ///
     /// Won as soon as Q agree, lost as soon as Q cannot agree any more; nodes that have not
-    /// answered, or whose answer is unknown, are neither.
+    /// answered, or whose reply is unknown, are neither.
     pub const fn verdict(self, yes: usize, no: usize) -> Verdict {
         if self.is_reached_by(yes) {
             Verdict::Won
@@ -217,7 +216,7 @@ impl Quorum {
     }
 }
 
-/// What the answers so far decide.
+/// The result of a round so far.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Verdict {
     /// Both outcomes are still possible.
@@ -256,7 +255,7 @@ mod tests {
             for yes in 0..=n {
                 for no in 0..=n - yes {
                     let open = n - yes - no;
-                    // Naive: look at what the open answers could still do.
+                    // Consider what the outstanding replies could still change.
                     let can_win = yes + open >= quorum.needed();
                     let expected = match (yes >= quorum.needed(), can_win) {
                         (true, _) => Verdict::Won,

@@ -1,4 +1,4 @@
-//! How long a holder may consider itself the holder: the one formula, in one function.
+//! TTLs, the drift allowance, and the validity of a lease.
 
 use core::fmt;
 use core::time::Duration;
@@ -28,12 +28,12 @@ impl Ttl {
         if !span.subsec_nanos().is_multiple_of(1_000_000) { None } else { Self::from_millis(millis) }
     }
 
-    /// Milliseconds, as the node is told.
+    /// The TTL in milliseconds.
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// The same as a span.
+    /// The TTL as a duration.
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
@@ -86,7 +86,7 @@ impl Default for Drift {
     }
 }
 
-/// The moment until which a holder may consider itself the holder: `start + TTL - drift`.
+/// The end of a lease's validity: `start + TTL - drift`.
 ///
 /// `start` is when this attempt (or this extension) *began*, before any node was asked; so what is
 /// left at `now` is TTL - elapsed - drift, the Redis page's `MIN_VALIDITY` (`R3`). A margin above

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use super::Wakeup;
 use crate::Timestamp;
 
-/// Forgetting a busy lock costs one refused attempt.
+/// The most busy locks to remember. Forgetting one costs one refused attempt.
 const MAX_BUSY: usize = 1024;
 
 /// How long to do without lists after a denial, before checking whether the ACL has changed.

@@ -38,7 +38,7 @@ impl Host {
         host
     }
 
-    /// Pauses with a confirmed subscription.
+    /// An acquisition that is pausing, with a confirmed subscription.
     fn subscribed() -> Self {
         let mut host = Self::attempting(CONFIG, Wakeup::Release);
         assert_eq!(host.handle(HELD).subscribe, ALL);
@@ -55,7 +55,7 @@ impl Host {
         self.machine.handle(&self.config, self.now, input, 1.0)
     }
 
-    /// The outputs that are not empty.
+    /// Passes an input from every node, and returns the outputs that are not empty.
     fn at_all(&mut self, input: impl Fn(NodeId) -> Input) -> Vec<Output> {
         ALL.iter()
             .map(|node| self.handle(input(node)))

@@ -34,17 +34,17 @@ pub const PEEK: &str = concat!(
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]
 pub const CLOCK_BOUND: &str = include_str!("lua/clock.lua");
 
-/// One of our scripts.
+/// A Lua script that a node runs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]
 pub enum Script {
     /// KEYS lock, record; ARGV owner, TTL, slot, hint.
     Acquire,
-    /// KEYS lock, record; ARGV owner, number, slot.
+    /// KEYS lock, record; ARGV owner, counter, slot.
     Confirm,
     /// KEYS lock; ARGV owner, TTL.
     Extend,
-    /// KEYS lock; ARGV owner, channel, the largest number that the owner has heard of.
+    /// KEYS lock; ARGV owner, channel, the largest counter that the owner has seen.
     Release,
     /// KEYS lock, record; ARGV slot.
     Inspect,
@@ -53,7 +53,7 @@ pub enum Script {
 }
 
 impl Script {
-    /// All of them.
+    /// All scripts.
     pub const ALL: [Self; 6] =
         [Self::Acquire, Self::Confirm, Self::Extend, Self::Release, Self::Inspect, Self::Join];
 
@@ -93,7 +93,7 @@ pub const ACQUIRE_CLASSIC: &str = concat!(
     include_str!("lua/gate.lua"),
 );
 
-/// [`Script::Release`], which then calls the first waiter. An error in the list does not fail it.
+/// [`Script::Release`], which then gives the turn to the first waiter. An error in the list does not fail it.
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]
 pub const RELEASE: &str = concat!(
     "local redis, KEYS, ARGV = redis, KEYS, ARGV\n",

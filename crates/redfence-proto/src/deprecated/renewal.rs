@@ -1,4 +1,4 @@
-//! One round on a lease that no [`Session`](crate::Session) attends: checking it, or extending it.
+//! One round that checks or extends a lease without a [`Session`](crate::Session).
 //!
 //! Any process that knows the owner value can run such a round, with no memory of earlier ones. An
 //! extension never creates or shortens a key (`R11`), so rounds may overlap.
@@ -18,7 +18,7 @@ pub const RESTORATION_TIMER: Ttl = Ttl::from_millis(30_000).expect("a valid TTL"
 /// How long a node remembers a release or break. It outlasts any restoration that was under way.
 pub const TOMBSTONE_LIFE: Ttl = Ttl::from_millis(90_000).expect("a valid TTL");
 
-/// What one node says about the owner's key.
+/// The state of the owner's key at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Sighting {
     /// The key lives at least this long.
@@ -40,7 +40,7 @@ pub enum Standing {
     Unknown,
 }
 
-/// Counts the answers of one round.
+/// Counts the replies of one round.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Renewal {
     quorum: Quorum,
@@ -61,7 +61,7 @@ impl Renewal {
         Self { quorum, drift, cap, ttl, start, shortest: Duration::MAX, held: none, missing: none }
     }
 
-    /// Counts the one answer of a node.
+    /// Counts the one reply of a node.
     pub fn note(&mut self, now: Timestamp, node: NodeId, sighting: Sighting) {
         let validity = match sighting {
             Sighting::Lives(life) => {
@@ -81,7 +81,7 @@ impl Renewal {
         }
     }
 
-    /// What the answers so far show. Validity counts from the start of the round (`R3`).
+    /// What the replies so far show. Validity counts from the start of the round (`R3`).
     pub fn standing(&self) -> Standing {
         match self.quorum.verdict(self.held.len(), self.missing.len()) {
             Verdict::Won => Standing::Held(self.start + self.shortest),

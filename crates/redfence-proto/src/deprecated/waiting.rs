@@ -10,7 +10,7 @@
 //!
 //! The order between processes comes from [`waitlist`](crate::waitlist).
 //!
-//! The host owns the wakers, the subscriptions and the dice.
+//! The host owns the wakers, the subscriptions and the random number generator.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::retry::Backoff;
 use super::tally::{MAX_NODES, NodeId, NodeSet, Quorum};
 use super::time::Timestamp;
 
-/// A place in a [`Line`].
+/// Identifies a waiter in a [`Line`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(u64);
 
@@ -31,12 +31,12 @@ pub struct Line<W> {
     held: Option<Held>,
 }
 
-/// A waiter of the line has the lock: it is free when it is released, and at this time at the latest.
+/// A lease that a waiter of this [`Line`] has acquired.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Held {
-    /// The end of its validity.
+    /// When the lease's validity ends.
     pub until: Timestamp,
-    /// The releases published before it had the lock.
+    /// The releases that were published before the acquisition.
     pub before: Snapshot,
 }
 
@@ -47,7 +47,7 @@ impl<W> Default for Line<W> {
 }
 
 impl<W> Line<W> {
-    /// Goes to the end of the line.
+    /// Appends a waiter.
     pub fn enter(&mut self, waker: W) -> Ticket {
         let ticket = Ticket(self.next);
         self.next += 1;
@@ -60,8 +60,8 @@ impl<W> Line<W> {
         self.waiters.front().is_some_and(|(first, _)| *first == ticket)
     }
 
-    /// Leaves the line, at any place and for any reason. Wake the one that is returned: its turn has
-    /// come.
+    /// Removes a waiter at any position. Returns the waker of the waiter that has become the first, which the
+    /// caller must wake.
     #[must_use = "nobody else wakes it"]
     pub fn leave(&mut self, ticket: Ticket) -> Option<&W> {
         // Tickets are in order.
@@ -70,17 +70,17 @@ impl<W> Line<W> {
         self.waiters.front().filter(|_| place == 0).map(|(_, waker)| waker)
     }
 
-    /// Whether nobody is in it.
+    /// Whether there are no waiters.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
-    /// Tells those behind that the lock is held now.
+    /// Records, for the remaining waiters, that the lock is held.
     pub fn hold(&mut self, held: Held) {
         self.held = Some(held);
     }
 
-    /// The last one in the line who got the lock.
+    /// The latest lease that a waiter of this line acquired.
     pub fn held(&self) -> Option<Held> {
         self.held
     }
@@ -90,7 +90,7 @@ impl<W> Line<W> {
 /// release during the attempt wakes it afterwards.
 pub type Snapshot = [u32; MAX_NODES];
 
-/// The releases of one resource, as the nodes publish them.
+/// The releases of one lock, as the nodes publish them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Releases {
     counts: Snapshot,
@@ -99,13 +99,13 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// A node has published one.
+    /// Counts a release that a node has published.
     pub fn publish(&mut self, node: NodeId) {
         let count = &mut self.counts[node.index()];
         *count = count.wrapping_add(1);
     }
 
-    /// A node tells every release from now on.
+    /// Records that a node has confirmed the subscription.
     pub fn subscribed(&mut self, node: NodeId) {
         self.heard.insert(node);
     }
@@ -115,17 +115,17 @@ impl Releases {
         self.heard.remove(node);
     }
 
-    /// Whether a quorum of nodes tells every release.
+    /// Whether a quorum of nodes has confirmed the subscription.
     pub fn stands(&self, quorum: Quorum) -> bool {
         quorum.is_reached_by(self.heard.len())
     }
 
-    /// What has been published until now.
+    /// The current release counts.
     pub fn snapshot(&self) -> Snapshot {
         self.counts
     }
 
-    /// Whether a quorum of nodes has published a release since.
+    /// Whether a quorum of nodes has published a release since `before`.
     pub fn told_since(&self, before: &Snapshot, quorum: Quorum) -> bool {
         let told = self.counts.iter().zip(before).filter(|(now, before)| now != before);
         quorum.is_reached_by(told.count())
@@ -135,31 +135,31 @@ impl Releases {
 /// What a waiter knows when it begins to pause.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Outlook {
-    /// The holder's keys end then at the latest, released or not.
+    /// The time until the holder's keys expire.
     pub free: Option<Duration>,
-    /// A quorum tells every release: polling is for what nobody published.
+    /// The waiter is subscribed at a quorum, so polls are needed only for unpublished releases.
     pub told: bool,
 }
 
-/// Other processes that want the same lock: those whose releases were heard lately. Who tries in vain
-/// releases what it got, so all of them are heard.
+/// The other processes that compete for a lock, as known from their recent releases. A failed attempt also
+/// releases its keys, so every competitor appears.
 #[deprecated(note = "the wait list orders processes; see `waitlist`")]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rivals(Vec<(u32, Timestamp)>);
 
 #[expect(deprecated, reason = "its own methods")]
 impl Rivals {
-    /// In so much time one of them tries after a release. With less, they disturb each other and whoever
-    /// has the lock; with more, they wait longer.
+    /// The time allowed for each competitor's attempt after a release. Less causes collisions, and more
+    /// lengthens the wait.
     const EACH: Duration = Duration::from_millis(4);
 
-    /// More are not told apart.
+    /// The most processes that are tracked.
     const MOST: usize = 64;
 
-    /// Who has not been heard for so long has gone.
+    /// A process is forgotten after this long without a release.
     const GONE: Duration = Duration::from_secs(1);
 
-    /// A process has released the lock, or what it got of it.
+    /// Records that a process has released the lock, or the keys of a failed attempt.
     pub fn hear(&mut self, process: u32, now: Timestamp) {
         if let Some((_, heard)) = self.0.iter_mut().find(|(known, _)| *known == process) {
             *heard = now;
@@ -171,7 +171,7 @@ impl Rivals {
         }
     }
 
-    /// In how much time all of them try after a release. Without rivals: at once.
+    /// The period over which to spread the attempts after a release. Zero without competitors.
     pub fn spread(&self, now: Timestamp) -> Duration {
         let present = self.0.iter().filter(|(_, heard)| now.since(*heard) < Self::GONE).count();
         Self::EACH * u32::try_from(present).unwrap_or(u32::MAX)
@@ -186,7 +186,7 @@ pub struct Pauses {
 }
 
 impl Pauses {
-    /// How long to pause if nothing wakes it; `chance` in 0..1 places it in its range.
+    /// How long to pause unless woken. `chance` is a random number in 0..1.
     pub fn next(&mut self, backoff: Backoff, outlook: Outlook, chance: f64) -> Duration {
         let polls = if outlook.told { u32::MAX } else { self.unnotified };
         self.unnotified = self.unnotified.saturating_add(1);
@@ -200,8 +200,8 @@ impl Pauses {
     }
 }
 
-/// A release wakes one waiter of every process: each gives way for a random time, so that they do not
-/// split the vote. Shorter for those who were woken often, and longer after every second split.
+/// A random delay that keeps the waiters which one release wakes from splitting the vote. It shrinks with
+/// each wake-up, and grows after every second split vote.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct GivingWay {
     woken: u32,
@@ -211,12 +211,12 @@ pub struct GivingWay {
 impl GivingWay {
     const LEAST: Duration = Duration::from_millis(1);
 
-    /// Some nodes have voted for this waiter, and too few.
+    /// Records a split vote.
     pub fn split(&mut self) {
         self.splits = self.splits.saturating_add(1);
     }
 
-    /// How long to give way this time, if all try within `spread`; `chance` in 0..1 places it there.
+    /// The next delay, if all waiters attempt within `spread`. `chance` is a random number in 0..1.
     pub fn next(&mut self, spread: Duration, chance: f64) -> Duration {
         self.woken = self.woken.saturating_add(1);
         if spread.is_zero() && self.splits == 0 {

@@ -3,7 +3,7 @@ use std::rc::Rc;
 
 use super::*;
 
-/// Its round, and the connection on which it has left.
+/// A request's round, and the connection on which it was sent.
 #[derive(Clone)]
 struct Request(Round, Rc<Cell<Option<u64>>>);
 
@@ -23,7 +23,7 @@ impl Outcome for Effect {
     }
 }
 
-/// Adds a request, which leaves on this connection if it starts.
+/// Adds a request. Returns whether it is sent at once, on this connection.
 fn push(lane: &mut Lane<Request, Effect>, round: Round, connection: Option<u64>) -> bool {
     lane.push(Request(round, Rc::default()), true).map(|started| started.1.set(connection)).is_some()
 }

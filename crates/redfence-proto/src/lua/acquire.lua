@@ -1,7 +1,7 @@
--- Set the lock key if it is absent, index it, and raise the number of its slot.
+-- Sets the lock key if it is absent, indexes it, and raises the counter of its slot.
 -- KEYS: lock, node record. ARGV: owner, TTL in ms, field of the slot, hint (-1 for a restoration).
--- Answers 'number epoch' mine; {0, number, ms left, 1 if this owner has it} taken; {0} the owner has a tombstone;
--- {-1} the node has no vote, or is in quarantine.
+-- Returns 'counter epoch' if granted; {0, counter, ms left, 1 if this owner has it} if the key exists; {0} if
+-- the owner has a tombstone; {-1} if the node has no vote, or is in quarantine.
 local record = redis.call('HMGET', KEYS[2], 'vote', ARGV[3], 'high', 'ttl', 'quarantine')
 if not record[1] then return {-1} end
 if record[5] and ARGV[4] ~= '-1' then
@@ -9,7 +9,7 @@ if record[5] and ARGV[4] ~= '-1' then
   redis.call('HDEL', KEYS[2], 'quarantine')
 end
 if redis.call('PTTL', 'redfence:ended:{redfence:node}:' .. ARGV[1]) ~= -2 then return {0} end
--- A slot begins at the floor. Every field read, and every number made into a text, takes a node measurable time.
+-- An unused slot starts at the floor, which is read only then: each field read or formatted takes time.
 local number, high = tonumber(record[2] or redis.call('HMGET', KEYS[2], 'floor')[1]), tonumber(record[3])
 if not (number and high) then return redis.error_reply('NOTANUMBER in the node record') end
 local raised, hint = number + 1, tonumber(ARGV[4])

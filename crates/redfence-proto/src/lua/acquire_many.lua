@@ -1,4 +1,4 @@
--- Runs acquire.lua for several newcomers, in order. The `batch` module describes the reply.
+-- Runs acquire.lua for several unlisted clients, in order. The `batch` module describes the reply.
 -- KEYS: n locks, node record. ARGV: n owners, n slot fields, hint, TTL in ms.
 local n = #KEYS - 1
 local record = redis.pcall('HMGET', KEYS[n + 1], 'vote', 'quarantine', 'high', 'floor', 'ttl', unpack(ARGV, n + 1, 2 * n))

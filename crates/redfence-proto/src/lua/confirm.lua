@@ -1,6 +1,6 @@
--- If the key is mine, raise the number of its slot to at least the one asked for, and tell it.
--- KEYS: lock, node record. ARGV: owner, number, field of the slot.
--- Answers 'number epoch' mine; {0} not mine, absent included; {-1} empty: the node does not vote.
+-- If the owner has the key, raises the counter of its slot to at least the requested value.
+-- KEYS: lock, node record. ARGV: owner, counter, field of the slot.
+-- Returns 'counter epoch'; {0} if the key is absent or another owner's; {-1} if the node has no vote.
 local record = redis.call('HMGET', KEYS[2], 'vote', ARGV[3], 'floor', 'high')
 if not record[1] then return {-1} end
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return {0} end

@@ -1,7 +1,7 @@
 -- Indexes the leases of release 0.3.0 and gives them the current mark, which ends the extensions of its clients.
 -- KEYS: node record, then candidates. ARGV: FROM, TO, then the field of each candidate's slot. FROM and TO are the SCAN
 -- cursors before and after this page. FROM may also be the owner value of one known lease, or 'denied' without SCAN.
--- Answers the cursor to continue from, or nil when the scan is complete.
+-- Returns the cursor to continue from, or nil when the scan is complete.
 local record = redis.call('HMGET', KEYS[1], 'scan', 'vote', 'cluster', 'ttl', 'version')
 local from, longest = ARGV[1], tonumber(record[4]) or 0
 if record[5] ~= '3' then return false end

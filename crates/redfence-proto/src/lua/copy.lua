@@ -1,9 +1,9 @@
 -- Follows the handshake. Reads or writes one page of entries for the rejoin of an epoch. Further ARGV is one of:
---   read EPOCH COUNT AFTER        answers {ms of quarantine, the next AFTER or nil at the end, {{key, value, ms left}, ..}}
+--   read EPOCH COUNT AFTER        returns {ms of quarantine, the next AFTER or nil at the end, {{key, value, ms left}, ..}}
 --   review EPOCH COUNT AFTER      the same at a claimed node
---   write EPOCH QUARANTINE KEY VALUE LIFE ..     a life of 0 deletes; answers 1
+--   write EPOCH QUARANTINE KEY VALUE TTL ..      a TTL of 0 deletes; returns 1
 -- The owners of a conflict value precede it, as entries of the same key.
--- Answers nil unless the node votes in that epoch, for `read`, or else is claimed for it.
+-- Returns nil unless the node votes in that epoch, for `read`, or else is claimed for it.
 local step, epoch = ARGV[2], ARGV[3]
 local claimed = not record.vote and record.claim == epoch
 if not (step ~= 'read' and claimed or step == 'read' and record.vote == epoch) then return false end
@@ -95,7 +95,7 @@ if after ~= '' then
   first = redis.call('ZRANK', INDEX, after)
   if first then
     first = first + 1
-  else                                                                 -- the name is gone: find the place that it had
+  else                                                                 -- the name is gone: find its former rank
     redis.call('ZREM', INDEX, after)
     redis.call('ZADD', INDEX, '0', after)
     first = redis.call('ZRANK', INDEX, after)

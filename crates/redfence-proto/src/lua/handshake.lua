@@ -1,9 +1,10 @@
--- Begins every script of a rejoin, and comes first on every connection. It takes the vote of a record that belongs to
--- another incarnation of the server, and converts a record of version 1 or 2.
--- KEYS: node record. ARGV[1]: 'upgrade'; 'keep', which refuses an older record; or 'peek', which writes nothing.
+-- Begins every script of a rejoin, and runs first on every connection. Revokes the vote if the node record
+-- belongs to another incarnation of the server, and converts a record of version 1 or 2.
+-- KEYS: node record. ARGV[1]: 'upgrade'; 'keep', which refuses an older record; or 'peek', which only reads.
 local key, mode = KEYS[1], ARGV[1]
 local QUARANTINE = 'redfence:quarantine:{redfence:node}'
--- Older clients compare the field `longest` with a number, and 0.2.0 ignores the version. Text stops them all.
+-- Older clients compare the field `longest` with a number, and 0.2.0 ignores the version. A string in that
+-- field makes them all fail.
 local STOP = 'node record 3: upgrade this client'
 
 local server, replication = redis.pcall('INFO', 'server'), redis.pcall('INFO', 'replication')

@@ -1,8 +1,8 @@
--- Follows the handshake. Tells what this node is; with a step, first does that step of a join. Further ARGV: nothing, or
+-- Follows the handshake. Executes a step of a join, if given, and returns the node record. Further ARGV: nothing, or
 --   history | claim EPOCH | begin EPOCH | raise FROM EPOCH SEATING [LINEAGE] | forget FROM [SEATING]
 --   admit EPOCH FLOOR CLUSTER NODES LONGEST RESTARTS SEATING [LINEAGE]
 -- `forget 0` replaces the seating of a node that has neither a vote nor a claim.
--- Answers {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan cursor}, each a
+-- Returns {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan cursor}, each a
 -- text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an incarnation, INFO is denied.
 -- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}.
 local step = ARGV[2]
@@ -31,7 +31,7 @@ elseif step == 'admit' and not record.vote and record.claim == ARGV[3] then
   set('incarnation', before.incarnation)
   set('scan', before.scan)
   set('conflicts', before.conflicts == (before.progress or '0') and '0')  -- see copy.lua
-  -- The field spares every later grant a look at the key.
+  -- Grants read the quarantine key only while this field is set.
   if redis.call('PTTL', QUARANTINE) ~= -2 then set('quarantine', '1') end
 end
 local time = not record.vote and redis.pcall('TIME') or {}

@@ -1,7 +1,7 @@
 -- Begins every batch. The ACL need not allow EXISTS or MGET: without them, each key is read separately.
 local redis, KEYS, ARGV, unpack = redis, KEYS, ARGV, unpack
 
--- Redis 7 can tell without logging a denial.
+-- Redis 7 can check a permission without logging a denial.
 local function allows(command)
   return not redis.acl_check_cmd or redis.acl_check_cmd(command, KEYS[1])
 end

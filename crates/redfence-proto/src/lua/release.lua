@@ -1,5 +1,5 @@
--- If the key is mine, delete it, and wake whoever waits for it.
--- KEYS: lock. ARGV: owner, channel, what to tell there. Answers 1 released, 0 not mine.
+-- Deletes the owner's key, and publishes the release to waiters.
+-- KEYS: lock. ARGV: owner, channel, message. Returns 1 if the key was deleted, else 0.
 local holder = redis.call('GET', KEYS[1])
 if holder ~= ARGV[1] then
   -- A conflict value is deleted by the last of its owners. copy.lua describes their list.

@@ -1,6 +1,6 @@
--- If the node votes and the key is mine, let it live at least this long from now. A TTL of 1 only checks.
+-- If the node votes, raises the TTL of the owner's key. A TTL of 1 only checks.
 -- KEYS: lock, node record. ARGV: owner, TTL in ms.
--- Answers 'life epoch' mine; {0} absent; {0, 0, ms left, 0} another's; {-1} no vote; {-2} the owner has a tombstone.
+-- Returns 'ms_left epoch'; {0} absent; {0, 0, ms left, 0} another owner's; {-1} no vote; {-2} tombstone.
 if redis.call('PTTL', ENDED .. ARGV[1]) ~= -2 then return {-2} end
 local record = redis.call('HMGET', KEYS[2], 'vote', 'ttl')
 if not record[1] then return {-1} end

@@ -1,4 +1,4 @@
-//! A token, and whose token it is.
+//! A fencing token together with the back end that issued it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,12 +7,10 @@ use std::sync::Arc;
 
 use crate::FencingToken;
 
-/// Names the lock service that numbers its holders: a cluster of nodes, an etcd cluster, a
-/// ZooKeeper ensemble.
+/// Identifies the lock service that issues tokens, such as a set of Redis nodes or an etcd cluster.
 ///
-/// Tokens of one back end are ordered; between two of them "larger" says nothing. So a store notes
-/// beside the largest token whose token it was, and refuses others' until it is moved
-/// (`Store::change_backend`).
+/// Tokens of different back ends are not comparable. A store therefore records the back end beside the
+/// largest token, and refuses the tokens of others until it is moved with `Store::change_backend`.
 #[derive(Clone)]
 pub struct BackendId {
     name: Arc<str>,
@@ -22,8 +20,7 @@ pub struct BackendId {
 }
 
 impl BackendId {
-    /// A back end by its name: any text that stays the same for as long as its tokens go on rising,
-    /// and no longer.
+    /// Creates an ID from a name, which must stay the same for exactly as long as the tokens keep increasing.
     ///
     /// A cluster that begins again at 0 is another back end, and needs another name.
     pub fn new(name: impl Into<Arc<str>>) -> Self {

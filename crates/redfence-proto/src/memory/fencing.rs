@@ -1,6 +1,6 @@
 //! The fencing rule (R9): which accesses a key admits.
 //!
-//! A key keeps one [`Mark`] for each lock, because the tokens of different locks are not ordered.
+//! A key keeps one high-water [`Mark`] for each lock, because the tokens of different locks are not ordered.
 //!
 //! 1. A token is refused if it is smaller than its lock's mark. Otherwise it becomes that mark, on
 //!    reads as well as writes. A token without a lock name is compared with all marks, and its mark
@@ -53,14 +53,14 @@ pub struct Mark {
     pub stale: bool,
 }
 
-/// What a fenced read does to the reservation. A span of zero ends it.
+/// What a fenced read does to the reservation. A duration of zero ends it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
     /// The reservation is unchanged.
     Plain,
-    /// The key is reserved for this span.
+    /// The key is reserved for this many microseconds.
     Reserving(i64),
-    /// The same, for a caller that discards the value. If the token is stale, nothing changes: the
+    /// Like `Reserving`, for a caller that discards the value. If the token is stale, nothing changes: the
     /// write that made it stale has already ended its reservation.
     Renewing(i64),
 }
@@ -79,7 +79,8 @@ pub struct Conditions<'a> {
 }
 
 impl Conditions<'_> {
-    /// For a write that only its token protects, the mark that refuses it if that token is stale.
+    /// The token to which the lock's mark rises if this write is refused as stale. `None` unless the write
+    /// has a token and no expected version.
     pub fn mark_if_stale(&self) -> Option<FencingToken> {
         let fence = self.fence.filter(|_| self.expected.is_none() && !self.check_only)?;
         Some(successor(fence.token))

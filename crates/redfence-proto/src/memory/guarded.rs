@@ -1,4 +1,4 @@
-//! One value, and everything that guards it.
+//! One stored value, guarded by fencing tokens, a version and operation IDs.
 
 use super::fencing::{self, Conditions, Fencing, LockToken, Participant, Reading, Refusal};
 use super::operation::{Applied, Operation};
@@ -21,7 +21,7 @@ use crate::FencingToken;
 /// let late = document.write("from the past", old, None, Operation(7));
 /// assert_eq!(late, Written::Fenced { seen: FencingToken::from_wire(2) });
 /// assert_eq!(document.write("now", new, None, Operation(8)), Written::Applied { version: 1 });
-/// // The answer was lost: the writer sends the same operation again.
+/// // The reply was lost: the writer sends the same operation ID again.
 /// assert_eq!(document.write("now", new, None, Operation(8)), Written::Applied { version: 1 });
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -88,25 +88,22 @@ impl<V> Default for Guarded<V> {
 }
 
 impl<V: Clone> Guarded<V> {
-    /// A value that is there from the beginning, as version 0.
+    /// A key that has this value at version 0.
     pub fn starting_at(value: V) -> Self {
         Self { value: Some(value), ..Self::default() }
     }
 
-    /// Reads. A token raises the mark: what was read under a larger token is not changed any more
-    /// under a smaller one.
+    /// Reads the value and records the token, so that later writes with a smaller token are refused.
     ///
-    /// Without a token nothing is checked: for those who update by
-    /// [`compare_and_set`](Self::compare_and_set).
+    /// Without a token nothing is checked, which suits updates by [`compare_and_set`](Self::compare_and_set).
     pub fn read(&mut self, token: Option<FencingToken>) -> Read<V> {
         fetch(self, token.map(LockToken::unnamed), Reading::Plain, 0)
     }
 
     /// Writes, if the token is not smaller than any seen, and the version is the expected one.
     ///
-    /// Either may be left out: without a token only the version decides, without a version only the
-    /// token, and without both every write is done. An operation that was applied is answered so
-    /// again, whatever has happened since.
+    /// Either check is skipped if its argument is `None`. Repeating an operation ID that was applied returns
+    /// the original result, whatever has been written since.
     pub fn write(
         &mut self,
         value: V,
@@ -117,9 +114,8 @@ impl<V: Clone> Guarded<V> {
         self.put(Edit::Set(value), token, expected, operation)
     }
 
-    /// Removes the value, under the same rules as a [`write`](Self::write). The version goes on
-    /// counting and the mark stays: a value that is written again later is not one that starts
-    /// anew.
+    /// Removes the value, under the same rules as a [`write`](Self::write). The version keeps counting and
+    /// the largest token is kept, so both still protect a value that is written later.
     pub fn remove(
         &mut self,
         token: Option<FencingToken>,
@@ -155,7 +151,7 @@ impl<V: Clone> Guarded<V> {
         self.write(value, None, Some(expected), operation)
     }
 
-    /// The value as it is, without a token: for the store itself.
+    /// The current value, without a fencing check. For use by the store itself.
     pub const fn value(&self) -> Option<&V> {
         self.value.as_ref()
     }
@@ -178,7 +174,7 @@ impl<V: Clone> Guarded<V> {
         seen
     }
 
-    /// Forgets the largest token seen: for a store that is moved to a lock with other numbers.
+    /// Forgets the largest token seen, for a store that moves to another lock service.
     pub fn forget_tokens(&mut self) {
         self.fencing.forget_tokens();
     }
@@ -216,7 +212,7 @@ pub enum Edit<V> {
     Remove,
     /// Only checks the conditions.
     Check,
-    /// Resets the key, including its version, marks and operations.
+    /// Resets the key, including its version, marks and operation IDs.
     Forget,
 }
 
@@ -225,7 +221,7 @@ pub enum Edit<V> {
 pub struct Put<'a, V> {
     /// The key.
     pub key: &'a mut Guarded<V>,
-    /// What happens to it.
+    /// The change to the key.
     pub edit: Edit<V>,
     /// The writer's token.
     pub fence: Option<LockToken<'a>>,
@@ -340,7 +336,7 @@ mod tests {
         assert_eq!(counter.compare_and_set(1, 5, Operation(1)), Written::Missing { version: 0 });
         assert_eq!(counter.compare_and_set(0, 5, Operation(2)), applied(1));
         assert_eq!(counter.compare_and_set(0, 6, Operation(3)), Written::Conflict { value: 5, version: 1 });
-        // A refused operation may be tried again, from what is there now.
+        // A refused operation ID can be used again, with the current version.
         assert_eq!(counter.compare_and_set(1, 6, Operation(3)), applied(2));
     }
 
@@ -357,7 +353,7 @@ mod tests {
         assert!(matches!(late, Written::Conflict { .. }), "{late:?}");
     }
 
-    /// What a history of accesses must look like, said without any state but the history itself.
+    /// A naive specification, which derives each result from the history of accesses.
     #[derive(Default)]
     struct Twin {
         writes: Vec<(Operation, Option<u64>)>,

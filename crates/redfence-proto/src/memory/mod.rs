@@ -1,5 +1,4 @@
-//! The reference of a guarded store: what fencing tokens, versions and operations mean, without
-//! I/O.
+//! The executable specification of a store: fencing tokens, versions and operation IDs, without I/O.
 
 mod fence;
 pub mod fencing;

@@ -1,20 +1,18 @@
-//! Which writes were done.
+//! Operation IDs, which make a write idempotent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Names one update, through all its repetitions. The caller draws it once, and uses it for no other
-/// update.
+/// An operation ID. The caller generates one for each update, and reuses it only to repeat that update.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Operation(pub u128);
 
-/// Operations that one value remembers.
+/// How many operation IDs a key remembers.
 ///
-/// The rule: an operation is forgotten once this many later ones have been applied to the same
-/// value. So a writer that does not know whether its write was done must ask again before that many
-/// others have written. If it comes later, a write with an expected version is still never done
-/// twice, since that version has passed, but is answered with a conflict; and a write with a token
-/// alone is refused if any later holder has been seen.
+/// An ID is forgotten once this many later writes have been applied to the same key, so a writer with an
+/// unknown outcome must retry before then. After that, a write with an expected version is still never
+/// applied twice, but is reported as a conflict. A write with only a token is refused if a later holder has
+/// been seen.
 ///
 /// An operation is also forgotten with age; see [`REMEMBERED_FOR`].
 pub const REMEMBERED: usize = 1024;
@@ -25,7 +23,7 @@ pub const REMEMBERED: usize = 1024;
 /// therefore does not prove that the write was never applied.
 pub const REMEMBERED_FOR: Duration = Duration::from_hours(1);
 
-/// The latest operations that were applied, and the versions that they made.
+/// The operation IDs of the latest applied writes, and the versions that they created.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Applied {
     versions: BTreeMap<Operation, u64>,

@@ -24,7 +24,7 @@ pub const fn remembers(since: u64, version: u64, window: u64) -> bool {
     since <= version && version - since <= window
 }
 
-/// Whether a store may have dropped, by age, the operation of a write that was first sent `age` ago.
+/// Whether a store may have dropped, by age, the operation ID of a write that was first sent `age` ago.
 /// Half of [`REMEMBERED_FOR`] is a margin for the store's clock.
 pub fn may_have_expired(age: Duration) -> bool {
     age >= REMEMBERED_FOR / 2
@@ -39,7 +39,7 @@ pub struct Bounds {
     pub resends: u32,
     /// The number of conflicts after which the lock is taken. `None` never takes it.
     pub lock_after: Option<u32>,
-    /// How many operations a key remembers: [`REMEMBERED`](super::REMEMBERED).
+    /// How many operation IDs a key remembers: [`REMEMBERED`](super::REMEMBERED).
     pub window: u64,
 }
 
@@ -52,7 +52,7 @@ pub enum Step {
     Read,
     /// Run the caller's function on the value just read.
     Compute,
-    /// Send the computed value, under the lease if there is one. All writes carry one operation.
+    /// Send the computed value, under the lease if there is one. All writes carry the same operation ID.
     Write {
         /// The version that it was computed from.
         expected: u64,
@@ -63,7 +63,7 @@ pub enum Step {
     Release,
     /// Back off, then report [`Event::Ready`].
     Pause {
-        /// Why.
+        /// The reason for the retry.
         reason: Retry,
         /// Consecutive retries for this reason, from 1.
         count: u32,
@@ -156,7 +156,7 @@ pub struct Update {
     /// The version last read.
     base: u64,
     in_doubt: bool,
-    /// Whether the store may have dropped the write in doubt by age.
+    /// Whether the operation ID of the write in doubt may have expired from the store's history.
     expired: bool,
     /// The token that fenced out the previous lease.
     seen: Option<FencingToken>,
@@ -270,7 +270,7 @@ impl Update {
         }
     }
 
-    /// The store refused the write for good, and the key is at `version`.
+    /// Handles a final refusal of the write. The key is at `version`.
     fn refused(&mut self, version: u64) -> Step {
         // Without the history, only an unchanged version shows that the write was not applied.
         let window = if self.expired { 0 } else { self.bounds.window };

@@ -7,7 +7,7 @@ use crate::{Owner, Reply, Request, Stand, Ttl};
 
 /// A [`Store`] that also has tombstones and a quarantine. It keeps its own index of them and of the lock key.
 pub trait Entries: Store {
-    /// The remaining life of the existing lock key, in milliseconds.
+    /// The remaining TTL of the existing lock key, in milliseconds.
     fn life(&self) -> u64;
     /// Whether the node grants no new lock for now.
     fn is_quarantined(&mut self) -> bool;

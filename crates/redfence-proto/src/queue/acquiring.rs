@@ -1,4 +1,7 @@
-//! Who gets the lock: the contender that is first in the queue, by a place that was confirmed lately.
+//! The phases before the lock is held: entering the queue, waiting, and confirming the entry.
+//!
+//! Reaching the head is not enough, because the entry may have expired while the process was paused. The lock
+//! is granted only after a recent keep-alive.
 
 use core::time::Duration;
 
@@ -11,11 +14,11 @@ use crate::message::FencingToken;
 use crate::mutant::mutated;
 use crate::time::Timestamp;
 
-/// Lining up.
+/// The request to create the queue entry is in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct EnterPhase {
     asked: Timestamp,
-    /// The caller is gone. The place is left when it is known what became of it.
+    /// The caller has cancelled. The entry is removed once the service has replied.
     given_up: bool,
 }
 
@@ -50,7 +53,7 @@ impl EnterPhase {
     ) -> Phase {
         let Enqueued { token, granted, first } = match answer {
             Ok(Some(place)) => place,
-            // A caller who was never in the queue has nothing to leave.
+            // No entry was created, so there is none to remove.
             Ok(None) if config.wait == WaitMode::OnlyIfFree => {
                 out.push(Output::Event(Event::Failed(AcquireFailure::Contended)));
                 return Phase::Done;
@@ -64,7 +67,7 @@ impl EnterPhase {
             _ if self.given_up => fail(config, AcquireFailure::GivenUp, out),
             _ if first => first_in_queue(config, now, token, proof, out),
             WaitMode::OnlyIfFree => fail(config, AcquireFailure::Contended, out),
-            // No sign of life could ever make it valid.
+            // The margin uses up the whole TTL, so no keep-alive could make the lease valid.
             WaitMode::Queue if proof.validity(config).is_zero() => {
                 fail(config, exhausted(config, proof), out)
             }
@@ -83,17 +86,17 @@ impl EnterPhase {
     }
 }
 
-/// In the queue, behind others.
+/// The entry is queued behind others.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct WaitPhase {
     token: FencingToken,
     proof: Proof,
-    /// When to wait for the turn; `None` while the host does.
+    /// When to emit [`Output::AwaitTurn`]; `None` while that request is in flight.
     await_at: Option<Timestamp>,
-    /// When the renewal under way was asked for.
+    /// When the keep-alive in flight was sent.
     renewal: Option<Timestamp>,
     renew_at: Option<Timestamp>,
-    /// What the service was asked last, it could not do.
+    /// The latest request to the service failed.
     unavailable: bool,
 }
 
@@ -155,7 +158,7 @@ impl WaitPhase {
     }
 }
 
-/// First in the queue, by a place of which the service has not heard for long.
+/// The entry is first in the queue, but its last keep-alive is old. A new one is in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ConfirmPhase {
     token: FencingToken,
@@ -195,8 +198,8 @@ fn first_in_queue(
     if mutated!(config.mutants, QueueTurnUnconfirmed) {
         proof.asked = now;
     }
-    // The time in the queue is not the holder's loss; and a process that was frozen must not go by
-    // what was true before.
+    // Renew an old keep-alive, so that the wait does not shorten the lease, and a paused process learns
+    // whether its entry still exists.
     if now.since(proof.asked) > proof.validity(config) / 4 {
         out.push(Output::Renew { asked: now });
         return Phase::Confirming(ConfirmPhase { token, proof, asked: now });
@@ -217,8 +220,8 @@ fn acquire(
     Phase::Held(HeldPhase::begin(config, now, token, proof, out))
 }
 
-/// The place is left before the caller hears of the failure: the caller may try again at once, and
-/// should not meet its own place.
+/// Starts to remove the entry before it reports the failure, so that an immediate retry does not queue behind
+/// its own entry.
 fn fail(config: &Config, failure: AcquireFailure, out: &mut Vec<Output>) -> Phase {
     let leaving = LeavePhase::begin(config, false, None, out);
     out.push(Output::Event(Event::Failed(failure)));
@@ -238,7 +241,7 @@ fn failure(fault: Fault) -> AcquireFailure {
 
 fn renew_at(config: &Config, proof: Proof) -> Option<Timestamp> {
     match config.liveness {
-        // However short the validity is, the service is not asked without a pause.
+        // The minimum prevents a busy loop if the validity is very short.
         Liveness::Lease => Some(proof.asked + (proof.validity(config) / 3).max(Duration::from_millis(1))),
         Liveness::Session => None,
     }

@@ -1,4 +1,4 @@
-//! The wording of campaigns, stable as that of sessions: for logs, histories and the model.
+//! The stable text of queued acquisitions, for logs, histories and the model.
 
 use core::fmt;
 

@@ -1,7 +1,7 @@
-//! For how long: validity, extension, loss; and what is done about a place whose lock is lost.
+//! Holding a lock: extending it, detecting its loss, and removing the queue entry after a loss.
 //!
-//! Loss (`R7`) is decided by the clock alone, or by proof that the place is gone. A renewal (`R11`)
-//! that fails changes nothing: what was promised before still holds.
+//! A failed keep-alive (`R11`) does not show whether the entry exists, so the earlier validity still holds.
+//! The lease is lost (`R7`) only at its deadline, or when the service reports that the entry is gone.
 
 use core::time::Duration;
 
@@ -17,16 +17,17 @@ pub(super) struct HeldPhase {
     token: FencingToken,
     proof: Proof,
     valid_until: Timestamp,
-    /// The end of the longest hold.
+    /// The end of the maximum hold.
     cap: Option<Timestamp>,
-    /// When the renewal under way was asked for.
+    /// When the keep-alive in flight was sent.
     renewal: Option<Timestamp>,
     renew_at: Option<Timestamp>,
-    /// When somebody who waits for an extension asked last. What was sent before cannot be theirs.
+    /// When the latest unanswered call to extend was made. A keep-alive that was sent earlier cannot satisfy
+    /// it.
     wanted: Option<Timestamp>,
-    /// When to begin watching, until it has begun.
+    /// When to start watching the entry; `None` once the watch has started.
     watch_at: Option<Timestamp>,
-    /// The holder has left the place to its TTL.
+    /// The holder will not release the entry, but let it expire.
     kept: bool,
 }
 
@@ -118,7 +119,7 @@ impl HeldPhase {
         out.push(Output::Event(Event::Extended { asked, valid_until: self.valid_until }));
     }
 
-    /// Tries again sooner than after a success.
+    /// Reports a failed keep-alive, and schedules an early retry.
     fn not_renewed(&mut self, config: &Config, now: Timestamp, asked: Timestamp, out: &mut Vec<Output>) {
         self.renew_at = config.extend.map(|_| now + self.proof.pause(config));
         self.serve(asked);
@@ -175,19 +176,16 @@ pub(super) struct LostPhase {
     reason: LostReason,
     proof: Proof,
     place: LostPlace,
-    /// The holder has left the place to its TTL.
+    /// The holder will not release the entry, but let it expire.
     kept: bool,
 }
 
-/// Where the place of a lost lock is. It is left when its TTL is over: it keeps others out no
-/// longer, not even where places live as long as a session does.
+/// The removal of a lost lock's queue entry. It begins when the TTL has passed, because an entry that belongs
+/// to a session would otherwise keep blocking other clients.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum LostPlace {
-    /// Left to itself until then.
     Until(Timestamp),
-    /// The service has been asked to remove it.
     Asked,
-    /// It is gone.
     Left,
 }
 
@@ -234,7 +232,7 @@ impl LostPhase {
         }
     }
 
-    /// A place with a lease ends by itself. One of a session has to be left, when its TTL is over.
+    /// Lets the entry expire. One that belongs to a session cannot, and is removed when its TTL has passed.
     fn keep(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
         match (config.liveness, self.place) {
             (Liveness::Lease, _) | (_, LostPlace::Left) => Phase::Done,
@@ -264,7 +262,7 @@ fn interval(config: &Config, proof: Proof) -> Option<Duration> {
     config.extend.map(|auto| auto.interval.min(proof.validity(config) / 2))
 }
 
-/// A place with a lease has ended by itself after this, if clocks keep within the drift.
+/// When an entry with its own lease has expired, provided that clocks stay within the drift allowance.
 fn ends(config: &Config, proof: Proof) -> Timestamp {
     proof.lives_until() + config.margin(proof.granted)
 }

@@ -1,7 +1,7 @@
-//! When nothing is left behind.
+//! Removing a queue entry.
 //!
-//! The place is given up, again and again, until the service has said that it is gone. One with a
-//! lease ends by itself at last; one of a session does not, and is never given up on.
+//! An entry that is left behind blocks all later waiters, so the removal is retried until the service
+//! confirms it. The retries stop only for an entry with its own lease, which expires by itself.
 
 use super::{Config, Event, Fault, Input, Liveness, Output, Phase};
 use crate::mutant::mutated;
@@ -10,13 +10,13 @@ use crate::time::Timestamp;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LeavePhase {
-    /// Somebody waits for the outcome.
+    /// The outcome has yet to be reported to the caller.
     report: bool,
-    /// When a place with a lease has ended by itself; `None` if that was never known.
+    /// When an entry with its own lease expires, if that is known.
     ends: Option<Timestamp>,
-    /// How often the service has failed to do it.
+    /// The number of failed removals.
     failures: u32,
-    /// When to ask again; `None` while an answer is awaited.
+    /// When to retry; `None` while a request is in flight.
     again: Option<Timestamp>,
 }
 
@@ -34,7 +34,7 @@ impl LeavePhase {
         Phase::Leaving(Self::asked(report, ends))
     }
 
-    /// The service has been asked already.
+    /// A removal whose first request has already been sent.
     pub(super) fn asked(report: bool, ends: Option<Timestamp>) -> Self {
         Self { report, ends, failures: 0, again: None }
     }
@@ -80,14 +80,14 @@ impl LeavePhase {
         self.again
     }
 
-    /// Once.
+    /// Reports the outcome, at most once.
     fn report(&mut self, outcome: ReleaseOutcome, out: &mut Vec<Output>) {
         if core::mem::take(&mut self.report) {
             out.push(Output::Event(Event::Released(outcome)));
         }
     }
 
-    /// What may be left ends by itself, and the service has been asked often enough.
+    /// Whether to stop retrying, because the entry expires by itself and enough removals have failed.
     fn is_spent(&self, config: &Config, now: Timestamp) -> bool {
         if mutated!(config.mutants, QueueLeaveOnce) {
             return true;

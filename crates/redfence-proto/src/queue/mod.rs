@@ -1,35 +1,35 @@
-//! One acquisition in a queue that a consensus service keeps: etcd or ZooKeeper.
+//! One acquisition in a queue that PostgreSQL, etcd or ZooKeeper keeps.
+//!
+//! The service orders the queue entries and issues the token, so there is no quorum to count. But a holder
+//! cannot rely on the service to report a loss: during a partition or a pause, its entry expires without
+//! notice, and the next waiter gets the lock.
+//!
+//! As in a [`Session`](crate::Session), the holder therefore uses only its own clock. Its lease is valid for
+//! the TTL minus a margin, counted from *before* it sent the last confirmed keep-alive (`R3`). A watch only
+//! reveals a loss sooner.
 //!
 //! ```text
-//!             taken            its turn came         confirmed           validity ends, or the
-//!                              (or at once first)                        place is provably gone
+//!             created          now first             confirmed           validity ends, or the
+//!                              (or at once first)                        entry is provably gone
 //! Entering ---------> Waiting ---------> Confirming ---------> Held ------------------> Lost
 //!     |                  |                  |                   |                         |
 //!     | failed           | gone, timed out, | not confirmed,    | released                | released
 //!     |                  | given up         | too late          |                         |
 //!     `------------------`------------------`------> Leaving <--`-------------------------'
-//!                                                       | the service says that the place is gone,
+//!                                                       | the service says that the entry is gone,
 //!                                                       | or it has ended by itself
 //!                                                       v
 //!                                                      Done
 //! ```
 //!
-//! The service decides who is first, and its own history gives the token, so there is no quorum to
-//! count. What is the same as for [`Session`](crate::Session): the holder goes by its own clock
-//! alone. Its validity ends a TTL, less the margin, after the moment *before* the last request was
-//! sent that the service has confirmed (`R3`). Watches only make a loss known sooner.
+//! The modules `acquiring`, `held` and `leaving` implement these phases.
 //!
-//! The parts: `acquiring` decides who gets the lock, `held` for how long, `leaving` when nothing is
-//! left behind.
+//! After `handle`, a host must perform every [`Output`] in order, and then call `poll_timeout`. It must pass
+//! one reply for each request within its own timeout. Only [`Output::AwaitTurn`] and [`Output::Watch`] may
+//! stay pending indefinitely; the host cancels both when the entry is being removed. A new [`Output::Renew`]
+//! replaces the previous one. Late and unsolicited replies are harmless.
 //!
-//! **The rule for hosts.** After `handle`, do every [`Output`] in order, then ask `poll_timeout`
-//! for the next wake-up. Each request ends in one answer, within a time of the host's, except
-//! [`Output::AwaitTurn`] and [`Output::Watch`], which may stay open for ever; the host drops both
-//! when the machine leaves. A new [`Output::Renew`] replaces the one before. Answers that come too
-//! late, or that nobody asked for, are harmless.
-//!
-//! **What is absent here.** The resource, the owner value and what the service said: the host keeps
-//! them.
+//! The host keeps the lock name, the owner value and the service's error messages.
 
 mod acquiring;
 mod display;
@@ -48,35 +48,34 @@ use acquiring::{ConfirmPhase, EnterPhase, WaitPhase};
 use held::{HeldPhase, LostPhase};
 use leaving::LeavePhase;
 
-/// How to line up.
+/// Whether to wait behind other entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WaitMode {
-    /// Behind those who are there.
+    /// Queue behind the existing entries.
     Queue,
-    /// Only if nobody is there: a caller who does not wait must not stand in others' way.
+    /// Enter only an empty queue, so that a caller that does not wait delays no other.
     OnlyIfFree,
 }
 
-/// What keeps a place alive.
+/// What keeps a queue entry from expiring.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Liveness {
-    /// A lease of its own (etcd): the place ends unless the machine renews it, in the queue too.
+    /// The entry has its own lease (etcd), and expires unless the machine renews it, also while it waits.
     Lease,
-    /// A session that the host's client keeps alive for as long as the process lives (ZooKeeper).
-    /// So a lost place must be left, or it would keep others out for as long.
+    /// The entry belongs to a session that lasts as long as the process (ZooKeeper). After a loss it must be
+    /// removed, or it would block other clients for that long.
     Session,
 }
 
 impl Liveness {
-    /// What is taken off a granted TTL, so that the holder stops before the place ends.
+    /// The margin to subtract from a granted TTL, so that the holder stops before its entry expires.
     ///
-    /// A session costs a third more. A ZooKeeper server that hears from a session tells the leader,
-    /// who counts, within half a tick; and a quiet session pings after 0.15 of its timeout. So at
-    /// worst the leader has last heard of it that much before the request that a holder goes by was
-    /// sent, if the server is cut off from the leader just then. With a timeout of three ticks or
-    /// more that is less than a third.
+    /// A session needs a further third of the TTL. ZooKeeper's leader expires sessions, and another server
+    /// reports a session's activity to it within half a tick. An idle session pings after 0.15 of its
+    /// timeout. If that server is cut off from the leader, the leader's count can therefore start that much
+    /// before the holder's. With a timeout of three ticks or more, the sum is less than a third.
     pub fn margin(self, granted: Duration, drift: Drift) -> Duration {
-        // A span that is no TTL gets the largest margin.
+        // A duration that is not a valid TTL gets the largest margin.
         let drift = drift.margin(Ttl::from_duration(granted).unwrap_or(Ttl::MAX));
         match self {
             Self::Lease => drift,
@@ -85,32 +84,32 @@ impl Liveness {
     }
 }
 
-/// What a campaign goes by. The same for its whole life; kept by the host beside it.
+/// The settings of a queued acquisition. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// How to line up.
+    /// Whether to wait behind other entries.
     pub wait: WaitMode,
     /// When to give up waiting; `None` for never.
     pub until: Option<Timestamp>,
     /// Automatic extension, if wanted.
     pub extend: Option<AutoExtend>,
-    /// What keeps the place alive.
+    /// What keeps a queue entry from expiring.
     pub liveness: Liveness,
-    /// Clock error allowed for.
+    /// The allowance for clock drift.
     pub drift: Drift,
-    /// Pauses between tries of something that the service did not do.
+    /// The pauses between retries of a failed request.
     pub retry: Backoff,
-    /// How often to leave again, at least, before a place with a lease is left to its TTL.
+    /// The minimum number of retries of a removal, before an entry with its own lease is left to expire.
     pub leave_rounds: u32,
     /// How long after the acquisition the watch begins. It costs a request, and most holds end
     /// before anybody could need it.
     pub watch_after: Duration,
-    /// For tests of the tests: none, as shipped.
+    /// The mutants in force; none in a shipped build.
     pub mutants: Mutants,
 }
 
 impl Config {
-    /// What is taken off a granted TTL, so that the holder stops before the place ends.
+    /// The margin to subtract from a granted TTL, so that the holder stops before its entry expires.
     fn margin(&self, granted: Duration) -> Duration {
         if mutated!(self.mutants, QueueNoMargin) {
             return Duration::ZERO;
@@ -119,78 +118,76 @@ impl Config {
     }
 }
 
-/// A place that was taken.
+/// A queue entry that the service has created.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Enqueued {
-    /// The place's number in the history of the service: grows with each place in this queue.
+    /// The entry's fencing token, which is larger than those of all earlier entries in this queue.
     pub token: FencingToken,
-    /// How long the place lives after each sign of life. The service may grant another TTL than it
-    /// was asked for.
+    /// The entry's TTL after each keep-alive. It may differ from the requested one.
     pub granted: Duration,
-    /// Nobody is before it.
+    /// Whether the entry is first in the queue.
     pub first: bool,
 }
 
-/// Why the service did not do what it was asked.
+/// Why a request to the service failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Fault {
-    /// The place is provably gone: its lease or session has ended, or somebody removed it.
+    /// The entry no longer exists: its lease or session has ended, or it was deleted.
     Gone,
-    /// The service could not, or did not answer: the request may have been done.
+    /// The service failed or did not reply. The request may have been executed.
     Failed,
 }
 
-/// What the host tells a campaign.
+/// An input from the host to a queued acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// The answer to [`Output::Enter`]; `None` if somebody is there and it was
-    /// [`WaitMode::OnlyIfFree`].
+    /// The reply to [`Output::Enter`]; `None` if [`WaitMode::OnlyIfFree`] found another entry.
     Entered(Result<Option<Enqueued>, Fault>),
-    /// The answer to [`Output::AwaitTurn`]: nobody is before the place any more.
+    /// The reply to [`Output::AwaitTurn`]: the entry is now first.
     Turn(Result<(), Fault>),
-    /// The answer to [`Output::Renew`].
+    /// The reply to [`Output::Renew`].
     Renewed {
-        /// The time in the request: it names the request.
+        /// The time in the request, which identifies it.
         asked: Timestamp,
-        /// Whether the service has confirmed the sign of life.
+        /// Whether the service has confirmed the keep-alive.
         answer: Result<(), Fault>,
     },
-    /// What [`Output::Watch`] waited for: the place is provably gone.
+    /// The reply to [`Output::Watch`]: the entry no longer exists.
     Gone,
-    /// The answer to [`Output::Leave`]: whether the place was there.
+    /// The reply to [`Output::Leave`]: whether the entry existed.
     Left(Result<bool, Fault>),
     /// The time given by `poll_timeout` has come (or any other: waking early is harmless).
     Wake,
-    /// The holder asks for the full TTL from now on.
+    /// The holder requests an extension.
     Extend {
-        /// Life of the place from now; not more than was granted.
+        /// The TTL from now, which may not exceed the granted one.
         ttl: Duration,
     },
-    /// The holder is done, or the caller is gone.
+    /// The holder releases the lock, or the caller has cancelled.
     Release,
-    /// The holder leaves the place to its TTL. Nothing of what follows concerns anybody.
+    /// The holder lets the entry expire instead of releasing it. The host can ignore later events.
     Keep,
 }
 
-/// What a campaign tells its host.
+/// An action that a queued acquisition requires of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Output {
-    /// Line up. Not to be cut short: what was half done could not be cleared up.
+    /// Create the queue entry. Do not cancel this request: a partly created entry could not be removed.
     Enter(WaitMode),
-    /// Wait until nobody is before the place.
+    /// Wait until the entry is first in the queue.
     AwaitTurn,
-    /// Give a sign of life.
+    /// Send a keep-alive.
     Renew {
-        /// Now: the host passes it back with the answer.
+        /// The current time, which the host passes back with the reply.
         asked: Timestamp,
     },
-    /// Watch the place, and report when it is provably gone.
+    /// Watch the entry, and report when it no longer exists.
     Watch,
-    /// Give the place up, whether or not it was ever taken.
+    /// Remove the entry, which may never have been created.
     Leave,
-    /// Clear up what is in nobody's way after the place was left. Has no answer.
+    /// After the removal, clean up any remaining state that blocks no other client. This has no reply.
     Tidy,
-    /// Tell the caller.
+    /// Report this event to the caller.
     Event(Event),
 }
 
@@ -199,54 +196,54 @@ pub enum Output {
 pub enum Event {
     /// The lock is held.
     Acquired {
-        /// The place's number.
+        /// The entry's fencing token, which is larger than those of all earlier entries in this queue.
         token: FencingToken,
-        /// The holder may consider itself the holder until then.
+        /// The end of the lease's validity.
         valid_until: Timestamp,
-        /// The end of the longest hold, if there is one.
+        /// The end of the maximum hold, if there is one.
         cap: Option<Timestamp>,
     },
-    /// The lock is not held.
+    /// The acquisition failed.
     Failed(AcquireFailure),
-    /// The lock is held for longer. Serves everyone who asked for it at `asked` or before.
+    /// The lease was extended. This satisfies every call to extend that was made up to `asked`.
     Extended {
-        /// When the sign of life was sent.
+        /// When the keep-alive was sent.
         asked: Timestamp,
-        /// The holder may consider itself the holder until then.
+        /// The end of the lease's validity.
         valid_until: Timestamp,
     },
-    /// Those who asked for more time at `asked` or before do not get it.
+    /// The calls to extend that were made up to `asked` have failed.
     NotExtended {
-        /// When they asked at the latest.
+        /// The latest time of a call that this event answers.
         asked: Timestamp,
-        /// Why not.
+        /// Why the extension failed.
         reason: ExtendFailure,
     },
-    /// The extension asked for just now is longer than the TTL that was granted: nothing is done.
+    /// The extension was refused, because it exceeds the granted TTL.
     TooLong {
         /// The TTL that was granted.
         granted: Duration,
     },
-    /// The lock may be another's from now on. Comes before the place can end.
+    /// The lease is lost, and another client may acquire the lock. Reported before the entry can expire.
     Lost(LostReason),
-    /// The release is decided.
+    /// The outcome of the release.
     Released(ReleaseOutcome),
 }
 
 /// Why an acquisition failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum AcquireFailure {
-    /// Somebody else is there. Waiting helps.
+    /// Another client holds the lock or is ahead in the queue. Waiting helps.
     Contended,
-    /// The place was gone before its turn came.
+    /// The queue entry expired or was deleted before the lock was acquired.
     PlaceLost,
-    /// The service could not, or did not answer.
+    /// The service failed or did not reply.
     Unavailable,
-    /// The answers came too late: nothing of the TTL was left.
+    /// The replies came so late that no validity was left.
     ValidityExhausted {
         /// The TTL that was granted.
         granted: Duration,
-        /// What was taken off it.
+        /// The margin that was subtracted from the TTL.
         margin: Duration,
     },
     /// The caller gave up.
@@ -256,7 +253,7 @@ pub enum AcquireFailure {
 /// Why an extension did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ExtendFailure {
-    /// The service could not, or did not answer. What was promised before still holds.
+    /// The service failed or did not reply. The earlier validity still holds.
     Unavailable,
     /// The lock is lost.
     Lost(LostReason),
@@ -264,7 +261,7 @@ pub enum ExtendFailure {
     Released,
 }
 
-/// One acquisition, from lining up to leaving.
+/// One queued acquisition, from the creation of its queue entry to the removal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Campaign {
     phase: Phase,
@@ -281,10 +278,10 @@ enum Phase {
     Done,
 }
 
-/// The last confirmed sign of life.
+/// The last keep-alive that the service has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Proof {
-    /// Before it was sent.
+    /// The time just before the request was sent.
     asked: Timestamp,
     granted: Duration,
 }
@@ -298,7 +295,7 @@ impl Proof {
         self.asked + self.validity(config)
     }
 
-    /// The place cannot end before this, and ends about then if nobody renews it.
+    /// The earliest time at which the entry can expire.
     fn lives_until(self) -> Timestamp {
         self.asked + self.granted
     }
@@ -308,20 +305,20 @@ impl Proof {
         (self.validity(config) / 12).max(Duration::from_millis(20))
     }
 
-    /// A later sign of life, confirmed just now.
+    /// Records that the service has confirmed the keep-alive of `sent_at`.
     fn confirm(&mut self, config: &Config, now: Timestamp, asked: Timestamp) {
         self.asked = if mutated!(config.mutants, QueueValidityFromAnswer) { now } else { asked };
     }
 }
 
 impl Campaign {
-    /// Begins: lines up.
+    /// Begins an acquisition with a request to create its queue entry.
     pub fn new(config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Self {
         out.push(Output::Enter(config.wait));
         Self { phase: Phase::Entering(EnterPhase::new(now)) }
     }
 
-    /// Takes one input; what follows from it is appended to `out`.
+    /// Handles one input, and appends the resulting outputs to `out`.
     pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, out: &mut Vec<Output>) {
         self.phase = match self.phase {
             Phase::Entering(entering) => entering.handle(config, now, input, out),
@@ -353,7 +350,7 @@ impl Campaign {
         }
     }
 
-    /// Whether nothing is left to do: the host may forget the campaign.
+    /// Whether the acquisition has ended, so that the host can drop it.
     pub fn is_done(&self) -> bool {
         matches!(self.phase, Phase::Done)
     }

@@ -1,14 +1,15 @@
 //! The owners that a conflict value stands for (`R21`).
 //!
 //! A lock key has one value, but a rejoin can find two owners that may each hold the lock. It then writes
-//! [`Owner::CONFLICT`], which release 0.4.0 reads as a lease of every owner. No release would ever delete that value,
-//! and later rejoins would spread it until it blocked the lock.
+//! [`Owner::CONFLICT`], which release 0.4.0 reads as a lease of every owner. No release would ever delete
+//! that value, and later rejoins would spread it until it blocked the lock.
 //!
-//! A node therefore lists the owners beside the key, and deletes the key when the last of them has released it. A node
-//! may forget a list at any time. It must do so when a rejoin by release 0.4.0 may have added an owner.
+//! A node therefore lists the owners beside the key, and deletes the key when the last of them has released
+//! it. A node may forget a list at any time. It must do so when a rejoin by release 0.4.0 may have added an
+//! owner.
 //!
-//! In a page or a write, the list is a run of entries for the same lock, directly before the conflict value. A host
-//! that keeps no lists applies them in order, and ends with that value.
+//! In a page or a write, the list is a run of entries for the same lock, directly before the conflict value.
+//! A host that keeps no lists applies them in order, and ends with that value.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,12 @@
-//! Where tokens resume when no quorum is known to have kept its latest counters.
+//! Where tokens resume after a bootstrap.
+//!
+//! The remaining counters may come from old dumps, so starting above them can repeat a token. The floor is
+//! therefore also above the clocks in microseconds, and above the largest token that the client has seen.
 
 use crate::message::{HIGH_LEAD, MAX_NUMBER, Record};
 
-/// Counters that are ahead of the clocks skip at most this many tokens, for those that an old dump lacks.
+/// If the counters are ahead of the clocks, a bootstrap skips up to this many tokens, to cover those that
+/// were issued after an old dump.
 const SKIP: u64 = 1 << 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -38,7 +42,7 @@ impl Floor {
         self.high.saturating_sub(self.clock + HIGH_LEAD + 1)
     }
 
-    /// `exact`: on nodes without counters, only the operator's floor applies.
+    /// The floor. With `exact` it is 0 if no node has counters, so that only the operator's floor applies.
     pub(crate) fn value(self, exact: bool) -> u64 {
         if exact && self.high == 0 {
             return 0;

@@ -209,8 +209,8 @@ impl<const MAX: usize> Join<MAX> {
         let is_lost = self.plan.start == Start::UnlessLost
             && !self.with(Counters::Kept).is_empty()
             && !self.quorum.is_reached_by(known.len());
-        // A probe is not atomic. Another client's bootstrap can complete between two replies, which looks like
-        // a loss of data. A probe that begins now finds that bootstrap on every node.
+        // A probe is not atomic. Another client's bootstrap can complete between two replies, which looks
+        // like a loss of data. A probe that begins now finds that bootstrap on every node.
         if (is_lost || !voters.is_empty()) && !self.has_rechecked {
             self.has_rechecked = true;
             return self.ask(Phase::Probing, self.quorum.all());
@@ -241,7 +241,7 @@ impl<const MAX: usize> Join<MAX> {
         {
             return self.admit();
         }
-        // While the last claim was on its way, the first nodes may have been admitted, used and wiped.
+        // While the last claim was in flight, the first nodes may have been admitted, used and wiped.
         self.high = 0;
         self.ask(Phase::ProbingAgain, self.those(|_| true))
     }
@@ -267,7 +267,8 @@ impl<const MAX: usize> Join<MAX> {
         self.raise()
     }
 
-    /// Every node is marked before any is admitted, so that an interruption does not look like a loss of data.
+    /// Every node is marked before any is admitted, so that an interruption does not look like a loss of
+    /// data.
     fn after_marks(&mut self) -> Step {
         let marked = self.showing_claim().without(self.with(Counters::Missing));
         if self.can_bootstrap(marked) {
@@ -341,7 +342,8 @@ impl<const MAX: usize> Join<MAX> {
         }
     }
 
-    /// Strictly above every counter: an old dump may hold a key whose owner could confirm the largest again.
+    /// Where the admitted nodes' counters start. It is strictly above every counter, because an old dump may
+    /// hold a key whose owner could confirm the largest again.
     fn floor(&self) -> u64 {
         let floor = if self.is_bootstrap() { self.high.max(self.plan.floor) } else { self.high };
         floor.saturating_add(u64::from(!mutated!(self.plan.mutants, FloorNotAbove)))

@@ -1,4 +1,4 @@
-//! What a client remembers of a node, whatever data the node returns with.
+//! What a client remembers of a node, even if the node loses its data.
 
 use core::time::Duration;
 
@@ -49,7 +49,7 @@ impl KnownEpoch {
         self.epoch
     }
 
-    /// Whether the rejoin that drew the epoch may still copy a lease whose attempt began at `start`.
+    /// Whether the rejoin that created the epoch may still copy a lease whose attempt began at `start`.
     pub fn is_new(self, start: Timestamp) -> bool {
         start < self.since + FIRST_READ
     }

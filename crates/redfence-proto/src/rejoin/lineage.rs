@@ -11,7 +11,7 @@ use core::fmt;
 use core::num::ParseIntError;
 use core::str::FromStr;
 
-/// A voter that is further behind costs one new epoch.
+/// The length limit of a lineage. A voter that is further behind needs a new epoch.
 const MAX_EARLIER: usize = 16;
 
 /// An epoch, and some of those that preceded it.
@@ -19,7 +19,7 @@ const MAX_EARLIER: usize = 16;
 pub struct Lineage {
     /// The epoch. A raise by release 0.4.0 leaves a node with the lineage of its previous one.
     pub epoch: u64,
-    /// Epochs that its run saw before the first raise, and their predecessors. The latest come first.
+    /// The epochs that the rejoin saw before its first raise, and their predecessors. The latest come first.
     pub earlier: Vec<u64>,
 }
 
@@ -33,7 +33,7 @@ pub struct History {
 }
 
 impl Lineage {
-    /// The lineage of a new epoch, whose run has seen these.
+    /// The lineage of a new epoch, given the lineages of the voters that are raised into it.
     pub(super) fn after(epoch: u64, seen: impl Iterator<Item = Self>) -> Self {
         let by_distance = |seen: Self| [seen.epoch].into_iter().chain(seen.earlier).enumerate();
         let (mut all, mut earlier): (Vec<_>, _) = (seen.flat_map(by_distance).collect(), Vec::new());

@@ -4,10 +4,10 @@ use super::seat::Seating;
 use crate::message::{Owner, Record, Request};
 use crate::operation::Ending;
 
-/// What a rejoin asks of one node. Each is atomic there, and begins with the handshake.
+/// A rejoin's request to one node. It is executed atomically, and begins with the handshake.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Command {
-    /// Only the handshake.
+    /// Perform the handshake, and return the node's state.
     Probe,
     /// One step of the join.
     Join {
@@ -16,22 +16,24 @@ pub enum Command {
         /// What the node records of the membership, if the step changes its epoch.
         seating: Option<Seating>,
     },
-    /// List the next entries. Fails unless the node is as the run left it.
+    /// Read the next page of leases and tombstones. Fails if the node has lost this epoch's claim or vote.
     Read {
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
-        /// Whether the node must be claimed for that epoch, or vote in it. A late claim can reach a source.
+        /// Whether the node must be claimed for that epoch, or else vote in it. Accepting either would be
+        /// unsafe: a delayed claim can reach a source that has lost its data.
         claimed: bool,
         /// [`Page::next`] of the previous page.
         after: Option<String>,
     },
     /// Set these entries. Fails unless the node is claimed for this epoch.
     Write {
-        /// The epoch of the run.
+        /// The join's new epoch.
         epoch: u64,
         /// The node grants no new lock for at least this many milliseconds.
         quarantine: u64,
-        /// An entry without life deletes the key. Any other replaces a rival's, and never shortens its own.
+        /// An entry with a TTL of 0 deletes the key. Any other replaces another owner's key, and never
+        /// shortens the TTL of its own.
         entries: Vec<Entry>,
     },
 }
@@ -39,50 +41,50 @@ pub enum Command {
 /// The response to a [`Command`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Response {
-    /// To a probe or a step of the join.
+    /// The response to a probe or a step of the join.
     Probed(Probe),
-    /// To a read.
+    /// The response to a read.
     Page(Page),
-    /// To a write.
+    /// The write was applied.
     Written,
     /// No response, an error, or a refusal.
     Failed,
 }
 
-/// What a node says of itself.
+/// A node's state, as a probe returns it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Probe {
     /// The node record.
     pub record: Record,
-    /// The membership that it knows.
+    /// The cluster's seats, as this node records them.
     pub seating: Option<Seating>,
-    /// Milliseconds until it grants new locks again.
+    /// The remaining quarantine, in milliseconds.
     pub quarantine: u64,
-    /// Changes while a run is copying to the node. Advisory: other runs then give way.
+    /// Changes while a rejoin is copying to the node. It is advisory, and makes other rejoins wait.
     pub progress: u64,
     /// The node's wall clock in microseconds since 1970, or 0 if it was not read.
     pub time: u64,
 }
 
-/// Some of a node's entries.
+/// One page of a node's leases and tombstones.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Page {
     /// The entries.
     pub entries: Vec<Entry>,
     /// Where to continue; `None` after the last page.
     pub next: Option<String>,
-    /// Milliseconds of quarantine, or the life of entries that the node cannot list, whichever is longer.
+    /// Milliseconds of quarantine, or the TTL of entries that the node cannot list, whichever is longer.
     pub quarantine: u64,
 }
 
 /// A lease or a tombstone at one node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Entry {
-    /// Which of the two it is.
+    /// Whether it is a lease or a tombstone.
     pub kind: Kind,
-    /// Whose it is. [`Owner::CONFLICT`] stands for several [owners](super::Owners).
+    /// The owner. [`Owner::CONFLICT`] stands for several [owners](super::Owners).
     pub owner: Owner,
-    /// Its remaining life in milliseconds, rounded up.
+    /// Its remaining TTL in milliseconds, rounded up.
     pub life: u64,
 }
 

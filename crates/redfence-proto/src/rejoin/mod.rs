@@ -1,5 +1,10 @@
 //! Giving a vote to nodes that are new, that restarted, or that lost their data (`R10`, `R15`).
 //!
+//! Such a node may have forgotten a lease, and could grant that lock a second time. Waiting for the longest
+//! TTL would keep it out for that long. Simply copying the other nodes' leases is unsafe: a round that has
+//! already counted the lost key can reach those nodes after they were read, and still win. A rejoin therefore
+//! moves them to a new epoch before it reads them:
+//!
 //! ```text
 //! probe -> claim -> probe again -> raise a quorum into a new epoch -> copy its entries -> admit
 //! ```
@@ -14,8 +19,8 @@
 //! `join` decides the claims, raises and admissions, `transfer` what is copied, `roster` which servers belong
 //! to the cluster, and `lineage` when voters need no new epoch.
 //!
-//! Any number of runs may be under way at once, and abandoning one is safe.
-//! [`Series`] decides whether another run follows, and [`Schedule`] when a client begins a series by itself.
+//! One execution of these steps is a *run*. Runs may overlap, and abandoning one is safe. [`Series`] decides
+//! whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 mod conflict;
 pub(crate) mod floor;
@@ -67,30 +72,30 @@ pub const DEFAULT_CAP: Ttl = Ttl::from_millis(30_000).expect("within the bounds 
 /// The longest time between two probes.
 pub const POLL: Duration = Duration::from_millis(500);
 
-/// Pauses and round trips without any progress, after which another run counts as dead.
+/// After this many pauses and round trips without progress, another client's rejoin is presumed dead.
 const PATIENCE: u32 = 4;
 
-/// The most pauses for a run that is copying.
+/// The upper limit on those pauses, which grow with each page that the other rejoin has copied.
 const COPY_PATIENCE: u32 = 24;
 
-/// The parameters of a run.
+/// The parameters of one run of a rejoin.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     /// The size of the cluster.
     pub quorum: Quorum,
-    /// The join. With a `courtesy` of zero, the run gives way to no other.
+    /// The parameters of the join. With a `courtesy` of zero, it never waits for another client's rejoin.
     pub plan: Plan,
     /// The longest quarantine.
     pub cap: Ttl,
     /// The longest TTL that this client knows these nodes to have granted, in milliseconds.
     pub remembered: u64,
-    /// New nodes start at the plan's floor, not at the time.
+    /// Start the counters of new nodes at the plan's floor, instead of the current time.
     pub exact_floor: bool,
-    /// The [`place`] of each node. If it is empty, membership is not tracked.
+    /// The [address digest](place) of each node. If the list is empty, membership is not tracked.
     pub places: Vec<u64>,
-    /// The epoch of this client's previous run, to whose claims it need not give way.
+    /// The epoch of this client's previous run, whose claims are taken over without waiting.
     pub previous: u64,
-    /// Voters that have just refused a raise. They alone are no reason for another.
+    /// Voters that have just refused a raise. No further raise is made only for their sake.
     pub stragglers: NodeSet,
 }
 
@@ -121,15 +126,15 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     join: Option<Join<MAX>>,
     asked: NodeSet,
     floor: Floor,
-    /// A digest of the other runs at work, and since when it is unchanged.
+    /// A digest of other rejoins' claims and progress, and since when it is unchanged.
     rivals: Option<(u64, Timestamp)>,
     /// The quarantine of the admitted nodes, once the copy is complete.
     copied: Option<u64>,
-    /// Voters without a seat are asked only once, so that a faulty one stops nothing.
+    /// The votes of servers without a seat are revoked only once, so that a faulty one cannot block the run.
     has_displaced: bool,
     /// The epoch that voters were asked to catch up with since the last pause.
     caught_up: Option<u64>,
-    /// What the raises and admissions under way record.
+    /// The lineage to send with the current raises or admissions.
     lineage: Option<Lineage>,
 }
 
@@ -145,9 +150,9 @@ enum Phase {
     Waiting(Timestamp),
     /// Before the join, voters without a seat give up their vote, or voters catch up. A probe follows.
     Preparing(Commands),
-    /// A claim, raise or admission.
+    /// A claim, raise or admission is in flight.
     Joining,
-    /// The join's request for these nodes is held back.
+    /// Leases are being copied. The admission of these nodes waits for that.
     Transferring(Box<Transfer>, NodeSet),
     Done,
 }
@@ -260,7 +265,7 @@ impl<const MAX: usize> Rejoin<MAX> {
         }
     }
 
-    /// The time that a [`Step::Wait`] named has come.
+    /// Continues after the time that a [`Step::Wait`] named.
     pub fn wake(&mut self, now: Timestamp) -> Option<Step> {
         match self.phase {
             Phase::Waiting(until) if now < until => Some(Step::Wait(until)),
@@ -274,7 +279,7 @@ impl<const MAX: usize> Rejoin<MAX> {
         &self.survey
     }
 
-    /// The quarantine that it gave to the nodes that it admitted.
+    /// The quarantine of the nodes that this run admitted.
     pub fn quarantine(&self) -> Duration {
         Duration::from_millis(self.copied.unwrap_or(0))
     }
@@ -289,7 +294,8 @@ impl<const MAX: usize> Rejoin<MAX> {
         &self.survey.settings.plan
     }
 
-    /// After the last probe, fixes the generations of the claimed nodes. `before`: the seats before the claims.
+    /// After the last probe, fixes the generations of the claimed nodes. `before`: the seats before the
+    /// claims.
     fn take_seats(&mut self, before: &[Seat]) -> Option<Step> {
         let join = self.join.as_ref().filter(|join| join.phase == join::Phase::ProbingAgain)?;
         let Survey { settings, probes, roster, .. } = &mut self.survey;
@@ -298,8 +304,8 @@ impl<const MAX: usize> Rejoin<MAX> {
             let probe =
                 probes[node.index()].as_ref().filter(|probe| probe.record.joining == Some(join.plan.epoch));
             let (Some(probe), Some(index)) = (probe, roster.seat_of(node)) else { continue };
-            // Another run may have taken over since this node replied. A greater generation would displace the
-            // server that it admits.
+            // Another run may have taken over since this node replied. A greater generation would displace
+            // the server that it admits.
             let seat = roster.seats[index];
             if before.get(index).is_some_and(|old| old.generation < seat.generation)
                 && !seat.precedes(probe.time)
@@ -344,15 +350,15 @@ impl<const MAX: usize> Rejoin<MAX> {
             return match quarantine {
                 Some(left) => Some(self.wait(now + left.min(POLL))),
                 None if survey.needs_rejoin() => Some(self.done(JoinOutcome::NotNeeded)),
-                // The join still refuses nodes of another cluster.
+                // Let the join run, so that it reports any node of another cluster.
                 None => None,
             };
         }
         let rivals = survey.rivals().filter(|_| !courtesy.is_zero())?;
         let (_, since) =
             *self.rivals.insert(self.rivals.filter(|(known, _)| *known == rivals).unwrap_or((rivals, now)));
-        // Taking over repeats a copy from its beginning, so a run gets more time with each page. Without a
-        // claim, the voters are apart as during any raise: one more look shows whether that lasts.
+        // Taking over restarts the copy, so the other rejoin gets more time with each page. If nothing is
+        // claimed, the epochs may differ only because a raise is in progress, which one more probe shows.
         let pages = survey.probes.iter().flatten().map(|probe| probe.progress).max().unwrap_or(0);
         let pauses = u32::try_from(pages).unwrap_or(u32::MAX).saturating_add(PATIENCE).min(COPY_PATIENCE);
         let (pause, patience) = match rivals {

@@ -1,7 +1,8 @@
 //! Whether a client leaves a working connection when the node's name leads to another server.
 //!
-//! Either choice is safe, because a connection can break or stay open at any time (`R22`). But following a wrong name
-//! is costly: an empty server would take the seat from a healthy voter, and a majority of them would lose its locks.
+//! Either choice is safe, because a connection can break or stay open at any time (`R22`). But following a
+//! wrong name is costly: an empty server would take the seat from a healthy voter, and a majority of them
+//! would lose its locks.
 
 use crate::Quorum;
 use crate::message::Record;
@@ -9,17 +10,17 @@ use crate::message::Record;
 /// The server to which a node's name has moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Destination {
-    /// It has not answered a probe.
+    /// The server has not answered a probe.
     Unreachable,
     /// The client already uses it as another node.
     OtherNode,
-    /// It has this node record.
+    /// The server returned this node record.
     Probed(Record),
 }
 
 impl Destination {
-    /// Whether to reconnect. `present` is the record of the connected server, if that still answers and is not
-    /// [disputed](crate::servers::Servers::is_disputed).
+    /// Whether to reconnect. `present` is the record of the connected server, if that still answers and is
+    /// not [disputed](crate::servers::Servers::is_disputed).
     pub fn is_followed(self, quorum: Quorum, present: Option<Record>) -> bool {
         // Nothing else would tell a client that its only node has a successor.
         quorum.nodes() == 1

@@ -1,4 +1,4 @@
-//! The reference of a whole node with one lock, as a value.
+//! The executable specification of a whole node with one lock.
 //!
 //! The model runs it, `tests/conformance` compares it with the scripts on Redis, and it stands in for a node
 //! that an operator has declared lost.
@@ -25,7 +25,7 @@ pub struct Node {
     pub tombstones: BTreeMap<Owner, (Ending, u64)>,
     /// The remaining milliseconds of the quarantine.
     pub quarantine: u64,
-    /// The membership that it knows.
+    /// The cluster's seats, as this node records them.
     pub seating: Option<Seating>,
 }
 
@@ -35,7 +35,7 @@ impl Node {
         Self { state, ..Self::default() }
     }
 
-    /// Lets time pass.
+    /// Advances the node's clock by `millis`.
     pub fn advance(&mut self, millis: u64) {
         self.state.advance(millis);
         self.quarantine = self.quarantine.saturating_sub(millis);

@@ -17,7 +17,8 @@ pub struct Plan {
     /// A bootstrap starts the counters above this value too. With the time in microseconds, nodes that have
     /// all lost their data start higher than before, provided that the clock is right.
     pub floor: u64,
-    /// The first pause for another join, drawn at random. With zero, it never pauses.
+    /// The first pause when another client's join is in progress, chosen at random. Zero disables such
+    /// pauses.
     pub courtesy: Duration,
     /// What to do where no quorum votes.
     pub start: Start,
@@ -36,12 +37,12 @@ pub enum Start {
     Always,
 }
 
-/// What a run tells its host.
+/// What the host of a rejoin must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
     /// Send each of these nodes its [`command`](crate::rejoin::Rejoin::command).
     Ask(NodeSet),
-    /// Call [`wake`](crate::rejoin::Rejoin::wake) then.
+    /// Call [`wake`](crate::rejoin::Rejoin::wake) at this time.
     Wait(Timestamp),
     /// The run has ended.
     Done(JoinOutcome),

@@ -9,8 +9,8 @@
 //!
 //! The rest of this module keeps two servers from taking a seat from each other for ever. Each seat records a
 //! digest of its server's address, and an old server at another address is *replaced*. A client that spells
-//! the addresses differently goes by the node record, and then by the position in its list. A wrong guess costs
-//! a silent node its vote until it has rejoined.
+//! the addresses differently goes by the node record, and then by the position in its list. A wrong guess
+//! costs a silent node its vote until it has rejoined.
 
 use super::message::Probe;
 use super::seat::{Seat, Seating};
@@ -28,9 +28,9 @@ pub(super) struct Roster {
     pub(super) displaced: NodeSet,
     /// Servers that return to their seat with an older generation.
     pub(super) outdated: NodeSet,
-    /// Of these, the ones that have voted beside a successor with the same address.
+    /// The outdated servers that were still voting after a successor was admitted at the same address.
     pub(super) superseded: NodeSet,
-    /// Of these, the ones whose seat has since been recorded at another address.
+    /// The other outdated servers whose seat has since been recorded at another address.
     pub(super) moved: NodeSet,
     /// Superseded servers whose successor was admitted so recently that it is presumed to be running.
     pub(super) deferred: NodeSet,
@@ -48,7 +48,7 @@ struct Server<'a> {
 }
 
 impl Roster {
-    /// `places` has a digest of each node's address. If it is empty, membership is not tracked.
+    /// Assigns the seats. If `address_digests` is empty, membership is not tracked.
     pub(super) fn of(probes: &[Option<Probe>], places: &[u64], same_process: NodeSet) -> Self {
         let clusters = || probes.iter().flatten().filter_map(|probe| Some(probe.record.terms?.cluster));
         // The join refuses nodes of different clusters.
@@ -69,7 +69,7 @@ impl Roster {
             })
         };
         let mut servers: Vec<_> = (0..probes.len()).filter_map(server).collect();
-        // A list can have both a voter and its copy.
+        // Voters get their seats first, because a list can have both a voter and its copy.
         servers.sort_by_key(|server| !server.votes());
         servers.retain(|server| !roster.keep_seat(server));
         let held: Vec<_> = roster.taken.iter().map(Option::is_some).collect();
@@ -101,7 +101,8 @@ impl Roster {
         }
         let seat = &mut self.seats[index];
         seat.generation = seat.next_generation(probe.time, is_replacement);
-        // To a client with other spellings, an interrupted bootstrap must not look like a move of most nodes.
+        // A bootstrap keeps the recorded addresses. If it were interrupted, a client that spells them
+        // differently would otherwise conclude that most nodes have moved.
         if is_replacement || !is_bootstrap {
             seat.place = places[node.index()];
         }
@@ -116,14 +117,15 @@ impl Roster {
         Some(Seating { seat: self.seat_of(node)?, roster: self.seats.clone() })
     }
 
-    /// What to record at a voter whose seat another server has, so that it does not later pass for an old dump.
+    /// What to record at a voter whose seat another server has, so that it does not later pass for an old
+    /// dump.
     pub(super) fn vacated(&self, node: NodeId, probe: &Probe) -> Option<Seating> {
         let (seat, mut roster) = (probe.seating.as_ref()?.seat, self.seats.clone());
         *roster.get_mut(seat)? = Seat::VACATED;
         self.replaced.union(self.superseded).contains(node).then_some(Seating { seat, roster })
     }
 
-    /// Seats a server that has the latest generation. Returns whether it has.
+    /// Gives a server its recorded seat if it has the latest generation. Returns whether it did.
     fn keep_seat(&mut self, server: &Server<'_>) -> bool {
         let Some((seat, own)) = server.own.filter(|_| !server.has_vacated()) else { return false };
         let keeps = self.is_free(seat) && own.generation == self.seats[seat].generation;
@@ -133,10 +135,11 @@ impl Roster {
         keeps
     }
 
-    /// `held`: the seats whose latest servers have responded.
+    /// Finds a seat for a server without the latest generation, or marks it as replaced. `held` marks the
+    /// seats whose latest servers have responded.
     fn assign_seat(&mut self, server: &Server<'_>, held: &[bool]) {
         let &Server { node, probe, place, own, .. } = server;
-        // A server of a cluster that is older than its roster.
+        // The server joined the cluster before seats were recorded.
         let is_founder = !is_new(probe)
             && !server.has_vacated()
             && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
@@ -156,7 +159,8 @@ impl Roster {
         };
         self.taken[seat] = Some(node);
         let latest = self.seats[seat];
-        // Once any server has been admitted, a founder at an unknown address may be its predecessor.
+        // Once any server has been admitted, a server without a generation at an unknown address may be the
+        // one that it replaced.
         let is_known = latest.place == place || self.seats.iter().all(|seat| seat.generation == 0);
         if server.votes() && !(is_founder && latest.generation == 0 && is_known) {
             self.displaced.insert(node);

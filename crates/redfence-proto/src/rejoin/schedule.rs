@@ -7,16 +7,16 @@ use super::{Availability, POLL};
 use crate::retry::Backoff;
 use crate::{NodeSet, Timestamp};
 
-/// Pauses between rejoins that came to nothing.
+/// The pauses between failed rejoins.
 const AGAIN: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
 
-/// Node timeouts for which an attempt waits for a recovery that only needs round trips.
+/// How many node timeouts an attempt waits for a rejoin that needs no quarantine.
 const PATIENCE: u32 = 8;
 
 /// A recovery with no waiting left.
 const DUE: Availability = Availability::Recovering(Duration::ZERO);
 
-/// How long a voter that refused its raise is no reason for another.
+/// For this long, a voter that refused its raise triggers no further raise.
 const EXCUSED: Duration = Duration::from_secs(5);
 
 /// What a caller needs of the nodes.
@@ -49,14 +49,14 @@ pub struct Schedule {
     seen: Option<(Availability, Timestamp)>,
     /// When a quorum was last seen in one epoch.
     united: Option<Timestamp>,
-    /// Voters that refused a raise, and until when they are left apart.
+    /// Voters that refused a raise, and until when they are left in their old epoch.
     stragglers: Option<(NodeSet, Timestamp)>,
     /// Consecutive rejoins without success.
     failures: u32,
     not_before: Option<Timestamp>,
-    /// The last rejoin stopped: a node did not answer, or went along with another.
+    /// The last rejoin was interrupted: a node did not reply, or another rejoin took it over.
     stopped: bool,
-    /// The latest outcome that says something of the nodes.
+    /// The latest outcome other than an interruption.
     outcome: Option<JoinOutcome>,
 }
 
@@ -71,7 +71,7 @@ impl Schedule {
         self.running && !self.idle
     }
 
-    /// Whether the latest rejoin came to nothing.
+    /// Whether the latest rejoin failed.
     pub const fn has_failed(&self) -> bool {
         self.failures > 0
     }
@@ -93,7 +93,7 @@ impl Schedule {
         }
     }
 
-    /// Returns whether the host is to start a rejoin. It is not if one is running, or has just come to nothing.
+    /// Returns whether the host must start a rejoin: not while one is running, or during the pause after one.
     pub fn start(&mut self, now: Timestamp) -> bool {
         let is_due = !self.running && self.not_before.is_none_or(|at| at <= now);
         if is_due {
@@ -107,7 +107,7 @@ impl Schedule {
         self.running = false;
     }
 
-    /// The voters that a rejoin which begins at `began` leaves apart.
+    /// The voters that a rejoin which begins at `began` may leave in their old epoch.
     pub fn stragglers(&self, began: Timestamp) -> NodeSet {
         self.stragglers.filter(|(_, until)| began < *until).map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
     }
@@ -134,7 +134,7 @@ impl Schedule {
         }
         if outcome.is_settled() {
             self.observe(Seen { availability: Availability::Ready, united: true, idle: false }, now);
-            // Nodes that stay apart would call for a rejoin with every reply.
+            // Without a pause, every reply from a node that stays outside the epoch would start a rejoin.
             self.not_before = (replaced || !stragglers.is_empty()).then(|| now + POLL);
             self.failures = 0;
         } else {
@@ -142,7 +142,7 @@ impl Schedule {
             self.failures = self.failures.saturating_add(1);
             self.seen = Some((Availability::Blocked(outcome), now));
         }
-        // A rejoin that gave way says nothing new of the nodes.
+        // An interrupted rejoin reveals nothing new about the nodes.
         self.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
         !self.stopped && self.outcome.replace(outcome) != Some(outcome)
     }
@@ -162,8 +162,8 @@ impl Schedule {
         if is_due || goal == Goal::Extend || self.meets(goal, began) { PATIENCE } else { 1 }
     }
 
-    /// When such a caller tries again to start a rejoin, if the last one met another. An extension cannot be
-    /// made later, so it also waits for a rejoin if the last one is older than its own round.
+    /// When a waiting caller should start another rejoin, if the last one was interrupted. An extension
+    /// cannot be postponed, so it also starts one if the last is older than its own round.
     pub fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
         let outdated = goal == Goal::Extend && self.seen.is_some_and(|(_, at)| at <= began);
         self.not_before.filter(|_| self.stopped || outdated)

@@ -13,12 +13,12 @@ const MAX_CLOCK: u64 = 1 << 43;
 /// Milliseconds for which an original cannot take its seat back. Its address may be cached for that long.
 const GRACE: u64 = 60_000;
 
-/// One place in the cluster.
+/// One node's position in the cluster, which outlasts its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Seat {
-    /// Grows with every admission. 0 for the servers of a cluster that is older than its roster.
+    /// Grows with every admission. 0 for a server that joined before seats were recorded.
     pub generation: u64,
-    /// A digest of the address that the server had then.
+    /// A digest of the server's address at its admission.
     pub place: u64,
 }
 
@@ -64,7 +64,8 @@ impl Seating {
 }
 
 impl fmt::Display for Seating {
-    /// As the node record holds it: `1 3:77 1:12 1:40`.
+    /// The format of the node record, such as `1 3:77 1:12 1:40`: the own seat, then each generation and
+    /// address digest.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seat)?;
         self.roster.iter().try_for_each(|seat| write!(f, " {}:{}", seat.generation, seat.place))

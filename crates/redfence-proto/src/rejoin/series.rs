@@ -10,10 +10,10 @@ use crate::retry::Backoff;
 /// Pauses between runs that were interrupted.
 const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
 
-/// Consecutive interruptions after which it gives up.
+/// The series gives up after this many consecutive interruptions.
 const MAX_STOPS: u32 = 5;
 
-/// Runs after which it ends although nodes keep losing their votes.
+/// The series ends after this many runs, even if nodes keep losing their votes.
 const MAX_RUNS: u32 = 32;
 
 /// What follows a run.
@@ -23,7 +23,7 @@ pub enum Sequel {
     Run,
     /// Another run, after this pause.
     Pause(Duration),
-    /// Another run, in which empty nodes answer in place of these.
+    /// Another run, in which the host simulates a new server for each of these lost nodes.
     StandIn(NodeSet),
     /// The failure of the last run, or what all runs achieved together.
     Done(JoinOutcome),
@@ -53,8 +53,9 @@ impl Series {
         self.achieved.filter(|_| outcome == JoinOutcome::NotNeeded)
     }
 
-    /// Takes any other outcome. The `refusing` nodes answered their latest request with an error, and an
-    /// operator has declared the `lost` ones lost. `chance` draws a random number in 0..1.
+    /// Decides what follows an outcome for which [`confirmed_by`](Self::confirmed_by) returns `None`. The
+    /// `refusing` nodes answered their latest request with an error, and an operator has declared the `lost`
+    /// ones lost. `chance` draws a random number in 0..1.
     pub fn conclude(
         &mut self,
         outcome: JoinOutcome,

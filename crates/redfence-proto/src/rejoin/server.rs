@@ -1,4 +1,4 @@
-//! The reference of a node that lists the owners of its conflict value, as the scripts do.
+//! The executable specification of a node that lists the owners of its conflict value, as the scripts do.
 
 use core::ops::{Deref, DerefMut};
 
@@ -9,11 +9,11 @@ use crate::mutant::Mutants;
 use crate::node::{NodeState, Obstacle, perform};
 use crate::{Operation, Owner, Reply};
 
-/// A [`Node`] with the list, for which that type has no field. A bare node behaves as under release 0.4.0.
+/// A [`Node`] together with the owners of its conflict value. A bare `Node` behaves as under release 0.4.0.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Server {
     node: Node,
-    /// It applies only while the lock key has the conflict value.
+    /// The listed owners, which matter only while the lock key has the conflict value.
     conflict: Owners,
 }
 

@@ -31,7 +31,7 @@ impl Signs {
         }
     }
 
-    /// Whether any answer so far has called for a join.
+    /// Whether any reply so far has shown that a rejoin is needed.
     pub const fn need_a_join(self) -> bool {
         self.apart || self.was_empty
     }
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(signs(&[mine(1), mine(1), Reply::Empty]), (true, false));
         assert_eq!(signs(&[mine(1), Reply::Empty, Reply::Empty]), (true, true));
         assert_eq!(signs(&[mine(1), mine(2), Reply::Unknown]), (true, true));
-        // What has called once does not call again with every later answer.
+        // A change of epoch is reported once, and not with every later reply.
         let mut signs = Signs::default();
         let node = NodeId::new(0);
         let called = [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.note(node, reply));

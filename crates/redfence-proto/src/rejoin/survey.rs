@@ -32,7 +32,7 @@ pub struct Survey {
     /// `None` for a node that did not respond, or was replaced.
     pub(super) probes: Vec<Option<Probe>>,
     pub(super) roster: Roster,
-    /// Empty if the host reports none.
+    /// The nodes' histories, if the host reports them.
     pub(super) histories: BTreeMap<NodeId, History>,
     /// For each server that may have a successor, the command that revokes its vote.
     pub(super) unseated: Commands,
@@ -47,7 +47,7 @@ impl Survey {
         Self::with_histories(settings, probes, BTreeMap::new())
     }
 
-    /// The same with the nodes' histories, which tell more of the servers that were replaced.
+    /// Like [`new`](Self::new), with the nodes' histories, which help to recognize replaced servers.
     pub fn with_histories(
         settings: Settings,
         probes: Vec<Option<Probe>>,
@@ -67,7 +67,8 @@ impl Survey {
     fn exclude_old_servers(&mut self, same_process: NodeSet) {
         let Roster { replaced, displaced, outdated, superseded, moved, deferred, .. } = self.roster;
         let Settings { quorum, plan, .. } = self.settings;
-        // Attaching a replica takes a server's vote. After a restart, it would pass for an old dump.
+        // Attaching a replica changes a server's replication ID, which revokes its vote. If it is replaced,
+        // it must record that now: after a restart, it would look like an old dump.
         let is_unmarked = |probe: &Probe| {
             probe.record.joining.is_none() && !probe.seating.as_ref().is_none_or(Seating::is_vacated)
         };
@@ -167,7 +168,7 @@ impl Survey {
         self.probes.iter().flatten().map(recorded).fold(self.settings.remembered, u64::max)
     }
 
-    /// A join that has asked for its first probe.
+    /// Creates a join that awaits the replies to its first probe.
     pub(super) fn join<const MAX: usize>(&self) -> Join<MAX> {
         let Settings { quorum, mut plan, cap, .. } = self.settings;
         (plan.courtesy, plan.longest) =
@@ -218,13 +219,14 @@ impl Survey {
         voters.iter().filter_map(towards).min_by_key(|(lineage, _)| lineage.epoch)
     }
 
-    /// What the join is told of a node.
+    /// This node's probe, as a reply for the join.
     pub(super) fn reply(&self, node: NodeId) -> Reply {
         let probe = self.probes[node.index()].as_ref().filter(|_| !self.roster.displaced.contains(node));
         probe.map_or(Reply::Unknown, |probe| Reply::Record(probe.record))
     }
 
-    /// To the join, a replaced server is silent. Nobody may be told to start it, or to go on without it.
+    /// The join sees a replaced server as unresponsive. Reports it as replaced instead, so that the operator
+    /// is not advised to start it or to continue without it.
     pub(super) fn explain(&self, outcome: JoinOutcome) -> JoinOutcome {
         match (outcome, self.roster.replaced) {
             (JoinOutcome::Unanswered { .. }, at) if !at.is_empty() => JoinOutcome::Replaced { at },
@@ -232,7 +234,7 @@ impl Survey {
         }
     }
 
-    /// How a join would end without changing anything, if it would.
+    /// The outcome of a join that would end after its probes. `None` if it would change a node.
     fn foregone(&self) -> Option<JoinOutcome> {
         let (mut join, mut step): (Join, _) = (self.join(), Step::Ask(self.settings.quorum.all()));
         while let Step::Ask(nodes) = step
@@ -249,7 +251,8 @@ impl Survey {
         }
     }
 
-    /// A digest of the signs that another run is at work: 0 if the voters are apart and nothing is claimed.
+    /// A digest of other rejoins' claims and progress. 0 if nothing is claimed but the voters' epochs differ,
+    /// and `None` if there is no sign of another rejoin.
     pub(super) fn rivals(&self) -> Option<u64> {
         let claim = |probe: &Probe| {
             let epoch = probe.record.joining.filter(|epoch| *epoch != self.settings.previous)?;
@@ -272,7 +275,7 @@ impl Survey {
         self.those(|probe| probe.record.epoch.is_some()).without(self.roster.displaced)
     }
 
-    /// The voters of the epoch that has the most.
+    /// The largest set of voters that share an epoch.
     fn members(&self) -> NodeSet {
         let epochs = self.probes.iter().flatten().filter_map(|probe| probe.record.epoch);
         let members =

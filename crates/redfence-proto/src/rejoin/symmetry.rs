@@ -1,4 +1,4 @@
-//! A run's knowledge, cut by node for a model checker.
+//! Hashes a rejoin's state node by node, for the model checker's symmetry reduction.
 //!
 //! Data that no later step reads is left out, so that runs with the same future count once. The owners of
 //! the entries being copied are included: a checker must not rename clients while a run holds any.

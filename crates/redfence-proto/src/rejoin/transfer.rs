@@ -1,10 +1,14 @@
 //! Copying leases, tombstones and the quarantine to the nodes that are about to be admitted (`R15`).
 //!
+//! Copying only the keys that a quorum still has would miss a lease whose quorum included the lost key.
+//! Copying every key would spread those of failed attempts, and block their locks. A lease is therefore
+//! copied unless so many sources lack it that it cannot have had a quorum.
+//!
 //! ```text
 //! read -> read again -> write -> read a third time -> correct
 //! ```
 //!
-//! A *witness* is a source whose whole index has been read. Its value for a lease is the shortest life that
+//! A *witness* is a source whose whole index has been read. Its value for a lease is the shortest TTL that
 //! any read showed, or 0 if one lacked the lease. Every quorum that includes the target also includes one of
 //! any N - quorum + 1 witnesses, so the target needs the lease for as long as the value of that rank. In a
 //! bootstrap any node may have lost data, so every node needs the largest value.
@@ -21,10 +25,10 @@ use crate::mutant::{Mutants, mutated};
 use crate::operation::Ending;
 use crate::{NodeId, NodeSet, Owner, Quorum};
 
-/// Entries in one write: a few milliseconds of a node's time.
+/// The number of entries in one write, which takes a node a few milliseconds.
 const BATCH: usize = 500;
 
-/// The owners and remaining life of each lock key at one node.
+/// The owners and remaining TTL of each lock key at one node.
 type Leases = BTreeMap<String, (Owners, u64)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -50,7 +54,7 @@ pub(super) struct Transfer {
     mutants: Mutants,
     pub(super) is_bootstrap: bool,
     pub(super) stage: Stage,
-    /// A node that fails leaves these two sets.
+    /// The nodes to copy from and to. A node that fails is removed from both sets.
     pub(super) sources: NodeSet,
     pub(super) targets: NodeSet,
     /// The nodes that have not finished the stage.
@@ -58,9 +62,9 @@ pub(super) struct Transfer {
     pub(super) witnesses: BTreeMap<NodeId, Leases>,
     /// What each target had at the latest read.
     pub(super) present: BTreeMap<NodeId, Leases>,
-    /// Every tombstone seen anywhere. Dropping its owner's key is a late delivery of that release.
+    /// The tombstones of all nodes. Dropping their owners' keys is equivalent to a delayed release.
     pub(super) tombstones: BTreeMap<Owner, (u64, Ending)>,
-    /// The longest of any source, because it can stand for leases that only that source knew.
+    /// The longest quarantine of any source, because it can protect leases that only that source knew of.
     pub(super) quarantine: u64,
 }
 
@@ -87,7 +91,7 @@ impl Transfer {
             tombstones: BTreeMap::new(),
             quarantine,
         };
-        // A single node keeps what it has.
+        // A cluster of one node has nothing to copy, and only needs its quarantine.
         if quorum.nodes() == 1 {
             transfer.write(Stage::Write)
         } else {
@@ -114,7 +118,7 @@ impl Transfer {
         if self.targets.is_empty() {
             return NodeSet::EMPTY;
         }
-        // A target that has finished the stage still shows other runs that this one is at work.
+        // A target that has finished the stage gets empty writes, so that other rejoins still see progress.
         self.tasks.keys().copied().collect::<NodeSet>().union(self.targets)
     }
 
@@ -169,7 +173,7 @@ impl Transfer {
         }
     }
 
-    /// A node's whole index has been read once more.
+    /// Records a complete read of a node's index.
     fn completed(&mut self, node: NodeId, found: Leases) {
         if self.targets.contains(node) {
             self.present.insert(node, found.clone());
@@ -270,7 +274,8 @@ impl Transfer {
     }
 }
 
-/// Where the next write begins. It never splits the entries of one lock, which would shorten a list of owners.
+/// Where the next write begins. It never splits the entries of one lock, which would shorten a list of
+/// owners.
 fn last_batch(entries: &[Entry]) -> usize {
     let splits =
         |at: &usize| matches!(entries[*at].kind, Kind::Lease(_)) && entries[at - 1].kind == entries[*at].kind;

@@ -1,7 +1,7 @@
 //! Tells a reader that does not wait whether it is queuing behind a writer or behind other readers.
 //!
-//! The time in the queue does not tell, because it grows with the number of readers. So a reader marks its owner value
-//! at the gate. The mark affects only how long others queue, and never who is admitted.
+//! The time in the queue does not tell, because it grows with the number of readers. So a reader marks its
+//! owner value at the gate. The mark affects only how long others queue, and never who is admitted.
 
 use crate::Owner;
 use crate::role::Role;
@@ -9,18 +9,18 @@ use crate::role::Role;
 /// How many checks may find the gate unchanged. On Redis they outlast the lease of a reader that has died.
 const MAX_UNCHANGED: u32 = 8;
 
-/// Who has the gate.
+/// The holder of the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum GateHolder {
-    /// It is passing to the next waiter.
+    /// The gate is passing to the next waiter.
     Nobody,
-    /// This owner has it, or may have it.
+    /// This owner holds the gate, or may hold it.
     Owner(Owner),
     /// Too few nodes have answered, or the value is not an owner's.
     Unknown,
 }
 
-/// The checks of one such reader.
+/// Decides how long a reader that does not wait stays in the gate's queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Patience {
     last: Option<GateHolder>,

@@ -1,8 +1,9 @@
 //! Lets several readers of one client enter under one lease on the gate.
 //!
-//! Each reader runs its own [`Entry`](super::Entry), and needs an extension that began after it got its slot. A lease
-//! has one extension at a time, so the readers share those too. Joining the one under way would be wrong: the nodes may
-//! have executed it before the gate was broken, and the slot may have come after a writer had cleared it.
+//! Each reader runs its own [`Entry`](super::Entry), and needs an extension that began after it got its slot.
+//! A lease has one extension at a time, so the readers share those too. Joining the one under way would be
+//! wrong: the nodes may have executed it before the gate was broken, and the slot may have come after a
+//! writer had cleared it.
 
 /// The extensions of a shared lease, and the slots that its readers have chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

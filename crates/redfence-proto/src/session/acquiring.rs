@@ -1,9 +1,11 @@
-//! Who wins: grants, the fast path, the confirm round.
+//! Acquiring a lock and choosing its token (`R8`).
 //!
-//! **The token is a number for which Q nodes have answered the same stand while the key was mine.**
-//! Nothing else is a win. The fast path is no rule of its own: a grant that answers v is at once a
-//! confirmation of v at that node, so Q equal grants are the whole acquisition. If they differ,
-//! every node is asked to rise to the largest number, and the count goes on.
+//! Taking the largest counter of a quorum of grants is unsafe: only one node may have it, so a later quorum
+//! without that node could repeat the token. A counter therefore becomes the token only when a quorum has
+//! returned it in one epoch, each node while it had this owner's key.
+//!
+//! Equal grants meet that condition at once, which is the fast path. Otherwise a confirm round raises every
+//! node to the largest counter, and its replies are counted in the same way.
 
 use core::hash::{Hash, Hasher};
 
@@ -16,13 +18,13 @@ use crate::time::Timestamp;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct AcquirePhase<const MAX: usize> {
-    /// The latest stand each node has told, while it says "mine".
+    /// Each node's latest vote, unless the node has since refused or failed.
     last: [Option<Stand>; MAX],
-    /// Nodes that said no or failed. A late "mine" brings one back.
+    /// Nodes that refused or failed. A late vote removes a node from this set.
     refused: NodeSet,
-    /// Of these, nodes where another holds the key.
+    /// The refusing nodes that reported another owner's key, or no key of this owner.
     taken: NodeSet,
-    /// The largest number the nodes were asked to rise to.
+    /// The counter of the latest confirm round, or 0 before the first.
     sent: u64,
 }
 
@@ -45,17 +47,17 @@ pub(super) fn deadline(facts: &Facts, config: &Config) -> Timestamp {
     (facts.start + config.node_timeout).min(promise(facts, config))
 }
 
-/// Until when the lock is valid if it is won: the longest hold bounds it too.
+/// The end of validity if the attempt wins, limited by the maximum hold.
 fn promise(facts: &Facts, config: &Config) -> Timestamp {
     let until = config.valid_until(facts.start, config.ttl);
     config.extend.map_or(until, |auto| until.min(facts.start + auto.max_hold))
 }
 
 impl<const MAX: usize> AcquirePhase<MAX> {
-    /// Notes one answer to a grant or a confirm.
+    /// Notes one reply to a grant or a confirm.
     pub(super) fn count(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
-        // A confirm only repeats the node's own grant. In another epoch the key may be a rejoin's copy, which
-        // has neither passed the quarantine nor the attempt's TTL.
+        // A confirm counts only in the epoch of the node's own grant. In another epoch the key may be a
+        // rejoin's copy, which bypasses the quarantine and may not have the attempt's TTL.
         let granted_in = |epoch| self.last[node.index()].is_some_and(|last| last.epoch == epoch);
         let unchecked = confirms_any_epoch(config);
         let stand = match reply {
@@ -64,7 +66,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             Reply::Unknown if mutated!(config.mutants, UnknownIsGrant) => Some(Stand::CLASSIC),
             _ => None,
         };
-        // Also a refusal after a grant: the key has ended, and its stand counts no longer.
+        // A refusal after a grant withdraws the vote, because the key may be gone.
         self.last[node.index()] = stand;
         let taken = matches!(reply, Reply::Taken { .. } | Reply::NotMine);
         set(&mut self.refused, node, stand.is_none());
@@ -79,8 +81,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         } else {
             until
         };
-        // A win is looked for first: with a quorum of equal stands it does not matter what the
-        // other nodes say.
+        // With a quorum of equal votes, the other nodes' replies do not matter.
         if let Some(stand) = self.agreed(config, self.needed(config)) {
             if now >= until && !mutated!(config.mutants, NoElapsedCheck) {
                 return Decision::Lost(AcquireFailure::ValidityExhausted);
@@ -106,8 +107,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             let reason = if slow { AcquireFailure::ValidityExhausted } else { AcquireFailure::NoQuorum };
             return Decision::Lost(reason);
         }
-        // Once for each new largest number: numbers that nodes tell only rise, so the confirm
-        // rounds of an attempt end.
+        // Confirm each new largest counter only once, so that the confirm rounds of an attempt end.
         let largest = self.last.iter().flatten().map(|stand| stand.number).max().unwrap_or(0);
         if granted >= quorum.needed() && largest > self.sent && !mutated!(config.mutants, NeverConfirms) {
             self.sent = largest;
@@ -125,7 +125,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             && !mutated!(config.mutants, EpochIgnored)
     }
 
-    /// Equal stands that make a win.
+    /// The number of equal votes that wins.
     fn needed(&self, config: &Config) -> usize {
         let needed = config.quorum.needed();
         let fast = mutated!(config.mutants, FastPathMinority) && self.sent == 0;
@@ -140,11 +140,9 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         needed
     }
 
-    /// A stand that `needed` nodes have told.
+    /// A vote that `needed` nodes have returned.
     fn agreed(&self, config: &Config, needed: usize) -> Option<Stand> {
         if mutated!(config.mutants, NoWriteBack) {
-            // Once for each new largest number: numbers that nodes tell only rise, so the confirm
-            // rounds of an attempt end.
             let largest = self.last.iter().flatten().max_by_key(|stand| stand.number).copied();
             return largest.filter(|_| self.last.iter().flatten().count() >= needed);
         }
@@ -163,7 +161,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
         self.last.iter().flatten().find(|stand| votes(stand) >= needed).copied()
     }
 
-    /// Waiting helps unless the nodes that failed make a quorum impossible by themselves.
+    /// The failure counts as contention, unless the failed nodes alone make a quorum impossible.
     fn blame(&self, config: &Config) -> AcquireFailure {
         let failed = self.refused.without(self.taken).len();
         match config.quorum.verdict(0, failed) {

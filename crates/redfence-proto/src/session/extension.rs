@@ -1,7 +1,8 @@
 //! One round that extends or checks a lease (`R11`), for its holder or for anybody who knows its owner value.
 //!
-//! It wins when a quorum of one epoch has the key. Only then are missing keys set again, so that a lease
-//! which was taken away stays free.
+//! Simply setting the key at every node would revive a lease that has expired or was broken. The round
+//! therefore extends only existing keys, and wins when a quorum of one epoch has one. Only then are missing
+//! keys restored.
 
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
@@ -15,14 +16,14 @@ use crate::tally::{NodeId, NodeSet};
 use crate::time::Timestamp;
 use crate::validity::Ttl;
 
-/// Who runs a round, and for what.
+/// The purpose of a round.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Purpose {
     /// The holder extends its lease.
     Hold,
-    /// Somebody extends it by its owner value.
+    /// A client extends the lease by its owner value.
     Renew,
-    /// Somebody asks how long it is valid, and changes nothing.
+    /// A client reads how long the lease is valid, and changes nothing.
     Check,
 }
 
@@ -32,11 +33,11 @@ pub(super) struct Extension<const MAX: usize> {
     pub(super) start: Timestamp,
     ttl: Ttl,
     pub(super) purpose: Purpose,
-    /// For a check, the numbers are the keys' remaining lives.
+    /// For a check, each vote holds the key's remaining TTL instead of a counter.
     votes: Votes<MAX>,
     /// Voters that do not have the key.
     denied: NodeSet,
-    /// Of these, the ones where it can be set again, and has not been asked for yet.
+    /// The denying voters that have no key at all, and have not been sent a restoration yet.
     absent: NodeSet,
     /// Nodes that failed or have no vote.
     failed: NodeSet,
@@ -44,7 +45,7 @@ pub(super) struct Extension<const MAX: usize> {
 }
 
 impl<const MAX: usize> Extension<MAX> {
-    /// Asks every node for `ttl` from now.
+    /// Sends an extension to `ttl` to every node.
     pub(super) fn begin(
         facts: &mut Facts,
         config: &Config,
@@ -53,7 +54,7 @@ impl<const MAX: usize> Extension<MAX> {
         ttl: Ttl,
         out: &mut Vec<Output>,
     ) -> Self {
-        // Also where no answer comes: the key may live that long, and a release has to reckon with it.
+        // Even without a reply, a key may now have this TTL, so the release must allow for it.
         if !mutated!(config.mutants, LongerLifeForgotten) {
             facts.longest = facts.longest.max(ttl);
         }
@@ -144,7 +145,7 @@ impl<const MAX: usize> Extension<MAX> {
     }
 }
 
-/// What a key with this many milliseconds left promises.
+/// The validity that a key provides, given its remaining TTL in milliseconds.
 fn validity(config: &Config, life: u64) -> Duration {
     let longest = Ttl::from_millis(life).unwrap_or(Ttl::MAX).max(config.ttl);
     Duration::from_millis(life).saturating_sub(config.drift.margin(longest))

@@ -1,4 +1,4 @@
-//! What a session knows in every phase: where keys of its owner may be.
+//! What a session tracks in every phase: which nodes may have its key, and what its release must do.
 
 use core::hash::{Hash, Hasher};
 
@@ -16,11 +16,11 @@ pub(super) struct Facts {
     pub(super) owner: Owner,
     /// When the attempt began.
     pub(super) start: Timestamp,
-    /// Largest number any node has told: the next attempt's hint.
+    /// The largest counter that any node has returned. It determines the next attempt's hint.
     pub(super) best: u64,
-    /// Nodes that have said that a key of ours is or was there.
+    /// Nodes that have reported having this owner's key, now or earlier.
     pub(super) signed: NodeSet,
-    /// Nodes whose grant has no definite answer: it may still be done there.
+    /// Nodes whose grant has no definite reply, and may still be executed.
     pub(super) unanswered: NodeSet,
     /// Nodes that were sent a second grant while the first was unanswered. No reply settles both.
     pub(super) doubted: NodeSet,
@@ -30,13 +30,13 @@ pub(super) struct Facts {
     pub(super) away: NodeSet,
     /// The smallest epoch of any grant before the release. `None` where no rejoin copies keys.
     pub(super) epoch: Option<u64>,
-    /// The rejoin that drew this epoch may not have read the index before the grant.
+    /// The rejoin that created `epoch` may read the index after the grant, and so copy the key.
     pub(super) is_epoch_new: bool,
-    /// The longest life asked for any key.
+    /// The longest TTL requested for any key.
     pub(super) longest: Ttl,
-    /// What a release leaves at the nodes.
+    /// The tombstone to send with each release.
     pub(super) tombstone: Option<Tombstone>,
-    /// Only for the host: it follows from the tombstones that the release has counted.
+    /// Whether a quorum of one epoch has a tombstone. It is derived state, kept for the host and not hashed.
     pub(super) is_final: bool,
 }
 
@@ -60,7 +60,7 @@ impl Facts {
         }
     }
 
-    /// Notes what an answer tells whatever the phase.
+    /// Records what a reply shows about the keys, in any phase.
     pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         let is_grant = round.sets_key();
         if let (Round::Grant, Reply::Mine(stand)) = (round, reply)
@@ -94,16 +94,18 @@ impl Facts {
         {
             self.away.insert(node);
         }
-        // Another answer to a later request says nothing about the grant: it may arrive yet, by an
-        // older connection.
+        // A negative reply to a later request does not settle the grant, which may still arrive on an older
+        // connection.
         if granted || (is_grant && reply != Reply::Unknown) {
             self.unanswered.remove(node);
         }
     }
 
-    /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may follow.
+    /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may
+    /// follow.
     pub(super) fn choose_tombstone(&mut self, config: &Config) {
-        // A single node gets the tombstone afterwards. It may lack that script, and the next attempt would overtake it.
+        // With a single node, the tombstone follows the plain release. The node may not have loaded that
+        // script, and the next attempt would then overtake the release.
         if config.mode == Mode::Fenced
             && config.quorum.nodes() > 1
             && (!self.doubted.is_empty() || self.lacks_epoch(config))
@@ -118,7 +120,8 @@ impl Facts {
         config.compares_epochs() && self.epoch.is_none() && !self.signed.is_empty()
     }
 
-    /// Makes every release compare the node's epoch with that of the grant. Returns whether none has so far.
+    /// Makes every release compare the node's epoch with that of the grant. Returns whether this call enabled
+    /// that.
     pub(super) fn compare_epochs(&mut self) -> bool {
         let begins = self.epoch.is_some() && self.tombstone.is_none();
         if begins {
@@ -143,7 +146,7 @@ impl Facts {
         self.unanswered.union(self.doubted)
     }
 
-    /// Nodes where a key of ours may be, now or later.
+    /// Nodes where a key of this owner may be, now or later.
     pub(super) fn at_risk(&self) -> NodeSet {
         self.signed.union(self.in_doubt())
     }
@@ -160,7 +163,7 @@ impl Facts {
         if config.mode == Mode::Classic || nodes.is_empty() {
             return;
         }
-        // An answer that is lost leaves a key behind, as after an acquisition.
+        // As with a grant, the key may be set although the reply is lost.
         if !mutated!(config.mutants, RestoreForgotten) {
             self.doubted = self.doubted.union(self.unanswered.intersection(nodes));
             self.unanswered = self.unanswered.union(nodes);

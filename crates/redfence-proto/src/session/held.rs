@@ -1,9 +1,9 @@
-//! For how long: validity, extension, loss.
+//! Holding a lease: its validity, its extensions and its loss.
 //!
-//! Loss (`R7`) is decided by the clock alone: `now >= valid_until`, on every wake and every answer,
-//! whether or not any node speaks. An extension (`R11`) that fails changes nothing: what was
-//! promised before still holds, and the next one may succeed. Only denials from so many voters that no
-//! quorum can have the key are proof, and so is one tombstone. Either ends the lock at once.
+//! A holder cannot wait for the nodes to report a loss, because they may be unreachable. Every input
+//! therefore compares the clock with the end of validity (`R7`). A failed extension (`R11`) proves nothing:
+//! the earlier validity still holds, and the next one may succeed. The lease ends early only if a node has
+//! its tombstone, or so many voters lack the key that no quorum can have it.
 
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
@@ -17,13 +17,12 @@ use crate::tally::NodeId;
 use crate::time::Timestamp;
 use crate::validity::Ttl;
 
-/// Extension without being asked.
+/// The settings of automatic extension.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AutoExtend {
     /// Time from the beginning of one extension to that of the next.
     pub interval: Duration,
-    /// Longest time to hold the lock in all. Without a bound, a stuck holder starves everybody
-    /// (Redis page).
+    /// The maximum total hold. Without a bound, a stuck holder starves all other clients (Redis page).
     pub max_hold: Duration,
 }
 
@@ -74,16 +73,16 @@ pub(super) struct HeldPhase<const MAX: usize> {
     stand: Stand,
     mode: Mode,
     valid_until: Timestamp,
-    /// The end of the longest hold.
+    /// The end of the maximum hold.
     cap: Option<Timestamp>,
-    /// When to begin an extension without being asked.
+    /// When the next automatic extension is due.
     next: Option<Timestamp>,
-    /// What such an extension asks for.
+    /// The TTL of automatic extensions.
     pub(super) ttl: Ttl,
     repairs: u32,
     /// The latest extension.
     extension: Option<Extension<MAX>>,
-    /// Somebody waits for its outcome.
+    /// The outcome has yet to be reported to the caller.
     open: bool,
 }
 
@@ -118,20 +117,20 @@ impl<const MAX: usize> HeldPhase<MAX> {
         [own, self.next_repair(facts, config)].into_iter().flatten().fold(self.valid_until, Ord::min)
     }
 
-    /// An extension that could not move the end of validity is not begun.
+    /// When to extend automatically. `None` once the validity has reached the maximum hold.
     fn next_auto(&self) -> Option<Timestamp> {
         self.next.filter(|_| self.cap.is_none_or(|cap| self.valid_until < cap))
     }
 
-    /// A lease that was won without some node would not survive the failure of another. The pauses
-    /// between repairs double. From the first extension on, the extensions find such nodes.
+    /// When to restore the key at nodes that did not grant it, so that the lease survives another node's
+    /// failure. The pauses double. After the first extension, the extensions find such nodes instead.
     fn next_repair(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {
         let lacking = self.mode == Mode::Fenced && facts.signed != config.quorum.all();
         let due = lacking && self.extension.is_none() && self.repairs < u32::BITS;
         due.then(|| facts.start + config.settling_time() * (1 << self.repairs))
     }
 
-    /// Asks every node for `ttl` from now.
+    /// Sends an extension to `ttl` to every node.
     pub(super) fn extend(
         &mut self,
         facts: &mut Facts,
@@ -151,7 +150,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
         }
     }
 
-    /// Counts one answer to an extension.
+    /// Counts one reply to an extension.
     pub(super) fn count(
         &mut self,
         facts: &mut Facts,
@@ -161,21 +160,21 @@ impl<const MAX: usize> HeldPhase<MAX> {
         out: &mut Vec<Output>,
     ) {
         let (Round::Extend(number), Some(extension)) = (round, &mut self.extension) else { return };
-        // An older extension was given up or superseded, and its outcome reported. After the end of
-        // validity nothing revives a lock.
+        // Ignore replies to an older extension, whose outcome has been reported, and never revive an expired
+        // lease.
         let ended = now >= self.valid_until && !mutated!(config.mutants, RestoreExpired);
         let latest = number == extension.round || mutated!(config.mutants, RoundsMixed);
         if !latest || ended || facts.tombstone.is_some() {
             return;
         }
         if let Some(until) = extension.count(config, now, node, reply) {
-            // Also when it comes late: the keys do live that long. A shorter TTL takes nothing
-            // back: hence the larger end.
+            // A quorum counts even after the round's timeout, since the keys were extended. A shorter TTL
+            // never reduces the validity.
             (self.open, self.valid_until) = (false, capped(self.valid_until.max(until), self.cap));
             out.push(Output::Event(Event::Extended { round: number, valid_until: self.valid_until }));
         }
         extension.restore(facts, config, out);
-        // With the proof of loss the extension has not just failed: it ends with the lock, and says so.
+        // If the lease is lost, the session reports that as the reason instead of a missing quorum.
         if extension.is_hopeless(config) && self.lost(facts, config, now).is_none() {
             self.give_up(config, now, out);
         }
@@ -191,7 +190,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
         (refuted || facts.tombstone.is_some()).then_some(LostReason::QuorumGone)
     }
 
-    /// Ends an extension that has waited long enough; begins the next one, or a repair, when it is due.
+    /// Times out the current extension, and begins the next one or a restoration if it is due.
     pub(super) fn wake(&mut self, facts: &mut Facts, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         if self.open_extension().is_some_and(|extension| now >= extension.start + config.node_timeout) {
             self.give_up(config, now, out);
@@ -204,14 +203,14 @@ impl<const MAX: usize> HeldPhase<MAX> {
             self.repairs += 1;
         }
         if self.repairs > before {
-            // These keys end with those of the acquisition.
+            // The restored keys expire together with the original ones.
             let left = (facts.start + config.ttl.as_duration()).since(now).as_millis();
             let ttl = u64::try_from(left).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MIN);
             facts.restore(config, config.quorum.all().without(facts.signed), 0, ttl, out);
         }
     }
 
-    /// No quorum this time. Tries again sooner than after a success.
+    /// Reports that the extension reached no quorum, and schedules an early retry.
     fn give_up(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Some(round) = self.open_round() else { return };
         let sooner = |auto: super::AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));

@@ -1,7 +1,12 @@
-//! One attempt's life on one resource.
+//! One attempt on a Redis lock, from its first request until its keys are gone.
+//!
+//! Counting a quorum of grants and returning is not enough. A request without a reply may still be executed,
+//! a rejoin may copy the key, and the process may pause at any point. A session therefore outlives the call
+//! that began it: it tracks where its keys may be, and checks the clock on every input while it holds the
+//! lock.
 //!
 //! ```text
-//!            Q equal stands, validity left            validity ends, or a quorum is provably gone
+//!            Q equal votes, validity left             validity ends, or a quorum is provably gone
 //! Acquiring ------------------------------> Held ------------------------------------------------> Lost
 //!     |                                      |                                                      |
 //!     | Q impossible, deadline, given up     | released                                    released  |
@@ -11,7 +16,7 @@
 //!                                             Done
 //! ```
 //!
-//! `acquiring` decides who wins, `held` for how long, and `releasing` when nothing is left behind.
+//! Q is the quorum. The modules `acquiring`, `held` and `releasing` implement these phases.
 //!
 //! A process that knows only the owner value runs a short session with the same `extension` and `releasing`
 //! rules: [`Session::renew`], [`Session::check`] or [`Session::end`].
@@ -55,50 +60,50 @@ pub enum Mode {
     Classic,
 }
 
-/// What a session goes by. The same for its whole life; kept by the host beside it.
+/// The settings of a session. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// Of how many nodes.
+    /// The size of the cluster.
     pub quorum: Quorum,
     /// Fenced or classic.
     pub mode: Mode,
-    /// Life of the keys.
+    /// The TTL of the keys.
     pub ttl: Ttl,
-    /// Clock error allowed for.
+    /// The allowance for clock drift.
     pub drift: Drift,
     /// How long one attempt, one extension or one release may wait for nodes; above zero.
     pub node_timeout: Duration,
     /// Automatic extension, if wanted.
     pub extend: Option<AutoExtend>,
-    /// Automatic extensions begin up to this much earlier, at a multiple of it: so those of several
-    /// locks begin at one moment, and cost less. Zero: each begins at its own time.
+    /// The start of an automatic extension is rounded down to a multiple of this, so that those of several
+    /// locks can be batched. Zero disables the rounding.
     pub extend_slack: Duration,
     /// Pauses between releases sent again to nodes that may still hold the key.
     pub release_backoff: Backoff,
     /// How often a release is sent to one node at most.
     pub release_rounds: u8,
-    /// For tests of the tests: none, as shipped.
+    /// The mutants in force; none in a shipped build.
     pub mutants: Mutants,
 }
 
 impl Config {
-    /// The end of validity of keys that were asked for at `start`, with this life.
+    /// The end of validity of keys that were requested at `start` with this TTL.
     fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
         let drift = if mutated!(self.mutants, NoDrift) { Drift::NONE } else { self.drift };
         valid_until(start, ttl, drift)
     }
 
-    /// Whether a release must look for a rejoin, which copies keys only between fenced nodes.
+    /// Whether a release must check for a rejoin. Keys are copied only in fenced mode, with several nodes.
     fn compares_epochs(&self) -> bool {
         self.mode == Mode::Fenced && self.quorum.nodes() > 1 && !mutated!(self.mutants, ReleaseIgnoresEpoch)
     }
 
-    /// How long after its start an acquisition has heard every node that works.
+    /// The time within which every healthy node replies to an acquisition.
     fn settling_time(&self) -> Duration {
         self.node_timeout.min(Duration::from_secs(1))
     }
 
-    /// When the extension after one of this time begins.
+    /// When the automatic extension is due that follows a round begun at `before`.
     fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
         let interval = self.extend?.interval;
         let at = before + interval;
@@ -108,12 +113,12 @@ impl Config {
     }
 }
 
-/// Which question an answer belongs to.
+/// Identifies the request to which a reply belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Round {
-    /// The first: set the key.
+    /// Set the key.
     Grant,
-    /// Rise to the largest number.
+    /// Raise the counters to the largest one.
     Confirm,
     /// The n-th extension.
     Extend(u32),
@@ -124,7 +129,7 @@ pub enum Round {
 }
 
 impl Round {
-    /// [`Input`] is a closed type, so the host's notices are replies to a round that is never sent.
+    /// [`Input`] cannot gain variants, so the host's notices are encoded as replies to this unused round.
     const NOTICE: Self = Self::Restore(u32::MAX);
 
     /// Whether its request can create a key.
@@ -133,68 +138,69 @@ impl Round {
     }
 }
 
-/// What the host tells a session.
+/// An input from the host to a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// A node has answered, or will not.
+    /// A node has replied, or the host has stopped waiting for it.
     Reply {
         /// The node that was asked.
         node: NodeId,
         /// The round of the request that this answers.
         round: Round,
-        /// The answer; [`Reply::Unknown`] if there will be none.
+        /// The reply; [`Reply::Unknown`] if there will be none.
         reply: Reply,
     },
     /// The time given by `poll_timeout` has come (or any other: waking early is harmless).
     Wake,
-    /// The holder asks for more time.
+    /// The holder requests an extension.
     Extend {
-        /// Life of the keys from now.
+        /// The new TTL, counted from now.
         ttl: Ttl,
     },
-    /// The holder is done, or the caller gave up.
+    /// The holder releases the lock, or the caller has cancelled.
     Release,
 }
 
 impl Input {
-    /// A request that [sets the key](Round::sets_key) has left for this node twice, so one copy may be
-    /// executed at any later time. Pass it before the reply to the other copy.
+    /// A request that [sets the key](Round::sets_key) was sent to this node twice, so one copy may be
+    /// executed at any later time. Pass this before the reply to the other copy.
     pub const fn resent(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
     }
 
-    /// The node has executed such a request, perhaps in part, and it must not count. Pass it before the
-    /// [`Reply::Unknown`] that stands for its reply.
+    /// The node has executed a request that sets the key, perhaps in part, but it must not count. Pass this
+    /// before the [`Reply::Unknown`] that stands for its reply.
     pub const fn voided(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
     }
 
-    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it before a
-    /// reply to the release, if the session [asks for it](Session::asks_for_new_epoch).
+    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it before
+    /// a reply to the release, if the session [asks for it](Session::asks_for_new_epoch).
     pub const fn new_epoch(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
     }
 
-    /// From now on, automatic extensions ask for the longest TTL that this lease has asked for so far. It follows
-    /// the [`Extend`](Self::Extend) that raises the TTL of a lease that was granted with a shorter one.
+    /// From now on, automatic extensions ask for the longest TTL that this lease has asked for so far. It
+    /// follows the [`Extend`](Self::Extend) that raises the TTL of a lease that was granted with a shorter
+    /// one.
     pub const fn raise_ttl() -> Self {
         Self::Reply { node: NodeId::new(0), round: Round::NOTICE, reply: Reply::Extended }
     }
 }
 
-/// What a session tells its host.
+/// An action that a session requires of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Output {
-    /// Send this to each of these nodes.
+    /// Send a request to each of these nodes.
     Send {
         /// The nodes.
         to: NodeSet,
-        /// The host passes it back with each answer.
+        /// The round, which the host passes back with each reply.
         round: Round,
-        /// What to ask.
+        /// The request.
         request: Request,
     },
-    /// Tell the caller.
+    /// Report this event to the caller.
     Event(Event),
 }
 
@@ -203,48 +209,47 @@ pub enum Output {
 pub enum Event {
     /// The lock is held.
     Acquired {
-        /// `None` in classic mode.
+        /// The fencing token; `None` in classic mode.
         token: Option<FencingToken>,
-        /// The holder may consider itself the holder until then.
+        /// The end of the lease's validity.
         valid_until: Timestamp,
     },
     /// The lock is not held; releases have been sent.
     Failed(AcquireFailure),
-    /// The lock is held for longer.
+    /// The lease was extended.
     Extended {
         /// The number of the extension, counted from 1.
         round: u32,
-        /// The holder may consider itself the holder until then.
+        /// The end of the lease's validity.
         valid_until: Timestamp,
     },
-    /// An extension did not reach a quorum. What was promised before still holds.
+    /// An extension did not reach a quorum. The earlier validity still holds.
     NotExtended {
         /// The number of the extension, counted from 1.
         round: u32,
         /// Why the extension failed.
         reason: ExtendFailure,
     },
-    /// The lock may be another's from now on. Comes before the keys can expire.
+    /// The lease is lost, and another client may acquire the lock. Reported before the keys can expire.
     Lost(LostReason),
-    /// The release is decided.
+    /// The outcome of the release.
     Released(ReleaseOutcome),
 }
 
 /// Why an attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum AcquireFailure {
-    /// Somebody holds it on so many nodes that a quorum was impossible. Waiting helps.
+    /// Other owners have the key on so many nodes that a quorum was impossible. Waiting helps.
     Contended,
-    /// So many nodes are down, empty, failing or silent that a quorum was impossible.
+    /// So many nodes are down, non-voting, failing or unresponsive that a quorum was impossible.
     NoQuorum,
-    /// The nodes were too slow: TTL - elapsed - drift left nothing (or the longest hold was over
-    /// already).
+    /// The nodes were too slow: TTL - elapsed - drift left no validity, or the maximum hold had passed.
     ValidityExhausted,
     /// The caller gave up.
     GivenUp,
 }
 
-/// One owner's life on one resource, on up to `MAX` nodes.
+/// One owner's attempt, lease and release, on up to `MAX` nodes.
 ///
 /// The model takes a small `MAX` to keep its states small; the live host takes the default.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -264,8 +269,8 @@ enum Phase<const MAX: usize> {
 }
 
 impl<const MAX: usize> Session<MAX> {
-    /// Begins an attempt: asks every node. `hint` is a lower bound for the number: one more than
-    /// the largest known for the resource, or 0.
+    /// Begins an attempt with a grant request to every node. `hint` is a lower bound for the counter: one
+    /// more than the largest known for the lock, or 0.
     ///
     /// # Panics
     /// If the quorum has more than `MAX` nodes.
@@ -303,7 +308,7 @@ impl<const MAX: usize> Session<MAX> {
     ) -> Self {
         assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
         let mut facts = Facts::new(config, owner, now, NodeSet::EMPTY);
-        // The conflict value stands in for leases, and is none.
+        // The conflict value protects other leases, but is not a lease itself.
         if owner == Owner::CONFLICT {
             out.push(Output::Event(Event::NotExtended { round: 1, reason: ExtendFailure::Lost }));
             return Self { facts, phase: Phase::Done };
@@ -337,10 +342,10 @@ impl<const MAX: usize> Session<MAX> {
         }
     }
 
-    /// Takes one input; what follows from it is appended to `out`.
+    /// Handles one input, and appends the resulting outputs to `out`.
     pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, out: &mut Vec<Output>) {
         let input = match input {
-            // No node of this lock: only the time it tells is heard.
+            // A reply from an unknown node only advances the clock.
             Input::Reply { node, .. } if !config.quorum.all().contains(node) => Input::Wake,
             Input::Reply { node, round: Round::NOTICE, .. } => {
                 self.facts.is_epoch_new |= input == Input::new_epoch(node);
@@ -363,8 +368,8 @@ impl<const MAX: usize> Session<MAX> {
             }
             other => other,
         };
-        // In every phase: a key that was set must be deleted in the end, and the largest number
-        // serves the next attempt.
+        // Replies matter in every phase: a key that was set must be deleted, and the largest counter gives
+        // the next attempt's hint.
         if let Input::Reply { node, round, reply } = input {
             self.facts.note(config, node, round, reply);
         }
@@ -384,8 +389,7 @@ impl<const MAX: usize> Session<MAX> {
                 held.count(&mut self.facts, config, now, (node, round, reply), out);
                 self.expire(config, now, out);
             }
-            // Also a late grant or confirm: it changes nothing, but the clock is looked at whenever
-            // there is an input.
+            // A late grant or confirm changes nothing, but every input checks the deadline.
             (Phase::Held(_), Input::Reply { .. } | Input::Wake) => self.expire(config, now, out),
             (Phase::Held(held), Input::Extend { ttl }) => {
                 if now < held.valid_until() {
@@ -397,7 +401,8 @@ impl<const MAX: usize> Session<MAX> {
             (Phase::Renewing(renewing), Input::Reply { node, round, reply }) => {
                 let heard = renewing.count(&mut self.facts, config, now, (node, round, reply), out);
                 if self.facts.tombstone.is_some() && renewing.extends() {
-                    // Failing extensions would keep a minority's keys alive beyond the tombstones.
+                    // Complete the release, or failing extensions would keep a minority's keys alive beyond
+                    // the tombstones.
                     self.release_by_owner(config, now, false, out);
                 } else if heard || self.facts.tombstone.is_some() {
                     self.phase = Phase::Done;
@@ -409,9 +414,9 @@ impl<const MAX: usize> Session<MAX> {
                 self.settle(config, now, out);
             }
             (Phase::Releasing(_), Input::Wake) => self.settle(config, now, out),
-            // Answers to a question that no longer matters; a late grant is in `facts`.
+            // The round no longer matters. A late grant has been recorded in `keys`.
             (Phase::Acquiring(_) | Phase::Lost(_) | Phase::Done, Input::Reply { .. }) => {}
-            // Nothing to do: extending what is not held is refused by the host's handle.
+            // The host refuses to extend a lease that is not held.
             (
                 Phase::Acquiring(_) | Phase::Lost(_) | Phase::Releasing(_) | Phase::Done,
                 Input::Extend { .. },
@@ -431,17 +436,17 @@ impl<const MAX: usize> Session<MAX> {
             Phase::Acquiring(_) => Some(acquiring::deadline(&self.facts, config)),
             Phase::Held(held) => Some(held.next_wake(&self.facts, config)),
             Phase::Releasing(releasing) => releasing.next_wake(&self.facts, config),
-            // A lost lock waits for its holder: nothing more happens by itself.
+            // A lost lease needs no timer: it waits for the holder's release.
             Phase::Renewing(_) | Phase::Lost(_) | Phase::Done => None,
         }
     }
 
-    /// The value that signs this attempt's keys.
+    /// The owner value in this attempt's keys.
     pub fn owner(&self) -> Owner {
         self.facts.owner
     }
 
-    /// The largest number any node has told, 0 if none: one more is the next attempt's hint.
+    /// The largest counter that any node has returned, or 0. The next attempt's hint is one more.
     pub fn best(&self) -> u64 {
         self.facts.best
     }
@@ -459,7 +464,7 @@ impl<const MAX: usize> Session<MAX> {
         if let Phase::Held(held) = &self.phase { held.ttl } else { config.ttl }
     }
 
-    /// Whether an extension is waiting for answers, and which.
+    /// The number of the extension that awaits replies, if any.
     pub fn extending(&self) -> Option<u32> {
         match &self.phase {
             Phase::Held(held) => held.open_round(),
@@ -478,7 +483,7 @@ impl<const MAX: usize> Session<MAX> {
         matches!(self.phase, Phase::Done)
     }
 
-    /// Nodes that have said that a key of this attempt is or was there.
+    /// Nodes that have reported having this owner's key, now or earlier.
     pub fn signed(&self) -> NodeSet {
         self.facts.signed
     }
@@ -510,8 +515,8 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     fn fail(&mut self, config: &Config, now: Timestamp, reason: AcquireFailure, out: &mut Vec<Output>) {
-        // The releases leave before the caller hears of the failure: it may try again at once, and
-        // should not meet its own keys.
+        // Send the releases before reporting the failure, so that an immediate retry does not meet its own
+        // keys.
         self.release(config, now, false, out);
         out.push(Output::Event(Event::Failed(reason)));
     }
@@ -531,7 +536,7 @@ impl<const MAX: usize> Session<MAX> {
         out.push(Output::Event(Event::Lost(reason)));
     }
 
-    /// Sends a release to every node that may hold the key. `report`: somebody waits for the outcome.
+    /// Sends a release to every node that may have the key. With `report`, the caller awaits the outcome.
     fn release(&mut self, config: &Config, now: Timestamp, report: bool, out: &mut Vec<Output>) {
         if let Phase::Held(held) = &self.phase
             && let Some(round) = held.open_round()
@@ -543,7 +548,7 @@ impl<const MAX: usize> Session<MAX> {
             true => self.facts.signed,
             false => self.may_have_key(config, now),
         };
-        // A holder has keys: somebody who waits for the outcome does not wait for nothing.
+        // Only a failed attempt can have no keys, and it reports no outcome of the release.
         if there.is_empty() && !report {
             self.phase = Phase::Done;
             return;
@@ -553,8 +558,9 @@ impl<const MAX: usize> Session<MAX> {
         self.phase = Phase::Releasing(ReleasePhase::new(&self.facts, config, now, there, report));
     }
 
-    /// Also nodes that were silent, whose grant may still be done, and nodes to which a rejoin may have
-    /// copied the key. A failed attempt omits those that have just refused it, until it hears of a new epoch.
+    /// The nodes to send the release to. They include those whose grant may still be executed, and those to
+    /// which a rejoin may have copied the key. A failed attempt omits the nodes that have just refused it,
+    /// until it learns of a new epoch.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
         let (facts, has_won) = (&self.facts, !matches!(self.phase, Phase::Acquiring(_)));
         match config.mode == Mode::Fenced && !facts.signed.is_empty() {
@@ -578,7 +584,7 @@ impl<const MAX: usize> Session<MAX> {
         }
     }
 
-    /// The relations that hold in every state.
+    /// Checks the invariants of the session's state.
     fn is_consistent(&self, config: &Config) -> bool {
         let all = config.quorum.all();
         let known_nodes = self.facts.at_risk().without(all).is_empty();

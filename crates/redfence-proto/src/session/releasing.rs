@@ -1,10 +1,11 @@
 //! Removing every key of a lease, including those that its owner has never seen (`R5`, `R12`, `R21`).
 //!
-//! One deletion at each node is not enough. A grant without a reply can be executed after it, and a rejoin can
-//! copy the key from a slow node to one that has already deleted it. Later rejoins spread such a key to a
+//! One deletion at each node is not enough. A grant without a reply can be executed after it, and a rejoin
+//! can copy the key from a slow node to one that has already deleted it. Later rejoins spread such a key to a
 //! quorum, where it blocks the lock for its whole TTL.
 //!
-//! The release is therefore repeated at every node that may have the key, and leaves tombstones at all nodes if
+//! The release is therefore repeated at every node that may have the key, and leaves tombstones at all nodes
+//! if
 //!
 //! - such a node fails to reply,
 //! - a grant is still in doubt after the node has replied, or
@@ -24,8 +25,8 @@ use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
 use crate::time::Timestamp;
 
-/// After so many rounds a node that says "not mine" a second time is believed, whatever became of its
-/// grant: what an old connection still held has been read by then.
+/// After this many rounds, a repeated `NotMine` settles a node even if its grant is in doubt. By then the
+/// node has read any request that was buffered on an old connection.
 const DOUBTS: u8 = 6;
 
 /// The outcome of a release.
@@ -43,35 +44,35 @@ pub enum ReleaseOutcome {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ReleasePhase<const MAX: usize> {
-    /// Somebody waits for the outcome.
+    /// The outcome has yet to be reported to the caller.
     report: bool,
-    /// When to say [`ReleaseOutcome::Unknown`].
+    /// When to report [`ReleaseOutcome::Unknown`].
     report_by: Timestamp,
-    /// After this no key set or extended before the release can be left (clocks within the drift
-    /// allowed for).
+    /// When all keys from before the release have expired, provided that clocks stay within the drift
+    /// allowance.
     horizon: Timestamp,
     /// How often the release has been sent.
     rounds: u8,
-    /// When to send it again.
+    /// When to repeat the release.
     next: Timestamp,
-    /// Nodes that have been asked and have not answered.
+    /// Nodes with a release in flight.
     asked: NodeSet,
     released: NodeSet,
     absent: NodeSet,
-    /// Nodes where a release may have been done without our hearing of it.
+    /// Nodes that may have executed a release whose reply was lost.
     unsure: NodeSet,
-    /// Nodes whose grant came while a release was on its way: "not mine" to that release may be
-    /// older than the key.
+    /// Nodes whose grant was acknowledged while a release was in flight. That release may have preceded the
+    /// grant.
     late: NodeSet,
-    /// Nodes that have said "not mine" again and again.
+    /// Nodes that have still replied `NotMine` after [`ROUNDS_IN_DOUBT`].
     certain: NodeSet,
     /// Nodes whose latest release failed.
     missed: NodeSet,
-    /// Nodes that are yet to be asked for a tombstone, or to compare their epoch.
+    /// Nodes that need another release, to write a tombstone or to compare their epoch.
     owed: NodeSet,
-    /// Nodes that have written one, with their epochs.
+    /// Nodes that have written a tombstone, with their epochs.
     tombstones: Votes<MAX>,
-    /// It is by owner value: only tombstones keep the lease's holder from going on.
+    /// The release is by owner value, so only tombstones keep the holder from extending the lease.
     by_owner: bool,
 }
 
@@ -81,7 +82,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             report,
             report_by: now + config.node_timeout,
             horizon: now + facts.longest.as_duration() + config.drift.margin(facts.longest),
-            // The caller sends the first one.
+            // The caller has sent the first release.
             rounds: 1,
             next: now + config.release_backoff.delay(0, 1.0),
             asked,
@@ -97,12 +98,12 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
     }
 
-    /// A release of a lease that another session, or none, attends.
+    /// A release by owner value, of a lease that this session did not acquire.
     pub(super) fn by_owner(facts: &Facts, config: &Config, now: Timestamp, report: bool) -> Self {
         Self { by_owner: true, ..Self::new(facts, config, now, config.quorum.all(), report) }
     }
 
-    /// Counts one answer: to the release, or a grant that comes after the verdict.
+    /// Counts a reply to the release, or a late reply to a grant.
     pub(super) fn count(
         &mut self,
         facts: &Facts,
@@ -141,7 +142,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                     self.certain.insert(node);
                 }
             }
-            // Our earlier release may have been the one that did it.
+            // An earlier release, whose reply was lost, may have deleted the key.
             Reply::NotMine if self.unsure.contains(node) && facts.signed.contains(node) => {
                 self.released.insert(node);
             }
@@ -161,7 +162,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
     }
 
-    /// The key may be there in spite of what this node has answered to a release.
+    /// Repeats the release at a node whose grant may have been executed after it.
     fn straggler(&mut self, facts: &Facts, node: NodeId, out: &mut Vec<Output>) {
         self.absent.remove(node);
         self.certain.remove(node);
@@ -173,8 +174,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         out.push(Output::Send { to: NodeSet::only(node), round: Round::Release, request });
     }
 
-    /// Reports the outcome when it is decided, sends again when it is time; true when nothing is
-    /// left to do.
+    /// Reports the outcome once it is known, and repeats the release when due. Returns whether it has
+    /// finished.
     pub(super) fn settle(
         &mut self,
         facts: &mut Facts,
@@ -182,7 +183,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         now: Timestamp,
         out: &mut Vec<Output>,
     ) -> bool {
-        // The first releases left before any grant had named an epoch.
+        // The first releases were sent before any vote had shown the epoch, so send them again with it.
         if facts.compare_epochs() {
             self.owed = facts.at_risk().union(facts.away);
         }
@@ -195,7 +196,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         self.leave_tombstones(facts, config, now, open, out);
         let spent = self.asked.is_empty() && !self.may_repeat(config);
         if self.report {
-            // While somebody waits for the outcome, nodes that hold no key of ours are heard too.
+            // The outcome also depends on the replies of nodes that do not have the key.
             let heard =
                 self.asked.is_empty() && (open.is_empty() || self.by_owner && !self.awaits_rejoin(config));
             let outcome = match self.verdict(config) {
@@ -209,16 +210,14 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 out.push(Output::Event(Event::Released(outcome)));
             }
         }
-        // After the horizon every key has ended by itself: there is nothing left to delete. Only
-        // the holder knows the TTL.
+        // Expired keys need no release. A release by owner value does not know when they expire.
         let over = now >= self.horizon && !self.by_owner;
         // Any outstanding reply can show that the key was copied.
         let is_complete = open.is_empty() && (facts.epoch.is_none() || self.asked.is_empty());
         if !self.report && (is_complete || spent || over) {
             return true;
         }
-        // A node that still owes an answer is not asked again: requests to one node are done in
-        // order.
+        // Skip nodes with a release in flight, because requests to one node are executed in order.
         let again = open.without(self.asked);
         if !again.is_empty() && now >= self.next && self.may_repeat(config) {
             self.asked = self.asked.union(again);
@@ -275,7 +274,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         config.mode == Mode::Fenced && !facts.is_buried()
     }
 
-    /// The voters of one epoch that have the most tombstones.
+    /// The largest set of voters that have a tombstone and share an epoch.
     fn sealed(&self, config: &Config) -> NodeSet {
         let ignored = mutated!(config.mutants, BreakIgnoresEpoch);
         self.tombstones.largest(|one, other| other != 0 && (one == other || ignored))
@@ -311,7 +310,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         if !self.is_final(config) {
             return config.quorum.all();
         }
-        // Where the grant is unknown, "not mine" may be older than the key. Classic grants ignore tombstones.
+        // If a grant is in doubt, it may follow a `NotMine`. A tombstone refuses it, except in classic mode.
         let refusing = self.tombstones.those(|_| config.mode == Mode::Fenced);
         if self.may_be_copied(facts, config) {
             return config.quorum.all().without(refusing);
@@ -321,7 +320,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             false => facts.in_doubt().without(self.certain).without(refusing),
         };
         let said = self.released.union(self.absent).without(doubtful);
-        // A node that has deleted the key must still record the end, for a copy that the release has missed.
+        // A node that has deleted the key still needs a tombstone, in case the release has missed a copy.
         let unrecorded = match config.compares_epochs() && facts.is_buried() {
             true => facts.signed.without(refusing),
             false => NodeSet::EMPTY,

@@ -46,7 +46,7 @@ impl<const MAX: usize> RenewPhase<MAX> {
                 Some(Event::NotExtended { round, reason: ExtendFailure::Lost })
             }
             Some(valid_until) => Some(Event::Extended { round, valid_until }),
-            // A hopeless round is heard out, because the remaining replies may still refute the lease.
+            // Await all replies even if the round cannot win, because they may show that the lease is lost.
             None => heard.then_some(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }),
         };
         if let Some(event) = event.filter(|_| self.open) {

@@ -23,7 +23,7 @@ impl<const MAX: usize> Votes<MAX> {
         (0..MAX).map(NodeId::new).filter(|node| self.of(*node).is_some_and(&test)).collect()
     }
 
-    /// The largest set of nodes whose epochs `agree` with one that was told.
+    /// The largest set of nodes whose epochs `agree` with that of one vote.
     pub(super) fn largest(&self, agree: impl Fn(u64, u64) -> bool) -> NodeSet {
         let sets =
             self.0.iter().flatten().map(|one| (self.those(|other| agree(one.epoch, other.epoch)), one.epoch));

@@ -1,8 +1,9 @@
 //! First come, first served on independent nodes (`R17`).
 //!
-//! Nodes see different arrival orders, so the order comes from tickets, as in the bakery algorithm. Each
-//! node proposes a ticket above all that it knows. The waiter takes the largest of a quorum, and tells it
-//! to the nodes that proposed another. No clock is involved.
+//! Waiters that simply retry can starve, and a queue on each node is not enough, because the nodes see
+//! different arrival orders. The order therefore comes from tickets, as in the bakery algorithm. Each node
+//! proposes a ticket above all that it knows. The waiter takes the largest of a quorum, and sends it to the
+//! nodes that proposed another. No clock is involved.
 //!
 //! A release gives the *turn* to the first waiter and wakes it. While the turn lasts, the node refuses
 //! everyone else. The second waiter is told that it is next, and takes over if the turn expires unused.
@@ -26,7 +27,7 @@ use core::time::Duration;
 pub use departure::Departure;
 pub use waiter::{Config, Input, Output, Reply, Waiter};
 
-/// What a node tells a waiter that has entered its list.
+/// A waiter's state in one node's list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Standing {
     /// The waiter's ticket at this node.

@@ -1,4 +1,4 @@
-//! What one node does with its wait list: the executable specification of `scripts/waitlist/*.lua`.
+//! One node's wait list: the executable specification of `lua/waitlist/*.lua`.
 
 use core::time::Duration;
 
@@ -18,7 +18,7 @@ pub trait Store {
     /// Identifies a waiter.
     type Member: Clone + Ord;
 
-    /// The remaining life of the lock key, if it exists.
+    /// The remaining TTL of the lock key, if it exists.
     fn held_for(&self) -> Option<Duration>;
 
     /// The listed entries, in order. The waiter whose turn it is is not among them.
@@ -83,7 +83,7 @@ pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -
     Standing { ticket, position: u32::try_from(position).unwrap_or(u32::MAX), obstacle: Some(obstacle) }
 }
 
-/// Removes a waiter, and passes on its turn or its place at the head.
+/// Removes a waiter. If it had the turn or was first in the list, notifies its successor.
 pub fn leave<S: Store>(store: &mut S, member: &S::Member) {
     let was_first = store.entries().next().is_some_and(|first| first.member == *member);
     store.remove(member);

@@ -19,7 +19,7 @@ pub const SHOW: &str = concat!(
     include_str!("../lua/waitlist/show.lua"),
 );
 
-/// In place of an entry: the caller cannot use the list, and ignores it.
+/// Replaces the entry argument if the caller cannot use the list, and ignores it.
 pub const UNORDERED: &str = "*";
 
 /// Followed by a lock key, names the sorted set of its waiters.

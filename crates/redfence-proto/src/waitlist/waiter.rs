@@ -1,4 +1,8 @@
 //! One waiter: when it enters the lists, polls them, and attempts.
+//!
+//! Waiting for a notice alone could hang, because notices are lost and nodes forget their lists. Frequent
+//! polls by all waiters would overload the nodes. A waiter therefore attempts once a quorum has given it the
+//! turn, and polls at intervals that grow with its position.
 
 use core::time::Duration;
 
@@ -20,7 +24,7 @@ const STALLED: u32 = 2;
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Config {
-    /// The nodes.
+    /// The size of the cluster.
     pub quorum: Quorum,
     /// Pauses after failed attempts. Its maximum is the polling interval of the first waiter.
     pub backoff: Backoff,
@@ -40,22 +44,22 @@ impl Config {
     }
 }
 
-/// A node's answer to [`Output::Enter`].
+/// A node's reply to [`Output::Enter`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Reply {
     /// The waiter is listed.
     Listed(Standing),
     /// The node does not let this client use lists or channels.
     Denied,
-    /// An error, or no answer.
+    /// An error, or no reply.
     Failed,
 }
 
-/// What the host tells a [`Waiter`].
+/// An input from the host to a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Input {
-    /// Exactly one for each node of an [`Output::Enter`].
+    /// A node's reply to [`Output::Enter`]. Pass exactly one for each node.
     Reply(NodeId, Reply),
     /// A node has published a notice.
     Notice(NodeId, Notice),
@@ -67,7 +71,7 @@ pub enum Input {
     Wake,
     /// The attempt failed.
     Failed {
-        /// Rivals caused that, and not a fault.
+        /// Whether the cause was contention, and not a fault.
         contended: bool,
     },
     /// A lease of this process on the lock has ended.
@@ -92,12 +96,12 @@ pub enum Output {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Phase {
-    /// Fewer than a quorum has answered the latest poll, which times out then.
+    /// Awaits a quorum of replies to the latest poll, until this deadline.
     Polling(Timestamp),
     Waiting,
     Attempting,
-    /// Backs off after a fault. It keeps its ticket, so that an outage changes no order. Where its attempt
-    /// was granted it is no longer listed, so that a fault of its own blocks nobody.
+    /// Backs off after a fault. The waiter keeps its ticket, so that an outage does not change the order.
+    /// Nodes that granted its attempt no longer list it, so that its own fault blocks no other waiter.
     Resting,
 }
 
@@ -106,11 +110,11 @@ enum Phase {
 pub struct Waiter<const MAX: usize = MAX_NODES> {
     phase: Phase,
     ticket: Option<u64>,
-    /// The answers to the latest poll.
+    /// The replies to the latest poll.
     replies: [Option<Reply>; MAX],
     /// Nodes that owe a reply. Each has at most one request outstanding.
     pending: NodeSet,
-    /// Of these, the nodes whose request predates the latest poll.
+    /// The pending nodes whose request predates the latest poll.
     outdated: NodeSet,
     /// Nodes that have given this waiter the turn since the latest poll.
     called: NodeSet,
@@ -178,7 +182,8 @@ impl<const MAX: usize> Waiter<MAX> {
             (Phase::Resting, _) => {}
             (_, Input::Notice(node, Notice::Go)) => {
                 self.called.insert(node);
-                // If the other nodes stay silent, they have lost the entry or called someone else.
+                // If the other nodes send no notice, they have lost the entry or given the turn to another
+                // waiter.
                 self.wake_by(now + config.turn_timeout() / 8);
             }
             (_, Input::Notice(_, Notice::Next)) => {
@@ -309,7 +314,7 @@ impl<const MAX: usize> Waiter<MAX> {
             } else if quorum.is_blocked_by(denied + self.failed_nodes())
                 && (denied == 0 || self.pending.is_empty())
             {
-                // An attempt finds the cause, and reports it.
+                // Too many nodes have failed. Make an attempt, which finds the cause and reports it.
                 (self.phase, self.called) = (Phase::Waiting, quorum.all());
             }
             return;
@@ -348,8 +353,8 @@ impl<const MAX: usize> Waiter<MAX> {
     /// The pause before the next poll. Polls make up for lost notices, so they get rarer with the position,
     /// and their total grows slowly with the list.
     ///
-    /// Only a poll passes on an unused turn, and the first waiter may be as silent as the one that was called.
-    /// In a stalled list, every waiter therefore polls when the turn ends.
+    /// Only a poll passes on an unused turn, and the first waiter may be as silent as the one that has the
+    /// turn. In a stalled list, every waiter therefore polls when the turn ends.
     fn pause(&self, config: &Config, position: u32, is_stalled: bool, chance: f64) -> Duration {
         let free = self.standings().map(|(_, standing)| match standing.obstacle {
             None => Duration::ZERO,

@@ -1,8 +1,8 @@
-//! Whole clusters in virtual time: several clients, reference nodes, and a network that loses,
-//! delays and reorders.
+//! Whole clusters in virtual time: several clients, the node specification, and a network that loses, delays
+//! and reorders messages.
 //!
-//! All clocks are honest, so that nobody else can hold what one considers its own. Chance comes
-//! from a tape of bytes which proptest writes, shortens and replays.
+//! No clock drifts, so mutual exclusion must hold. Random choices come from a sequence of bytes that proptest
+//! generates, shrinks and replays.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,14 +23,14 @@ use super::join::settings;
 use super::rules::Monitor;
 
 const TTL: u64 = 40;
-/// How long a host waits for one answer.
+/// How long a host waits for one reply.
 const NODE_TIMEOUT: u64 = 12;
-/// What is not there after this never comes.
+/// The longest delay of a request, in milliseconds.
 const LATEST: u64 = 30;
-/// Until then clients begin new attempts.
+/// Clients begin new attempts until this time, in milliseconds.
 const BUSY: u64 = 600;
 
-/// Bytes, over and over.
+/// A source of random choices that cycles through these bytes.
 struct Tape {
     bytes: Vec<u8>,
     at: usize,
@@ -39,7 +39,7 @@ struct Tape {
 impl Tape {
     fn below(&mut self, bound: u64) -> u64 {
         let byte = self.bytes.get(self.at % self.bytes.len().max(1)).copied().unwrap_or(0);
-        // A tape read for the second time says something else.
+        // Each pass over the bytes gives different values.
         let lap = self.at / self.bytes.len().max(1);
         self.at += 1;
         (u64::from(byte) + 7 * lap as u64) % bound.max(1)
@@ -61,7 +61,7 @@ struct Weather {
     extend: bool,
 }
 
-/// One request to one node; the number is its own.
+/// One request to one node, with a unique ID.
 #[derive(Clone, Copy, PartialEq)]
 struct Question {
     number: u64,
@@ -70,7 +70,7 @@ struct Question {
 }
 
 enum Due {
-    /// A request is read by its node; the answer then sets out.
+    /// A node executes a request, and sends its reply.
     AtNode {
         session: usize,
         node: usize,
@@ -83,7 +83,7 @@ enum Due {
         question: Question,
         reply: Reply,
     },
-    /// The host waits no longer for this answer.
+    /// The host stops waiting for this reply.
     Unheard {
         session: usize,
         node: usize,
@@ -103,17 +103,17 @@ enum Due {
         node: NodeId,
         command: Command,
     },
-    /// The rejoin has waited.
+    /// The rejoin's pause has ended.
     Resume,
 }
 
-/// What a host keeps beside a session.
+/// A session, and the host's state for it.
 struct Life {
     monitor: Monitor,
     client: usize,
-    /// Questions to each node: at most the first is on its way.
+    /// The requests to each node. Only the first is in flight.
     lanes: Vec<VecDeque<Question>>,
-    /// Nodes of which not every question was answered at its time.
+    /// Whether any request to each node has timed out.
     unheard: Vec<bool>,
     begun_next: bool,
 }
@@ -185,7 +185,7 @@ impl World {
         Timestamp::from_millis(self.now)
     }
 
-    /// Runs until nothing is on its way and every session has ended.
+    /// Runs until no message is in flight and every session has ended.
     fn run(&mut self) {
         while let Some(at) = self.next() {
             assert!(at < 20 * BUSY, "it does not come to an end");
@@ -209,7 +209,7 @@ impl World {
         self.due.iter().map(|(at, _)| *at).chain(wakes).min().map(|at| at.max(self.now))
     }
 
-    /// In whole milliseconds: a host may be late, never early.
+    /// The session's timer, rounded up to a millisecond so that it never fires early.
     fn wake_at(&self, session: usize) -> Option<u64> {
         let monitor = &self.lives[session].monitor;
         monitor.session.poll_timeout(&monitor.config).map(|at| at.as_micros().div_ceil(1_000))
@@ -342,13 +342,13 @@ impl World {
         }
     }
 
-    /// The lane's first question has been answered or given up.
+    /// Drops the first request to this node, which was answered or timed out, and sends the next.
     fn ask_next(&mut self, session: usize, node: usize) {
         self.lives[session].lanes[node].pop_front();
         self.ask(session, node);
     }
 
-    /// Sets the lane's first question on its way.
+    /// Sends the first queued request to this node.
     fn ask(&mut self, session: usize, node: usize) {
         let Some(&question) = self.lives[session].lanes[node].front() else { return };
         let Weather { loss_percent, late_percent, .. } = self.weather;
@@ -392,7 +392,7 @@ impl World {
         }
     }
 
-    /// At every moment: at most one considers itself the holder.
+    /// Checks that at most one session has a valid lease.
     fn check(&self) {
         let now = self.time();
         let in_validity = |life: &&Life| life.monitor.session.held().is_some_and(|(_, until)| now < until);
@@ -400,7 +400,7 @@ impl World {
         assert!(holders.len() <= 1, "at {now} {} sessions hold the lock", holders.len());
     }
 
-    /// At the end: no key is left at a node whose every answer came in time, unless it is a copy.
+    /// Checks that no key remains, except at nodes where a request timed out or a rejoin wrote copies.
     fn check_left_behind(&self) {
         for life in &self.lives {
             let session = &life.monitor.session;

@@ -10,7 +10,7 @@ use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Command, DEFAULT_CAP, Rejoin, Response, Settings};
 use redfence_proto::{Drift, NodeId, NodeSet, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
 
-/// A run that gives way to nobody.
+/// The settings of a rejoin that never waits for another.
 pub(crate) fn settings(nodes: usize, epoch: u64) -> Settings {
     let plan = Plan {
         epoch,
@@ -34,7 +34,7 @@ pub(crate) fn settings(nodes: usize, epoch: u64) -> Settings {
     }
 }
 
-/// One run, and what is on its way between it and the nodes.
+/// One rejoin, and its messages in flight.
 struct Runner {
     machine: Rejoin<5>,
     requests: Vec<(NodeId, Command)>,
@@ -70,7 +70,7 @@ impl Runner {
         }
     }
 
-    /// Lets one thing happen, chosen by `turn`. `lost`: the answer is.
+    /// Delivers the message that `pick` selects, or ends a pause. With `lost`, the node's response is lost.
     fn step(&mut self, nodes: &mut [Node], turn: usize, lost: bool) {
         if !self.requests.is_empty() && (self.answers.is_empty() || turn.is_multiple_of(2)) {
             let (node, command) = self.requests.remove(turn % self.requests.len());
@@ -135,7 +135,7 @@ fn nodes() -> impl Strategy<Value = Vec<Node>> {
     prop::collection::vec(node.prop_map(Node::new), 1..=5)
 }
 
-/// Who acts, which message, whether its answer is lost, and what happens to a node.
+/// Which rejoin acts, which message is delivered, whether its response is lost, and any event at a node.
 type Choice = (usize, usize, bool, Option<Mishap>);
 
 fn choices() -> impl Strategy<Value = Vec<Choice>> {
@@ -144,7 +144,7 @@ fn choices() -> impl Strategy<Value = Vec<Choice>> {
     prop::collection::vec(choice, 0..200)
 }
 
-/// Runs alone until it is over.
+/// Runs one rejoin to its end, without faults or other rejoins.
 fn alone(nodes: &mut [Node], epoch: u64, start: Start) -> JoinOutcome {
     let mut runner = Runner::new(nodes.len(), epoch, Duration::from_millis(1), start);
     for turn in 0..10_000 {
@@ -179,7 +179,7 @@ proptest! {
         prop_assert!(epoch.is_some() && nodes.iter().all(|node| node.state.record.epoch == epoch), "{:?}", nodes);
     }
 
-    /// Nodes that were never used have lost nothing: nobody has to vouch for that.
+    /// Nodes that were never used have lost nothing, so their bootstrap needs no operator's consent.
     #[test]
     fn a_first_start_that_stops_anywhere_needs_no_operator(size in 1usize..=5, choices in choices()) {
         let mut nodes = vec![Node::default(); size];
@@ -195,7 +195,7 @@ proptest! {
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
     }
 
-    /// A `Join` on its own copies nothing. A lock that a node forgot has ended when the node votes again.
+    /// A bare `Join` copies nothing, so a lease that a node lost must expire before the node votes again.
     #[test]
     #[allow(deprecated)]
     fn a_bare_join_waits_for_the_longest_ttl_that_any_node_was_told(
@@ -223,7 +223,7 @@ proptest! {
         prop_assert!(now >= Timestamp::from_millis(told.max(50)), "{}", now);
     }
 
-    /// Alone, a run admits empty nodes above everything that the others know.
+    /// An undisturbed rejoin admits non-voting nodes above every voter's counters.
     #[test]
     fn an_admitted_node_starts_above_every_number(mut nodes in nodes()) {
         let before: Vec<_> = nodes.iter().map(|node| node.state).collect();

@@ -1,14 +1,13 @@
-//! What the protocol promises, for inputs that nobody thought of.
+//! Property tests of the protocol, on random inputs.
 //!
-//! * `session`: any sequence of inputs, sensible or not, in any order. The session agrees with a
-//!   naive twin (`twin`) that keeps the whole list and counts anew, keeps the rules written in
-//!   `rules`, and never wakes its host in vain.
-//! * `cluster`: sessions and reference nodes in virtual time, with losses, delays, overtaking and
-//!   wiped nodes that rejoin. Never two holders at once, tokens grow, and no key is left behind.
-//! * `node`: one node, asked anything in any state.
-//! * `queue`: one acquisition in a queue, told anything. Validity is never longer than the TTL less
-//!   the margin from before the last confirmed sign of life, and nothing is left behind.
-//! * `join`: several rejoins at once, interleaved in every way, with restarts and losses between.
+//! * `session`: any sequence of inputs. The session agrees with the `naive` implementation, follows the
+//!   `rules`, and never sets a timer that is already due after a wake-up.
+//! * `cluster`: sessions and nodes in virtual time, with lost, delayed and reordered messages, and nodes that
+//!   lose their data. At most one lease is valid, tokens grow, and no key is left behind.
+//! * `node`: any request to one node, in any state.
+//! * `queue`: any inputs to a queued acquisition. Its validity never exceeds that of the last confirmed
+//!   keep-alive, and no entry is left behind.
+//! * `join`: concurrent rejoins, with restarts and lost messages.
 
 mod cluster;
 mod join;

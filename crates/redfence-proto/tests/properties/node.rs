@@ -1,4 +1,4 @@
-//! One node, asked anything in any state.
+//! Any request to one node, in any state.
 
 use proptest::prelude::*;
 use redfence_proto::message::{Record, Terms};
@@ -158,7 +158,7 @@ proptest! {
             (Request::AcquireClassic { .. }, Reply::Mine(_)) => {}
             _ => prop_assert!(!matches!(reply, Reply::Mine(_)), "only a grant or a confirm may say so"),
         }
-        // An admission begins anew, above what a quorum knows. Nothing else forgets a number.
+        // Only an admission resets the counters. No other request lowers one.
         let admitted = before.record.epoch.is_none() && after.record.epoch.is_some();
         let asked = matches!(request, Request::Admit { epoch, .. } if before.record.joining == Some(epoch));
         prop_assert!(asked || !admitted);
@@ -169,7 +169,7 @@ proptest! {
             let told = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
             prop_assert_eq!(longest(&after), longest(&before).map(|known| known.max(told)));
         }
-        // Greetings, and the steps of a join, notice another life of the server.
+        // The handshake and every step of a join detect a new incarnation.
         if request.owner().is_none() && before.restarted && !before.record.terms.is_some_and(|terms| terms.trusts_restarts) {
             let claimed = matches!(request, Request::Claim { .. });
             prop_assert_eq!((after.record.epoch, after.record.joining.is_some()), (None, claimed));

@@ -1,4 +1,4 @@
-//! One campaign in a queue, told anything at all.
+//! One queued acquisition, given arbitrary inputs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,20 +15,19 @@ use redfence_proto::{Drift, FencingToken, Timestamp};
 
 const START: Timestamp = Timestamp::from_millis(5);
 
-/// What a service says next, or a caller. A renewal is named by its place among all, the last
-/// first.
+/// The next input. A reply to a keep-alive names its request by index, with 0 for the latest.
 #[derive(Clone, Copy, Debug)]
 enum Said {
     Input(Input),
     Renewed(usize, Result<(), Fault>),
 }
 
-/// A campaign, and all that has passed between it and its host.
+/// A queued acquisition, with the history of its inputs and outputs.
 struct Monitor {
     config: Config,
     campaign: Campaign,
     granted: Option<Duration>,
-    /// When every sign of life was sent, and those among them that the service has confirmed.
+    /// When each keep-alive was sent, and which of them the service has confirmed.
     asked: Vec<Timestamp>,
     confirmed: BTreeSet<Timestamp>,
     inputs: Vec<Input>,
@@ -55,7 +54,7 @@ impl Monitor {
         self.handle(now, input)
     }
 
-    /// Hands in one input and checks what comes out; returns it.
+    /// Passes one input, and checks and returns the outputs.
     fn handle(&mut self, now: Timestamp, input: Input) -> Vec<Output> {
         match input {
             Input::Entered(Ok(Some(place))) if self.granted.is_none() && self.inputs_until_entered() => {
@@ -87,7 +86,7 @@ impl Monitor {
         !self.inputs.iter().any(|input| matches!(input, Input::Entered(_)))
     }
 
-    /// The end of the TTL, less the margin, from before the last confirmed sign of life was sent.
+    /// The latest allowed end of validity: the send time of the last confirmed keep-alive + TTL - margin.
     fn latest_end(&self) -> Timestamp {
         let (Some(granted), Some(last)) = (self.granted, self.confirmed.last()) else { return START };
         *last + granted.saturating_sub(self.config.liveness.margin(granted, self.config.drift))
@@ -102,7 +101,7 @@ impl Monitor {
         self.outputs.iter().filter(|output| wanted(output)).count()
     }
 
-    /// One more output, the earlier ones being in `self.outputs`.
+    /// Checks a new output against the earlier ones in `self.outputs`.
     fn check(&mut self, now: Timestamp, output: Output) {
         let events = self.events();
         let held = events.iter().any(|event| matches!(event, Event::Acquired { .. }));
@@ -151,7 +150,7 @@ impl Monitor {
         }
     }
 
-    /// Nothing is left behind where anything could be.
+    /// Checks that the queue entry was removed, was never created, or expires by itself.
     fn check_end(&self) {
         let gone = |input: &Input| matches!(input, Input::Left(Ok(_) | Err(Fault::Gone)));
         let failed = |input: &&Input| matches!(input, Input::Left(Err(Fault::Failed)));
@@ -168,7 +167,7 @@ impl Monitor {
         }
     }
 
-    /// Wakes it when it asks for it; when it was, if it asked.
+    /// Fires the timer, if one is set, and returns its time.
     fn wake(&mut self, no_earlier: Timestamp) -> Option<Timestamp> {
         let at = self.campaign.poll_timeout(&self.config)?.max(no_earlier);
         self.handle(at, Input::Wake);
@@ -178,8 +177,7 @@ impl Monitor {
         Some(at)
     }
 
-    /// The answer to the last request that waits for one, as a service gives it that is away, or
-    /// back.
+    /// The reply to the latest request, from a service that is down or up.
     fn answer(&self, away: bool) -> Option<Input> {
         let answer = if away { Err(Fault::Failed) } else { Ok(()) };
         match self.outputs.iter().rev().find(|output| !matches!(output, Output::Event(_)))? {
@@ -243,7 +241,7 @@ fn said() -> impl Strategy<Value = Said> {
         1 => Just(Input::Release),
         1 => prop::bool::weighted(0.3).prop_map(|keep| if keep { Input::Keep } else { Input::Wake }),
     ];
-    // Mostly the last one.
+    // Most replies are to the latest keep-alive.
     let back = prop_oneof![6 => Just(0usize), 1 => 1usize..4];
     prop_oneof![
         3 => input.prop_map(Said::Input),
@@ -251,7 +249,7 @@ fn said() -> impl Strategy<Value = Said> {
     ]
 }
 
-/// What is said and how long after the one before, in microseconds; first, mostly, that it is in.
+/// Inputs, each with its delay in microseconds. The first is usually the reply to `Output::Enter`.
 fn sequences() -> impl Strategy<Value = Vec<(u64, Said)>> {
     let whole = (1u64..9).prop_map(|millis| millis * 1_000);
     let pause = prop_oneof![6 => Just(0u64), 4 => whole, 3 => 1u64..3_000, 1 => 3_000u64..40_000].boxed();
@@ -267,8 +265,7 @@ fn later(now: Timestamp, micros: u64) -> Timestamp {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 4_000, ..ProptestConfig::default() })]
 
-    /// The rules are checked at each step by `Monitor`. Then the service is away, for ever or for a
-    /// while, and the holder, if there is one, releases.
+    /// `Monitor` checks the rules at each step. Afterwards the service may go down, and any holder releases.
     #[test]
     fn a_campaign_keeps_the_rules_and_comes_to_rest(
         config in configs(), sequence in sequences(), away in any::<bool>(),
@@ -279,7 +276,7 @@ proptest! {
             now = later(now, pause);
             monitor.say(now, said);
         }
-        // A session whose service never comes back is left for ever.
+        // An entry that belongs to a session would be removed again for ever during an outage.
         let away = away && config.liveness == Liveness::Lease;
         let mut steps = 0;
         while !monitor.campaign.is_done() {
@@ -292,7 +289,7 @@ proptest! {
             let woken = if steps < 100 { monitor.wake(now) } else { None };
             now = woken.unwrap_or(now);
             if woken.is_none() && monitor.outputs.len() == before {
-                // It waits for its turn, or for its holder.
+                // The acquisition is waiting in the queue, or for its holder's release.
                 monitor.handle(now, Input::Release);
                 now = monitor.wake(now).unwrap_or(now);
             }

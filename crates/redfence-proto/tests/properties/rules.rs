@@ -1,4 +1,4 @@
-//! What every session keeps to, whatever it is told: a host that watches, and complains.
+//! A host that checks the rules which every session must follow, whatever its inputs.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use redfence_proto::{
 
 use super::twin::in_one_epoch;
 
-/// A session, and all that has passed between it and its host.
+/// A session, with the history of its inputs and outputs.
 pub(crate) struct Monitor {
     pub config: Config,
     pub session: Session,
@@ -27,7 +27,7 @@ impl Monitor {
         Self { config, session, start, inputs: Vec::new(), outputs }
     }
 
-    /// Hands in one input and checks what comes out; returns it.
+    /// Passes one input, and checks and returns the outputs.
     pub(crate) fn handle(&mut self, now: Timestamp, input: Input) -> Vec<Output> {
         let mut outputs = Vec::new();
         let was_done = self.session.is_done();
@@ -48,7 +48,7 @@ impl Monitor {
         outputs
     }
 
-    /// Wakes it when it asks for it; whether it asked.
+    /// Fires the timer, if one is set, and returns the outputs.
     pub(crate) fn wake(&mut self, no_earlier: Timestamp) -> Option<Vec<Output>> {
         let at = self.session.poll_timeout(&self.config)?.max(no_earlier);
         let outputs = self.handle(at, Input::Wake);
@@ -77,12 +77,12 @@ impl Monitor {
         NodeSet::first(self.config.quorum.nodes())
     }
 
-    /// Every node was asked to release that has not plainly refused the key.
+    /// Whether the release was sent to every node that has not definitely refused the grant.
     fn released_everywhere(&self) -> bool {
         let mut refused = NodeSet::EMPTY;
         for (_, input) in &self.inputs {
             match *input {
-                // An answer to a release says nothing of a grant.
+                // A reply to a release says nothing of a grant.
                 Input::Reply { round: Round::Release, .. } => {}
                 Input::Reply { node, reply: Reply::Mine(_), .. } => {
                     refused.remove(node);
@@ -98,8 +98,7 @@ impl Monitor {
         self.all().without(refused).without(asked).is_empty()
     }
 
-    /// It ends when every node has said that its key is gone, when no key can be left, or when it
-    /// has asked as often as it may.
+    /// Checks that the session ends only after every key is deleted or has expired, or after its last retry.
     fn check_end(&self, now: Timestamp) {
         let releases: Vec<Timestamp> =
             self.sent().filter(|(_, _, round, _)| *round == Round::Release).map(|(at, ..)| at).collect();
@@ -108,7 +107,7 @@ impl Monitor {
             let Input::Reply { round, reply: Reply::Mine(_), .. } = input else { return false };
             *at >= released && *round != Round::Release
         };
-        // A key that is set after the release begins another story: the clusters tell it.
+        // The tests in `cluster` cover keys that are set after the release.
         if releases.len() >= usize::from(self.config.release_rounds) || self.inputs.iter().any(late) {
             return;
         }
@@ -129,7 +128,7 @@ impl Monitor {
             let gone = answers(&|round, reply| {
                 round == Round::Release && matches!(reply, Reply::Released | Reply::Mine(_))
             });
-            // What a node denies may arrive there yet, unless it has answered the grant itself.
+            // A grant can still follow a `NotMine`, unless the node has replied to the grant itself.
             let denied = answers(&|round, reply| round == Round::Release && reply == Reply::NotMine);
             let set =
                 answers(&|_, reply| matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released));
@@ -146,7 +145,7 @@ impl Monitor {
         }
     }
 
-    /// One more output, the earlier ones being in `self.outputs`.
+    /// Checks a new output against the earlier ones in `self.outputs`.
     fn check(&self, now: Timestamp, output: Output) {
         let events = self.events();
         let before = |test: fn(&Event) -> bool| events.iter().filter(|event| test(event)).count();
@@ -218,7 +217,7 @@ impl Monitor {
         assert!(to.iter().all(|node| said.contains(&(node, Reply::NotMine))), "{to} denied no key");
     }
 
-    /// What the nodes have answered to an extension.
+    /// The nodes' replies to an extension.
     fn said(&self, number: u32) -> Vec<(NodeId, Reply)> {
         let answer = |(_, input): &(Timestamp, Input)| match *input {
             Input::Reply { node, round, reply } if round == Round::Extend(number) => Some((node, reply)),
@@ -231,7 +230,7 @@ impl Monitor {
         assert!(now < valid_until, "won with no validity left");
         assert!(valid_until <= self.latest_end(self.start, self.config.ttl));
         assert_eq!(token.is_some(), self.config.mode == Mode::Fenced);
-        // Every node's latest word; a quorum of them must be one stand, and its number the token.
+        // A quorum of the nodes' latest votes must be equal, and their counter must be the token.
         let mut words: [Option<Stand>; 16] = [None; 16];
         for (_, input) in &self.inputs {
             if let Input::Reply { node, round: Round::Grant | Round::Confirm, reply } = *input {
@@ -262,7 +261,7 @@ impl Monitor {
         assert!(valid_until <= promised.max(self.latest_end(start, ttl)), "more than the keys can live");
     }
 
-    /// Start + TTL - drift, computed in seconds of a hundred nanoseconds' slack.
+    /// Start + TTL - drift, with 100 ns of tolerance for floating-point rounding.
     fn latest_end(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
         let share = ttl.as_duration().as_secs_f64() * f64::from(self.config.drift.rate_ppm) / 1e6;
         let drift = self.config.drift.fixed + Duration::from_secs_f64(share);

@@ -1,4 +1,4 @@
-//! One session, told anything at all.
+//! One session, given arbitrary inputs.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ fn failures() -> impl Strategy<Value = Reply> {
     prop_oneof![Just(Reply::NotMine), Just(Reply::Empty), Just(Reply::Refused), Just(Reply::Unknown)]
 }
 
-/// An answer that fits its question, mostly.
+/// A round and a reply, which usually fits that round.
 fn answers() -> impl Strategy<Value = (Round, Reply)> {
     let extend = prop_oneof![4 => Just(1u32), 1 => 2u32..4].prop_map(Round::Extend);
     let epoch = || prop_oneof![5 => Just(1u64), 1 => Just(2u64)];
@@ -93,7 +93,7 @@ fn answers() -> impl Strategy<Value = (Round, Reply)> {
 }
 
 fn inputs() -> impl Strategy<Value = Input> {
-    // A node that is not of the cluster now and then.
+    // Some replies come from nodes outside the cluster.
     let nodes = prop_oneof![15 => 0usize..3, 15 => 0usize..7, 1 => 7usize..16].prop_map(NodeId::new);
     prop_oneof![
         20 => (nodes, answers()).prop_map(|(node, (round, reply))| Input::Reply { node, round, reply }),
@@ -111,7 +111,7 @@ fn sequences() -> impl Strategy<Value = Vec<(u64, Input)>> {
     prop::collection::vec((pause, inputs()), 0..60)
 }
 
-/// Nodes in classic mode tell no numbers.
+/// Adapts a reply to classic mode, in which nodes return no counters.
 fn spoken(config: &Config, input: Input) -> Input {
     match input {
         Input::Reply { node, round, reply: Reply::Mine(_) } if config.mode == Mode::Classic => {
@@ -157,8 +157,7 @@ proptest! {
         prop_assert_eq!(story, twin.story());
     }
 
-    /// The rules are checked at each step by `Monitor`; then silence: the host only wakes it when
-    /// asked to.
+    /// `Monitor` checks the rules at each step. Afterwards no node replies, and only the timers fire.
     #[test]
     fn a_session_keeps_the_rules_and_left_alone_it_ends(config in configs(), sequence in sequences()) {
         let (mut monitor, now) = play(config, &sequence);
@@ -182,7 +181,7 @@ proptest! {
         prop_assert_eq!(lost_or_held, released, "who asks for a release is told what became of it");
     }
 
-    /// But that a session with nothing left to do may notice it.
+    /// The exception is a session with nothing left to do, which may finish.
     #[test]
     fn waking_early_changes_nothing(config in configs(), sequence in sequences()) {
         let mut now = Timestamp::from_millis(5);

@@ -1,8 +1,7 @@
-//! A session written the naive way: keep every input, and ask the whole list again each time.
+//! A naive session, which recomputes every decision from the whole list of inputs.
 //!
-//! It follows the text of the protocol's client (docs, section "Client"), not the code: no state is
-//! carried from input to input but the list itself, time is plain numbers of microseconds, and
-//! nothing of `proto` is used but its vocabulary.
+//! It is independent of the real one: it keeps no other state, computes times in plain microseconds, and uses
+//! only the protocol crate's data types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +15,11 @@ pub(crate) struct Twin<'a> {
     pub inputs: &'a [(Timestamp, Input)],
 }
 
-/// What the list says, up to its end. No release outcomes: those have rules of their own.
+/// The result of a list of inputs. It omits the outcomes of releases, which `rules` checks.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Story {
     pub events: Vec<Event>,
-    /// Numbers the nodes were asked to rise to.
+    /// The counters of the confirm rounds.
     pub confirms: Vec<u64>,
     /// The token and the end of validity, if it is held at the end of the list.
     pub held: Option<(Option<FencingToken>, Timestamp)>,
@@ -80,7 +79,7 @@ impl Twin<'_> {
         u128::from(now.as_micros()) >= u128::from(start.as_micros()) + self.config.node_timeout.as_micros()
     }
 
-    /// Each node's latest word on the grant, among the first `k + 1` inputs.
+    /// Each node's latest reply to a grant or a confirm, among the first `k + 1` inputs.
     fn words(&self, k: usize) -> Vec<Reply> {
         let mut words = BTreeMap::new();
         for (_, input) in &self.inputs[..=k] {
@@ -109,7 +108,7 @@ impl Twin<'_> {
         stands.iter().copied().find(|stand| votes(*stand) >= self.needed())
     }
 
-    /// Whether input `k` is one at which the attempt is judged.
+    /// Whether input `k` can decide the attempt.
     fn judges(&self, k: usize) -> bool {
         match self.inputs[k].1 {
             Input::Wake => true,
@@ -156,7 +155,7 @@ impl Twin<'_> {
         self.timed_out(self.start, now).then_some(End::Failed(AcquireFailure::NoQuorum))
     }
 
-    /// What the nodes are asked to rise to before input `end`.
+    /// The counters of the confirm rounds before input `end`.
     fn confirms(&self, end: usize) -> Vec<u64> {
         let mut sent = Vec::new();
         for k in (0..end).filter(|&k| self.judges(k)) {
@@ -169,8 +168,7 @@ impl Twin<'_> {
         sent
     }
 
-    /// What happens from input `from` on, the lock being held; and until when it is valid at the
-    /// end.
+    /// The events of a lease that is held from input `from` on, and its end of validity if it is still held.
     fn tenure(&self, from: usize, promised: Timestamp) -> (Vec<Event>, Option<Timestamp>) {
         let mut events = Vec::new();
         let mut until = promised;
@@ -243,7 +241,7 @@ impl Twin<'_> {
         self.config.mode == Mode::Fenced && self.inputs[..=k].iter().any(reports)
     }
 
-    /// The answers to an extension, in their order.
+    /// The replies to an extension, in their order.
     fn said(&self, inputs: std::ops::Range<usize>, round: u32) -> Vec<(NodeId, Reply)> {
         let fits = |(_, input): &(Timestamp, Input)| match *input {
             Input::Reply { node, round: Round::Extend(r), reply } if r == round && self.is_node(node) => {
@@ -255,7 +253,7 @@ impl Twin<'_> {
     }
 }
 
-/// The most nodes whose latest positive answers name one epoch.
+/// The most nodes whose latest positive replies name one epoch.
 pub(crate) fn in_one_epoch(said: &[(NodeId, Reply)]) -> usize {
     let epoch = |&(node, reply): &(NodeId, Reply)| match reply {
         Reply::Mine(stand) => Some((node, stand.epoch)),

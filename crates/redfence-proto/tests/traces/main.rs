@@ -1,5 +1,4 @@
-//! Text histories of the protocol: what happens line by line, and under each line everything that
-//! follows from it.
+//! Text histories of the protocol: one input on each line, with its outputs below it.
 //!
 //! ```text
 //! # Three equal grants: the second one decides, in one round trip.
@@ -10,11 +9,10 @@
 //!   acquired token 1 until 9898.000ms
 //! ```
 //!
-//! A history begins with `#` and its title, a sentence. Lines at the margin are input (the verbs
-//! are in `world.rs` and in `testdata/README.md`); indented lines are output, word for word. Files
-//! named `queue-..` are about campaigns in a queue (`queue.rs`), all others about sessions.
-//! `REDFENCE_UPDATE=1 cargo test --test traces` writes the output anew: read the difference before
-//! you commit it.
+//! A history begins with `#` and its title. Unindented lines are input commands, which `testdata/README.md`
+//! lists. Indented lines are the exact output. Files named `queue-..` test queued acquisitions, and all
+//! others sessions. `REDFENCE_UPDATE=1 cargo test --test traces` regenerates the output; review the
+//! difference before you commit it.
 
 mod older_host;
 mod queue;
@@ -68,7 +66,7 @@ fn histories() -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Where a history plays.
+/// Executes the commands of one history.
 enum Stage {
     Nodes(Box<World>),
     Queue(Box<QueueWorld>),
@@ -88,7 +86,7 @@ impl Stage {
     }
 }
 
-/// The file as it should be: the input lines as they are, under each the output it has now.
+/// Executes a file's input lines, and returns them with their actual output.
 fn replay(path: &Path, written: &str) -> String {
     let mut world = Stage::of(path);
     let mut actual = String::new();

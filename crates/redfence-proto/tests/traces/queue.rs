@@ -1,5 +1,4 @@
-//! What a history of a campaign plays in: one campaign, and a service that answers what the history
-//! says.
+//! Executes the history of one queued acquisition. The history supplies the service's replies.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use redfence_proto::{Drift, FencingToken, Timestamp};
 
 use crate::world::{Lines, Options, parse, span};
 
-/// One history's world.
+/// The state of one history.
 #[derive(Default)]
 pub(crate) struct QueueWorld {
     now: Timestamp,
@@ -19,7 +18,7 @@ pub(crate) struct QueueWorld {
 }
 
 impl QueueWorld {
-    /// Does one input line.
+    /// Executes one input line.
     pub(crate) fn line(&mut self, line: &str) -> Lines {
         let words: Vec<&str> = line.split_whitespace().collect();
         let Some((verb, rest)) = words.split_first() else { return Err("an empty line".into()) };
@@ -117,7 +116,7 @@ fn moment(word: &str) -> Result<Timestamp, String> {
     Ok(Timestamp::ORIGIN + span(word)?)
 }
 
-/// `first 7 10s`, `behind 7 10s`, `busy`, `gone`, `failed`.
+/// Parses `first 7 10s`, `behind 7 10s`, `busy`, `gone` or `failed`.
 fn entered(words: &[&str]) -> Result<Result<Option<Enqueued>, Fault>, String> {
     let place = |first, token, ttl| {
         Ok(Ok(Some(Enqueued { token: FencingToken::from_wire(parse(token)?), granted: span(ttl)?, first })))
@@ -131,7 +130,7 @@ fn entered(words: &[&str]) -> Result<Result<Option<Enqueued>, Fault>, String> {
     }
 }
 
-/// Nothing, `gone`, `failed`.
+/// Parses `gone`, `failed`, or no word for success.
 fn plain(words: &[&str]) -> Result<Result<(), Fault>, String> {
     match words {
         [] => Ok(Ok(())),

@@ -1,4 +1,4 @@
-//! What a history plays in: sessions, and if it wants them nodes and the messages between.
+//! Executes a history of sessions, optionally with nodes and a network.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -18,13 +18,13 @@ use redfence_proto::{
     Timestamp, Ttl,
 };
 
-/// What a line led to, or why it is no line of this language.
+/// The output of an input line, or why that line is invalid.
 pub(crate) type Lines = Result<Vec<String>, String>;
 
-/// A request on its way, and what the node executes for it.
+/// A request in flight, and what the node executes for it.
 type Sent = (Round, Request, Operation);
 
-/// One history's world. A session is named by a capital letter, and is `A` if none is named.
+/// The state of one history. A session is named by a capital letter, `A` by default.
 #[derive(Default)]
 pub(crate) struct World {
     now: Timestamp,
@@ -37,12 +37,12 @@ pub(crate) struct World {
 struct Client {
     config: Config,
     session: Session,
-    /// Questions to each node that have neither an answer nor been given up.
+    /// The requests to each node that have neither been answered nor timed out.
     open: BTreeMap<usize, Vec<Round>>,
 }
 
 impl World {
-    /// Does one input line.
+    /// Executes one input line.
     pub(crate) fn line(&mut self, line: &str) -> Lines {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, words) = match words.split_first() {
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// `nodes 2 0 empty`: three nodes; a number is where the counter stands, all in epoch 1.
+    /// `nodes 2 0 empty` creates two voters in epoch 1, with the counters 2 and 0, and a non-voting node.
     fn make_nodes(&mut self, numbers: &[&str]) -> Lines {
         let node = |word: &&str| match *word {
             "empty" => Ok(NodeState::default()),
@@ -191,7 +191,7 @@ impl World {
         Ok(client.session.poll_timeout(&client.config))
     }
 
-    /// Lets time go on to the moment the session has asked for.
+    /// Advances the time to the session's timer, and fires it.
     fn wake_in_time(&mut self, name: char) -> Lines {
         let Some(at) = self.timer(name)? else { return Ok(vec![self.said_by(name, "waits for nothing")]) };
         let at = at.max(self.now);
@@ -212,7 +212,7 @@ impl World {
         Ok(())
     }
 
-    /// Puts what is to be sent on its way, and writes everything down.
+    /// Queues the requests among the outputs, and returns all outputs as text.
     fn carry_out(&mut self, name: char, outputs: &[Output]) -> Vec<String> {
         let mut lines = Vec::new();
         for output in outputs {
@@ -232,12 +232,12 @@ impl World {
         lines
     }
 
-    /// Where there are nodes, each line says who speaks.
+    /// Prefixes a line with the session's name, if the history has nodes.
     fn said_by(&self, name: char, text: &str) -> String {
         if self.nodes.is_empty() { text.to_owned() } else { format!("{name} {text}") }
     }
 
-    /// `A->0,1`: does something for each of these nodes in turn.
+    /// Calls `step` for each node of a route such as `A->0,1`.
     fn along(&mut self, route: &str, step: impl Fn(&mut Self, char, usize) -> Lines) -> Lines {
         let (client, nodes) = route.split_once("->").ok_or_else(|| format!("`{route}` is no route"))?;
         let client = client.chars().next().filter(|_| is_name(client)).ok_or("a route needs a session")?;
@@ -248,7 +248,7 @@ impl World {
         Ok(lines)
     }
 
-    /// The oldest request on its way reaches the node.
+    /// The oldest request in flight reaches the node.
     fn deliver_request(&mut self, client: char, node: usize) -> Lines {
         let (round, request, operation) = take_first(self.requests.get_mut(&(client, node)))?;
         let state = self.nodes.get_mut(node).ok_or_else(|| format!("there is no node {node}"))?;
@@ -260,7 +260,7 @@ impl World {
         Ok(vec![format!("{node} {request}{}: {text}", tombstone_of(operation))])
     }
 
-    /// The oldest answer on its way reaches the session.
+    /// The oldest reply in flight reaches the session.
     fn deliver_answer(&mut self, node: usize, name: char) -> Lines {
         let (round, reply) = take_first(self.answers.get_mut(&(node, name)))?;
         if let Some(open) = self.clients.get_mut(&name).and_then(|client| client.open.get_mut(&node)) {
@@ -269,8 +269,7 @@ impl World {
         self.input(name, Input::Reply { node: NodeId::new(node), round, reply })
     }
 
-    /// The host waits no longer for the oldest question to this node. What is on its way stays on
-    /// its way.
+    /// Times out the oldest request to this node. Messages in flight can still be delivered.
     fn give_up_waiting(&mut self, name: char, node: usize) -> Lines {
         let client = self.clients.get_mut(&name).ok_or_else(|| format!("{name} has not started"))?;
         let round = take_first(client.open.get_mut(&node))?;
@@ -323,7 +322,7 @@ impl World {
         Ok(vec![step.to_string()])
     }
 
-    /// What a join does to an empty node: `admit 0 epoch=1 floor=7`.
+    /// Claims and admits a non-voting node: `admit 0 epoch=1 floor=7`.
     fn admit(&mut self, node: &str, options: &[&str]) -> Lines {
         let mut options = Options::of(options)?;
         let epoch = options.take("epoch", parse)?.ok_or("an admission needs epoch=")?;
@@ -336,7 +335,7 @@ impl World {
     }
 }
 
-/// What a release leaves behind, which its request does not say.
+/// Describes a release's tombstone, which the text of its request omits.
 fn tombstone_of(operation: Operation) -> String {
     let Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } = operation else {
         return String::new();
@@ -349,7 +348,7 @@ fn is_name(word: &str) -> bool {
     word.len() == 1 && word.starts_with(|c: char| c.is_ascii_uppercase())
 }
 
-/// `A` signs its keys with `a1b2c3d4..`, the others with their letter.
+/// The owner value of a session: `a1b2c3d4..` for `A`, and the letter for the others.
 fn owner(name: char) -> Owner {
     if name == 'A' {
         Owner::from_bits(0xa1b2_c3d4 << 96)
@@ -380,7 +379,7 @@ pub(crate) fn parse<T: FromStr>(word: &str) -> Result<T, String> {
     word.parse().map_err(|_| format!("`{word}` is not understood"))
 }
 
-/// `10s`, `250ms`, `1500us`.
+/// Parses a duration such as `10s`, `250ms` or `1500us`.
 pub(crate) fn span(word: &str) -> Result<Duration, String> {
     let unit = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
     let count = parse(&word[..unit])?;
@@ -396,8 +395,7 @@ fn parse_ttl(word: &str) -> Result<Ttl, String> {
     Ttl::from_duration(span(word)?).ok_or_else(|| format!("`{word}` is no TTL"))
 }
 
-/// `grant mine 1/1`, `extend 2 extended`, `release not mine`: the wording of `proto` read
-/// backwards.
+/// Parses a round and a reply in their `Display` format, such as `grant mine 1/1` or `release not mine`.
 fn parse_answer(words: &[&str]) -> Result<(Round, Reply), String> {
     let (round, reply) = match words {
         ["grant", reply @ ..] => (Round::Grant, reply),

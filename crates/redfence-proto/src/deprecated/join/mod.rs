@@ -71,13 +71,13 @@ impl<const MAX: usize> Join<MAX> {
         Some(self.waits_until().map_or(step, Step::Wait))
     }
 
-    /// The time that a [`Step::Wait`] named has come.
+    /// Continues after the time that a [`Step::Wait`] named.
     pub fn wake(&mut self, now: Timestamp) -> Option<Step> {
         let until = self.waits_until()?;
         Some(self.delayed.take_if(|_| now >= until).map_or(Step::Wait(until), |(_, step)| step))
     }
 
-    /// Until when it waits, if it does.
+    /// The end of the current wait, if any.
     pub const fn waits_until(&self) -> Option<Timestamp> {
         match self.delayed {
             Some((until, _)) => Some(until),

@@ -16,8 +16,7 @@ const PLAN: Plan = Plan {
     mutants: Mutants::NONE,
 };
 
-/// Runs a join on these nodes, one round after the other; `down` ones do not answer. Says how it
-/// ended and how long it waited.
+/// Runs a join, in which the `down` nodes do not reply. Returns its outcome and how long it waited.
 fn run(nodes: &mut [NodeState], down: &[usize], plan: Plan) -> (JoinOutcome, Duration) {
     let (mut join, mut step) = Join::<5>::new(Quorum::of(nodes.len()), plan);
     let mut now = Timestamp::ORIGIN;
@@ -79,11 +78,11 @@ fn a_raised_node_that_knows_of_a_longer_ttl_makes_the_run_wait_again() {
             let Ok(reply) = execute(&mut nodes[node.index()], join.request(node)) else { panic!() };
             step = join.handle(Timestamp::ORIGIN, node, reply).or(step);
         }
-        // Somebody greets a node with a longer TTL than any before.
+        // Another client's handshake reports a longer TTL than any before.
         let _ = execute(&mut nodes[0], Request::Greet { longest: Ttl::from_millis(30).unwrap() });
         step
     };
-    // Its own look comes before that greeting.
+    // The join's own probe precedes that handshake.
     ask(&mut join, &[1, 2, 0]);
     let until = ask(&mut join, &[2]);
     assert_eq!(until, Some(Step::Wait(Timestamp::from_millis(10))));
@@ -128,7 +127,7 @@ fn numbers_that_too_few_nodes_know_are_guessed_only_if_that_is_allowed() {
     assert_eq!(run(&mut lost(), &[], PLAN).0, JoinOutcome::Started { floor: 71 });
 }
 
-/// Two nodes are seen empty; somebody else starts all three before the last one is seen.
+/// The probe finds two nodes without a vote. Another client bootstraps all three before the last replies.
 #[test]
 fn a_look_that_another_first_start_has_overtaken_takes_nobody_s_epoch() {
     let mut nodes = vec![NodeState::default(); 3];
@@ -183,7 +182,7 @@ fn who_is_woken_early_waits_on() {
     assert_eq!(join.wake(until), Some(Step::Ask(set(&[0, 1, 2]))));
 }
 
-/// New nodes have forgotten no lock: a claim there is given four pauses, and not a TTL.
+/// New nodes have lost no lease, so the join waits four pauses for another's claim, and not a TTL.
 #[test]
 fn a_claim_on_new_nodes_is_given_a_short_time() {
     let mut nodes = vec![NodeState::default(); 3];
@@ -192,7 +191,7 @@ fn a_claim_on_new_nodes_is_given_a_short_time() {
     assert_eq!((outcome, waited), (JoinOutcome::Started { floor: 71 }, PLAN.courtesy * 4));
 }
 
-/// The nodes that have only begun have told nothing and locked nothing.
+/// Nodes that were only marked as new have issued no token and granted no lock.
 #[test]
 fn a_first_start_that_reached_one_node_is_completed_at_once() {
     let mut nodes = vec![NodeState::default(); 3];
@@ -214,7 +213,7 @@ fn a_join_allows_for_clocks_that_run_apart() {
     assert_eq!(run(&mut nodes, &[], plan).1, plan.longest.as_duration() + margin);
 }
 
-/// Goes on until the next requests are of this kind, and does all before them.
+/// Runs the join until its next requests are of this kind.
 fn until(join: &mut Join<3>, nodes: &mut [NodeState], kind: impl Fn(Request) -> bool) {
     for _ in 0..10 {
         if let Some(until) = join.waits_until() {
@@ -244,7 +243,7 @@ fn a_run_that_admits_nobody_says_so() {
     }
 }
 
-/// It would take the epoch of a vote that others rely on, for nothing.
+/// A raise would needlessly change the epoch of votes that other clients rely on.
 #[test]
 fn a_run_whose_claim_was_taken_raises_nobody() {
     let mut nodes = members([4, 6, 5]);
@@ -279,7 +278,7 @@ fn lists_that_do_not_belong_together_change_nothing() {
     let mut larger = nodes.clone();
     larger[0].record.terms = terms(1, 5);
     assert_eq!(run(&mut larger, &[], PLAN).0, JoinOutcome::OtherSize { at: set(&[0]) });
-    // A restarted node of another cluster is empty, and must not be taken from it.
+    // A restarted node of another cluster has no vote, but must not be admitted to this one.
     nodes[2] = NodeState { restarted: true, ..NodeState::member(1, 3) };
     nodes[2].record.terms = terms(2, 3);
     assert_eq!(run(&mut nodes, &[], PLAN).0, JoinOutcome::OtherCluster { at: set(&[2]) });

@@ -24,7 +24,7 @@ pub struct Holder {
     deadline: Option<Timestamp>,
     /// Whether the latest extension reached a quorum; `None` while it is open.
     extended: Option<bool>,
-    /// Nodes at which to set the key again if it does.
+    /// Nodes at which to restore the key if the extension succeeds.
     withheld: Option<(NodeSet, Ttl)>,
     /// Nodes that had another owner's key.
     taken: NodeSet,

@@ -10,12 +10,12 @@ pub enum Command {
     /// Perform the handshake, and stamp the node if it has no valid stamp. The host supplies a stamp
     /// id that was never used before.
     Probe {
-        /// Take or renew the turn for this client, unless another client has it.
+        /// Take or renew the advisory right to recover this node, unless another client has it.
         turn: Option<u64>,
         /// The longest TTL that the client remembers, in milliseconds. It is kept with the stamp.
         longest: u64,
     },
-    /// List all keys that may be locks. Of the unmarked ones, one is enough.
+    /// List all keys that may be locks. Of those whose value has no [mark](Owner::marked), one is enough.
     Scan {
         /// Fail unless the node has this stamp throughout.
         stamp: u64,
@@ -34,7 +34,7 @@ pub enum Command {
         /// Fail unless the node has this stamp throughout.
         stamp: u64,
         /// A key with no time left is deleted if it has that owner. Any other is set without
-        /// shortening its life, and becomes [`Owner::CONFLICT`] if it has another marked owner.
+        /// shortening its TTL, and becomes [`Owner::CONFLICT`] if it has another marked owner.
         keys: Vec<Key>,
     },
     /// One step of the join.
@@ -44,13 +44,13 @@ pub enum Command {
 /// The response to a [`Command`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Response {
-    /// To a probe.
+    /// The response to a probe.
     Probed(Probe),
-    /// To a scan or a read.
+    /// The response to a scan or a read.
     Keys(Vec<Key>),
-    /// To a write.
+    /// The write was applied.
     Written,
-    /// To a step of the join.
+    /// The response to a step of the join.
     Record(Record),
     /// A scan, read or write was denied or left incomplete, and repeating it would not help.
     Unable,
@@ -63,9 +63,9 @@ pub enum Response {
 pub struct Key {
     /// The full name, including any prefix.
     pub name: String,
-    /// Its value.
+    /// The key's value.
     pub owner: Owner,
-    /// Its remaining life in milliseconds.
+    /// Its remaining TTL in milliseconds.
     pub left: u64,
 }
 

@@ -44,7 +44,7 @@ const RESCAN: Duration = Duration::from_secs(5);
 pub struct Settings {
     /// The size of the cluster.
     pub quorum: Quorum,
-    /// The join. Its `courtesy` is the shortest pause between probes, and must not be zero.
+    /// The parameters of the join. `courtesy` is the shortest pause between probes, and must not be zero.
     pub plan: Plan,
     /// The longest wait of a node. Every client must use the same cap.
     pub cap: Ttl,
@@ -52,7 +52,7 @@ pub struct Settings {
     pub client: u64,
     /// The longest TTL that these nodes have reported to this client, in milliseconds.
     pub remembered: u64,
-    /// New nodes start at the plan's floor, not at the time.
+    /// Start the counters of new nodes at the plan's floor, instead of the current time.
     pub exact_floor: bool,
 }
 
@@ -84,7 +84,7 @@ enum Phase {
 /// Which nodes the join may admit, besides intact ones.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Clearance {
-    /// These, while they keep their stamps. `copied`: they have every lease that may be held.
+    /// These nodes, as long as their stamps are unchanged. `copied`: they have every lease that may be held.
     Nodes { nodes: NodeSet, copied: bool },
     /// The nodes cannot be stamped, so the join itself waits for the longest TTL.
     Unstamped,
@@ -163,7 +163,7 @@ impl Recovery {
         }
     }
 
-    /// The time that a [`Step::Wait`] named has come.
+    /// Continues after the time that a [`Step::Wait`] named.
     pub fn wake(&mut self, now: Timestamp) -> Option<Step> {
         match &mut self.phase {
             Phase::Waiting(until) if now < *until => Some(Step::Wait(*until)),

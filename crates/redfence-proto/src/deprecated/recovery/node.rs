@@ -1,4 +1,4 @@
-//! The reference for `scripts/recovery.lua`, on a node with one resource.
+//! The executable specification of `deprecated/lua/recovery.lua`, on a node with one lock.
 //!
 //! The model runs it, `tests/conformance` compares it with the script on Redis, and it stands in for
 //! a node that an operator has declared lost.
@@ -12,7 +12,7 @@ use crate::{Owner, Reply, Request, Ttl};
 /// The name of the one lock key.
 pub const NAME: &str = "lock";
 
-/// How long a turn lasts without being renewed, in milliseconds.
+/// How long a client keeps the right to recover a node without renewing it, in milliseconds.
 const TURN: u64 = 1_000;
 
 /// A node and its recovery state.
@@ -38,7 +38,7 @@ impl Node {
         Self { stamp: Some(stamp), ..Self::default() }
     }
 
-    /// Lets time pass.
+    /// Advances the node's clock by `millis`.
     pub fn advance(&mut self, millis: u64) {
         self.state.advance(millis);
         self.turn_left = self.turn_left.saturating_sub(millis);

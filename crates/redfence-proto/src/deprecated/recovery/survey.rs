@@ -94,7 +94,7 @@ impl Survey {
         nodes.iter().filter_map(age).min().unwrap_or(Duration::MAX)
     }
 
-    /// How a join would end without changing anything, if it would.
+    /// The outcome of a join that would end after its probes. `None` if it would change a node.
     pub(super) fn foregone(&self) -> Option<JoinOutcome> {
         let plan = Plan { courtesy: Duration::ZERO, ..self.settings.plan };
         let (mut join, mut step): (Join, _) = Join::new(self.settings.quorum, plan);
@@ -144,7 +144,7 @@ impl Survey {
         self.those(|probe| probe.record.epoch.is_some())
     }
 
-    /// The members of the epoch that has the most.
+    /// The largest set of voters that share an epoch.
     fn largest_epoch(&self) -> NodeSet {
         let epochs = self.probes.iter().flatten().filter_map(|probe| probe.record.epoch);
         let members = epochs.map(|epoch| self.those(|probe| probe.record.epoch == Some(epoch)));

@@ -10,7 +10,7 @@
 //! can also be released between the last read and the copy, so a second cycle only deletes.
 //!
 //! The reads are not atomic. Two of them can both miss a valid lease only if a voter's key is created
-//! and expires between them, so nothing is deleted unless they took less than the key's remaining life.
+//! and expires between them, so nothing is deleted unless they took less than the key's remaining TTL.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,12 +128,12 @@ impl Transfer {
         if owner.mark().is_some() {
             self.keys.entry(name).or_default()[self.reads].insert(node, (owner, left));
         } else if self.scope.intact.contains(node) || !self.scope.is_witnessed() {
-            // Whatever its TTL: it may have been extended since the longest one was read.
+            // The key counts whatever its TTL: it may have been extended since the longest TTL was read.
             self.unmarked = true;
         }
     }
 
-    /// Every node that was asked has responded.
+    /// Continues once every node has responded.
     pub(super) fn advance(&mut self, now: Timestamp) -> Progress {
         if !self.failed.is_empty() {
             return Progress::Failed(self.failed);

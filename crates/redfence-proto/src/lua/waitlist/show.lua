@@ -1,5 +1,5 @@
 -- The waiters that are still listening, in order. Writes no key.
--- KEYS: lock. ARGV: the largest number of entries. Answers {entry, ticket, ..}.
+-- KEYS: lock. ARGV: the largest number of entries. Returns {entry, ticket, ..}.
 local waiters = {}
 local function add(member, ticket)
   if member and tell(member, 'ping', '') then

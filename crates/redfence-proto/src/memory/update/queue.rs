@@ -1,14 +1,14 @@
-//! The updates of one key in one process take turns, and pass on the value and the lease (`R28`).
+//! The updates of one key in one process run one at a time, and pass on the value and the lease (`R28`).
 //!
-//! A driver [joins](Queue::join) the queue and [waits](Queue::wait). In its turn it calls [`Queue::begin`],
+//! A driver [joins](Queue::join) the queue and [waits](Queue::wait). Once first, it calls [`Queue::begin`],
 //! and then [`Queue::advance`] before each step of its [`Update`]. It [leaves](Queue::leave) in every case.
 //!
 //! An update inherits a value only if it had joined before the request that read or wrote the value was sent.
 //! The value was then current at some time during the call, exactly as if the update had read it. That
 //! matters for a result that is not written, since no version check follows.
 //!
-//! Each update keeps its own write, version check and operation ID. It can therefore stop waiting at any time,
-//! and compete like an update of another process.
+//! Each update keeps its own write, version check and operation ID. It can therefore stop waiting at any
+//! time, and compete like an update of another process.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,11 +51,11 @@ pub struct Ticket(u64);
 /// What a waiting update does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Wait {
-    /// Begin its turn.
+    /// Run the update, which is now first in the queue.
     Turn,
     /// Ask again at this time, or when it becomes the [first](Queue::first).
     Until(Timestamp),
-    /// Leave the queue, and proceed without a turn.
+    /// Leave the queue, and run the update concurrently.
     Leave,
 }
 
@@ -79,12 +79,12 @@ pub struct Queue {
     /// When the queue last wrote the key or acquired its lock.
     progressed: Timestamp,
     acquired: Timestamp,
-    /// Since when every turn has awaited or held the lock.
+    /// Since when every update has awaited or held the lock.
     locking_since: Option<Timestamp>,
     /// The updates that have ended since the acquisition, or since the last read without a lease.
     updates: u32,
     suspended_until: Timestamp,
-    /// What the last turn left behind.
+    /// What the previous update passes on.
     offer: Handover,
     version: u64,
     /// This and later entries joined after the request for `version` was sent.
@@ -118,7 +118,7 @@ impl Queue {
         ticket
     }
 
-    /// Removes an entry. A turn that is cancelled passes nothing on.
+    /// Removes an entry. A cancelled update passes nothing on.
     pub fn leave(&mut self, ticket: Ticket) {
         if self.first() == Some(ticket) {
             self.step = None;
@@ -126,12 +126,12 @@ impl Queue {
         self.entries.remove(&ticket);
     }
 
-    /// The entry that has the turn.
+    /// The entry whose update may run.
     pub fn first(&self) -> Option<Ticket> {
         self.entries.first().copied()
     }
 
-    /// The entry that gets the next turn.
+    /// The entry whose update runs next.
     pub fn second(&self) -> Option<Ticket> {
         self.entries.iter().nth(1).copied()
     }
@@ -155,13 +155,13 @@ impl Queue {
         self.locking_since.map(|since| now.since(since.max(joined)))
     }
 
-    /// Withdraws a lease that has grown too old on offer, because the next update is not being polled.
+    /// Withdraws a lease that has become too old to pass on, because the next update is not being polled.
     /// Returns whether the driver must release it.
     pub fn expire(&mut self, now: Timestamp) -> bool {
         !self.is_lease_young(now) && std::mem::take(&mut self.offer.lease)
     }
 
-    /// Begins the first entry's turn with a new `update`, and returns what it inherits. The driver discards
+    /// Starts the first entry's new `update`, and returns what it inherits. The driver discards
     /// the rest, and releases a lease among it. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
         let (offer, locks) = (std::mem::take(&mut self.offer), update.step == Step::Acquire);
@@ -178,7 +178,7 @@ impl Queue {
     }
 
     /// Notes the step that the first entry is about to perform. Once its outcome is decided, returns what the
-    /// driver must leave for the next turn; the update then skips the release of a lease that it passes on.
+    /// driver must leave for the next update; the update then skips the release of a lease that it passes on.
     ///
     /// `usable` tells whether the driver knows the stored value, and whether the second entry needs the lock.
     pub fn advance(&mut self, update: &mut Update, usable: Handover, now: Timestamp) -> Option<Handover> {

@@ -190,7 +190,7 @@ fn a_source_that_restarts_or_leaves_the_epoch_is_no_witness() {
     let mishaps: [fn(&mut Server); 3] = [
         |node| node.state.restarted = true,
         |node| node.state.record.epoch = Some(99),
-        // It has lost its data, and a claim of this run has arrived late.
+        // The node has lost its data, and a claim of this run has arrived late.
         |node| node.state.record.joining = node.state.record.epoch.take(),
     ];
     for mishap in mishaps {
@@ -224,7 +224,7 @@ fn a_target_that_fails_at_any_step_is_not_admitted_and_stops_no_other() {
     start.wipe(3);
     let mut whole = start.clone();
     assert_admitted(whole.run(), &[3, 4]);
-    // From its first response to the claim until the admission.
+    // The commands to node 4, from the one after its claim to its admission.
     let steps = whole.log.iter().enumerate().filter(|(_, (node, _))| *node == 4).skip(2);
     for (at, (_, command)) in steps {
         for is_wiped in [false, true] {

@@ -1,4 +1,4 @@
-//! Whole runs on reference nodes.
+//! Complete rejoins, run against the node specification.
 
 mod conflicts;
 mod copying;
@@ -29,10 +29,10 @@ fn set(nodes: &[usize]) -> NodeSet {
 struct Cluster {
     nodes: Vec<Server>,
     settings: Settings,
-    /// These fail every command.
+    /// The nodes that fail every command.
     down: NodeSet,
     page: usize,
-    /// What every probe reports.
+    /// The copy progress and the clock that every probe reports.
     progress: u64,
     time: u64,
     now: Timestamp,
@@ -72,7 +72,7 @@ impl Cluster {
         cluster
     }
 
-    /// The last node has lost its data, and each other node has a key of `A` with this life, unless it is 0.
+    /// The last node has lost its data, and each other node has a key of `A` with this TTL, unless it is 0.
     fn holding(lives: &[u64]) -> Self {
         let mut cluster = Self::voting(lives.len() + 1);
         for (node, &life) in cluster.nodes.iter_mut().zip(lives) {

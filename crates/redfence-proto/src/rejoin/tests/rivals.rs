@@ -1,4 +1,4 @@
-//! Runs that meet other runs, or what those left behind.
+//! Rejoins that overlap with others, or follow abandoned ones.
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn a_run_gives_way_for_as_long_as_the_other_makes_progress() {
     let mut cluster = claimed();
     let outcome = cluster.run_with(|cluster, _, _| cluster.progress = cluster.now.as_micros().min(200_000));
     assert_admitted(outcome, &[2]);
-    // It looks every 40 ms once the copy has begun, and gives it 240 ms from the last change.
+    // Once the other copy has begun, the run probes every 40 ms, and takes over 240 ms after the last change.
     assert_eq!(cluster.now, Timestamp::from_millis(450));
 }
 

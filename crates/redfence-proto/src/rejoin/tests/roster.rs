@@ -17,7 +17,7 @@ fn swap(cluster: &mut Cluster, (node, place): &mut Host) {
     core::mem::swap(cluster.settings.places.last_mut().unwrap(), place);
 }
 
-/// Replaces the last of three servers, then returns to the list that has the old one, and the new server.
+/// Replaces the last of three servers. Returns the cluster with the old node list, and the new server.
 fn replaced(mut cluster: Cluster) -> (Cluster, Host) {
     let mut other = new_server();
     swap(&mut cluster, &mut other);
