@@ -156,9 +156,9 @@ enum Phase {
     Listed(Option<Timestamp>),
     Pausing {
         until: Timestamp,
-        wakes: bool,
+        ends_on_release: bool,
     },
-    Over,
+    Done,
 }
 
 /// One acquisition, on up to `MAX` nodes.
@@ -170,79 +170,81 @@ pub struct Acquisition<const MAX: usize = MAX_NODES> {
     waiter: Option<Waiter<MAX>>,
     attempts_left: Option<u32>,
     /// Nodes that were asked for a subscription on their current connection, and those that confirmed it.
-    asked: NodeSet,
+    subscribe_sent: NodeSet,
     subscribed: NodeSet,
     /// Nodes that have published a release since the latest attempt began.
     released: NodeSet,
     /// An attempt was refused while the lists could not be used.
-    refused: bool,
+    ignores_lists: bool,
     /// The exponent of the backoff. A release resets it.
-    pauses: u8,
+    backoff_exponent: u8,
     /// The number of split votes while the client was not in the wait lists.
-    splits: u8,
+    split_votes: u8,
 }
 
 impl<const MAX: usize> Acquisition<MAX> {
     /// Begins an acquisition. It allocates nothing unless it enters the lists.
     pub fn new(config: &Config, start: Start, now: Timestamp) -> (Self, Output) {
         let mut new = Self {
-            phase: Phase::Over,
+            phase: Phase::Done,
             wakeup: start.wakeup,
             waiter: None,
             attempts_left: config.max_attempts,
-            asked: NodeSet::EMPTY,
+            subscribe_sent: NodeSet::EMPTY,
             subscribed: NodeSet::EMPTY,
             released: NodeSet::EMPTY,
-            refused: false,
-            pauses: 0,
-            splits: 0,
+            ignores_lists: false,
+            backoff_exponent: 0,
+            split_votes: 0,
         };
         let (mut out, busy) = (Output::default(), start.busy && config.max_attempts.is_none());
         if start.follows {
             // Wait only briefly: another process can release or break that lease, and only the nodes report
             // that.
-            let patience = (config.list().turn_timeout() / 8).min(config.backoff.max);
-            new.phase = Phase::Following { until: now + patience, busy };
+            let max_wait = (config.list().turn_timeout() / 8).min(config.backoff.max);
+            new.phase = Phase::Following { until: now + max_wait, busy };
         } else {
-            new.approach(config, now, busy, &mut out);
+            new.enter_or_attempt(config, now, busy, &mut out);
         }
         (new, out)
     }
 
-    /// Takes one input. `chance` is a random number in 0..1.
-    pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, chance: f64) -> Output {
+    /// Takes one input. `jitter` is a random number in 0..1.
+    pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, jitter: f64) -> Output {
         let (mut out, is_late) = (Output::default(), config.deadline.is_some_and(|at| at <= now));
         match (self.phase, input) {
-            (Phase::Over, _) => {}
+            (Phase::Done, _) => {}
             (Phase::Attempting, Input::Failed(failure)) => {
                 match is_late || failure == Failure::Final || self.attempts_left == Some(0) {
                     true => self.give_up(&mut out),
-                    false => self.failed(config, now, failure, chance, &mut out),
+                    false => self.on_failure(config, now, failure, jitter, &mut out),
                 }
             }
             (phase, _) if is_late && phase != Phase::Attempting => self.give_up(&mut out),
-            (Phase::Following { busy, .. }, Input::Vacated) => self.approach(config, now, busy, &mut out),
+            (Phase::Following { busy, .. }, Input::Vacated) => {
+                self.enter_or_attempt(config, now, busy, &mut out)
+            }
             (Phase::Following { until, .. }, Input::Wake) if until <= now => {
-                self.approach(config, now, true, &mut out);
+                self.enter_or_attempt(config, now, true, &mut out);
             }
             (Phase::Pausing { until, .. } | Phase::Listed(Some(until)), Input::Wake) if until <= now => {
                 self.attempt(&mut out);
             }
             (_, input) => {
-                if let Some(input) = self.note(config, now, input) {
-                    self.advance(config, now, input, chance, &mut out);
+                if let Some(input) = self.track_subscriptions(config, now, input) {
+                    self.advance_waiter(config, now, input, jitter, &mut out);
                 }
             }
         }
-        if let Phase::Pausing { wakes: true, .. } = self.phase
+        if let Phase::Pausing { ends_on_release: true, .. } = self.phase
             && config.quorum.is_reached_by(self.released.len())
         {
-            self.pauses = 0;
+            self.backoff_exponent = 0;
             // A release wakes a waiter of every process. After split votes they spread their attempts.
-            let until = now + (MILLISECOND * (1 << (self.splits / 2))).mul_f64(chance);
-            match self.splits {
+            let until = now + (MILLISECOND * (1 << (self.split_votes / 2))).mul_f64(jitter);
+            match self.split_votes {
                 0 => self.attempt(&mut out),
-                _ => self.phase = Phase::Pausing { until, wakes: false },
+                _ => self.phase = Phase::Pausing { until, ends_on_release: false },
             }
         }
         out
@@ -250,12 +252,12 @@ impl<const MAX: usize> Acquisition<MAX> {
 
     /// When to send [`Input::Wake`]; `None` during an attempt and after the end.
     pub fn poll_timeout(&self, config: &Config) -> Option<Timestamp> {
-        let own = match self.phase {
-            Phase::Attempting | Phase::Over => return None,
+        let phase_timer = match self.phase {
+            Phase::Attempting | Phase::Done => return None,
             Phase::Following { until, .. } | Phase::Pausing { until, .. } => Some(until),
             Phase::Listed(until) => until,
         };
-        [own, self.waiter.as_ref().and_then(Waiter::poll_timeout), config.deadline]
+        [phase_timer, self.waiter.as_ref().and_then(Waiter::poll_timeout), config.deadline]
             .into_iter()
             .flatten()
             .min()
@@ -274,7 +276,7 @@ impl<const MAX: usize> Acquisition<MAX> {
     }
 
     /// Enters the wait lists if the lock is busy, and otherwise makes the first attempt.
-    fn approach(&mut self, config: &Config, now: Timestamp, busy: bool, out: &mut Output) {
+    fn enter_or_attempt(&mut self, config: &Config, now: Timestamp, busy: bool, out: &mut Output) {
         if busy && self.wakeup == Wakeup::Turn {
             self.phase = Phase::Listed(None);
             self.enter(config, now, out);
@@ -291,75 +293,90 @@ impl<const MAX: usize> Acquisition<MAX> {
                 waiter.begin_attempt();
                 Rank::Listed
             }
-            None if self.refused => Rank::Unordered,
+            None if self.ignores_lists => Rank::Unordered,
             None => Rank::Newcomer,
         };
         out.step = Some(Step::Attempt(rank));
     }
 
     fn give_up(&mut self, out: &mut Output) {
-        (self.phase, out.step) = (Phase::Over, Some(Step::GiveUp));
+        (self.phase, out.step) = (Phase::Done, Some(Step::GiveUp));
     }
 
-    fn failed(&mut self, config: &Config, now: Timestamp, failure: Failure, chance: f64, out: &mut Output) {
+    fn on_failure(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        failure: Failure,
+        jitter: f64,
+        out: &mut Output,
+    ) {
         let contended = matches!(failure, Failure::Contended { .. });
         if self.waiter.is_some() || (contended && self.wakeup == Wakeup::Turn) {
-            self.phase = Phase::Listed(config.max_attempts.map(|_| now + self.back_off(config, chance)));
+            self.phase = Phase::Listed(config.max_attempts.map(|_| now + self.back_off(config, jitter)));
             return match self.waiter {
-                Some(_) => self.advance(config, now, waitlist::Input::Failed { contended }, chance, out),
+                Some(_) => {
+                    self.advance_waiter(config, now, waitlist::Input::Failed { contended }, jitter, out)
+                }
                 None => self.enter(config, now, out),
             };
         }
-        let wakes = contended && self.wakeup == Wakeup::Release;
+        let ends_on_release = contended && self.wakeup == Wakeup::Release;
         // With a subscription, polls are needed only for unpublished releases, so use the longest pause.
-        let mut pause = match wakes && self.hears_releases(config) {
-            true => config.backoff.delay(u32::MAX, chance),
-            false => self.back_off(config, chance),
+        let mut pause = match ends_on_release && self.is_subscribed(config) {
+            true => config.backoff.delay(u32::MAX, jitter),
+            false => self.back_off(config, jitter),
         };
         if let Failure::Contended { free_in, split } = failure {
             pause = free_in.map_or(pause, |free_in| pause.min(free_in.saturating_add(MILLISECOND)));
-            self.splits = (self.splits + u8::from(split)).min(16);
+            self.split_votes = (self.split_votes + u8::from(split)).min(16);
         }
-        if wakes {
-            self.refused = true;
+        if ends_on_release {
+            self.ignores_lists = true;
             self.subscribe(config, out);
         }
-        self.phase = Phase::Pausing { until: now + pause, wakes };
+        self.phase = Phase::Pausing { until: now + pause, ends_on_release };
     }
 
-    fn back_off(&mut self, config: &Config, chance: f64) -> Duration {
-        let pause = config.backoff.delay(self.pauses.into(), chance);
-        self.pauses = self.pauses.saturating_add(1);
+    fn back_off(&mut self, config: &Config, jitter: f64) -> Duration {
+        let pause = config.backoff.delay(self.backoff_exponent.into(), jitter);
+        self.backoff_exponent = self.backoff_exponent.saturating_add(1);
         pause
     }
 
-    fn hears_releases(&self, config: &Config) -> bool {
+    fn is_subscribed(&self, config: &Config) -> bool {
         config.quorum.is_reached_by(self.subscribed.len())
     }
 
     fn subscribe(&mut self, config: &Config, out: &mut Output) {
-        (out.subscribe, self.asked) = (config.quorum.all().without(self.asked), config.quorum.all());
+        (out.subscribe, self.subscribe_sent) =
+            (config.quorum.all().without(self.subscribe_sent), config.quorum.all());
     }
 
     /// Keeps track of subscriptions and releases. Returns what the input means for the entry in the lists.
-    fn note(&mut self, config: &Config, now: Timestamp, input: Input) -> Option<waitlist::Input> {
+    fn track_subscriptions(
+        &mut self,
+        config: &Config,
+        now: Timestamp,
+        input: Input,
+    ) -> Option<waitlist::Input> {
         // A release can be missed while there is no subscription. An extra attempt makes up for that, unless
         // attempts are limited.
-        let (heard, closes_gaps) = (self.hears_releases(config), config.max_attempts.is_none());
+        let (was_subscribed, closes_gaps) = (self.is_subscribed(config), config.max_attempts.is_none());
         match input {
             Input::Subscribed(node) => {
-                self.asked.insert(node);
+                self.subscribe_sent.insert(node);
                 self.subscribed.insert(node);
-                if closes_gaps && !heard && self.hears_releases(config) && self.waiter.is_none() {
+                if closes_gaps && !was_subscribed && self.is_subscribed(config) && self.waiter.is_none() {
                     self.released = config.quorum.all();
                 }
                 None
             }
             Input::Disconnected(node) => {
-                self.asked.remove(node);
+                self.subscribe_sent.remove(node);
                 self.subscribed.remove(node);
-                let is_deaf = closes_gaps && heard && !self.hears_releases(config);
-                if is_deaf && let Phase::Pausing { until, .. } = &mut self.phase {
+                let lost_subscription = closes_gaps && was_subscribed && !self.is_subscribed(config);
+                if lost_subscription && let Phase::Pausing { until, .. } = &mut self.phase {
                     *until = (*until).min(now + config.list().turn_timeout());
                 }
                 Some(waitlist::Input::Disconnected)
@@ -384,27 +401,27 @@ impl<const MAX: usize> Acquisition<MAX> {
     fn enter(&mut self, config: &Config, now: Timestamp, out: &mut Output) {
         let mut requests = Vec::new();
         self.waiter = Some(Waiter::new(&config.list(), now, &mut requests));
-        self.follow(requests, out);
+        self.apply_waiter_outputs(requests, out);
     }
 
-    fn advance(
+    fn advance_waiter(
         &mut self,
         config: &Config,
         now: Timestamp,
         input: waitlist::Input,
-        chance: f64,
+        jitter: f64,
         out: &mut Output,
     ) {
         let (Some(waiter), mut requests) = (&mut self.waiter, Vec::new()) else { return };
-        waiter.handle(&config.list(), now, input, chance, &mut requests);
+        waiter.handle(&config.list(), now, input, jitter, &mut requests);
         // Subscribe only after a reply, so that a failing subscription is retried once per poll.
         if waiter.wants_releases() && matches!(input, waitlist::Input::Reply(_, Reply::Listed(_))) {
             self.subscribe(config, out);
         }
-        self.follow(requests, out);
+        self.apply_waiter_outputs(requests, out);
     }
 
-    fn follow(&mut self, requests: Vec<waitlist::Output>, out: &mut Output) {
+    fn apply_waiter_outputs(&mut self, requests: Vec<waitlist::Output>, out: &mut Output) {
         for request in requests {
             match request {
                 waitlist::Output::Enter { to, ticket } => {

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restoration_or_a_check_is_no_member() {
+    fn a_restoration_or_a_check_cannot_be_batched() {
         let keys = ["x", "record"];
         assert!(members(Script::AcquireMany, &keys, &[A, "n1", "-1", "90"]).is_none());
         assert!(members(Script::RenewMany, &keys, &[A, "1"]).is_none());

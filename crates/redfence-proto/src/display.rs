@@ -60,7 +60,7 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mine(Stand::CLASSIC) => f.write_str("mine"),
-            Self::Mine(stand) => write!(f, "mine {stand}"),
+            Self::Mine(vote) => write!(f, "mine {vote}"),
             Self::Taken { number } => write!(f, "taken {number}"),
             Self::NotMine => f.write_str("not mine"),
             Self::Empty => f.write_str("empty"),

@@ -90,9 +90,9 @@ pub struct Election<A, D> {
     /// The addresses to query, with the voters first.
     members: Vec<A>,
     /// The number of voters' addresses.
-    listed: usize,
+    voter_addresses: usize,
     /// The voters that have answered, each once.
-    heard: Vec<Server<A>>,
+    replied: Vec<Server<A>>,
     /// `listed`, less the addresses that turned out to lead to a voter that had already answered.
     voters: usize,
     /// Each view, and whether it is a vote.
@@ -116,7 +116,15 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
                 members.push(member.clone());
             }
         }
-        Self { electorate, purpose, members, listed: voters, heard: Vec::new(), voters, views: Vec::new() }
+        Self {
+            electorate,
+            purpose,
+            members,
+            voter_addresses: voters,
+            replied: Vec::new(),
+            voters,
+            views: Vec::new(),
+        }
     }
 
     /// The addresses to query.
@@ -126,22 +134,22 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
 
     /// Takes the reply of one member. A voter that answers at two addresses has one vote.
     pub fn hear(&mut self, member: Server<A>, view: View<A, D>) {
-        let is_listed = self.members[..self.listed].contains(&member.address);
-        let votes = is_listed && !self.heard.iter().any(|earlier| earlier.is(&member));
+        let is_listed = self.members[..self.voter_addresses].contains(&member.address);
+        let votes = is_listed && !self.replied.iter().any(|earlier| earlier.is(&member));
         if votes {
-            self.heard.push(member);
-        } else if is_listed && !self.heard.iter().any(|earlier| earlier.address == member.address) {
-            self.voters = self.heard.len().max(self.voters - 1);
+            self.replied.push(member);
+        } else if is_listed && !self.replied.iter().any(|earlier| earlier.address == member.address) {
+            self.voters = self.replied.len().max(self.voters - 1);
         }
         self.views.push((votes, view));
     }
 
     /// Whether enough voters have named a primary, not necessarily the same one.
     pub fn has_enough(&self) -> bool {
-        let answers = self.named().filter(|(is_voter, ..)| *is_voter).count();
+        let replies = self.reported_primaries().filter(|(is_voter, ..)| *is_voter).count();
         match self.purpose {
-            Purpose::Discovery => answers > 0,
-            Purpose::Confirmation => answers * 2 > self.voters,
+            Purpose::Discovery => replies > 0,
+            Purpose::Confirmation => replies * 2 > self.voters,
         }
     }
 
@@ -155,11 +163,13 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
                 .iter()
                 .any(|(_, view)| matches!(view, View::Replacing(old) if self.are_one(old, primary)))
         };
-        let named: Vec<_> = self.named().filter(|(_, primary, _)| !is_replaced(*primary)).collect();
+        let named: Vec<_> =
+            self.reported_primaries().filter(|(_, primary, _)| !is_replaced(*primary)).collect();
         let naming = |primary| named.iter().filter(move |(_, other, _)| self.are_one(other, primary));
         let mentions = |primary| naming(primary).count();
-        let alike = |primary| named.iter().filter(|(_, other, _)| *other == primary).count();
-        let most_named = named.iter().max_by_key(|(_, primary, _)| (mentions(*primary), alike(*primary)));
+        let identical_reports = |primary| named.iter().filter(|(_, other, _)| *other == primary).count();
+        let most_named =
+            named.iter().max_by_key(|(_, primary, _)| (mentions(*primary), identical_reports(*primary)));
         let Some(&(_, primary, detail)) = most_named else {
             return Err(if self.views.is_empty() { Undecided::Silence } else { Undecided::Failover });
         };
@@ -191,7 +201,7 @@ impl<A: Clone + PartialEq, D> Election<A, D> {
         false
     }
 
-    fn named(&self) -> impl Iterator<Item = (bool, &Server<A>, &D)> {
+    fn reported_primaries(&self) -> impl Iterator<Item = (bool, &Server<A>, &D)> {
         self.views.iter().filter_map(|(is_voter, view)| match view {
             View::Primary(primary, detail) => Some((*is_voter, primary, detail)),
             View::Replacing(_) => None,
@@ -211,7 +221,7 @@ mod tests {
 
     /// Members 1 to 3 vote and 4 does not. The detail of a view is its member, and a negative server is a
     /// primary that is being replaced.
-    fn after(electorate: Electorate, purpose: Purpose, views: &[(i8, i8)]) -> Election<i8, i8> {
+    fn election_with(electorate: Electorate, purpose: Purpose, views: &[(i8, i8)]) -> Election<i8, i8> {
         let mut election = Election::new(electorate, purpose, &[1], &[1, 2, 3], &[4]);
         for &(member, named) in views {
             let view = if named < 0 {
@@ -243,9 +253,13 @@ mod tests {
             (&[(1, 17), (2, 17), (3, -18)], Err(Undecided::Failover)),
             (&[(1, 7), (2, 17), (3, -18)], Err(Undecided::Failover)),
         ] {
-            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
+            assert_eq!(
+                outcome(&election_with(Sentinels, Purpose::Confirmation, views)),
+                expected,
+                "{views:?}"
+            );
         }
-        let cluster = after(Cluster, Purpose::Confirmation, &[(1, 17), (2, 18), (3, 29)]);
+        let cluster = election_with(Cluster, Purpose::Confirmation, &[(1, 17), (2, 18), (3, 29)]);
         assert_eq!(outcome(&cluster), Ok((&8, &2, true)));
         let is_elected = |known| cluster.are_one(&server(known), cluster.result().unwrap().primary);
         assert_eq!([7, 16, 9, 26, 6].map(is_elected), [true, true, false, false, false]);
@@ -258,10 +272,10 @@ mod tests {
             (&[(1, 17), (2, 27), (4, 27)], Ok((&7, &4, false))),
             (&[(1, 17), (2, 27), (3, 28)], Ok((&8, &3, true))),
         ] {
-            assert_eq!(outcome(&after(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
+            assert_eq!(outcome(&election_with(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
         }
         // The address of the old primary has passed to the new one.
-        let cluster = after(Cluster, Purpose::Confirmation, &[(1, 27), (2, 28), (3, 28)]);
+        let cluster = election_with(Cluster, Purpose::Confirmation, &[(1, 27), (2, 28), (3, 28)]);
         assert!(!cluster.are_one(&server(17), cluster.result().unwrap().primary));
     }
 
@@ -274,7 +288,11 @@ mod tests {
             (&[(11, 7), (12, 7), (13, 7)], Ok((&7, &13, true))),
             (&[(11, 7), (12, -7), (23, 7)], Err(Undecided::Failover)),
         ] {
-            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
+            assert_eq!(
+                outcome(&election_with(Sentinels, Purpose::Confirmation, views)),
+                expected,
+                "{views:?}"
+            );
         }
     }
 
@@ -289,7 +307,11 @@ mod tests {
             (&[(1, 7), (2, 7), (3, -7)], Err(Undecided::Failover)),
             (&[(1, 7), (2, -7), (3, 8)], elected(&8, &3, false)),
         ] {
-            assert_eq!(outcome(&after(Sentinels, Purpose::Confirmation, views)), expected, "{views:?}");
+            assert_eq!(
+                outcome(&election_with(Sentinels, Purpose::Confirmation, views)),
+                expected,
+                "{views:?}"
+            );
         }
     }
 
@@ -301,7 +323,7 @@ mod tests {
             (&[(1, 7), (4, 7), (3, 8)], elected(&7, &4, false)),
             (&[(1, 7), (2, 8)], Err(Undecided::Rivals(&8, &7))),
         ] {
-            assert_eq!(outcome(&after(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
+            assert_eq!(outcome(&election_with(Cluster, Purpose::Confirmation, views)), expected, "{views:?}");
         }
     }
 
@@ -312,7 +334,7 @@ mod tests {
             (&[(4, 7), (1, 7)], [true, false]),
             (&[(1, 7), (2, 8)], [true, true]),
         ] {
-            let has_enough = |purpose| after(Cluster, purpose, views).has_enough();
+            let has_enough = |purpose| election_with(Cluster, purpose, views).has_enough();
             assert_eq!([Purpose::Discovery, Purpose::Confirmation].map(has_enough), expected, "{views:?}");
         }
     }

@@ -6,7 +6,7 @@ use crate::Timestamp;
 
 /// How long a handshake stays valid. A server that became a replica and then a primary again has other data,
 /// but keeps its process and its connections. Only a handshake detects that.
-const GOOD_FOR: Duration = Duration::from_secs(5);
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether a request needs a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -24,10 +24,10 @@ pub enum Due {
 pub struct Handshakes {
     connection: u64,
     /// False: the next request waits for a handshake.
-    done: bool,
-    at: Timestamp,
+    is_complete: bool,
+    last_at: Timestamp,
     /// The node's scripts could not see its incarnation.
-    blind: bool,
+    hides_incarnation: bool,
 }
 
 impl Handshakes {
@@ -38,12 +38,12 @@ impl Handshakes {
 
     /// Whether the latest handshake is old, or was made on another connection.
     pub fn is_stale(&self, connection: u64, now: Timestamp) -> bool {
-        self.connection != connection || now.since(self.at) >= GOOD_FOR
+        self.connection != connection || now.since(self.last_at) >= HANDSHAKE_INTERVAL
     }
 
     /// Whether [`request`](Self::request) would return [`Due::No`].
     pub fn is_current(&self, connection: u64, now: Timestamp) -> bool {
-        self.done && !self.is_stale(connection, now)
+        self.is_complete && !self.is_stale(connection, now)
     }
 
     /// A request is about to be sent. `unusable`: the latest handshake showed that the node cannot be used.
@@ -51,26 +51,26 @@ impl Handshakes {
         let is_stale = self.is_stale(connection, now);
         let is_new = core::mem::replace(&mut self.connection, connection) != connection;
         // Requests may queue behind a handshake only if it is a single script.
-        self.done &= !(is_new && self.blind);
+        self.is_complete &= !(is_new && self.hides_incarnation);
         // An unusable node may have been repaired meanwhile, so its request waits for the new result.
-        if is_new || !self.done || is_stale && unusable {
+        if is_new || !self.is_complete || is_stale && unusable {
             Due::First
         } else if is_stale {
-            self.at = now;
+            self.last_at = now;
             Due::InPassing
         } else {
             Due::No
         }
     }
 
-    /// A handshake has succeeded. `blind`: the node's scripts could not see its incarnation.
-    pub const fn complete(&mut self, now: Timestamp, blind: bool) {
-        (self.at, self.blind, self.done) = (now, blind, true);
+    /// A handshake has succeeded. `hides_incarnation`: the node's scripts could not see its incarnation.
+    pub const fn complete(&mut self, now: Timestamp, hides_incarnation: bool) {
+        (self.last_at, self.hides_incarnation, self.is_complete) = (now, hides_incarnation, true);
     }
 
     /// The node may have other data when it serves again, so the next request waits for a handshake.
     pub const fn invalidate(&mut self) {
-        self.done = false;
+        self.is_complete = false;
     }
 }
 
@@ -80,17 +80,17 @@ mod tests {
 
     const START: Timestamp = Timestamp::ORIGIN;
 
-    fn greeted(blind: bool) -> Handshakes {
+    fn after_handshake(hides_incarnation: bool) -> Handshakes {
         let mut handshakes = Handshakes::default();
         assert_eq!(handshakes.request(1, START, false), Due::First);
-        handshakes.complete(START, blind);
+        handshakes.complete(START, hides_incarnation);
         handshakes
     }
 
     #[test]
     fn requests_queue_behind_the_handshake_of_a_new_connection_only_if_scripts_see_the_incarnation() {
-        for (blind, second) in [(false, Due::No), (true, Due::First)] {
-            let mut handshakes = greeted(blind);
+        for (hides_incarnation, second) in [(false, Due::No), (true, Due::First)] {
+            let mut handshakes = after_handshake(hides_incarnation);
             assert!(handshakes.is_current(1, START) && !handshakes.is_current(2, START));
             assert_eq!([(); 2].map(|()| handshakes.request(2, START, false)), [Due::First, second]);
         }
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn an_old_handshake_is_repeated_once_and_awaited_only_after_a_fault() {
-        let (mut handshakes, later) = (greeted(false), START + GOOD_FOR);
+        let (mut handshakes, later) = (after_handshake(false), START + HANDSHAKE_INTERVAL);
         assert_eq!(handshakes.request(1, later, true), Due::First);
         assert_eq!([(); 2].map(|()| handshakes.request(1, later, false)), [Due::InPassing, Due::No]);
         handshakes.invalidate();

@@ -138,7 +138,7 @@ pub struct History {
 pub fn judge(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     found.extend(overlaps(&history.acquisitions));
-    found.extend(tokens(&history.acquisitions));
+    found.extend(token_violations(&history.acquisitions));
     found.extend(history.writes.iter().filter_map(|write| no_lost_update(write.base, write.current).err()));
     found
 }
@@ -160,7 +160,7 @@ fn overlaps(acquisitions: &[Acquisition]) -> Vec<Violation> {
     found
 }
 
-fn tokens(acquisitions: &[Acquisition]) -> Vec<Violation> {
+fn token_violations(acquisitions: &[Acquisition]) -> Vec<Violation> {
     let mut by_win: Vec<&Acquisition> = acquisitions.iter().collect();
     by_win.sort_by_key(|acquisition| acquisition.won);
     let mut found = Vec::new();
@@ -227,32 +227,35 @@ mod tests {
         }
     }
 
-    fn verdict(acquisitions: &[Acquisition]) -> Vec<Violation> {
+    fn violations(acquisitions: &[Acquisition]) -> Vec<Violation> {
         judge(&History { acquisitions: acquisitions.to_vec(), writes: Vec::new() })
     }
 
     #[test]
     fn holders_one_after_the_other_are_safe() {
-        assert_eq!(verdict(&[acquisition(1, 0, 2, 9, 4), acquisition(2, 1, 9, 12, 7)]), []);
+        assert_eq!(violations(&[acquisition(1, 0, 2, 9, 4), acquisition(2, 1, 9, 12, 7)]), []);
     }
 
     #[test]
     fn a_long_validity_overlaps_one_that_begins_after_a_short_one_inside_it() {
-        let found =
-            verdict(&[acquisition(1, 0, 2, 90, 1), acquisition(2, 0, 3, 5, 2), acquisition(3, 0, 8, 9, 3)]);
+        let found = violations(&[
+            acquisition(1, 0, 2, 90, 1),
+            acquisition(2, 0, 3, 5, 2),
+            acquisition(3, 0, 8, 9, 3),
+        ]);
         let pairs =
             [(1, 2), (1, 3)].map(|(a, b)| Violation::TwoHolders(Owner::from_bits(a), Owner::from_bits(b)));
         assert_eq!(found, pairs);
     }
 
     #[test]
-    fn attempts_that_overlap_may_win_in_either_order_but_never_alike() {
-        assert_eq!(verdict(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 1, 4, 5, 6)]), []);
+    fn overlapping_attempts_may_get_tokens_in_either_order_but_never_the_same() {
+        assert_eq!(violations(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 1, 4, 5, 6)]), []);
         let repeated = Violation::TokenRepeated(FencingToken::from_wire(7));
-        assert_eq!(verdict(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 1, 4, 5, 7)]), [repeated]);
+        assert_eq!(violations(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 1, 4, 5, 7)]), [repeated]);
         let behind =
             Violation::TokenBehind { won: FencingToken::from_wire(6), before: FencingToken::from_wire(7) };
-        assert_eq!(verdict(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 2, 4, 5, 6)]), [behind]);
+        assert_eq!(violations(&[acquisition(1, 0, 2, 3, 7), acquisition(2, 2, 4, 5, 6)]), [behind]);
     }
 
     #[test]
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_may_end_its_own_key_only() {
+    fn a_request_may_delete_only_its_owners_key() {
         let (mine, other) = (Owner::from_bits(1), Owner::from_bits(2));
         let release = Request::Release { owner: mine };
         assert_eq!(release_safety(release, Some(mine), None), Ok(()));

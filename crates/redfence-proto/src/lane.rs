@@ -41,25 +41,25 @@ pub enum Effect {
 pub struct Lane<R, A> {
     /// The earliest request in flight.
     first: Option<R>,
-    second: Option<Box<Second<R, A>>>,
+    pipelined: Option<Box<PipelinedRelease<R, A>>>,
     /// The reply of an early release that removed the key. The repetition can only find it missing.
-    removed: Option<Box<A>>,
+    removal_reply: Option<Box<A>>,
     waiting: VecDeque<R>,
 }
 
 /// A release that was sent behind an unanswered request.
 #[derive(Debug)]
-struct Second<R, A> {
+struct PipelinedRelease<R, A> {
     release: R,
     /// The reply to the release, once it has arrived.
-    answer: Option<A>,
+    reply: Option<A>,
     /// The connection on which the request before it was executed, once that is answered.
-    behind: Option<u64>,
+    previous_connection: Option<u64>,
 }
 
 impl<R, A> Default for Lane<R, A> {
     fn default() -> Self {
-        Self { first: None, second: None, removed: None, waiting: VecDeque::new() }
+        Self { first: None, pipelined: None, removal_reply: None, waiting: VecDeque::new() }
     }
 }
 
@@ -76,7 +76,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
 
     /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
-        self.first.is_none() && self.second.is_none()
+        self.first.is_none() && self.pipelined.is_none()
     }
 
     /// Drops the extensions that are still queued behind a slow request.
@@ -86,20 +86,20 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
 
     /// Adds a request. Returns the one to send now, if any. With `pipelines`, a release may be sent behind an
     /// unanswered request.
-    pub fn push(&mut self, request: R, follows: bool) -> Option<&mut R> {
+    pub fn push(&mut self, request: R, pipelines: bool) -> Option<&mut R> {
         if !self.waiting.is_empty() && matches!(request.round(), Round::Extend(_) | Round::Release) {
             self.forget_extensions();
         }
-        if self.waiting.is_empty() && self.admits(&request, follows) {
+        if self.waiting.is_empty() && self.can_send(&request, pipelines) {
             return Some(self.start(request));
         }
         self.waiting.push_back(request);
-        self.next(follows)
+        self.next(pipelines)
     }
 
     /// The request to send after a reply, if any.
-    pub fn next(&mut self, follows: bool) -> Option<&mut R> {
-        let is_due = self.admits(self.waiting.front()?, follows);
+    pub fn next(&mut self, pipelines: bool) -> Option<&mut R> {
+        let is_due = self.can_send(self.waiting.front()?, pipelines);
         let request = self.waiting.pop_front_if(|_| is_due)?;
         Some(self.start(request))
     }
@@ -107,14 +107,15 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
     /// Takes the reply to the request for which `matches` is true. Returns that request if the reply counts
     /// now. If an earlier copy of a release removed the key, its reply replaces this one. Call
     /// [`early_release`](Self::early_release) next.
-    pub fn answer(&mut self, is_it: impl Fn(&R) -> bool, answer: &mut A) -> Option<R> {
-        let Some(first) = self.first.take_if(|first| is_it(first)) else {
-            self.second.as_mut().filter(|second| is_it(&second.release))?.answer = Some(answer.clone());
+    pub fn answer(&mut self, matches: impl Fn(&R) -> bool, reply: &mut A) -> Option<R> {
+        let Some(first) = self.first.take_if(|first| matches(first)) else {
+            self.pipelined.as_mut().filter(|pipelined| matches(&pipelined.release))?.reply =
+                Some(reply.clone());
             return None;
         };
-        self.second.iter_mut().for_each(|second| second.behind = first.connection());
-        if let Some(removed) = self.removed.take().filter(|_| answer.effect() == Effect::Absent) {
-            *answer = *removed;
+        self.pipelined.iter_mut().for_each(|pipelined| pipelined.previous_connection = first.connection());
+        if let Some(removal_reply) = self.removal_reply.take().filter(|_| reply.effect() == Effect::Absent) {
+            *reply = *removal_reply;
         }
         Some(first)
     }
@@ -122,22 +123,26 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
     /// Returns a release that was sent behind another request, with its reply, once both are answered. If
     /// that reply does not count, queues the release again instead.
     pub fn early_release(&mut self) -> Option<Box<(R, A)>> {
-        let second = self.second.take_if(|second| self.first.is_none() && second.answer.is_some())?;
-        let Second { release, answer, behind } = *second;
-        let answer = answer?;
-        if behind.is_some() && behind == release.connection() && answer.effect() != Effect::Failed {
-            return Some(Box::new((release, answer)));
+        let pipelined =
+            self.pipelined.take_if(|pipelined| self.first.is_none() && pipelined.reply.is_some())?;
+        let PipelinedRelease { release, reply, previous_connection } = *pipelined;
+        let reply = reply?;
+        if previous_connection.is_some()
+            && previous_connection == release.connection()
+            && reply.effect() != Effect::Failed
+        {
+            return Some(Box::new((release, reply)));
         }
         // The release may have been executed too early, or not at all.
-        self.removed = (answer.effect() == Effect::Removed).then(|| Box::new(answer));
+        self.removal_reply = (reply.effect() == Effect::Removed).then(|| Box::new(reply));
         self.waiting.push_front(release);
         None
     }
 
-    fn admits(&self, request: &R, follows: bool) -> bool {
+    fn can_send(&self, request: &R, pipelines: bool) -> bool {
         let may_follow =
-            |first: &R| follows && request.round() == Round::Release && first.connection().is_some();
-        self.second.is_none() && self.first.as_ref().is_none_or(may_follow)
+            |first: &R| pipelines && request.round() == Round::Release && first.connection().is_some();
+        self.pipelined.is_none() && self.first.as_ref().is_none_or(may_follow)
     }
 
     fn start(&mut self, request: R) -> &mut R {
@@ -145,8 +150,12 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
             None => self.first.insert(request),
             Some(_) => {
                 &mut self
-                    .second
-                    .insert(Box::new(Second { release: request, answer: None, behind: None }))
+                    .pipelined
+                    .insert(Box::new(PipelinedRelease {
+                        release: request,
+                        reply: None,
+                        previous_connection: None,
+                    }))
                     .release
             }
         }

@@ -44,7 +44,7 @@ pub enum Input {
 /// The terms of one candidate. They never overlap, and a term's work ends before its lock is released.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Candidacy {
-    campaigns: bool,
+    wants_to_lead: bool,
     phase: Phase,
 }
 
@@ -61,7 +61,7 @@ impl Candidacy {
     /// What the host must do now.
     pub const fn step(self) -> Step {
         match self.phase {
-            Phase::Following if self.campaigns => Step::Acquire,
+            Phase::Following if self.wants_to_lead => Step::Acquire,
             Phase::Following => Step::Idle,
             Phase::Leading => Step::Lead,
             Phase::Stopping => Step::StopWork,
@@ -72,12 +72,12 @@ impl Candidacy {
     /// Applies an input. One that does not belong to the current step has no effect on it.
     pub const fn handle(&mut self, input: Input) {
         match input {
-            Input::Campaign => self.campaigns = true,
-            Input::Resign => self.campaigns = false,
+            Input::Campaign => self.wants_to_lead = true,
+            Input::Resign => self.wants_to_lead = false,
             _ => {}
         }
         self.phase = match (self.phase, input) {
-            (Phase::Following, Input::Granted { valid: true }) if self.campaigns => Phase::Leading,
+            (Phase::Following, Input::Granted { valid: true }) if self.wants_to_lead => Phase::Leading,
             (Phase::Following, Input::Granted { .. }) => Phase::Releasing,
             (Phase::Leading, Input::Lost | Input::Resign) => Phase::Stopping,
             (Phase::Stopping, Input::WorkEnded) => Phase::Releasing,

@@ -6,7 +6,7 @@
 use crate::Owner;
 use crate::session::Mode;
 
-const FIELD: u128 = 0xffff_ffff << 64;
+const MARK_MASK: u128 = 0xffff_ffff << 64;
 const LEGACY: u128 = 0x7266_8e60 << 64;
 const CLASSIC: u128 = 0x7266_8e61 << 64;
 const FENCED: u128 = 0x7266_8e62 << 64;
@@ -26,7 +26,7 @@ impl Owner {
 
     /// The mode for which this value was [marked](Self::marked), if it was.
     pub const fn mark(self) -> Option<Mode> {
-        match self.to_bits() & FIELD {
+        match self.to_bits() & MARK_MASK {
             FENCED | LEGACY => Some(Mode::Fenced),
             CLASSIC => Some(Mode::Classic),
             _ => None,
@@ -38,17 +38,17 @@ impl Owner {
     #[doc(hidden)]
     #[must_use]
     pub const fn converted(self) -> Self {
-        let is_legacy = self.to_bits() & FIELD == LEGACY && self.to_bits() != LEGACY;
+        let is_legacy = self.to_bits() & MARK_MASK == LEGACY && self.to_bits() != LEGACY;
         if is_legacy { self.with_mark(FENCED) } else { self }
     }
 
     /// The value of release 0.3.0 that is [`converted`](Self::converted) to this one, if any is.
     #[doc(hidden)]
     pub const fn unconverted(self) -> Option<Self> {
-        if self.to_bits() & FIELD == FENCED { Some(self.with_mark(LEGACY)) } else { None }
+        if self.to_bits() & MARK_MASK == FENCED { Some(self.with_mark(LEGACY)) } else { None }
     }
 
     const fn with_mark(self, mark: u128) -> Self {
-        Self::from_bits(self.to_bits() & !FIELD | mark)
+        Self::from_bits(self.to_bits() & !MARK_MASK | mark)
     }
 }

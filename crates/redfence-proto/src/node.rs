@@ -47,7 +47,7 @@ pub trait Store {
     /// The counter of the lock's slot.
     fn number(&self) -> u64;
     /// Writes the counter of the lock's slot.
-    fn set_number(&mut self, number: u64);
+    fn set_number(&mut self, counter: u64);
     /// Whether a lock key exists, whatever it holds.
     fn is_locked(&self) -> bool;
     /// Why the existing lock key cannot be a lock, if so.
@@ -83,13 +83,14 @@ pub fn execute_mutated<S: Store>(
             store.set_lock(owner, ttl);
             Ok(Reply::Mine(Stand::CLASSIC))
         }
-        Request::Confirm { owner, number } => confirm(store, owner, number, mutants),
+        Request::Confirm { owner, number: counter } => confirm(store, owner, counter, mutants),
         Request::Extend { owner, ttl } => {
             if mutated!(mutants, ExtendCreates) && !store.is_locked() {
                 store.set_lock(owner, ttl);
             }
-            let mine = store.is_signed_by(owner)? || (mutated!(mutants, ExtendAnyKey) && store.is_locked());
-            if !mine {
+            let is_owner =
+                store.is_signed_by(owner)? || (mutated!(mutants, ExtendAnyKey) && store.is_locked());
+            if !is_owner {
                 return Ok(Reply::NotMine);
             }
             if mutated!(mutants, ExtendShortens) {
@@ -106,7 +107,7 @@ pub fn execute_mutated<S: Store>(
             store.delete_lock();
             Ok(Reply::Released)
         }
-        Request::Greet { longest } => greet(store, longest.as_millis(), mutants).map(Reply::Record),
+        Request::Greet { longest } => handshake(store, longest.as_millis(), mutants).map(Reply::Record),
         Request::Claim { .. }
         | Request::Begin { .. }
         | Request::Raise { .. }
@@ -127,20 +128,21 @@ fn acquire<S: Store>(
         return Ok(Reply::Empty);
     };
     let ended = mutated!(mutants, NumberEndsWithKey) && !store.is_locked();
-    let number = if ended { 0 } else { store.number() };
+    let counter = if ended { 0 } else { store.number() };
     if store.is_locked() && !mutated!(mutants, SetOverwrites) {
         store.lock_obstacle()?;
-        return Ok(Reply::Taken { number });
+        return Ok(Reply::Taken { number: counter });
     }
     // The hint lets a lagging node catch up, so that a quorum agrees without a confirm round. A hint that is
     // far ahead is ignored, so that one faulty client cannot exhaust the tokens.
-    let mut raised = number.saturating_add(1);
+    let mut raised = counter.saturating_add(1);
     if hint > raised && hint - raised <= MAX_HINT_LEAD {
         raised = hint;
     }
-    if mutated!(mutants, GrantDoesNotRaise) || (mutated!(mutants, HintNotAbove) && hint == number && hint > 0)
+    if mutated!(mutants, GrantDoesNotRaise)
+        || (mutated!(mutants, HintNotAbove) && hint == counter && hint > 0)
     {
-        raised = number;
+        raised = counter;
     }
     if mutated!(mutants, HintAssigned) && hint > 0 {
         raised = hint;
@@ -150,11 +152,11 @@ fn acquire<S: Store>(
         return Err(Obstacle::Exhausted);
     }
     store.set_lock(owner, ttl);
-    raise(store, record, raised, mutants);
+    raise_counter(store, record, raised, mutants);
     Ok(Reply::Mine(Stand { number: raised, epoch }))
 }
 
-fn confirm<S: Store>(store: &mut S, owner: Owner, number: u64, mutants: Mutants) -> Result<Reply, Obstacle> {
+fn confirm<S: Store>(store: &mut S, owner: Owner, counter: u64, mutants: Mutants) -> Result<Reply, Obstacle> {
     let record = store.record()?;
     let Some(epoch) = record.epoch.or(mutated!(mutants, EmptyVotes).then_some(1)) else {
         return Ok(Reply::Empty);
@@ -164,35 +166,35 @@ fn confirm<S: Store>(store: &mut S, owner: Owner, number: u64, mutants: Mutants)
     if !store.is_signed_by(owner)? && !unchecked {
         return Ok(Reply::NotMine);
     }
-    if number > MAX_NUMBER {
+    if counter > MAX_NUMBER {
         return Err(Obstacle::Exhausted);
     }
     // A larger counter is returned unchanged, for the client to compare. The increase is limited like a hint,
     // so that one faulty client cannot exhaust the tokens.
     let own = store.number();
-    let asked = number.min(own.saturating_add(MAX_HINT_LEAD));
-    let raised = if mutated!(mutants, ConfirmLowers) { number } else { own.max(asked) };
+    let requested = counter.min(own.saturating_add(MAX_HINT_LEAD));
+    let raised = if mutated!(mutants, ConfirmLowers) { counter } else { own.max(requested) };
     if raised != own && mutated!(mutants, ConfirmForgetsHigh) {
         store.set_number(raised);
     } else if raised != own && !mutated!(mutants, ConfirmDoesNotRaise) {
-        raise(store, record, raised, mutants);
+        raise_counter(store, record, raised, mutants);
     }
     Ok(Reply::Mine(Stand { number: raised, epoch }))
 }
 
-fn raise<S: Store>(store: &mut S, record: Record, number: u64, mutants: Mutants) {
-    store.set_number(number);
+fn raise_counter<S: Store>(store: &mut S, record: Record, counter: u64, mutants: Mutants) {
+    store.set_number(counter);
     // The bound covers all locks, so that a join need not read every slot's counter.
-    let above = record.high.is_none_or(|high| number > high) || mutated!(mutants, HighFalls);
+    let above = record.high.is_none_or(|high| counter > high) || mutated!(mutants, HighFalls);
     if above && !mutated!(mutants, HighNotKept) {
-        let high = Some(number.saturating_add(S::HIGH_LEAD).min(MAX_NUMBER));
+        let high = Some(counter.saturating_add(S::HIGH_LEAD).min(MAX_NUMBER));
         store.set_record(Record { high, ..record });
     }
 }
 
 /// Returns the node record. A record of another incarnation first loses its vote, because the node's data may
 /// be outdated.
-fn greet<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Record, Obstacle> {
+fn handshake<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Record, Obstacle> {
     let mut record = store.record()?;
     if record == Record::default() {
         return Ok(record);
@@ -217,7 +219,7 @@ fn greet<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Reco
 /// Executes one step of a join if its precondition holds, and returns the node record.
 fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<Record, Obstacle> {
     // Each step includes the handshake, because it may be the first request to a new incarnation.
-    let record = greet(store, 0, mutants)?;
+    let record = handshake(store, 0, mutants)?;
     match request {
         Request::Claim { epoch } if record.epoch.is_none() => {
             store.set_record(Record { joining: Some(epoch), ..record });
@@ -321,8 +323,8 @@ impl Store for NodeState {
         self.number
     }
 
-    fn set_number(&mut self, number: u64) {
-        self.number = number;
+    fn set_number(&mut self, counter: u64) {
+        self.number = counter;
     }
 
     fn is_locked(&self) -> bool {
@@ -334,7 +336,7 @@ impl Store for NodeState {
     }
 
     fn is_signed_by(&self, owner: Owner) -> Result<bool, Obstacle> {
-        Ok(self.lock.is_some_and(|(signed, _)| signed == owner))
+        Ok(self.lock.is_some_and(|(holder, _)| holder == owner))
     }
 
     fn set_lock(&mut self, owner: Owner, ttl: Ttl) {
@@ -361,21 +363,21 @@ mod tests {
         Ttl::from_millis(millis).unwrap()
     }
 
-    fn mine(number: u64) -> Result<Reply, Obstacle> {
-        Ok(Reply::Mine(Stand { number, epoch: 1 }))
+    fn vote(counter: u64) -> Result<Reply, Obstacle> {
+        Ok(Reply::Mine(Stand { number: counter, epoch: 1 }))
     }
 
     #[test]
-    fn a_grant_raises_the_number_and_outlives_the_key() {
+    fn a_grant_raises_the_counter_which_outlives_the_key() {
         let mut node = NodeState::member(1, 0);
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 0 }), mine(1));
+        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 0 }), vote(1));
         let taken = execute(&mut node, Request::Acquire { owner: B, ttl: ttl(9), hint: 0 });
         assert_eq!(taken, Ok(Reply::Taken { number: 1 }));
         assert_eq!(execute(&mut node, Request::Release { owner: B }), Ok(Reply::NotMine));
         assert_eq!(execute(&mut node, Request::Release { owner: A }), Ok(Reply::Released));
-        assert_eq!(execute(&mut node, Request::Acquire { owner: B, ttl: ttl(9), hint: 7 }), mine(7));
+        assert_eq!(execute(&mut node, Request::Acquire { owner: B, ttl: ttl(9), hint: 7 }), vote(7));
         node.advance(9);
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 3 }), mine(8));
+        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 3 }), vote(8));
         assert_eq!(node.record.high, Some(8));
     }
 
@@ -384,15 +386,15 @@ mod tests {
         let mut node = NodeState::member(1, 4);
         assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 9 }), Ok(Reply::NotMine));
         execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 0 }).unwrap();
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 3 }), mine(5));
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 9 }), mine(9));
+        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 3 }), vote(5));
+        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 9 }), vote(9));
         assert_eq!(execute(&mut node, Request::Confirm { owner: B, number: 99 }), Ok(Reply::NotMine));
         assert_eq!(node.number, 9);
     }
 
     const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts: false };
 
-    fn told(node: &mut NodeState, request: Request) -> Record {
+    fn record_after(node: &mut NodeState, request: Request) -> Record {
         match execute(node, request) {
             Ok(Reply::Record(record)) => record,
             other => panic!("{request:?}: {other:?}"),
@@ -400,65 +402,73 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_node_does_not_vote_until_it_is_admitted() {
+    fn a_new_node_does_not_vote_until_it_is_admitted() {
         let mut node = NodeState::default();
         let acquire = Request::Acquire { owner: A, ttl: ttl(9), hint: 0 };
         assert_eq!(execute(&mut node, acquire), Ok(Reply::Empty));
         assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 1 }), Ok(Reply::Empty));
-        assert_eq!(told(&mut node, Request::Greet { longest: ttl(9) }), Record::default());
+        assert_eq!(record_after(&mut node, Request::Greet { longest: ttl(9) }), Record::default());
         let admit = |epoch| Request::Admit { epoch, floor: 5, terms: TERMS };
-        assert_eq!(told(&mut node, admit(1)), Record::default(), "nobody has claimed it");
+        assert_eq!(record_after(&mut node, admit(1)), Record::default(), "nobody has claimed it");
         assert_eq!(node, NodeState::default(), "nothing was changed");
-        assert_eq!(told(&mut node, Request::Claim { epoch: 7 }).joining, Some(7));
-        assert_eq!(told(&mut node, Request::Claim { epoch: 1 }).joining, Some(1), "the last claim stands");
-        assert_eq!(told(&mut node, Request::Begin { epoch: 7 }).high, None, "claimed by another run");
-        assert_eq!(told(&mut node, Request::Begin { epoch: 1 }).high, Some(0));
-        assert_eq!(told(&mut node, admit(7)).epoch, None, "claimed by another run");
+        assert_eq!(record_after(&mut node, Request::Claim { epoch: 7 }).joining, Some(7));
+        assert_eq!(
+            record_after(&mut node, Request::Claim { epoch: 1 }).joining,
+            Some(1),
+            "the last claim stands"
+        );
+        assert_eq!(record_after(&mut node, Request::Begin { epoch: 7 }).high, None, "claimed by another run");
+        assert_eq!(record_after(&mut node, Request::Begin { epoch: 1 }).high, Some(0));
+        assert_eq!(record_after(&mut node, admit(7)).epoch, None, "claimed by another run");
         let taken = Record { epoch: Some(1), joining: None, high: Some(5), terms: Some(TERMS) };
-        assert_eq!(told(&mut node, admit(1)), taken);
-        assert_eq!(execute(&mut node, acquire), mine(6));
-        assert_eq!(told(&mut node, admit(1)).high, Some(6), "a second time it changes nothing");
+        assert_eq!(record_after(&mut node, admit(1)), taken);
+        assert_eq!(execute(&mut node, acquire), vote(6));
+        assert_eq!(record_after(&mut node, admit(1)).high, Some(6), "a second time it changes nothing");
     }
 
     #[test]
     fn a_node_leaves_only_the_epoch_that_is_named() {
         let mut node = NodeState::member(1, 6);
-        assert_eq!(told(&mut node, Request::Claim { epoch: 4 }), node.record, "it is not empty");
-        assert_eq!(told(&mut node, Request::Raise { from: 2, epoch: 4 }).epoch, Some(1));
-        assert_eq!(told(&mut node, Request::Raise { from: 1, epoch: 4 }).epoch, Some(4));
-        assert_eq!(told(&mut node, Request::Forget { from: 1 }).epoch, Some(4));
-        assert_eq!(told(&mut node, Request::Begin { epoch: 4 }).high, Some(6));
-        let left = told(&mut node, Request::Forget { from: 4 });
+        assert_eq!(record_after(&mut node, Request::Claim { epoch: 4 }), node.record, "it is not empty");
+        assert_eq!(record_after(&mut node, Request::Raise { from: 2, epoch: 4 }).epoch, Some(1));
+        assert_eq!(record_after(&mut node, Request::Raise { from: 1, epoch: 4 }).epoch, Some(4));
+        assert_eq!(record_after(&mut node, Request::Forget { from: 1 }).epoch, Some(4));
+        assert_eq!(record_after(&mut node, Request::Begin { epoch: 4 }).high, Some(6));
+        let left = record_after(&mut node, Request::Forget { from: 4 });
         assert_eq!((left.epoch, left.high), (None, Some(6)), "its numbers stay known");
-        told(&mut node, Request::Claim { epoch: 5 });
-        assert_eq!(told(&mut node, Request::Begin { epoch: 5 }).high, Some(6), "they stay known here, too");
+        record_after(&mut node, Request::Claim { epoch: 5 });
+        assert_eq!(
+            record_after(&mut node, Request::Begin { epoch: 5 }).high,
+            Some(6),
+            "they stay known here, too"
+        );
     }
 
     #[test]
-    fn a_server_in_another_life_has_no_vote() {
+    fn a_server_in_a_new_incarnation_has_no_vote() {
         let restarted = NodeState { restarted: true, ..NodeState::member(1, 6) };
         for request in [Request::Greet { longest: ttl(9) }, Request::Raise { from: 1, epoch: 4 }] {
             let mut node = restarted;
-            assert_eq!(told(&mut node, request).epoch, None, "{request:?}");
+            assert_eq!(record_after(&mut node, request).epoch, None, "{request:?}");
             assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 1 }), Ok(Reply::Empty));
         }
         let mut trusted = restarted;
         trusted.record.terms = Some(Terms { trusts_restarts: true, ..TERMS });
-        let record = told(&mut trusted, Request::Greet { longest: ttl(99) });
+        let record = record_after(&mut trusted, Request::Greet { longest: ttl(99) });
         assert_eq!((record.epoch, record.terms.map(|terms| terms.longest)), (Some(1), Some(99)));
         let mut claimed = NodeState { restarted: true, ..NodeState::default() };
         claimed.record.joining = Some(4);
         let admit = Request::Admit { epoch: 4, floor: 5, terms: TERMS };
-        assert_eq!(told(&mut claimed, admit), Record::default(), "the claim was of another life");
+        assert_eq!(record_after(&mut claimed, admit), Record::default(), "the claim was of another life");
     }
 
     #[test]
-    fn neither_a_hint_nor_a_confirm_uses_the_numbers_up() {
+    fn neither_a_hint_nor_a_confirm_exhausts_the_counter() {
         let mut node = NodeState::member(1, 4);
         let far = MAX_NUMBER - 1;
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: far }), mine(5));
+        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: far }), vote(5));
         let confirmed = execute(&mut node, Request::Confirm { owner: A, number: far });
-        assert_eq!(confirmed, mine(5 + MAX_HINT_LEAD));
+        assert_eq!(confirmed, vote(5 + MAX_HINT_LEAD));
     }
 
     #[test]
@@ -474,11 +484,11 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_end_with_an_error_and_never_repeat() {
-        // P8. The hint is too far ahead, so it is ignored.
+    fn an_exhausted_counter_gives_an_error_and_never_repeats() {
+        // The hint is too far ahead, so it is ignored.
         let mut node = NodeState::member(1, MAX_NUMBER - 1);
         let acquire = Request::Acquire { owner: A, ttl: ttl(9), hint: u64::MAX };
-        assert_eq!(execute(&mut node, acquire), mine(MAX_NUMBER));
+        assert_eq!(execute(&mut node, acquire), vote(MAX_NUMBER));
         node.expire();
         let before = node;
         assert_eq!(execute(&mut node, acquire), Err(Obstacle::Exhausted));

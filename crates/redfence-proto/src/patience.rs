@@ -9,19 +9,19 @@ pub const IDLE: Duration = Duration::from_secs(1);
 
 /// The most requests in flight to a node that has stopped replying. More could not help, and each costs
 /// memory.
-const MAX_UNHEARD: usize = 128;
+const MAX_UNANSWERED: usize = 128;
 
 /// The most requests in flight once one has ended without a reply. They detect the node's return.
-const MAX_PROBES: usize = 4;
+const MAX_AFTER_FAILURE: usize = 4;
 
 /// Tracks one client's requests to one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Traffic {
-    open: usize,
+    in_flight: usize,
     /// The time of the latest reply, or of the first request after an idle period.
-    heard: Option<Timestamp>,
+    silent_since: Option<Timestamp>,
     /// The latest completed request had no reply.
-    silent: bool,
+    last_failed: bool,
 }
 
 /// Whether to send a request.
@@ -37,29 +37,29 @@ pub enum Admission {
 
 impl Traffic {
     /// Counts a request as in flight. Once a node has been silent for `max_silence`, their number is limited.
-    pub fn enter(&mut self, now: Timestamp, suspicion: Duration) -> Admission {
+    pub fn enter(&mut self, now: Timestamp, max_silence: Duration) -> Admission {
         // Silence counts only from the first request.
-        let silence = self.heard.map_or(Duration::ZERO, |heard| now.since(heard));
-        self.open += 1;
-        if self.open == 1 {
-            self.heard = self.heard.max(Some(now));
+        let silence = self.silent_since.map_or(Duration::ZERO, |silent_since| now.since(silent_since));
+        self.in_flight += 1;
+        if self.in_flight == 1 {
+            self.silent_since = self.silent_since.max(Some(now));
         }
-        let many = if self.silent { MAX_PROBES } else { MAX_UNHEARD };
-        match self.open {
+        let limit = if self.last_failed { MAX_AFTER_FAILURE } else { MAX_UNANSWERED };
+        match self.in_flight {
             1 if silence > IDLE => Admission::AfterPause,
-            open if open <= many || silence < suspicion => Admission::Send,
+            in_flight if in_flight <= limit || silence < max_silence => Admission::Send,
             _ => Admission::Refuse,
         }
     }
 
     /// Counts a request as completed. Call it for a refused one too.
     pub const fn leave(&mut self) {
-        self.open -= 1;
+        self.in_flight -= 1;
     }
 
     /// Notes whether the node has answered.
     pub fn note(&mut self, answered: bool, now: Timestamp) {
-        (self.silent, self.heard) = (!answered, self.heard.max(answered.then_some(now)));
+        (self.last_failed, self.silent_since) = (!answered, self.silent_since.max(answered.then_some(now)));
     }
 }
 
@@ -68,13 +68,13 @@ impl Traffic {
 pub struct Wait {
     begun: Timestamp,
     timeout: Duration,
-    spare: u8,
+    extra_timeouts: u8,
 }
 
 impl Wait {
     /// Begins the first node timeout.
     pub const fn new(now: Timestamp, timeout: Duration) -> Self {
-        Self { begun: now, timeout, spare: 2 }
+        Self { begun: now, timeout, extra_timeouts: 2 }
     }
 
     /// When the current timeout ends.
@@ -85,11 +85,11 @@ impl Wait {
     /// Call when the timeout ends. Returns whether another follows. `advanced_since` reports whether a step
     /// of the connection setup has completed since a given time.
     pub fn prolong(&mut self, now: Timestamp, advanced_since: impl FnOnce(Timestamp) -> bool) -> bool {
-        let goes_on = self.spare > 0 && advanced_since(self.begun);
-        if goes_on {
-            (self.begun, self.spare) = (now, self.spare - 1);
+        let continues = self.extra_timeouts > 0 && advanced_since(self.begun);
+        if continues {
+            (self.begun, self.extra_timeouts) = (now, self.extra_timeouts - 1);
         }
-        goes_on
+        continues
     }
 }
 
@@ -98,26 +98,26 @@ mod tests {
     use super::*;
 
     const START: Timestamp = Timestamp::ORIGIN;
-    const SUSPICION: Duration = Duration::from_millis(250);
+    const MAX_SILENCE: Duration = Duration::from_millis(250);
 
     #[test]
     fn a_silent_node_receives_only_a_few_messages_and_fewer_once_one_has_failed() {
-        for (has_failed, most) in [(false, MAX_UNHEARD), (true, MAX_PROBES)] {
+        for (has_failed, limit) in [(false, MAX_UNANSWERED), (true, MAX_AFTER_FAILURE)] {
             let mut traffic = Traffic::default();
             traffic.note(!has_failed, START);
-            assert!((0..most).all(|_| traffic.enter(START, SUSPICION) == Admission::Send));
-            assert_eq!(traffic.enter(START + SUSPICION, SUSPICION), Admission::Refuse);
-            assert_eq!(traffic.enter(START + SUSPICION / 2, SUSPICION), Admission::Send);
+            assert!((0..limit).all(|_| traffic.enter(START, MAX_SILENCE) == Admission::Send));
+            assert_eq!(traffic.enter(START + MAX_SILENCE, MAX_SILENCE), Admission::Refuse);
+            assert_eq!(traffic.enter(START + MAX_SILENCE / 2, MAX_SILENCE), Admission::Send);
         }
     }
 
     #[test]
-    fn only_the_first_message_after_a_pause_doubts_its_connection() {
+    fn only_the_first_request_after_an_idle_period_is_flagged() {
         let (mut traffic, later) = (Traffic::default(), START + IDLE * 2);
-        assert_eq!(traffic.enter(START, SUSPICION), Admission::Send);
+        assert_eq!(traffic.enter(START, MAX_SILENCE), Admission::Send);
         traffic.leave();
         assert_eq!(
-            [(); 2].map(|()| traffic.enter(later, SUSPICION)),
+            [(); 2].map(|()| traffic.enter(later, MAX_SILENCE)),
             [Admission::AfterPause, Admission::Send]
         );
     }

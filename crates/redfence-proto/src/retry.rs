@@ -16,12 +16,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The delay after attempt number `attempt`, counted from 0. `chance` is a random number in 0..1.
-    pub fn delay(self, attempt: u32, chance: f64) -> Duration {
+    /// The delay after attempt number `attempt`, counted from 0. `jitter` is a random number in 0..1.
+    pub fn delay(self, attempt: u32, jitter: f64) -> Duration {
         let half = self.initial.saturating_mul(1 << attempt.min(20)).min(self.max) / 2;
         // `max` and `min`, not `clamp`: they turn a NaN into a number.
         #[allow(clippy::manual_clamp)]
-        half.saturating_add(half.mul_f64(chance.max(0.0).min(1.0)))
+        half.saturating_add(half.mul_f64(jitter.max(0.0).min(1.0)))
     }
 }
 
@@ -36,8 +36,8 @@ mod tests {
         assert_eq!(bounds, [10, 20, 35, 35]);
         assert_eq!(backoff.delay(1, 0.0), Duration::from_millis(10));
         let forever = Backoff { initial: Duration::MAX, max: Duration::MAX };
-        for chance in [f64::NAN, f64::NEG_INFINITY, -0.0, 0.5, 1.0, f64::INFINITY] {
-            assert!(forever.delay(3, chance) >= Duration::MAX / 2, "chance {chance}");
+        for jitter in [f64::NAN, f64::NEG_INFINITY, -0.0, 0.5, 1.0, f64::INFINITY] {
+            assert!(forever.delay(3, jitter) >= Duration::MAX / 2, "chance {jitter}");
         }
         assert_eq!(backoff.delay(u32::MAX, 7.0), Duration::from_millis(35));
     }

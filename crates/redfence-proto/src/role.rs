@@ -5,7 +5,7 @@
 
 use crate::Owner;
 
-const SHIFT: u32 = 32;
+const ROLE_SHIFT: u32 = 32;
 
 /// The purpose of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -25,7 +25,7 @@ impl Role {
             // A term's owner value authenticates its lease id, and must keep 84 random bits.
             Self::Leader => (0x3ff, 0x164),
         };
-        Owner::from_bits(owner.to_bits() & !(field << SHIFT) | value << SHIFT)
+        Owner::from_bits(owner.to_bits() & !(field << ROLE_SHIFT) | value << ROLE_SHIFT)
     }
 
     /// Whether the owner value has this role.

@@ -23,7 +23,7 @@ use core::time::Duration;
 pub use patience::{GateHolder, Patience};
 pub use shared::SharedLease;
 
-const READER: &str = "/reader-";
+const READER_INFIX: &str = "/reader-";
 
 /// The number of slots. It is part of the protocol: a writer that knew fewer would miss a reader.
 pub const MAX_READERS: u32 = 16;
@@ -33,12 +33,12 @@ pub const GRACE: Duration = Duration::from_millis(500);
 
 /// The name of a slot's lock. `index` counts from 0.
 pub fn reader_name(lock: &str, index: u32) -> String {
-    format!("{lock}{READER}{index}")
+    format!("{lock}{READER_INFIX}{index}")
 }
 
 /// The read-write lock and the index of a slot's lock.
 pub fn parse_reader(slot: &str) -> Option<(&str, u32)> {
-    let (lock, _) = slot.rsplit_once(READER)?;
+    let (lock, _) = slot.rsplit_once(READER_INFIX)?;
     (0..MAX_READERS).find(|index| reader_name(lock, *index) == slot).map(|index| (lock, index))
 }
 
@@ -101,7 +101,7 @@ pub struct Entry {
     access: Access,
     slots: u32,
     /// One bit for each slot that is yet to be tried or cleared.
-    open: u32,
+    remaining_slots: u32,
     step: Step,
 }
 
@@ -114,7 +114,7 @@ impl Entry {
     /// Like [`new`](Self::new), with fewer slots, for a model.
     pub const fn with_slots<const SLOTS: u32>(access: Access) -> Self {
         const { assert!(SLOTS >= 1 && SLOTS <= MAX_READERS) };
-        Self { access, slots: SLOTS, open: (1 << SLOTS) - 1, step: Step::AcquireGate }
+        Self { access, slots: SLOTS, remaining_slots: (1 << SLOTS) - 1, step: Step::AcquireGate }
     }
 
     /// The current step.
@@ -124,7 +124,7 @@ impl Entry {
 
     /// The slots that a writer has yet to clear.
     pub fn uncleared(self) -> impl Iterator<Item = u32> {
-        (0..self.slots).filter(move |index| self.open & (1 << index) != 0)
+        (0..self.slots).filter(move |index| self.remaining_slots & (1 << index) != 0)
     }
 
     /// Reports the end of the current step, or one cleared slot.
@@ -140,13 +140,17 @@ impl Entry {
                 Access::Write => Step::ClearSlots,
             },
             (Step::TrySlot(index), Input::Refused) => {
-                self.open &= !(1 << index);
-                if self.open == 0 { Step::AwaitSlot } else { Step::TrySlot((index + 1) % self.slots) }
+                self.remaining_slots &= !(1 << index);
+                if self.remaining_slots == 0 {
+                    Step::AwaitSlot
+                } else {
+                    Step::TrySlot((index + 1) % self.slots)
+                }
             }
             (Step::TrySlot(_) | Step::AwaitSlot, Input::Done) if valid.slot => Step::ConfirmGate,
             (Step::ClearSlots, Input::Cleared(index)) if index < self.slots => {
-                self.open &= !(1 << index);
-                if self.open == 0 { Step::Refresh } else { Step::ClearSlots }
+                self.remaining_slots &= !(1 << index);
+                if self.remaining_slots == 0 { Step::Refresh } else { Step::ClearSlots }
             }
             (Step::Refresh, Input::Done) => Step::Grant,
             _ => Step::Abandon,

@@ -36,16 +36,16 @@ pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_repli
 }
 
 /// The prefix of the channels on which releases are published.
-const RELEASED: &str = "redfence:released:";
+const RELEASE_CHANNEL_PREFIX: &str = "redfence:released:";
 
 /// Lock keys may not begin with this: they could collide with our own keys.
 pub const RESERVED: &str = "redfence:";
 
 impl Keys {
     /// The keys of the lock `name`, with this key prefix.
-    pub fn new(prefix: &str, resource: &str) -> Self {
-        let lock = [prefix, resource].concat();
-        let (slot, channel) = (Slot::of(&lock), [RELEASED, &lock].concat());
+    pub fn new(prefix: &str, name: &str) -> Self {
+        let lock = [prefix, name].concat();
+        let (slot, channel) = (Slot::of(&lock), [RELEASE_CHANNEL_PREFIX, &lock].concat());
         Self { lock, slot, channel }
     }
 
@@ -83,7 +83,7 @@ impl Slot {
 
     /// The slot of the lock whose releases are published on this channel.
     pub fn of_channel(channel: &str) -> Option<Self> {
-        channel.strip_prefix(RELEASED).map(Self::of)
+        channel.strip_prefix(RELEASE_CHANNEL_PREFIX).map(Self::of)
     }
 
     /// The slot's index, from 0.

@@ -9,7 +9,7 @@
 
 use crate::{Owner, Quorum};
 
-const PERMIT: &str = "/permit-";
+const PERMIT_INFIX: &str = "/permit-";
 const QUEUE: &str = "queue";
 
 /// The bits of an owner value that record the semaphore's size.
@@ -46,23 +46,23 @@ impl Size {
 
 /// The name of a permit's lock. `index` counts from 0.
 pub fn permit_name(semaphore: &str, index: u32) -> String {
-    format!("{semaphore}{PERMIT}{index}")
+    format!("{semaphore}{PERMIT_INFIX}{index}")
 }
 
 /// The name of the lock that orders the waiters.
 pub fn queue_name(semaphore: &str) -> String {
-    format!("{semaphore}{PERMIT}{QUEUE}")
+    format!("{semaphore}{PERMIT_INFIX}{QUEUE}")
 }
 
 /// The name under which the releases of all permits are announced.
 pub fn channel_name(semaphore: &str) -> String {
-    format!("{semaphore}{PERMIT}any")
+    format!("{semaphore}{PERMIT_INFIX}any")
 }
 
 /// The semaphore and the index of a permit's lock.
 pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
     let (rest, index) = lock.split_at(lock.trim_end_matches(|char: char| char.is_ascii_digit()).len());
-    Some((rest.strip_suffix(PERMIT)?, index.parse().ok().filter(|index| *index < Size::MAX)?))
+    Some((rest.strip_suffix(PERMIT_INFIX)?, index.parse().ok().filter(|index| *index < Size::MAX)?))
 }
 
 /// One lock at one node.
@@ -104,8 +104,8 @@ impl Survey {
     }
 
     /// Adds one node's reply: the permits in order, then the queue.
-    pub fn note(&mut self, sightings: Vec<Sighting>) {
-        self.nodes.push(sightings);
+    pub fn note(&mut self, lock_states: Vec<Sighting>) {
+        self.nodes.push(lock_states);
     }
 
     /// Whether enough nodes have answered for [`advice`](Self::advice).
@@ -121,14 +121,14 @@ impl Survey {
 
     /// What to do. `queued` says that this client holds the queue.
     ///
-    /// `chance` in 0..1 chooses among the free permits. Begin with 0, so that clients of different sizes
+    /// `random` in 0..1 chooses among the free permits. Begin with 0, so that clients of different sizes
     /// meet at the lowest permits, and draw it after a collision.
-    pub fn advice(&self, queued: bool, chance: f64) -> Advice {
+    pub fn advice(&self, queued: bool, random: f64) -> Advice {
         if let Some(size) = (0..=self.size.0).find_map(|index| self.other_size(index)) {
             return Advice::Mismatch(size);
         }
         let free: Vec<_> = self.free().collect();
-        let choice = ((free.len() as f64 * chance) as usize).min(free.len().saturating_sub(1));
+        let choice = ((free.len() as f64 * random) as usize).min(free.len().saturating_sub(1));
         match free.get(choice) {
             None => Advice::Full,
             Some(&index) if queued || self.quorum.is_reached_by(self.free_at(self.size.0)) => {
@@ -145,12 +145,12 @@ impl Survey {
         self.free().filter(move |index| *index != own).take(free.saturating_sub(1 + free.div_ceil(4)))
     }
 
-    fn sightings(&self, index: u32) -> impl Iterator<Item = Sighting> {
+    fn lock_states(&self, index: u32) -> impl Iterator<Item = Sighting> {
         self.nodes.iter().filter_map(move |node| node.get(index as usize).copied())
     }
 
     fn free_at(&self, index: u32) -> usize {
-        self.sightings(index).filter(|sighting| *sighting == Sighting::Free).count()
+        self.lock_states(index).filter(|state| *state == Sighting::Free).count()
     }
 
     fn free(&self) -> impl Iterator<Item = u32> {
@@ -160,7 +160,7 @@ impl Survey {
     /// Another size that holders of this lock use. It needs a quorum, since a minority's keys may be
     /// leftovers.
     fn other_size(&self, index: u32) -> Option<Size> {
-        let others = self.sightings(index).filter_map(|sighting| match sighting {
+        let others = self.lock_states(index).filter_map(|state| match state {
             Sighting::Taken(Some(size)) if size != self.size => Some(size),
             _ => None,
         });
@@ -176,9 +176,9 @@ mod tests {
     /// One word per node: `-` is free, a digit is a holder with that size.
     fn survey(nodes: &str) -> Survey {
         let mut survey = Survey::new(Size(2), Quorum::of(3));
-        let sighting =
+        let state =
             |char: char| char.to_digit(10).map_or(Sighting::Free, |size| Sighting::Taken(Size::new(size)));
-        nodes.split(' ').for_each(|node| survey.note(node.chars().map(sighting).collect()));
+        nodes.split(' ').for_each(|node| survey.note(node.chars().map(state).collect()));
         survey
     }
 

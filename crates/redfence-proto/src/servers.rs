@@ -84,9 +84,9 @@ pub fn begins_round(previous: Round, next: Round) -> bool {
 /// The node for which each server counts, in one client. `I` is an incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Servers<I> {
-    nodes: Vec<Claim<I>>,
+    nodes: Vec<NodeBinding<I>>,
     /// The latest departures, oldest first.
-    recent: Vec<(I, NodeId, Departures)>,
+    recent_departures: Vec<(I, NodeId, Departures)>,
     capacity: usize,
     /// The departures that were dropped from `recent`. Any server may have been among them.
     forgotten: Departures,
@@ -94,7 +94,7 @@ pub struct Servers<I> {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Claim<I> {
+struct NodeBinding<I> {
     server: Option<I>,
     has_departed: bool,
     required: Departures,
@@ -107,15 +107,15 @@ struct Claim<I> {
 impl<I: PartialEq> Servers<I> {
     /// For a list of this many nodes.
     pub fn new(nodes: usize, mutants: Mutants) -> Self {
-        let claim = |_| Claim {
+        let binding = |_| NodeBinding {
             server: None,
             has_departed: false,
             required: Departures(0),
             refused_for: None,
             alias: None,
         };
-        let nodes = (0..nodes).map(claim).collect();
-        Self { nodes, recent: Vec::new(), capacity: 64, forgotten: Departures(0), mutants }
+        let nodes = (0..nodes).map(binding).collect();
+        Self { nodes, recent_departures: Vec::new(), capacity: 64, forgotten: Departures(0), mutants }
     }
 
     /// Sets how many departures are remembered. A round that outlasts more of them counts no new server.
@@ -129,7 +129,7 @@ impl<I: PartialEq> Servers<I> {
     /// # Panics
     /// If the node is not in the list.
     pub fn identify(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
-        let (identity, alias) = (self.claim(node, incarnation), self.nodes[node.index()].alias);
+        let (identity, alias) = (self.bind(node, incarnation), self.nodes[node.index()].alias);
         self.nodes[node.index()].refused_for = identity.other();
         match identity {
             Identity::Alias(other) => self.nodes[other.index()].alias = Some(node),
@@ -144,47 +144,47 @@ impl<I: PartialEq> Servers<I> {
 
     /// Whether another node's address leads to this node's server, which may therefore be that node's.
     pub fn is_disputed(&self, node: NodeId) -> bool {
-        self.nodes.iter().any(|claim| claim.refused_for == Some(node))
+        self.nodes.iter().any(|binding| binding.refused_for == Some(node))
     }
 
-    fn claim(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
+    fn bind(&mut self, node: NodeId, incarnation: Option<I>) -> Identity {
         let is_known = self.nodes[node.index()].server == incarnation;
         let Some(server) = incarnation.filter(|_| !is_known && !mutated!(self.mutants, ServerCountsTwice))
         else {
             return Identity::Own;
         };
         self.depart(node);
-        let (other, claim) = (self.node_of(&server), &mut self.nodes[node.index()]);
+        let (other, binding) = (self.node_of(&server), &mut self.nodes[node.index()]);
         if let Some(other) = other {
-            let is_alias = !claim.has_departed || claim.alias == Some(other);
+            let is_alias = !binding.has_departed || binding.alias == Some(other);
             return if is_alias { Identity::Alias(other) } else { Identity::Misrouted(other) };
         }
         if !mutated!(self.mutants, DepartureIgnored) {
-            let latest = self.recent.iter().rfind(|(left, by, _)| *left == server && *by != node);
-            claim.required = claim.required.max(latest.map_or(self.forgotten, |(.., at)| *at));
+            let latest = self.recent_departures.iter().rfind(|(left, by, _)| *left == server && *by != node);
+            binding.required = binding.required.max(latest.map_or(self.forgotten, |(.., at)| *at));
         }
-        claim.server = Some(server);
+        binding.server = Some(server);
         Identity::Own
     }
 
     fn depart(&mut self, node: NodeId) {
-        let (next, claim) = (Departures(self.departures().0 + 1), &mut self.nodes[node.index()]);
-        let Some(server) = claim.server.take() else { return };
-        claim.has_departed = true;
-        self.recent.push((server, node, next));
-        if self.recent.len() > self.capacity {
-            (_, _, self.forgotten) = self.recent.remove(0);
+        let (next, binding) = (Departures(self.departures().0 + 1), &mut self.nodes[node.index()]);
+        let Some(server) = binding.server.take() else { return };
+        binding.has_departed = true;
+        self.recent_departures.push((server, node, next));
+        if self.recent_departures.len() > self.capacity {
+            (_, _, self.forgotten) = self.recent_departures.remove(0);
         }
     }
 
     /// The node for which this server counts now.
     pub fn node_of(&self, incarnation: &I) -> Option<NodeId> {
-        self.nodes.iter().position(|claim| claim.server.as_ref() == Some(incarnation)).map(NodeId::new)
+        self.nodes.iter().position(|binding| binding.server.as_ref() == Some(incarnation)).map(NodeId::new)
     }
 
     /// The departures so far.
     pub fn departures(&self) -> Departures {
-        self.recent.last().map_or(self.forgotten, |(.., at)| *at)
+        self.recent_departures.last().map_or(self.forgotten, |(.., at)| *at)
     }
 
     /// The departures that must precede a round in which this node counts. They never decrease.

@@ -67,11 +67,11 @@ pub enum Shortfall {
 
 impl Votes {
     /// Attempts that may time out while connections are set up and scripts are loaded.
-    const WARM_UP: u32 = 4;
+    const WARM_UP_ATTEMPTS: u32 = 4;
 
     /// Decides what follows the call's attempt number `attempt`, counted from 1.
     pub fn judge(self, quorum: Quorum, attempt: u32) -> Shortfall {
-        let warming = if attempt <= Self::WARM_UP { self.warming } else { NodeSet::EMPTY };
+        let warming = if attempt <= Self::WARM_UP_ATTEMPTS { self.warming } else { NodeSet::EMPTY };
         let (open, skipped) = (self.taken + warming.len(), self.silent.without(warming));
         if open == 0 || !quorum.is_reached_by(self.granted + open) {
             Shortfall::Final
@@ -112,24 +112,24 @@ pub struct TryOnce {
 
 impl TryOnce {
     const MAX_READS: u32 = 24;
-    const SETTLED: u32 = 3;
-    const MIN_WINDOW: Duration = Duration::from_millis(4);
+    const STABLE_READS: u32 = 3;
+    const MIN_PAUSE_RANGE: Duration = Duration::from_millis(4);
 
     /// Whether one rival has a quorum, so that the remaining nodes need not be waited for.
     pub fn is_held(quorum: Quorum, seen: &[Sighting]) -> bool {
-        quorum.is_reached_by(most_keys(seen))
+        quorum.is_reached_by(max_keys_of_one_owner(seen))
     }
 
-    /// Decides what follows one read, which took `round_trip`. `chance` is a random number in 0..1.
-    pub fn judge(&mut self, quorum: Quorum, seen: Vec<Sighting>, round_trip: Duration, chance: f64) -> Next {
+    /// Decides what follows one read, which took `round_trip`. `jitter` is a random number in 0..1.
+    pub fn judge(&mut self, quorum: Quorum, seen: Vec<Sighting>, round_trip: Duration, jitter: f64) -> Next {
         let count = |kind| seen.iter().filter(|sighting| **sighting == kind).count();
         let (own, free, unknown) = (count(Sighting::Own), count(Sighting::Free), count(Sighting::Unknown));
-        let most = most_keys(&seen);
+        let max_keys = max_keys_of_one_owner(&seen);
         self.unchanged = if own == 0 && seen == self.last { self.unchanged + 1 } else { 1 };
         (self.last, self.reads) = (seen, self.reads + 1);
-        let settled = self.unchanged >= Self::SETTLED;
-        let possible = most > 0 && quorum.is_reached_by(most + unknown);
-        if quorum.is_reached_by(most) || (settled && possible) {
+        let settled = self.unchanged >= Self::STABLE_READS;
+        let possible = max_keys > 0 && quorum.is_reached_by(max_keys + unknown);
+        if quorum.is_reached_by(max_keys) || (settled && possible) {
             return Next::Held;
         }
         let open = quorum.is_reached_by(free);
@@ -140,13 +140,13 @@ impl TryOnce {
             // Keys that keep changing are a lock that passes quickly from one holder to the next.
             return if settled && !open { Next::Blocked } else { Next::Held };
         }
-        let pause = ((round_trip * 2).max(Self::MIN_WINDOW) * self.reads.min(6)).mul_f64(chance);
-        if open { Next::Attempt(pause) } else { Next::Read(Self::MIN_WINDOW * self.reads.min(6)) }
+        let pause = ((round_trip * 2).max(Self::MIN_PAUSE_RANGE) * self.reads.min(6)).mul_f64(jitter);
+        if open { Next::Attempt(pause) } else { Next::Read(Self::MIN_PAUSE_RANGE * self.reads.min(6)) }
     }
 }
 
 /// The largest number of keys that one rival has.
-fn most_keys(seen: &[Sighting]) -> usize {
+fn max_keys_of_one_owner(seen: &[Sighting]) -> usize {
     let rivals = seen.iter().filter(|sighting| matches!(sighting, Sighting::Other(_)));
     rivals.map(|rival| seen.iter().filter(|other| *other == rival).count()).max().unwrap_or(0)
 }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_first_attempt_on_reused_connections_is_repeated_for_them() {
+    fn dead_connections_cause_a_retry_only_of_a_first_attempt_that_reused_them() {
         let new = Connections { are_open: false, has_idle: false };
         let (busy, idle) =
             (Connections { are_open: true, ..new }, Connections { are_open: true, has_idle: true });

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_spare_nodes_of_small_clusters_are_exact() {
+    fn small_clusters_tolerate_the_expected_number_of_failures() {
         // B17b: a majority formula that left a fraction needed 4 of 5 nodes, and could never lock
         // with 1.
         let spare: Vec<_> = (1..=5).map(|n| Quorum::of(n).spare()).collect();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn reached_and_blocked_are_the_two_ends_of_a_verdict() {
+    fn is_reached_by_and_is_blocked_by_agree_with_verdict() {
         for n in 1..=MAX_NODES {
             let quorum = Quorum::of(n);
             for nodes in 0..=n {

@@ -7,41 +7,41 @@ use super::Wakeup;
 use crate::Timestamp;
 
 /// The most busy locks to remember. Forgetting one costs one refused attempt.
-const MAX_BUSY: usize = 1024;
+const MAX_BUSY_LOCKS: usize = 1024;
 
 /// How long to do without lists after a denial, before checking whether the ACL has changed.
-const RECHECK: Duration = Duration::from_secs(60);
+const ACL_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What the acquisitions of one client pass on to later ones. It decides their [`Start`](super::Start).
 #[derive(Clone, Debug, Default)]
 pub struct Contention {
     busy: HashSet<String>,
-    denied: Option<Timestamp>,
+    denied_at: Option<Timestamp>,
 }
 
 impl Contention {
     /// How a new waiter is woken, and whether the last acquisition of this lock waited behind others.
-    pub fn outlook(&self, resource: &str, now: Timestamp) -> (Wakeup, bool) {
-        let is_denied = self.denied.is_some_and(|at| now.since(at) < RECHECK);
-        (if is_denied { Wakeup::Release } else { Wakeup::Turn }, self.busy.contains(resource))
+    pub fn outlook(&self, lock_name: &str, now: Timestamp) -> (Wakeup, bool) {
+        let is_denied = self.denied_at.is_some_and(|at| now.since(at) < ACL_RECHECK_INTERVAL);
+        (if is_denied { Wakeup::Release } else { Wakeup::Turn }, self.busy.contains(lock_name))
     }
 
     /// Notes whether an acquisition of this lock has waited behind others.
-    pub fn set_busy(&mut self, resource: &str, busy: bool) {
+    pub fn set_busy(&mut self, lock_name: &str, busy: bool) {
         if !busy {
-            self.busy.remove(resource);
-        } else if !self.busy.contains(resource) {
-            if self.busy.len() >= MAX_BUSY {
+            self.busy.remove(lock_name);
+        } else if !self.busy.contains(lock_name) {
+            if self.busy.len() >= MAX_BUSY_LOCKS {
                 self.busy.clear();
             }
-            self.busy.insert(resource.to_owned());
+            self.busy.insert(lock_name.to_owned());
         }
     }
 
     /// Notes that the nodes deny the wait lists. Returns whether this is the first denial.
     pub fn deny(&mut self, now: Timestamp) -> bool {
         self.busy.clear();
-        self.denied.replace(now).is_none()
+        self.denied_at.replace(now).is_none()
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(contention.outlook("a", now), (Wakeup::Turn, true));
         assert_eq!(contention.outlook("b", now), (Wakeup::Turn, false));
         assert!(contention.deny(now) && !contention.deny(now));
-        assert_eq!(contention.outlook("a", now + RECHECK / 2), (Wakeup::Release, false));
-        assert_eq!(contention.outlook("a", now + RECHECK), (Wakeup::Turn, false));
+        assert_eq!(contention.outlook("a", now + ACL_RECHECK_INTERVAL / 2), (Wakeup::Release, false));
+        assert_eq!(contention.outlook("a", now + ACL_RECHECK_INTERVAL), (Wakeup::Turn, false));
     }
 }

@@ -15,8 +15,8 @@ const CONFIG: Config = Config {
     max_attempts: None,
 };
 const ALL: NodeSet = CONFIG.quorum.all();
-const HELD: Input = Input::Failed(Failure::Contended { free_in: None, split: false });
-const FIRST: Reply =
+const CONTENDED: Input = Input::Failed(Failure::Contended { free_in: None, split: false });
+const FIRST_IN_LIST: Reply =
     Reply::Listed(Standing { ticket: 1, position: 0, obstacle: Some(Obstacle::Held(ms(60_000))) });
 
 struct Host {
@@ -41,13 +41,13 @@ impl Host {
     /// An acquisition that is pausing, with a confirmed subscription.
     fn subscribed() -> Self {
         let mut host = Self::attempting(CONFIG, Wakeup::Release);
-        assert_eq!(host.handle(HELD).subscribe, ALL);
+        assert_eq!(host.handle(CONTENDED).subscribe, ALL);
         assert_eq!(
-            host.at_all(Input::Subscribed),
+            host.handle_for_all_nodes(Input::Subscribed),
             [attempt(Rank::Unordered)],
             "a release may have been missed"
         );
-        assert_eq!(host.handle(HELD), Output::default());
+        assert_eq!(host.handle(CONTENDED), Output::default());
         host
     }
 
@@ -56,7 +56,7 @@ impl Host {
     }
 
     /// Passes an input from every node, and returns the outputs that are not empty.
-    fn at_all(&mut self, input: impl Fn(NodeId) -> Input) -> Vec<Output> {
+    fn handle_for_all_nodes(&mut self, input: impl Fn(NodeId) -> Input) -> Vec<Output> {
         ALL.iter()
             .map(|node| self.handle(input(node)))
             .filter(|output| *output != Output::default())
@@ -75,10 +75,12 @@ fn attempt(rank: Rank) -> Output {
 }
 
 #[test]
-fn pauses_grow_and_end_with_the_holders_keys() {
+fn pauses_grow_but_end_when_the_holders_keys_expire() {
     let mut host = Host::attempting(CONFIG, Wakeup::None);
     let expiring = Input::Failed(Failure::Contended { free_in: Some(ms(4)), split: false });
-    for (failure, pause) in [(HELD, 10), (Input::Failed(Failure::Transient), 20), (expiring, 5), (HELD, 80)] {
+    for (failure, pause) in
+        [(CONTENDED, 10), (Input::Failed(Failure::Transient), 20), (expiring, 5), (CONTENDED, 80)]
+    {
         assert_eq!(host.handle(failure), Output::default());
         assert_eq!(host.handle(Input::Wake), Output::default(), "the timer is not due");
         assert_eq!(host.wake(), (ms(pause), attempt(Rank::Newcomer)));
@@ -92,9 +94,9 @@ fn a_quorum_of_releases_wakes_also_during_an_attempt_and_a_lost_one_costs_a_paus
         assert_eq!(host.handle(Input::Released(NodeId::new(1))), Output::default());
     }
     assert_eq!(host.handle(Input::Released(NodeId::new(0))), attempt(Rank::Unordered));
-    assert_eq!(host.at_all(Input::Released), []);
-    assert_eq!(host.handle(HELD), attempt(Rank::Unordered));
-    assert_eq!(host.handle(HELD), Output::default());
+    assert_eq!(host.handle_for_all_nodes(Input::Released), []);
+    assert_eq!(host.handle(CONTENDED), attempt(Rank::Unordered));
+    assert_eq!(host.handle(CONTENDED), Output::default());
     assert_eq!(host.wake(), (ms(80), attempt(Rank::Unordered)));
 }
 
@@ -105,7 +107,7 @@ fn split_votes_spread_the_attempts_after_a_release() {
     assert_eq!(host.wake().1, attempt(Rank::Unordered));
     for _ in 0..5 {
         let _ = host.handle(Input::Failed(Failure::Contended { free_in: None, split: true }));
-        assert_eq!(host.at_all(Input::Released), []);
+        assert_eq!(host.handle_for_all_nodes(Input::Released), []);
         pauses.push(host.wake().0);
     }
     assert_eq!(pauses, [1, 2, 2, 4, 4].map(ms));
@@ -116,38 +118,38 @@ fn a_lost_subscription_is_renewed_within_a_turn() {
     let mut host = Host::subscribed();
     host.config.backoff.max = ms(60_000);
     assert_eq!(host.wake().1, attempt(Rank::Unordered));
-    assert_eq!(host.handle(HELD), Output::default());
-    assert_eq!(host.at_all(Input::Disconnected), []);
+    assert_eq!(host.handle(CONTENDED), Output::default());
+    assert_eq!(host.handle_for_all_nodes(Input::Disconnected), []);
     assert_eq!(host.wake(), (ms(400), attempt(Rank::Unordered)));
-    assert_eq!(host.handle(HELD).subscribe, ALL);
+    assert_eq!(host.handle(CONTENDED).subscribe, ALL);
 }
 
 #[test]
 fn the_first_in_the_list_subscribes_after_its_second_poll() {
     let mut host = Host::attempting(CONFIG, Wakeup::Turn);
-    assert_eq!(host.handle(HELD).enter, ALL);
-    assert_eq!(host.at_all(|node| Input::Reply(node, FIRST)), []);
+    assert_eq!(host.handle(CONTENDED).enter, ALL);
+    assert_eq!(host.handle_for_all_nodes(|node| Input::Reply(node, FIRST_IN_LIST)), []);
     assert_eq!(host.wake().1.enter, ALL);
     assert_eq!(
-        host.at_all(|node| Input::Reply(node, FIRST)),
+        host.handle_for_all_nodes(|node| Input::Reply(node, FIRST_IN_LIST)),
         [Output { subscribe: ALL, ..Output::default() }]
     );
-    assert_eq!(host.at_all(Input::Subscribed), []);
-    assert_eq!(host.at_all(Input::Released), [attempt(Rank::Listed)]);
+    assert_eq!(host.handle_for_all_nodes(Input::Subscribed), []);
+    assert_eq!(host.handle_for_all_nodes(Input::Released), [attempt(Rank::Listed)]);
 }
 
 #[test]
 fn a_denied_list_is_left_and_then_ignored() {
     let (mut host, output) = Host::start(CONFIG, Start { wakeup: Wakeup::Turn, busy: true, follows: false });
     assert_eq!(output.enter, ALL);
-    let denied = host.at_all(|node| Input::Reply(node, Reply::Denied));
+    let denied = host.handle_for_all_nodes(|node| Input::Reply(node, Reply::Denied));
     assert_eq!(denied, [Output { denied: true, ..attempt(Rank::Newcomer) }]);
-    assert_eq!(host.handle(HELD).subscribe, ALL);
+    assert_eq!(host.handle(CONTENDED).subscribe, ALL);
     assert_eq!(host.wake(), (ms(10), attempt(Rank::Unordered)));
 }
 
 #[test]
-fn the_next_waiter_of_a_process_asks_the_nodes_after_the_release_or_a_short_time() {
+fn the_next_waiter_of_a_process_contacts_the_nodes_after_the_release_or_a_timeout() {
     let start = |busy| Host::start(CONFIG, Start { wakeup: Wakeup::Turn, busy, follows: true });
     let enter = Output { enter: ALL, ..Output::default() };
     assert_eq!(start(false).1, Output::default());
@@ -160,9 +162,11 @@ fn the_next_waiter_of_a_process_asks_the_nodes_after_the_release_or_a_short_time
 fn a_local_release_starts_an_attempt_of_the_first_waiter_unless_attempts_are_limited() {
     for (position, max_attempts, attempts) in [(0, None, true), (1, None, false), (0, Some(2), false)] {
         let mut host = Host::attempting(Config { max_attempts, ..CONFIG }, Wakeup::Turn);
-        assert_eq!(host.handle(HELD).enter, ALL);
+        assert_eq!(host.handle(CONTENDED).enter, ALL);
         let obstacle = Some(Obstacle::Held(Duration::from_secs(9)));
-        host.at_all(|node| Input::Reply(node, Reply::Listed(Standing { ticket: 1, position, obstacle })));
+        host.handle_for_all_nodes(|node| {
+            Input::Reply(node, Reply::Listed(Standing { ticket: 1, position, obstacle }))
+        });
         assert_eq!(host.handle(Input::Vacated).step, attempts.then_some(Step::Attempt(Rank::Listed)));
     }
 }
@@ -170,12 +174,12 @@ fn a_local_release_starts_an_attempt_of_the_first_waiter_unless_attempts_are_lim
 #[test]
 fn limited_attempts_follow_the_backoff_and_leave_the_lists_that_they_overtake() {
     let mut host = Host::attempting(Config { max_attempts: Some(3), ..CONFIG }, Wakeup::Turn);
-    assert_eq!(host.handle(HELD).enter, ALL);
+    assert_eq!(host.handle(CONTENDED).enter, ALL);
     assert_eq!(host.wake(), (ms(10), attempt(Rank::Listed)));
     assert_eq!(host.machine.to_leave(&host.config, true), ALL);
-    assert_eq!(host.handle(HELD).step, None);
+    assert_eq!(host.handle(CONTENDED).step, None);
     assert_eq!(host.wake(), (ms(20), attempt(Rank::Listed)));
-    assert_eq!(host.handle(HELD).step, Some(Step::GiveUp));
+    assert_eq!(host.handle(CONTENDED).step, Some(Step::GiveUp));
 }
 
 #[test]
@@ -184,7 +188,7 @@ fn the_deadline_and_a_final_error_end_every_wait() {
     let config = Config { deadline: Some(Timestamp::from_millis(7)), ..CONFIG };
     for wakeup in [Wakeup::Turn, Wakeup::Release, Wakeup::None] {
         let mut host = Host::attempting(config, wakeup);
-        assert_eq!(host.handle(HELD).step, None);
+        assert_eq!(host.handle(CONTENDED).step, None);
         assert_eq!(host.wake(), (ms(7), give_up));
         assert_eq!(host.machine.poll_timeout(&config), None);
         assert_eq!(Host::attempting(config, wakeup).handle(Input::Failed(Failure::Final)), give_up);

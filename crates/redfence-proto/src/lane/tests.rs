@@ -57,11 +57,13 @@ fn a_request_waits_for_the_one_before_it_and_replaces_a_waiting_extension() {
 }
 
 #[test]
-fn a_release_follows_only_a_request_that_has_left_once() {
-    for (left, follows, starts) in [(Some(1), true, true), (None, true, false), (Some(1), false, false)] {
+fn a_release_is_pipelined_only_behind_a_request_that_was_sent_once() {
+    for (connection, pipelines, starts) in
+        [(Some(1), true, true), (None, true, false), (Some(1), false, false)]
+    {
         let mut lane = Lane::default();
-        push(&mut lane, Round::Grant, left);
-        assert_eq!(lane.push(Request(Round::Release, Rc::default()), follows).is_some(), starts);
+        push(&mut lane, Round::Grant, connection);
+        assert_eq!(lane.push(Request(Round::Release, Rc::default()), pipelines).is_some(), starts);
     }
 }
 
@@ -82,7 +84,7 @@ fn an_early_release_counts_only_if_the_node_executed_it_after_the_grant() {
             }
             let mut arriving = [(Round::Grant, GRANTED), (Round::Release, *early)];
             arriving.rotate_left(usize::from(release_first));
-            let counted = arriving.map(|(round, said)| answer(&mut lane, round, said)).concat();
+            let counted = arriving.map(|(round, effect)| answer(&mut lane, round, effect)).concat();
             if on == Some(1) && !grant_repeated && *early != failed {
                 assert_eq!(counted, [(Round::Grant, GRANTED), (Round::Release, *early)]);
                 assert_eq!(next(&mut lane), None);
@@ -96,7 +98,7 @@ fn an_early_release_counts_only_if_the_node_executed_it_after_the_grant() {
 }
 
 #[test]
-fn an_answer_to_a_request_that_was_given_up_is_dropped() {
+fn a_reply_to_an_abandoned_request_is_dropped() {
     let mut lane = Lane::default();
     push(&mut lane, Round::Release, Some(1));
     assert_eq!(answer(&mut lane, Round::Extend(1), Effect::Other), []);

@@ -91,15 +91,15 @@ impl Fence {
     /// A store does not compare the tokens of two differently named locks, so a lease on one cannot
     /// fence out the holder of the other. A fence without a name is compared with every token.
     #[must_use]
-    pub fn for_lock(mut self, resource: &str) -> Self {
-        self.backend.lock = Some(Arc::new((self.token, resource.to_owned())));
+    pub fn for_lock(mut self, lock_name: &str) -> Self {
+        self.backend.lock = Some(Arc::new((self.token, lock_name.to_owned())));
         self
     }
 
     /// The lock that issued the token, if [named](Self::for_lock). `==` ignores it.
     pub fn lock(&self) -> Option<&str> {
-        let (token, resource) = self.backend.lock.as_deref()?;
-        (*token == self.token).then_some(resource)
+        let (token, lock_name) = self.backend.lock.as_deref()?;
+        (*token == self.token).then_some(lock_name)
     }
 }
 

@@ -131,8 +131,8 @@ pub fn admit(keys: &mut [Participant<'_>], now: i64) -> Result<(), (usize, Refus
     if let Some(index) = keys.iter().position(conflicts) {
         return Err((index, Refusal::Conflict));
     }
-    let gives_way = |key: &Participant<'_>| key.conditions.yields && key.fencing.reserved_until > Some(now);
-    keys.iter().position(gives_way).map_or(Ok(()), |index| Err((index, Refusal::Reserved)))
+    let is_blocked = |key: &Participant<'_>| key.conditions.yields && key.fencing.reserved_until > Some(now);
+    keys.iter().position(is_blocked).map_or(Ok(()), |index| Err((index, Refusal::Reserved)))
 }
 
 /// The marks and the reservation of one key.
@@ -175,8 +175,8 @@ impl Fencing {
         }
         self.compare(fence)?;
         self.set_current(fence);
-        if let Reading::Reserving(span) | Reading::Renewing(span) = reading {
-            self.reserved_until = (span != 0).then(|| now.saturating_add(span));
+        if let Reading::Reserving(micros) | Reading::Renewing(micros) = reading {
+            self.reserved_until = (micros != 0).then(|| now.saturating_add(micros));
         }
         Ok(())
     }
@@ -235,7 +235,7 @@ impl Fencing {
 mod tests {
     use super::*;
 
-    const fn of(lock: &str, token: u64) -> LockToken<'_> {
+    const fn lock_token(lock: &str, token: u64) -> LockToken<'_> {
         LockToken { lock, token: FencingToken::from_wire(token) }
     }
 
@@ -249,16 +249,16 @@ mod tests {
     #[test]
     fn a_reservation_lasts_until_its_deadline_or_a_fenced_write() {
         let (mut key, yielding) = (Fencing::default(), Conditions { yields: true, ..NONE });
-        assert_eq!(key.read(of("a", 1), Reading::Reserving(10), 100), Ok(()));
+        assert_eq!(key.read(lock_token("a", 1), Reading::Reserving(10), 100), Ok(()));
         assert_eq!(refusal(&mut key, yielding, 109), Some(Refusal::Reserved));
         assert_eq!((refusal(&mut key, NONE, 109), refusal(&mut key, yielding, 110)), (None, None));
 
-        assert_eq!(key.read(of("a", 1), Reading::Renewing(10), 105), Ok(()));
-        assert!(key.read(of("a", 0), Reading::Renewing(0), 105).is_err());
+        assert_eq!(key.read(lock_token("a", 1), Reading::Renewing(10), 105), Ok(()));
+        assert!(key.read(lock_token("a", 0), Reading::Renewing(0), 105).is_err());
         assert_eq!(key.reserved_until(), Some(115));
 
-        key.note_write(of("b", 1));
-        assert_eq!(key.read(of("a", 1), Reading::Renewing(10), 105), Ok(()));
+        key.note_write(lock_token("b", 1));
+        assert_eq!(key.read(lock_token("a", 1), Reading::Renewing(10), 105), Ok(()));
         assert_eq!(refusal(&mut key, yielding, 106), None);
     }
 
@@ -267,10 +267,13 @@ mod tests {
         let mut all = vec![
             (Conditions { yields: true, ..NONE }, Refusal::Reserved),
             (Conditions { expected: Some(1), ..NONE }, Refusal::Conflict),
-            (Conditions { fence: Some(of("a", 1)), ..NONE }, Refusal::Fenced(of("a", 2).token)),
+            (
+                Conditions { fence: Some(lock_token("a", 1)), ..NONE },
+                Refusal::Fenced(lock_token("a", 2).token),
+            ),
         ];
         let mut key = Fencing::default();
-        assert_eq!(key.read(of("a", 2), Reading::Reserving(10), 0), Ok(()));
+        assert_eq!(key.read(lock_token("a", 2), Reading::Reserving(10), 0), Ok(()));
         while let Some(&(_, last)) = all.last() {
             let mut keys = vec![key.clone(); all.len()];
             let keys = keys.iter_mut().zip(&all);
@@ -284,9 +287,9 @@ mod tests {
 
     #[test]
     fn the_largest_token_stays_stale_after_a_refusal() {
-        let (mut key, last) = (Fencing::default(), of("a", u64::MAX));
+        let (mut key, last) = (Fencing::default(), lock_token("a", u64::MAX));
         assert_eq!(key.read(last, Reading::Plain, 0), Ok(()));
-        key.note_write(of("b", 1));
+        key.note_write(lock_token("b", 1));
         for _ in 0..2 {
             let write = Conditions { fence: Some(last), ..NONE };
             assert_eq!(refusal(&mut key, write, 0), Some(Refusal::Fenced(last.token)));

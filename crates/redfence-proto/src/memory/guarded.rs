@@ -1,7 +1,7 @@
 //! One stored value, guarded by fencing tokens, a version and operation IDs.
 
 use super::fencing::{self, Conditions, Fencing, LockToken, Participant, Reading, Refusal};
-use super::operation::{Applied, Operation};
+use super::operation::{AppliedIds, Operation};
 use crate::FencingToken;
 
 /// One guarded value: what a store keeps under one key. It begins without a value, at version 0.
@@ -29,7 +29,7 @@ pub struct Guarded<V> {
     value: Option<V>,
     version: u64,
     fencing: Fencing,
-    applied: Applied,
+    applied: AppliedIds,
 }
 
 /// The outcome of a read.
@@ -83,7 +83,7 @@ pub enum Written<V> {
 
 impl<V> Default for Guarded<V> {
     fn default() -> Self {
-        Self { value: None, version: 0, fencing: Fencing::default(), applied: Applied::default() }
+        Self { value: None, version: 0, fencing: Fencing::default(), applied: AppliedIds::default() }
     }
 }
 
@@ -109,9 +109,9 @@ impl<V: Clone> Guarded<V> {
         value: V,
         token: Option<FencingToken>,
         expected: Option<u64>,
-        operation: Operation,
+        operation_id: Operation,
     ) -> Written<V> {
-        self.put(Edit::Set(value), token, expected, operation)
+        self.put(Edit::Set(value), token, expected, operation_id)
     }
 
     /// Removes the value, under the same rules as a [`write`](Self::write). The version keeps counting and
@@ -120,9 +120,9 @@ impl<V: Clone> Guarded<V> {
         &mut self,
         token: Option<FencingToken>,
         expected: Option<u64>,
-        operation: Operation,
+        operation_id: Operation,
     ) -> Written<V> {
-        self.put(Edit::Remove, token, expected, operation)
+        self.put(Edit::Remove, token, expected, operation_id)
     }
 
     fn put(
@@ -130,10 +130,10 @@ impl<V: Clone> Guarded<V> {
         edit: Edit<V>,
         token: Option<FencingToken>,
         expected: Option<u64>,
-        operation: Operation,
+        operation_id: Operation,
     ) -> Written<V> {
         let put = Put { key: self, edit, fence: token.map(LockToken::unnamed), expected, yields: false };
-        match commit(vec![put], operation, 0) {
+        match commit(vec![put], operation_id, 0) {
             Ok(Commit { versions, .. }) => Written::Applied { version: versions[0] },
             Err((_, Refusal::Fenced(seen))) => Written::Fenced { seen },
             // The write does not yield, so the refusal is a conflict.
@@ -147,8 +147,8 @@ impl<V: Clone> Guarded<V> {
 
     /// The optimistic path: writes if nobody has written since `expected`; version 0 is a value
     /// that was never written.
-    pub fn compare_and_set(&mut self, expected: u64, value: V, operation: Operation) -> Written<V> {
-        self.write(value, None, Some(expected), operation)
+    pub fn compare_and_set(&mut self, expected: u64, value: V, operation_id: Operation) -> Written<V> {
+        self.write(value, None, Some(expected), operation_id)
     }
 
     /// The current value, without a fencing check. For use by the store itself.
@@ -181,8 +181,8 @@ impl<V: Clone> Guarded<V> {
 
     /// Whether this operation was applied, as far as is remembered; see
     /// [`REMEMBERED`](super::REMEMBERED).
-    pub fn has_applied(&self, operation: Operation) -> bool {
-        self.applied.version(operation).is_some()
+    pub fn has_applied(&self, operation_id: Operation) -> bool {
+        self.applied.version(operation_id).is_some()
     }
 }
 
@@ -242,23 +242,23 @@ pub struct Commit {
 
 /// Applies all of `puts` or none, at time `now`.
 ///
-/// If any key remembers `operation`, the commit is a replay and changes nothing. That test comes first,
+/// If any key remembers `operation_id`, the commit is a replay and changes nothing. That test comes first,
 /// so an applied write is confirmed even if its holder has since been fenced out.
 ///
 /// # Errors
 /// As [`fencing::admit`].
 pub fn commit<V>(
     mut puts: Vec<Put<'_, V>>,
-    operation: Operation,
+    operation_id: Operation,
     now: i64,
 ) -> Result<Commit, (usize, Refusal)> {
-    let recorded = |put: &Put<'_, V>| put.key.applied.version(operation);
+    let recorded = |put: &Put<'_, V>| put.key.applied.version(operation_id);
     if puts.iter().any(|put| recorded(put).is_some()) {
         let versions = puts.iter().map(|put| recorded(put).unwrap_or(0)).collect();
         return Ok(Commit { versions, replayed: true });
     }
     fencing::admit(&mut puts.iter_mut().map(Put::participant).collect::<Vec<_>>(), now)?;
-    Ok(Commit { versions: puts.into_iter().map(|put| put.apply(operation)).collect(), replayed: false })
+    Ok(Commit { versions: puts.into_iter().map(|put| put.apply(operation_id)).collect(), replayed: false })
 }
 
 impl<V> Put<'_, V> {
@@ -269,7 +269,7 @@ impl<V> Put<'_, V> {
         Participant { fencing: &mut self.key.fencing, version: self.key.version, conditions }
     }
 
-    fn apply(self, operation: Operation) -> u64 {
+    fn apply(self, operation_id: Operation) -> u64 {
         let key = self.key;
         key.value = match self.edit {
             Edit::Set(value) => Some(value),
@@ -281,7 +281,7 @@ impl<V> Put<'_, V> {
             }
         };
         key.version += 1;
-        key.applied.note(operation, key.version);
+        key.applied.record(operation_id, key.version);
         if let Some(fence) = self.fence {
             key.fencing.note_write(fence);
         }
@@ -311,7 +311,7 @@ mod tests {
     const FENCED: Written<u64> = Written::Fenced { seen: FencingToken::from_wire(2) };
 
     #[test]
-    fn a_read_raises_the_mark_so_an_older_holders_write_is_refused() {
+    fn a_read_records_its_token_so_an_older_holders_write_is_refused() {
         let mut counter = Guarded::starting_at(0);
         assert_eq!((counter.read(token(1)), counter.read(token(2))), (at(0, 0), at(0, 0)));
         assert_eq!(counter.write(1, token(1), None, Operation(1)), FENCED);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_sent_again_is_no_second_one_whatever_has_happened_since() {
+    fn a_repeated_write_is_applied_once_even_after_later_writes() {
         let mut counter = Guarded::starting_at(0);
         assert_eq!(counter.write(1, token(1), None, Operation(1)), applied(1));
         assert_eq!(counter.write(2, token(2), None, Operation(2)), applied(2));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_operation_is_not_done_twice_if_it_says_what_it_was_computed_from() {
+    fn an_expected_version_prevents_a_second_write_after_the_operation_id_is_forgotten() {
         let mut counter = Guarded::starting_at(0);
         assert_eq!(counter.compare_and_set(0, 1, Operation(0)), applied(1));
         for number in 1..=REMEMBERED as u64 {
@@ -355,25 +355,25 @@ mod tests {
 
     /// A naive specification, which derives each result from the history of accesses.
     #[derive(Default)]
-    struct Twin {
+    struct NaiveStore {
         writes: Vec<(Operation, Option<u64>)>,
-        shown: Vec<u64>,
+        tokens: Vec<u64>,
     }
 
-    impl Twin {
-        fn fences(&mut self, token: Option<u64>) -> Option<FencingToken> {
-            let largest = self.shown.iter().copied().max().unwrap_or(0);
+    impl NaiveStore {
+        fn check_token(&mut self, token: Option<u64>) -> Option<FencingToken> {
+            let largest = self.tokens.iter().copied().max().unwrap_or(0);
             let token = token?;
             if token < largest {
                 return Some(FencingToken::from_wire(largest));
             }
-            self.shown.push(token);
+            self.tokens.push(token);
             None
         }
 
         fn read(&mut self, token: Option<u64>) -> Read<u64> {
             let version = self.writes.len() as u64;
-            match (self.fences(token), self.writes.last()) {
+            match (self.check_token(token), self.writes.last()) {
                 (Some(seen), _) => Read::Fenced { seen },
                 (None, Some((_, Some(value)))) => at(*value, version),
                 (None, _) => Read::Missing { version },
@@ -385,12 +385,12 @@ mod tests {
             value: Option<u64>,
             token: Option<u64>,
             expected: Option<u64>,
-            operation: Operation,
+            operation_id: Operation,
         ) -> Written<u64> {
-            if let Some(before) = self.writes.iter().position(|(done, _)| *done == operation) {
+            if let Some(before) = self.writes.iter().position(|(done, _)| *done == operation_id) {
                 return applied(before as u64 + 1);
             }
-            if let Some(seen) = self.fences(token) {
+            if let Some(seen) = self.check_token(token) {
                 return Written::Fenced { seen };
             }
             let version = self.writes.len() as u64;
@@ -400,7 +400,7 @@ mod tests {
                 }
                 (Some(expected), _) if expected != version => Written::Missing { version },
                 _ => {
-                    self.writes.push((operation, value));
+                    self.writes.push((operation_id, value));
                     applied(version + 1)
                 }
             }
@@ -409,24 +409,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_accesses_are_answered_as_their_history_says(
+        fn every_access_agrees_with_the_naive_store(
             accesses in prop::collection::vec(
                 (0..3, prop::option::of(1_u64..6), prop::option::of(0_u64..5), 0_u128..12),
                 0..60,
             )
         ) {
-            let (mut guarded, mut twin) = (Guarded::default(), Twin::default());
-            for (number, (what, shown, expected, operation)) in accesses.into_iter().enumerate() {
-                let (value, token, operation) = (number as u64, shown.map(FencingToken::from_wire), Operation(operation));
-                match what {
-                    0 => prop_assert_eq!(guarded.read(token), twin.read(shown)),
+            let (mut guarded, mut naive) = (Guarded::default(), NaiveStore::default());
+            for (number, (kind, raw_token, expected, operation_id)) in accesses.into_iter().enumerate() {
+                let (value, token, operation_id) = (number as u64, raw_token.map(FencingToken::from_wire), Operation(operation_id));
+                match kind {
+                    0 => prop_assert_eq!(guarded.read(token), naive.read(raw_token)),
                     1 => prop_assert_eq!(
-                        guarded.write(value, token, expected, operation),
-                        twin.write(Some(value), shown, expected, operation)
+                        guarded.write(value, token, expected, operation_id),
+                        naive.write(Some(value), raw_token, expected, operation_id)
                     ),
                     _ => prop_assert_eq!(
-                        guarded.remove(token, expected, operation),
-                        twin.write(None, shown, expected, operation)
+                        guarded.remove(token, expected, operation_id),
+                        naive.write(None, raw_token, expected, operation_id)
                     ),
                 }
             }

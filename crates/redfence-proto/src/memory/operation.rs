@@ -25,23 +25,23 @@ pub const REMEMBERED_FOR: Duration = Duration::from_hours(1);
 
 /// The operation IDs of the latest applied writes, and the versions that they created.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Applied {
+pub(super) struct AppliedIds {
     versions: BTreeMap<Operation, u64>,
     order: VecDeque<Operation>,
 }
 
-impl Applied {
-    pub(super) fn version(&self, operation: Operation) -> Option<u64> {
-        self.versions.get(&operation).copied()
+impl AppliedIds {
+    pub(super) fn version(&self, operation_id: Operation) -> Option<u64> {
+        self.versions.get(&operation_id).copied()
     }
 
-    pub(super) fn note(&mut self, operation: Operation, version: u64) {
+    pub(super) fn record(&mut self, operation_id: Operation, version: u64) {
         if self.order.len() >= REMEMBERED
             && let Some(oldest) = self.order.pop_front()
         {
             self.versions.remove(&oldest);
         }
-        self.order.push_back(operation);
-        self.versions.insert(operation, version);
+        self.order.push_back(operation_id);
+        self.versions.insert(operation_id, version);
     }
 }

@@ -154,16 +154,16 @@ pub struct Update {
     resume: Step,
     held: bool,
     /// The version last read.
-    base: u64,
+    base_version: u64,
     in_doubt: bool,
     /// Whether the operation ID of the write in doubt may have expired from the store's history.
     expired: bool,
     /// The token that fenced out the previous lease.
     seen: Option<FencingToken>,
     resent: u32,
-    yielded: u32,
+    reservation_waits: u32,
     /// Conflicts under the current lease, or before the first.
-    streak: u32,
+    consecutive_conflicts: u32,
     conflicts: u32,
     leases_lost: u32,
     /// The first lease was inherited. Its loss uses up no attempt, because part of its time had passed.
@@ -181,13 +181,13 @@ impl Update {
             step,
             resume: step,
             held: false,
-            base: 0,
+            base_version: 0,
             in_doubt: false,
             expired: false,
             seen: None,
             resent: 0,
-            yielded: 0,
-            streak: 0,
+            reservation_waits: 0,
+            consecutive_conflicts: 0,
             conflicts: 0,
             leases_lost: 0,
             inherited_lease: false,
@@ -233,11 +233,11 @@ impl Update {
             (Step::Pause { .. }, Event::Ready) | (Step::Release, _) => self.resume,
             (Step::Acquire, Event::Acquired(token)) => self.acquired(token),
             (Step::Read, Event::Version(version)) => {
-                (self.base, self.yielded, self.unreserved) = (version, 0, false);
+                (self.base_version, self.reservation_waits, self.unreserved) = (version, 0, false);
                 Step::Compute
             }
-            (Step::Compute, Event::Computed) => Step::Write { expected: self.base },
-            (Step::Compute, Event::Kept) => self.end(Outcome::Kept(self.base)),
+            (Step::Compute, Event::Computed) => Step::Write { expected: self.base_version },
+            (Step::Compute, Event::Kept) => self.end(Outcome::Kept(self.base_version)),
             (Step::Read | Step::Compute, Event::LeaseEnded) => self.lease_lost(),
             (Step::Read | Step::Write { .. }, Event::Applied(version)) => self.end(Outcome::Applied(version)),
             (Step::Read | Step::Write { .. }, Event::Fenced(seen)) => {
@@ -246,8 +246,8 @@ impl Update {
             }
             (Step::Write { .. } | Step::Verify, Event::Version(version)) => self.refused(version),
             (Step::Write { .. }, Event::Reserved) => {
-                self.yielded = self.yielded.saturating_add(1);
-                self.pause(Retry::Reserved, self.yielded, self.step)
+                self.reservation_waits = self.reservation_waits.saturating_add(1);
+                self.pause(Retry::Reserved, self.reservation_waits, self.step)
             }
             (Step::Write { .. }, Event::Unanswered | Event::LeaseEnded) => {
                 self.in_doubt = true;
@@ -261,7 +261,7 @@ impl Update {
     }
 
     fn acquired(&mut self, token: Option<FencingToken>) -> Step {
-        (self.held, self.streak) = (true, 0);
+        (self.held, self.consecutive_conflicts) = (true, 0);
         match self.seen.take().zip(token) {
             // The holder of `seen` preceded this lease, so a healthy lock issues a larger token.
             Some((seen, offered)) if offered < seen => self.end(Outcome::TokensBehind { seen, offered }),
@@ -274,7 +274,7 @@ impl Update {
     fn refused(&mut self, version: u64) -> Step {
         // Without the history, only an unchanged version shows that the write was not applied.
         let window = if self.expired { 0 } else { self.bounds.window };
-        if self.in_doubt && !remembers(self.base, version, window) {
+        if self.in_doubt && !remembers(self.base_version, version, window) {
             return self.end(Outcome::Unknown);
         }
         (self.in_doubt, self.expired) = (false, false);
@@ -285,13 +285,13 @@ impl Update {
         if self.unreserved {
             return self.pause(Retry::Conflict, 1, Step::Read);
         }
-        self.streak += 1;
-        if self.streak >= self.bounds.attempts {
+        self.consecutive_conflicts += 1;
+        if self.consecutive_conflicts >= self.bounds.attempts {
             self.end(Outcome::Conflicts)
-        } else if !self.held && self.bounds.lock_after == Some(self.streak) {
+        } else if !self.held && self.bounds.lock_after == Some(self.consecutive_conflicts) {
             Step::Acquire
         } else {
-            self.pause(Retry::Conflict, self.streak, Step::Read)
+            self.pause(Retry::Conflict, self.consecutive_conflicts, Step::Read)
         }
     }
 

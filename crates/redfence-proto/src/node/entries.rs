@@ -14,7 +14,7 @@ pub trait Entries: Store {
     /// Whether the owner has a tombstone.
     fn is_ended(&self, owner: Owner) -> bool;
     /// Lets the owner's tombstone live at least this many milliseconds. An existing one keeps its ending.
-    fn end(&mut self, owner: Owner, ending: Ending, life: u64);
+    fn end(&mut self, owner: Owner, ending: Ending, remaining_ttl: u64);
 }
 
 /// Executes one operation at a node. An `Err` has changed no entry.
@@ -57,11 +57,11 @@ fn renew<S: Entries>(store: &mut S, owner: Owner, ttl: Ttl, mutants: Mutants) ->
     let Some(epoch) = store.record()?.epoch.or(mutated!(mutants, ExtensionWithoutVote).then_some(0)) else {
         return Ok(Reply::Empty);
     };
-    let is_mine = match ttl {
+    let is_owner = match ttl {
         Ttl::MIN => store.is_signed_by(owner)?,
         _ => execute_mutated(store, Request::Extend { owner, ttl }, mutants)? == Reply::Extended,
     };
-    if !is_mine {
+    if !is_owner {
         return Ok(if store.is_locked() { Reply::Taken { number: 0 } } else { Reply::NotMine });
     }
     record_ttl(store, ttl, mutants)?;
@@ -75,13 +75,13 @@ fn end<S: Entries>(
     mutants: Mutants,
 ) -> Result<Reply, Obstacle> {
     let epoch = store.record()?.epoch;
-    let life = if store.is_signed_by(owner)? { store.life().max(1) } else { 0 };
+    let remaining_ttl = if store.is_signed_by(owner)? { store.life().max(1) } else { 0 };
     let reply = execute_mutated(store, Request::Release { owner }, mutants)?;
     if epoch.is_some() && epoch == tombstone.unless {
         return Ok(reply);
     }
-    store.end(owner, tombstone.ending, life.max(tombstone.ttl.as_millis()) + TOMBSTONE_MARGIN);
-    Ok(Reply::Mine(Stand { number: life, epoch: epoch.unwrap_or(0) }))
+    store.end(owner, tombstone.ending, remaining_ttl.max(tombstone.ttl.as_millis()) + TOMBSTONE_MARGIN);
+    Ok(Reply::Mine(Stand { number: remaining_ttl, epoch: epoch.unwrap_or(0) }))
 }
 
 /// The longest TTL sizes the quarantine of a later bootstrap.

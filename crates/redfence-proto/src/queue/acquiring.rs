@@ -8,7 +8,7 @@ use core::time::Duration;
 use super::held::HeldPhase;
 use super::leaving::LeavePhase;
 use super::{
-    AcquireFailure, Config, Enqueued, Event, Fault, Input, Liveness, Output, Phase, Proof, WaitMode,
+    AcquireFailure, Config, Enqueued, Event, Fault, Input, KeepAlive, Liveness, Output, Phase, WaitMode,
 };
 use crate::message::FencingToken;
 use crate::mutant::mutated;
@@ -17,14 +17,14 @@ use crate::time::Timestamp;
 /// The request to create the queue entry is in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct EnterPhase {
-    asked: Timestamp,
+    sent_at: Timestamp,
     /// The caller has cancelled. The entry is removed once the service has replied.
-    given_up: bool,
+    cancelled: bool,
 }
 
 impl EnterPhase {
     pub(super) fn new(now: Timestamp) -> Self {
-        Self { asked: now, given_up: false }
+        Self { sent_at: now, cancelled: false }
     }
 
     pub(super) fn handle(
@@ -35,9 +35,9 @@ impl EnterPhase {
         out: &mut Vec<Output>,
     ) -> Phase {
         match input {
-            Input::Entered(answer) => self.entered(config, now, answer, out),
+            Input::Entered(reply) => self.entered(config, now, reply, out),
             Input::Release => {
-                self.given_up = true;
+                self.cancelled = true;
                 Phase::Entering(self)
             }
             _ => Phase::Entering(self),
@@ -48,11 +48,11 @@ impl EnterPhase {
         self,
         config: &Config,
         now: Timestamp,
-        answer: Result<Option<Enqueued>, Fault>,
+        reply: Result<Option<Enqueued>, Fault>,
         out: &mut Vec<Output>,
     ) -> Phase {
-        let Enqueued { token, granted, first } = match answer {
-            Ok(Some(place)) => place,
+        let Enqueued { token, granted, first } = match reply {
+            Ok(Some(entry)) => entry,
             // No entry was created, so there is none to remove.
             Ok(None) if config.wait == WaitMode::OnlyIfFree => {
                 out.push(Output::Event(Event::Failed(AcquireFailure::Contended)));
@@ -61,23 +61,23 @@ impl EnterPhase {
             Ok(None) => return fail(config, AcquireFailure::Contended, out),
             Err(fault) => return fail(config, failure(fault), out),
         };
-        let mut proof = Proof { asked: self.asked, granted };
-        proof.confirm(config, now, self.asked);
+        let mut keep_alive = KeepAlive { sent_at: self.sent_at, granted };
+        keep_alive.confirm(config, now, self.sent_at);
         match config.wait {
-            _ if self.given_up => fail(config, AcquireFailure::GivenUp, out),
-            _ if first => first_in_queue(config, now, token, proof, out),
+            _ if self.cancelled => fail(config, AcquireFailure::GivenUp, out),
+            _ if first => first_in_queue(config, now, token, keep_alive, out),
             WaitMode::OnlyIfFree => fail(config, AcquireFailure::Contended, out),
             // The margin uses up the whole TTL, so no keep-alive could make the lease valid.
-            WaitMode::Queue if proof.validity(config).is_zero() => {
-                fail(config, exhausted(config, proof), out)
+            WaitMode::Queue if keep_alive.validity(config).is_zero() => {
+                fail(config, exhausted(config, keep_alive), out)
             }
             WaitMode::Queue => {
                 let waiting = WaitPhase {
                     token,
-                    proof,
+                    keep_alive,
                     await_at: Some(now),
-                    renewal: None,
-                    renew_at: renew_at(config, proof),
+                    renewal_sent_at: None,
+                    renew_at: renew_at(config, keep_alive),
                     unavailable: false,
                 };
                 waiting.wake(config, now, out)
@@ -90,11 +90,11 @@ impl EnterPhase {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct WaitPhase {
     token: FencingToken,
-    proof: Proof,
+    keep_alive: KeepAlive,
     /// When to emit [`Output::AwaitTurn`]; `None` while that request is in flight.
     await_at: Option<Timestamp>,
     /// When the keep-alive in flight was sent.
-    renewal: Option<Timestamp>,
+    renewal_sent_at: Option<Timestamp>,
     renew_at: Option<Timestamp>,
     /// The latest request to the service failed.
     unavailable: bool,
@@ -111,23 +111,27 @@ impl WaitPhase {
         match input {
             Input::Release => return fail(config, AcquireFailure::GivenUp, out),
             Input::Turn(Ok(())) if self.await_at.is_none() => {
-                return first_in_queue(config, now, self.token, self.proof, out);
+                return first_in_queue(config, now, self.token, self.keep_alive, out);
             }
             Input::Turn(Err(Fault::Failed)) if self.await_at.is_none() => {
                 self.unavailable = true;
                 self.await_at = Some(now + config.retry.delay(0, 1.0));
             }
-            Input::Renewed { asked, answer: Ok(()) } if self.renewal == Some(asked) => {
-                (self.renewal, self.unavailable) = (None, false);
-                self.proof.confirm(config, now, asked);
-                self.renew_at = renew_at(config, self.proof);
+            Input::Renewed { asked: sent_at, answer: Ok(()) } if self.renewal_sent_at == Some(sent_at) => {
+                (self.renewal_sent_at, self.unavailable) = (None, false);
+                self.keep_alive.confirm(config, now, sent_at);
+                self.renew_at = renew_at(config, self.keep_alive);
             }
-            Input::Renewed { asked, answer: Err(Fault::Failed) } if self.renewal == Some(asked) => {
-                (self.renewal, self.unavailable) = (None, true);
-                self.renew_at = Some(now + self.proof.pause(config));
+            Input::Renewed { asked: sent_at, answer: Err(Fault::Failed) }
+                if self.renewal_sent_at == Some(sent_at) =>
+            {
+                (self.renewal_sent_at, self.unavailable) = (None, true);
+                self.renew_at = Some(now + self.keep_alive.retry_delay(config));
             }
             Input::Turn(Err(Fault::Gone)) => return fail(config, AcquireFailure::PlaceLost, out),
-            Input::Renewed { asked, answer: Err(Fault::Gone) } if self.renewal == Some(asked) => {
+            Input::Renewed { asked: sent_at, answer: Err(Fault::Gone) }
+                if self.renewal_sent_at == Some(sent_at) =>
+            {
                 return fail(config, AcquireFailure::PlaceLost, out);
             }
             _ => {}
@@ -147,7 +151,7 @@ impl WaitPhase {
             out.push(Output::AwaitTurn);
         }
         if due(self.renew_at) {
-            (self.renewal, self.renew_at) = (Some(now), None);
+            (self.renewal_sent_at, self.renew_at) = (Some(now), None);
             out.push(Output::Renew { asked: now });
         }
         Phase::Waiting(self)
@@ -162,8 +166,8 @@ impl WaitPhase {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ConfirmPhase {
     token: FencingToken,
-    proof: Proof,
-    asked: Timestamp,
+    keep_alive: KeepAlive,
+    sent_at: Timestamp,
 }
 
 impl ConfirmPhase {
@@ -176,10 +180,10 @@ impl ConfirmPhase {
     ) -> Phase {
         match input {
             Input::Release => fail(config, AcquireFailure::GivenUp, out),
-            Input::Renewed { asked, answer } if asked == self.asked => match answer {
+            Input::Renewed { asked: sent_at, answer: reply } if sent_at == self.sent_at => match reply {
                 Ok(()) => {
-                    self.proof.confirm(config, now, asked);
-                    acquire(config, now, self.token, self.proof, out)
+                    self.keep_alive.confirm(config, now, sent_at);
+                    acquire(config, now, self.token, self.keep_alive, out)
                 }
                 Err(fault) => fail(config, failure(fault), out),
             },
@@ -192,32 +196,32 @@ fn first_in_queue(
     config: &Config,
     now: Timestamp,
     token: FencingToken,
-    mut proof: Proof,
+    mut keep_alive: KeepAlive,
     out: &mut Vec<Output>,
 ) -> Phase {
     if mutated!(config.mutants, QueueTurnUnconfirmed) {
-        proof.asked = now;
+        keep_alive.sent_at = now;
     }
     // Renew an old keep-alive, so that the wait does not shorten the lease, and a paused process learns
     // whether its entry still exists.
-    if now.since(proof.asked) > proof.validity(config) / 4 {
+    if now.since(keep_alive.sent_at) > keep_alive.validity(config) / 4 {
         out.push(Output::Renew { asked: now });
-        return Phase::Confirming(ConfirmPhase { token, proof, asked: now });
+        return Phase::Confirming(ConfirmPhase { token, keep_alive, sent_at: now });
     }
-    acquire(config, now, token, proof, out)
+    acquire(config, now, token, keep_alive, out)
 }
 
 fn acquire(
     config: &Config,
     now: Timestamp,
     token: FencingToken,
-    proof: Proof,
+    keep_alive: KeepAlive,
     out: &mut Vec<Output>,
 ) -> Phase {
-    if now >= proof.valid_until(config) {
-        return fail(config, exhausted(config, proof), out);
+    if now >= keep_alive.valid_until(config) {
+        return fail(config, exhausted(config, keep_alive), out);
     }
-    Phase::Held(HeldPhase::begin(config, now, token, proof, out))
+    Phase::Held(HeldPhase::begin(config, now, token, keep_alive, out))
 }
 
 /// Starts to remove the entry before it reports the failure, so that an immediate retry does not queue behind
@@ -228,8 +232,11 @@ fn fail(config: &Config, failure: AcquireFailure, out: &mut Vec<Output>) -> Phas
     leaving
 }
 
-fn exhausted(config: &Config, proof: Proof) -> AcquireFailure {
-    AcquireFailure::ValidityExhausted { granted: proof.granted, margin: config.margin(proof.granted) }
+fn exhausted(config: &Config, keep_alive: KeepAlive) -> AcquireFailure {
+    AcquireFailure::ValidityExhausted {
+        granted: keep_alive.granted,
+        margin: config.margin(keep_alive.granted),
+    }
 }
 
 fn failure(fault: Fault) -> AcquireFailure {
@@ -239,10 +246,12 @@ fn failure(fault: Fault) -> AcquireFailure {
     }
 }
 
-fn renew_at(config: &Config, proof: Proof) -> Option<Timestamp> {
+fn renew_at(config: &Config, keep_alive: KeepAlive) -> Option<Timestamp> {
     match config.liveness {
         // The minimum prevents a busy loop if the validity is very short.
-        Liveness::Lease => Some(proof.asked + (proof.validity(config) / 3).max(Duration::from_millis(1))),
+        Liveness::Lease => {
+            Some(keep_alive.sent_at + (keep_alive.validity(config) / 3).max(Duration::from_millis(1)))
+        }
         Liveness::Session => None,
     }
 }

@@ -7,7 +7,7 @@ use super::{AcquireFailure, Enqueued, Event, ExtendFailure, Fault, Input, Output
 impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Entered(Ok(Some(place))) => write!(f, "entered {place}"),
+            Self::Entered(Ok(Some(entry))) => write!(f, "entered {entry}"),
             Self::Entered(Ok(None)) => f.write_str("entered: not free"),
             Self::Entered(Err(fault)) => write!(f, "entered: {fault}"),
             Self::Turn(Ok(())) => f.write_str("turn"),
@@ -28,8 +28,8 @@ impl fmt::Display for Input {
 
 impl fmt::Display for Enqueued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = if self.first { "first" } else { "behind others" };
-        write!(f, "{place} token {} ttl {:?}", self.token, self.granted)
+        let position = if self.first { "first" } else { "behind others" };
+        write!(f, "{position} token {} ttl {:?}", self.token, self.granted)
     }
 }
 

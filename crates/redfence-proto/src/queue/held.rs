@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use super::leaving::LeavePhase;
-use super::{Config, Event, ExtendFailure, Fault, Input, Liveness, LostReason, Output, Phase, Proof};
+use super::{Config, Event, ExtendFailure, Fault, Input, KeepAlive, Liveness, LostReason, Output, Phase};
 use crate::message::FencingToken;
 use crate::mutant::mutated;
 use crate::session::ReleaseOutcome;
@@ -15,20 +15,20 @@ use crate::time::Timestamp;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct HeldPhase {
     token: FencingToken,
-    proof: Proof,
+    keep_alive: KeepAlive,
     valid_until: Timestamp,
     /// The end of the maximum hold.
     cap: Option<Timestamp>,
     /// When the keep-alive in flight was sent.
-    renewal: Option<Timestamp>,
+    renewal_sent_at: Option<Timestamp>,
     renew_at: Option<Timestamp>,
     /// When the latest unanswered call to extend was made. A keep-alive that was sent earlier cannot satisfy
     /// it.
-    wanted: Option<Timestamp>,
+    extend_requested_at: Option<Timestamp>,
     /// When to start watching the entry; `None` once the watch has started.
     watch_at: Option<Timestamp>,
     /// The holder will not release the entry, but let it expire.
-    kept: bool,
+    left_to_expire: bool,
 }
 
 impl HeldPhase {
@@ -36,22 +36,22 @@ impl HeldPhase {
         config: &Config,
         now: Timestamp,
         token: FencingToken,
-        proof: Proof,
+        keep_alive: KeepAlive,
         out: &mut Vec<Output>,
     ) -> Self {
         let cap = config.extend.map(|auto| now + auto.max_hold);
-        let valid_until = capped(proof.valid_until(config), cap);
+        let valid_until = capped(keep_alive.valid_until(config), cap);
         out.push(Output::Event(Event::Acquired { token, valid_until, cap }));
         Self {
             token,
-            proof,
+            keep_alive,
             valid_until,
             cap,
-            renewal: None,
-            renew_at: interval(config, proof).map(|interval| proof.asked + interval),
-            wanted: None,
+            renewal_sent_at: None,
+            renew_at: renewal_interval(config, keep_alive).map(|interval| keep_alive.sent_at + interval),
+            extend_requested_at: None,
             watch_at: Some(now + config.watch_after),
-            kept: false,
+            left_to_expire: false,
         }
     }
 
@@ -71,26 +71,27 @@ impl HeldPhase {
         out: &mut Vec<Output>,
     ) -> Phase {
         match input {
-            Input::Release if !self.kept => return self.release(config, out),
+            Input::Release if !self.left_to_expire => return self.release(config, out),
             Input::Keep => {
-                (self.renewal, self.renew_at, self.wanted, self.watch_at) = (None, None, None, None);
-                self.kept = true;
+                (self.renewal_sent_at, self.renew_at, self.extend_requested_at, self.watch_at) =
+                    (None, None, None, None);
+                self.left_to_expire = true;
             }
             _ => {}
         }
-        let over = now >= self.valid_until;
+        let is_expired = now >= self.valid_until;
         match input {
-            Input::Extend { ttl } if !over && ttl > self.proof.granted => {
-                out.push(Output::Event(Event::TooLong { granted: self.proof.granted }));
+            Input::Extend { ttl } if !is_expired && ttl > self.keep_alive.granted => {
+                out.push(Output::Event(Event::TooLong { granted: self.keep_alive.granted }));
             }
-            Input::Extend { .. } => self.wanted = Some(now),
+            Input::Extend { .. } => self.extend_requested_at = Some(now),
             _ => {}
         }
         let revived = mutated!(config.mutants, QueueLateRenewalRevives)
             && matches!(input, Input::Renewed { answer: Ok(()), .. });
         // Loss is decided before anything else: an extension must not begin, or succeed, after the
         // end of validity.
-        if over && !revived {
+        if is_expired && !revived {
             let capped = self.cap.is_some_and(|cap| self.valid_until >= cap);
             let reason = if capped { LostReason::MaxHold } else { LostReason::Expired };
             return self.lose(config, now, reason, out);
@@ -98,11 +99,11 @@ impl HeldPhase {
         match input {
             Input::Gone if mutated!(config.mutants, QueueLossUntold) => {}
             Input::Gone => return self.lose(config, now, LostReason::QuorumGone, out),
-            Input::Renewed { asked, answer } if self.renewal == Some(asked) => {
-                self.renewal = None;
-                match answer {
-                    Ok(()) => self.renewed(config, now, asked, out),
-                    Err(Fault::Failed) => self.not_renewed(config, now, asked, out),
+            Input::Renewed { asked: sent_at, answer: reply } if self.renewal_sent_at == Some(sent_at) => {
+                self.renewal_sent_at = None;
+                match reply {
+                    Ok(()) => self.renewed(config, now, sent_at, out),
+                    Err(Fault::Failed) => self.not_renewed(config, now, sent_at, out),
                     Err(Fault::Gone) => return self.lose(config, now, LostReason::QuorumGone, out),
                 }
             }
@@ -111,23 +112,24 @@ impl HeldPhase {
         self.wake(now, out)
     }
 
-    fn renewed(&mut self, config: &Config, now: Timestamp, asked: Timestamp, out: &mut Vec<Output>) {
-        self.proof.confirm(config, now, asked);
-        self.valid_until = self.valid_until.max(capped(self.proof.valid_until(config), self.cap));
-        self.renew_at = interval(config, self.proof).map(|interval| asked + interval);
-        self.serve(asked);
-        out.push(Output::Event(Event::Extended { asked, valid_until: self.valid_until }));
+    fn renewed(&mut self, config: &Config, now: Timestamp, sent_at: Timestamp, out: &mut Vec<Output>) {
+        self.keep_alive.confirm(config, now, sent_at);
+        self.valid_until = self.valid_until.max(capped(self.keep_alive.valid_until(config), self.cap));
+        self.renew_at = renewal_interval(config, self.keep_alive).map(|interval| sent_at + interval);
+        self.settle_extend_request(sent_at);
+        out.push(Output::Event(Event::Extended { asked: sent_at, valid_until: self.valid_until }));
     }
 
     /// Reports a failed keep-alive, and schedules an early retry.
-    fn not_renewed(&mut self, config: &Config, now: Timestamp, asked: Timestamp, out: &mut Vec<Output>) {
-        self.renew_at = config.extend.map(|_| now + self.proof.pause(config));
-        self.serve(asked);
-        out.push(Output::Event(Event::NotExtended { asked, reason: ExtendFailure::Unavailable }));
+    fn not_renewed(&mut self, config: &Config, now: Timestamp, sent_at: Timestamp, out: &mut Vec<Output>) {
+        self.renew_at = config.extend.map(|_| now + self.keep_alive.retry_delay(config));
+        self.settle_extend_request(sent_at);
+        out.push(Output::Event(Event::NotExtended { asked: sent_at, reason: ExtendFailure::Unavailable }));
     }
 
-    fn serve(&mut self, asked: Timestamp) {
-        self.wanted = self.wanted.filter(|wanted| *wanted > asked);
+    fn settle_extend_request(&mut self, sent_at: Timestamp) {
+        self.extend_requested_at =
+            self.extend_requested_at.filter(|extend_requested_at| *extend_requested_at > sent_at);
     }
 
     fn wake(mut self, now: Timestamp, out: &mut Vec<Output>) -> Phase {
@@ -135,38 +137,44 @@ impl HeldPhase {
             self.watch_at = None;
             out.push(Output::Watch);
         }
-        let due = self.wanted.is_some() || self.renew_at.is_some_and(|at| now >= at);
-        if due && self.renewal.is_none() {
-            (self.renewal, self.renew_at) = (Some(now), None);
+        let due = self.extend_requested_at.is_some() || self.renew_at.is_some_and(|at| now >= at);
+        if due && self.renewal_sent_at.is_none() {
+            (self.renewal_sent_at, self.renew_at) = (Some(now), None);
             out.push(Output::Renew { asked: now });
         }
         Phase::Held(self)
     }
 
     pub(super) fn next_wake(&self) -> Timestamp {
-        let renew_at = self.renew_at.filter(|_| self.renewal.is_none());
+        let renew_at = self.renew_at.filter(|_| self.renewal_sent_at.is_none());
         [renew_at, self.watch_at].into_iter().flatten().fold(self.valid_until, Timestamp::min)
     }
 
     fn lose(self, config: &Config, now: Timestamp, reason: LostReason, out: &mut Vec<Output>) -> Phase {
         out.push(Output::Event(Event::Lost(reason)));
-        if let Some(asked) = self.wanted {
-            out.push(Output::Event(Event::NotExtended { asked, reason: ExtendFailure::Lost(reason) }));
+        if let Some(requested_at) = self.extend_requested_at {
+            out.push(Output::Event(Event::NotExtended {
+                asked: requested_at,
+                reason: ExtendFailure::Lost(reason),
+            }));
         }
         let lost = LostPhase {
             reason,
-            proof: self.proof,
-            place: LostPlace::Until(self.proof.lives_until()),
-            kept: false,
+            keep_alive: self.keep_alive,
+            removal: Removal::DueAt(self.keep_alive.earliest_expiry()),
+            left_to_expire: false,
         };
-        if self.kept { lost.keep(config, now, out) } else { lost.wake(config, now, out) }
+        if self.left_to_expire { lost.keep(config, now, out) } else { lost.wake(config, now, out) }
     }
 
     fn release(self, config: &Config, out: &mut Vec<Output>) -> Phase {
-        if let Some(asked) = self.wanted {
-            out.push(Output::Event(Event::NotExtended { asked, reason: ExtendFailure::Released }));
+        if let Some(requested_at) = self.extend_requested_at {
+            out.push(Output::Event(Event::NotExtended {
+                asked: requested_at,
+                reason: ExtendFailure::Released,
+            }));
         }
-        LeavePhase::begin(config, true, Some(ends(config, self.proof)), out)
+        LeavePhase::begin(config, true, Some(entry_expiry(config, self.keep_alive)), out)
     }
 }
 
@@ -174,19 +182,19 @@ impl HeldPhase {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LostPhase {
     reason: LostReason,
-    proof: Proof,
-    place: LostPlace,
+    keep_alive: KeepAlive,
+    removal: Removal,
     /// The holder will not release the entry, but let it expire.
-    kept: bool,
+    left_to_expire: bool,
 }
 
 /// The removal of a lost lock's queue entry. It begins when the TTL has passed, because an entry that belongs
 /// to a session would otherwise keep blocking other clients.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum LostPlace {
-    Until(Timestamp),
-    Asked,
-    Left,
+enum Removal {
+    DueAt(Timestamp),
+    InFlight,
+    Done,
 }
 
 impl LostPhase {
@@ -197,17 +205,19 @@ impl LostPhase {
         input: Input,
         out: &mut Vec<Output>,
     ) -> Phase {
-        match (input, self.place) {
-            (Input::Release, _) if !self.kept => return self.release(config, out),
+        match (input, self.removal) {
+            (Input::Release, _) if !self.left_to_expire => return self.release(config, out),
             (Input::Keep, _) => return self.keep(config, now, out),
             (Input::Extend { .. }, _) => {
                 let reason = ExtendFailure::Lost(self.reason);
                 out.push(Output::Event(Event::NotExtended { asked: now, reason }));
             }
-            (Input::Left(Ok(_) | Err(Fault::Gone)), LostPlace::Asked) if self.kept => return Phase::Done,
-            (Input::Left(Ok(_) | Err(Fault::Gone)), LostPlace::Asked) => self.place = LostPlace::Left,
-            (Input::Left(Err(Fault::Failed)), LostPlace::Asked) => {
-                self.place = LostPlace::Until(now + config.retry.max / 10);
+            (Input::Left(Ok(_) | Err(Fault::Gone)), Removal::InFlight) if self.left_to_expire => {
+                return Phase::Done;
+            }
+            (Input::Left(Ok(_) | Err(Fault::Gone)), Removal::InFlight) => self.removal = Removal::Done,
+            (Input::Left(Err(Fault::Failed)), Removal::InFlight) => {
+                self.removal = Removal::DueAt(now + config.retry.max / 10);
             }
             _ => {}
         }
@@ -215,40 +225,40 @@ impl LostPhase {
     }
 
     fn wake(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
-        if matches!(self.place, LostPlace::Until(at) if now >= at) {
-            if self.kept {
+        if matches!(self.removal, Removal::DueAt(at) if now >= at) {
+            if self.left_to_expire {
                 return LeavePhase::begin(config, false, None, out);
             }
-            self.place = LostPlace::Asked;
+            self.removal = Removal::InFlight;
             out.push(Output::Leave);
         }
         Phase::Lost(self)
     }
 
     pub(super) fn next_wake(&self) -> Option<Timestamp> {
-        match self.place {
-            LostPlace::Until(at) => Some(at),
-            LostPlace::Asked | LostPlace::Left => None,
+        match self.removal {
+            Removal::DueAt(at) => Some(at),
+            Removal::InFlight | Removal::Done => None,
         }
     }
 
     /// Lets the entry expire. One that belongs to a session cannot, and is removed when its TTL has passed.
     fn keep(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
-        match (config.liveness, self.place) {
-            (Liveness::Lease, _) | (_, LostPlace::Left) => Phase::Done,
+        match (config.liveness, self.removal) {
+            (Liveness::Lease, _) | (_, Removal::Done) => Phase::Done,
             (Liveness::Session, _) => {
-                self.kept = true;
+                self.left_to_expire = true;
                 self.wake(config, now, out)
             }
         }
     }
 
     fn release(self, config: &Config, out: &mut Vec<Output>) -> Phase {
-        let ends = Some(ends(config, self.proof));
-        match self.place {
-            LostPlace::Until(_) => LeavePhase::begin(config, true, ends, out),
-            LostPlace::Asked => Phase::Leaving(LeavePhase::asked(true, ends)),
-            LostPlace::Left => {
+        let expires_at = Some(entry_expiry(config, self.keep_alive));
+        match self.removal {
+            Removal::DueAt(_) => LeavePhase::begin(config, true, expires_at, out),
+            Removal::InFlight => Phase::Leaving(LeavePhase::already_sent(true, expires_at)),
+            Removal::Done => {
                 out.push(Output::Event(Event::Released(ReleaseOutcome::NotHeld)));
                 Phase::Done
             }
@@ -258,13 +268,13 @@ impl LostPhase {
 
 /// The time between automatic renewals. A granted TTL may be shorter than the one that was asked
 /// for.
-fn interval(config: &Config, proof: Proof) -> Option<Duration> {
-    config.extend.map(|auto| auto.interval.min(proof.validity(config) / 2))
+fn renewal_interval(config: &Config, keep_alive: KeepAlive) -> Option<Duration> {
+    config.extend.map(|auto| auto.interval.min(keep_alive.validity(config) / 2))
 }
 
 /// When an entry with its own lease has expired, provided that clocks stay within the drift allowance.
-fn ends(config: &Config, proof: Proof) -> Timestamp {
-    proof.lives_until() + config.margin(proof.granted)
+fn entry_expiry(config: &Config, keep_alive: KeepAlive) -> Timestamp {
+    keep_alive.earliest_expiry() + config.margin(keep_alive.granted)
 }
 
 fn capped(until: Timestamp, cap: Option<Timestamp>) -> Timestamp {

@@ -13,30 +13,30 @@ pub(super) struct LeavePhase {
     /// The outcome has yet to be reported to the caller.
     report: bool,
     /// When an entry with its own lease expires, if that is known.
-    ends: Option<Timestamp>,
+    expires_at: Option<Timestamp>,
     /// The number of failed removals.
     failures: u32,
     /// When to retry; `None` while a request is in flight.
-    again: Option<Timestamp>,
+    retry_at: Option<Timestamp>,
 }
 
 impl LeavePhase {
     pub(super) fn begin(
         config: &Config,
         report: bool,
-        ends: Option<Timestamp>,
+        expires_at: Option<Timestamp>,
         out: &mut Vec<Output>,
     ) -> Phase {
         if !report && mutated!(config.mutants, QueueLeaveForgotten) {
             return Phase::Done;
         }
         out.push(Output::Leave);
-        Phase::Leaving(Self::asked(report, ends))
+        Phase::Leaving(Self::already_sent(report, expires_at))
     }
 
     /// A removal whose first request has already been sent.
-    pub(super) fn asked(report: bool, ends: Option<Timestamp>) -> Self {
-        Self { report, ends, failures: 0, again: None }
+    pub(super) fn already_sent(report: bool, expires_at: Option<Timestamp>) -> Self {
+        Self { report, expires_at, failures: 0, retry_at: None }
     }
 
     pub(super) fn handle(
@@ -47,7 +47,7 @@ impl LeavePhase {
         out: &mut Vec<Output>,
     ) -> Phase {
         match input {
-            Input::Left(answer) if self.again.is_none() => match answer {
+            Input::Left(reply) if self.retry_at.is_none() => match reply {
                 Ok(was_there) => {
                     let outcome = if was_there { ReleaseOutcome::Released } else { ReleaseOutcome::NotHeld };
                     self.report(outcome, out);
@@ -60,24 +60,24 @@ impl LeavePhase {
                 }
                 Err(Fault::Failed) => {
                     self.report(ReleaseOutcome::Unknown, out);
-                    if self.is_spent(config, now) {
+                    if self.should_give_up(config, now) {
                         return Phase::Done;
                     }
-                    self.again = Some(now + config.retry.delay(self.failures, 1.0));
+                    self.retry_at = Some(now + config.retry.delay(self.failures, 1.0));
                     self.failures += 1;
                 }
             },
             _ => {}
         }
-        if self.again.is_some_and(|at| now >= at) {
-            self.again = None;
+        if self.retry_at.is_some_and(|at| now >= at) {
+            self.retry_at = None;
             out.push(Output::Leave);
         }
         Phase::Leaving(self)
     }
 
     pub(super) fn next_wake(&self) -> Option<Timestamp> {
-        self.again
+        self.retry_at
     }
 
     /// Reports the outcome, at most once.
@@ -88,11 +88,11 @@ impl LeavePhase {
     }
 
     /// Whether to stop retrying, because the entry expires by itself and enough removals have failed.
-    fn is_spent(&self, config: &Config, now: Timestamp) -> bool {
+    fn should_give_up(&self, config: &Config, now: Timestamp) -> bool {
         if mutated!(config.mutants, QueueLeaveOnce) {
             return true;
         }
-        let ended = self.ends.is_none_or(|ends| now >= ends);
+        let ended = self.expires_at.is_none_or(|expires_at| now >= expires_at);
         config.liveness == Liveness::Lease && ended && self.failures >= config.leave_rounds
     }
 }

@@ -280,34 +280,34 @@ enum Phase {
 
 /// The last keep-alive that the service has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Proof {
+struct KeepAlive {
     /// The time just before the request was sent.
-    asked: Timestamp,
+    sent_at: Timestamp,
     granted: Duration,
 }
 
-impl Proof {
+impl KeepAlive {
     fn validity(self, config: &Config) -> Duration {
         self.granted.saturating_sub(config.margin(self.granted))
     }
 
     fn valid_until(self, config: &Config) -> Timestamp {
-        self.asked + self.validity(config)
+        self.sent_at + self.validity(config)
     }
 
     /// The earliest time at which the entry can expire.
-    fn lives_until(self) -> Timestamp {
-        self.asked + self.granted
+    fn earliest_expiry(self) -> Timestamp {
+        self.sent_at + self.granted
     }
 
     /// The pause after a renewal that failed.
-    fn pause(self, config: &Config) -> Duration {
+    fn retry_delay(self, config: &Config) -> Duration {
         (self.validity(config) / 12).max(Duration::from_millis(20))
     }
 
     /// Records that the service has confirmed the keep-alive of `sent_at`.
-    fn confirm(&mut self, config: &Config, now: Timestamp, asked: Timestamp) {
-        self.asked = if mutated!(config.mutants, QueueValidityFromAnswer) { now } else { asked };
+    fn confirm(&mut self, config: &Config, now: Timestamp, sent_at: Timestamp) {
+        self.sent_at = if mutated!(config.mutants, QueueValidityFromAnswer) { now } else { sent_at };
     }
 }
 

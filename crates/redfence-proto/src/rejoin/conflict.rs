@@ -37,18 +37,22 @@ impl Owners {
     /// `None` if there is no owner.
     pub(super) fn new(owners: impl Iterator<Item = Owner>) -> Option<Self> {
         let owners = Self(owners.collect());
-        (!owners.0.is_empty()).then(|| if owners.is_everyone() { Self::default() } else { owners })
+        (!owners.0.is_empty()).then(|| if owners.covers_all_owners() { Self::default() } else { owners })
     }
 
     /// Whether the key protects this owner's lease.
     pub fn contains(&self, owner: Owner) -> bool {
-        self.0.contains(&owner) || self.is_everyone()
+        self.0.contains(&owner) || self.covers_all_owners()
     }
 
     /// The entries that represent a lock key with this value.
-    pub fn entries(&self, name: &str, value: Owner, life: u64) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self, name: &str, value: Owner, remaining_ttl: u64) -> impl Iterator<Item = Entry> {
         let listed = self.iter().filter(move |owner| value == Owner::CONFLICT && *owner != value);
-        listed.chain([value]).map(move |owner| Entry { kind: Kind::Lease(name.to_owned()), owner, life })
+        listed.chain([value]).map(move |owner| Entry {
+            kind: Kind::Lease(name.to_owned()),
+            owner,
+            life: remaining_ttl,
+        })
     }
 
     /// Applies an operation to the list of a key with this value. A release removes its owner. The last owner
@@ -75,7 +79,7 @@ impl Owners {
 
     /// Whether writing `needed` would remove an owner. A node that has no list may be unable to keep one.
     pub(super) fn exceeds(&self, needed: &Self) -> bool {
-        match self.is_everyone() {
+        match self.covers_all_owners() {
             true => needed.value() != Owner::CONFLICT,
             false => self.iter().any(|owner| !needed.contains(owner)),
         }
@@ -85,7 +89,7 @@ impl Owners {
         self.0.iter().copied()
     }
 
-    fn is_everyone(&self) -> bool {
+    fn covers_all_owners(&self) -> bool {
         self.0.contains(&Owner::CONFLICT)
     }
 }

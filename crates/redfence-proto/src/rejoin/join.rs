@@ -33,11 +33,11 @@ pub(crate) struct Join<const MAX: usize = MAX_NODES> {
     /// The nodes that have not replied in this phase.
     pub(crate) asked: NodeSet,
     /// The latest state of each node; `None` if it did not reply to the latest probe.
-    nodes: [Option<Status>; MAX],
+    nodes: [Option<NodeStatus>; MAX],
     /// The nodes to admit.
     pub(crate) claimed: NodeSet,
     /// The largest counter that determines the floor.
-    high: u64,
+    max_counter: u64,
     /// The longest TTL that any node has recorded, in milliseconds.
     pub(crate) longest: u64,
     trusts_restarts: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Join<const MAX: usize = MAX_NODES> {
 
 /// What a join needs of a node record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Status {
+struct NodeStatus {
     epoch: Option<u64>,
     claim: Option<u64>,
     counters: Counters,
@@ -73,7 +73,7 @@ pub(crate) enum Phase {
     Claiming,
     ProbingAgain,
     /// In a bootstrap, new nodes record that they have issued no token.
-    Marking,
+    MarkingNew,
     Raising,
     Admitting,
     Done,
@@ -90,7 +90,7 @@ impl<const MAX: usize> Join<MAX> {
             asked: quorum.all(),
             nodes: [None; MAX],
             claimed: NodeSet::EMPTY,
-            high: 0,
+            max_counter: 0,
             longest: plan.longest.as_millis(),
             trusts_restarts: plan.trust_restarts,
             has_rechecked: false,
@@ -104,9 +104,9 @@ impl<const MAX: usize> Join<MAX> {
         match self.phase {
             Phase::Revoking => Request::Forget { from },
             Phase::Claiming => Request::Claim { epoch },
-            Phase::Marking => Request::Begin { epoch },
+            Phase::MarkingNew => Request::Begin { epoch },
             Phase::Raising => Request::Raise { from, epoch },
-            Phase::Admitting => Request::Admit { epoch, floor: self.floor(), terms: self.terms() },
+            Phase::Admitting => Request::Admit { epoch, floor: self.floor(), terms: self.cluster_settings() },
             Phase::Probing | Phase::ProbingAgain | Phase::Done => {
                 Request::Greet { longest: self.plan.longest }
             }
@@ -121,12 +121,12 @@ impl<const MAX: usize> Join<MAX> {
         let (phase, mutants, status) = (self.phase, self.plan.mutants, &mut self.nodes[node.index()]);
         match (reply, phase) {
             (Reply::Record(record), _) => {
-                *status = Some(Status::of(&record, self.quorum));
-                self.note(&record);
+                *status = Some(NodeStatus::of(&record, self.quorum));
+                self.merge_record(&record);
             }
             (_, Phase::Probing | Phase::ProbingAgain) => *status = None,
             (_, Phase::Raising) if mutated!(mutants, UnheardRaiseCounts) => {
-                *status = status.map(|status| Status { epoch: Some(self.plan.epoch), ..status });
+                *status = status.map(|status| NodeStatus { epoch: Some(self.plan.epoch), ..status });
             }
             _ => {}
         }
@@ -141,7 +141,7 @@ impl<const MAX: usize> Join<MAX> {
             Phase::Probing | Phase::Revoking => Some(self.after_probe()),
             Phase::Claiming => Some(self.after_claims()),
             Phase::ProbingAgain => Some(self.after_second_probe()),
-            Phase::Marking => Some(self.after_marks()),
+            Phase::MarkingNew => Some(self.after_marking_new()),
             Phase::Raising => Some(self.after_raises()),
             Phase::Admitting => Some(self.after_admissions()),
             Phase::Done => None,
@@ -164,11 +164,11 @@ impl<const MAX: usize> Join<MAX> {
 
     /// The voters in this join's epoch.
     pub(crate) fn raised(&self) -> NodeSet {
-        self.those(|status| status.epoch == Some(self.plan.epoch))
+        self.nodes_where(|status| status.epoch == Some(self.plan.epoch))
     }
 
     pub(crate) fn with(&self, counters: Counters) -> NodeSet {
-        self.those(|status| status.counters == counters)
+        self.nodes_where(|status| status.counters == counters)
     }
 
     /// The epochs of all claims that the nodes show.
@@ -177,7 +177,7 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn after_probe(&mut self) -> Step {
-        let (voters, non_voters) = (self.voters(), self.those(|status| status.epoch.is_none()));
+        let (voters, non_voters) = (self.voters(), self.nodes_where(|status| status.epoch.is_none()));
         let silent = self.quorum.all().without(voters).without(non_voters);
         let has_quorum = self.quorum.is_reached_by(voters.len());
         if let Some(outcome) = self.mismatch() {
@@ -242,8 +242,8 @@ impl<const MAX: usize> Join<MAX> {
             return self.admit();
         }
         // While the last claim was in flight, the first nodes may have been admitted, used and wiped.
-        self.high = 0;
-        self.ask(Phase::ProbingAgain, self.those(|_| true))
+        self.max_counter = 0;
+        self.ask(Phase::ProbingAgain, self.nodes_where(|_| true))
     }
 
     fn after_second_probe(&mut self) -> Step {
@@ -256,7 +256,7 @@ impl<const MAX: usize> Join<MAX> {
                 // If some nodes have counters, the others may have lost theirs, and must not pass for new.
                 self.admit()
             } else {
-                self.ask(Phase::Marking, new)
+                self.ask(Phase::MarkingNew, new)
             };
         }
         if claimed.is_empty() || !self.quorum.is_reached_by(voters.len()) {
@@ -269,7 +269,7 @@ impl<const MAX: usize> Join<MAX> {
 
     /// Every node is marked before any is admitted, so that an interruption does not look like a loss of
     /// data.
-    fn after_marks(&mut self) -> Step {
+    fn after_marking_new(&mut self) -> Step {
         let marked = self.showing_claim().without(self.with(Counters::Missing));
         if self.can_bootstrap(marked) {
             self.admit()
@@ -279,7 +279,7 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn raise(&mut self) -> Step {
-        self.high = 0;
+        self.max_counter = 0;
         self.ask(Phase::Raising, self.voters())
     }
 
@@ -301,7 +301,7 @@ impl<const MAX: usize> Join<MAX> {
             self.done(JoinOutcome::Joined {
                 admitted: NodeSet::EMPTY,
                 epoch: self.plan.epoch,
-                floor: self.high,
+                floor: self.max_counter,
             })
         }
     }
@@ -323,7 +323,7 @@ impl<const MAX: usize> Join<MAX> {
         })
     }
 
-    fn note(&mut self, record: &Record) {
+    fn merge_record(&mut self, record: &Record) {
         // A counter that was read in an earlier phase may have grown since.
         let sets_floor = match self.phase {
             Phase::Admitting => return,
@@ -332,9 +332,9 @@ impl<const MAX: usize> Join<MAX> {
             _ => mutated!(self.plan.mutants, StartWithoutSecondLook),
         };
         if sets_floor {
-            let high = record.high.unwrap_or(0);
+            let max_counter = record.high.unwrap_or(0);
             let overwrites = mutated!(self.plan.mutants, FloorNotLargest) && self.phase == Phase::Raising;
-            self.high = if overwrites { high } else { self.high.max(high) };
+            self.max_counter = if overwrites { max_counter } else { self.max_counter.max(max_counter) };
         }
         if let Some(terms) = record.terms {
             self.longest = self.longest.max(terms.longest);
@@ -345,11 +345,12 @@ impl<const MAX: usize> Join<MAX> {
     /// Where the admitted nodes' counters start. It is strictly above every counter, because an old dump may
     /// hold a key whose owner could confirm the largest again.
     fn floor(&self) -> u64 {
-        let floor = if self.is_bootstrap() { self.high.max(self.plan.floor) } else { self.high };
+        let floor =
+            if self.is_bootstrap() { self.max_counter.max(self.plan.floor) } else { self.max_counter };
         floor.saturating_add(u64::from(!mutated!(self.plan.mutants, FloorNotAbove)))
     }
 
-    fn terms(&self) -> Terms {
+    fn cluster_settings(&self) -> Terms {
         Terms {
             cluster: self.cluster().unwrap_or(self.plan.epoch),
             nodes: u8::try_from(self.quorum.nodes()).unwrap_or(u8::MAX),
@@ -365,11 +366,11 @@ impl<const MAX: usize> Join<MAX> {
 
     /// Why the nodes cannot be one cluster, if so.
     fn mismatch(&self) -> Option<JoinOutcome> {
-        let at = self.those(|status| status.has_other_size);
+        let at = self.nodes_where(|status| status.has_other_size);
         if !at.is_empty() {
             return Some(JoinOutcome::OtherSize { at });
         }
-        let at = self.those(|status| status.cluster.is_some() && status.cluster != self.cluster());
+        let at = self.nodes_where(|status| status.cluster.is_some() && status.cluster != self.cluster());
         (!at.is_empty()).then_some(JoinOutcome::OtherCluster { at })
     }
 
@@ -384,14 +385,14 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn voters(&self) -> NodeSet {
-        self.those(|status| status.epoch.is_some())
+        self.nodes_where(|status| status.epoch.is_some())
     }
 
     fn showing_claim(&self) -> NodeSet {
-        self.those(|status| status.epoch.is_none() && status.claim == Some(self.plan.epoch))
+        self.nodes_where(|status| status.epoch.is_none() && status.claim == Some(self.plan.epoch))
     }
 
-    fn those(&self, test: impl Fn(&Status) -> bool) -> NodeSet {
+    fn nodes_where(&self, test: impl Fn(&NodeStatus) -> bool) -> NodeSet {
         self.quorum.all().iter().filter(|node| self.nodes[node.index()].as_ref().is_some_and(&test)).collect()
     }
 
@@ -406,7 +407,7 @@ impl<const MAX: usize> Join<MAX> {
     }
 }
 
-impl Status {
+impl NodeStatus {
     fn of(record: &Record, quorum: Quorum) -> Self {
         let size = record.terms.map(|terms| usize::from(terms.nodes)).filter(|size| *size > 0);
         Self {
@@ -425,8 +426,8 @@ impl Status {
 
 impl<const MAX: usize> ByNode for Join<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        let Self { quorum, plan, phase, high, longest, trusts_restarts, has_rechecked, .. } = self;
-        (quorum, plan, phase, high, longest, trusts_restarts, has_rechecked).hash(state);
+        let Self { quorum, plan, phase, max_counter, longest, trusts_restarts, has_rechecked, .. } = self;
+        (quorum, plan, phase, max_counter, longest, trusts_restarts, has_rechecked).hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {

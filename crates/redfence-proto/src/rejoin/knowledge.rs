@@ -6,7 +6,7 @@ use crate::Timestamp;
 use crate::mutant::{Mutants, mutated};
 
 /// How long after a raise its rejoin is assumed to have read the index once.
-const FIRST_READ: Duration = Duration::from_secs(2);
+const INDEX_READ_WINDOW: Duration = Duration::from_secs(2);
 
 /// The longest TTL that a node has reported or granted. It sizes the quarantine of a bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -51,6 +51,6 @@ impl KnownEpoch {
 
     /// Whether the rejoin that created the epoch may still copy a lease whose attempt began at `start`.
     pub fn is_new(self, start: Timestamp) -> bool {
-        start < self.since + FIRST_READ
+        start < self.since + INDEX_READ_WINDOW
     }
 }

@@ -12,7 +12,7 @@ use core::num::ParseIntError;
 use core::str::FromStr;
 
 /// The length limit of a lineage. A voter that is further behind needs a new epoch.
-const MAX_EARLIER: usize = 16;
+const MAX_PREDECESSORS: usize = 16;
 
 /// An epoch, and some of those that preceded it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -39,7 +39,7 @@ impl Lineage {
         let (mut all, mut earlier): (Vec<_>, _) = (seen.flat_map(by_distance).collect(), Vec::new());
         all.sort_unstable();
         for (_, epoch) in all {
-            if earlier.len() < MAX_EARLIER && !earlier.contains(&epoch) {
+            if earlier.len() < MAX_PREDECESSORS && !earlier.contains(&epoch) {
                 earlier.push(epoch);
             }
         }

@@ -73,10 +73,10 @@ pub const DEFAULT_CAP: Ttl = Ttl::from_millis(30_000).expect("within the bounds 
 pub const POLL: Duration = Duration::from_millis(500);
 
 /// After this many pauses and round trips without progress, another client's rejoin is presumed dead.
-const PATIENCE: u32 = 4;
+const TAKEOVER_PAUSES: u32 = 4;
 
 /// The upper limit on those pauses, which grow with each page that the other rejoin has copied.
-const COPY_PATIENCE: u32 = 24;
+const MAX_TAKEOVER_PAUSES: u32 = 24;
 
 /// The parameters of one run of a rejoin.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -101,10 +101,10 @@ pub struct Settings {
 
 impl Settings {
     /// The quarantine of a bootstrap, in milliseconds.
-    fn quarantine(&self, longest: u64) -> u64 {
+    fn quarantine(&self, max_ttl: u64) -> u64 {
         // A cluster that has granted nothing records the smallest TTL.
-        let is_used = longest > Ttl::MIN.as_millis() && !mutated!(self.plan.mutants, NoQuarantine);
-        if is_used { longest.min(self.cap.as_millis()) } else { 0 }
+        let is_used = max_ttl > Ttl::MIN.as_millis() && !mutated!(self.plan.mutants, NoQuarantine);
+        if is_used { max_ttl.min(self.cap.as_millis()) } else { 0 }
     }
 }
 
@@ -124,16 +124,16 @@ pub struct Rejoin<const MAX: usize = MAX_NODES> {
     phase: Phase,
     /// `None` until a probe shows that there is something to do.
     join: Option<Join<MAX>>,
-    asked: NodeSet,
+    pending: NodeSet,
     floor: Floor,
     /// A digest of other rejoins' claims and progress, and since when it is unchanged.
-    rivals: Option<(u64, Timestamp)>,
+    other_rejoins: Option<(u64, Timestamp)>,
     /// The quarantine of the admitted nodes, once the copy is complete.
-    copied: Option<u64>,
+    copied_quarantine: Option<u64>,
     /// The votes of servers without a seat are revoked only once, so that a faulty one cannot block the run.
-    has_displaced: bool,
+    has_revoked: bool,
     /// The epoch that voters were asked to catch up with since the last pause.
-    caught_up: Option<u64>,
+    catch_up_epoch: Option<u64>,
     /// The lineage to send with the current raises or admissions.
     lineage: Option<Lineage>,
 }
@@ -167,12 +167,12 @@ impl<const MAX: usize> Rejoin<MAX> {
             survey,
             phase: Phase::Done,
             join: None,
-            asked: all,
+            pending: all,
             floor,
-            rivals: None,
-            copied: None,
-            has_displaced: false,
-            caught_up: None,
+            other_rejoins: None,
+            copied_quarantine: None,
+            has_revoked: false,
+            catch_up_epoch: None,
             lineage: None,
         };
         let step = rejoin.probe(now, all);
@@ -216,7 +216,7 @@ impl<const MAX: usize> Rejoin<MAX> {
     /// [`handle`](Self::handle). Without histories, no voter catches up.
     pub fn learn(&mut self, node: NodeId, history: History) {
         if let Phase::Probing { histories, .. } = &mut self.phase
-            && self.asked.contains(node)
+            && self.pending.contains(node)
         {
             histories.insert(node, history);
         }
@@ -231,10 +231,10 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// Takes one node's response. Pass exactly one for each command, and drop any that comes later.
     pub fn handle(&mut self, now: Timestamp, node: NodeId, response: Response) -> Option<Step> {
-        if !self.asked.remove(node) {
+        if !self.pending.remove(node) {
             return None;
         }
-        let complete = self.asked.is_empty();
+        let complete = self.pending.is_empty();
         match (&mut self.phase, response) {
             (Phase::Probing { probes, histories, nodes, start, round_trip }, response) => {
                 if let Response::Probed(probe) = response {
@@ -246,7 +246,7 @@ impl<const MAX: usize> Rejoin<MAX> {
                 let survey =
                     Survey::with_histories(self.survey.settings.clone(), probes, core::mem::take(histories));
                 let before = core::mem::replace(&mut self.survey, survey);
-                self.take_seats(&before.roster.seats).or_else(|| self.probed(now, nodes, round_trip))
+                self.take_seats(&before.roster.seats).or_else(|| self.after_probe(now, nodes, round_trip))
             }
             (Phase::Preparing(_), _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
             (Phase::Joining, response) => {
@@ -255,7 +255,7 @@ impl<const MAX: usize> Rejoin<MAX> {
                 } else {
                     Reply::Unknown
                 };
-                self.tell(now, [(node, reply)])
+                self.advance_join(now, [(node, reply)])
             }
             (Phase::Transferring(transfer, _), response) => {
                 transfer.note(node, response);
@@ -281,7 +281,7 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// The quarantine of the nodes that this run admitted.
     pub fn quarantine(&self) -> Duration {
-        Duration::from_millis(self.copied.unwrap_or(0))
+        Duration::from_millis(self.copied_quarantine.unwrap_or(0))
     }
 
     /// Whether the nodes' counters are ahead of every clock. After a bootstrap from old data, tokens can
@@ -318,9 +318,9 @@ impl<const MAX: usize> Rejoin<MAX> {
         None
     }
 
-    fn probed(&mut self, now: Timestamp, nodes: NodeSet, round_trip: Duration) -> Option<Step> {
+    fn after_probe(&mut self, now: Timestamp, nodes: NodeSet, round_trip: Duration) -> Option<Step> {
         if self.join.is_none() {
-            if let Some(step) = self.hold_back(now, round_trip) {
+            if let Some(step) = self.step_before_join(now, round_trip) {
                 return Some(step);
             }
             self.join = Some(self.survey.join());
@@ -330,22 +330,22 @@ impl<const MAX: usize> Rejoin<MAX> {
             self.join.as_mut()?.raise_floor(self.floor.value(self.survey.settings.exact_floor));
         }
         let replies: Vec<_> = nodes.iter().map(|node| (node, self.survey.reply(node))).collect();
-        self.tell(now, replies)
+        self.advance_join(now, replies)
     }
 
     /// The step to take if the join should not begin now.
-    fn hold_back(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
-        let (survey, courtesy) = (&self.survey, self.plan().courtesy);
-        if !survey.unseated.is_empty() && !self.has_displaced {
-            self.has_displaced = true;
-            return Some(self.prepare(survey.unseated.clone()));
+    fn step_before_join(&mut self, now: Timestamp, round_trip: Duration) -> Option<Step> {
+        let (survey, base_pause) = (&self.survey, self.plan().courtesy);
+        if !survey.revocations.is_empty() && !self.has_revoked {
+            self.has_revoked = true;
+            return Some(self.prepare(survey.revocations.clone()));
         }
-        if let Some((lineage, raises)) = survey.catch_up().filter(|_| self.caught_up.is_none()) {
-            (self.caught_up, self.lineage) = (Some(lineage.epoch), Some(lineage));
+        if let Some((lineage, raises)) = survey.catch_up().filter(|_| self.catch_up_epoch.is_none()) {
+            (self.catch_up_epoch, self.lineage) = (Some(lineage.epoch), Some(lineage));
             return Some(self.prepare(raises));
         }
-        let excused = survey.settings.stragglers.intersection(survey.voters());
-        if survey.is_united() && survey.strays().without(excused).is_empty() {
+        let ignored = survey.settings.stragglers.intersection(survey.voters());
+        if survey.is_united() && survey.outside_main_epoch().without(ignored).is_empty() {
             let quarantine = survey.responded().iter().filter_map(|node| survey.remaining(node)).min();
             return match quarantine {
                 Some(left) => Some(self.wait(now + left.min(POLL))),
@@ -354,26 +354,32 @@ impl<const MAX: usize> Rejoin<MAX> {
                 None => None,
             };
         }
-        let rivals = survey.rivals().filter(|_| !courtesy.is_zero())?;
-        let (_, since) =
-            *self.rivals.insert(self.rivals.filter(|(known, _)| *known == rivals).unwrap_or((rivals, now)));
+        let other_rejoins = survey.other_rejoins_digest().filter(|_| !base_pause.is_zero())?;
+        let (_, since) = *self.other_rejoins.insert(
+            self.other_rejoins.filter(|(known, _)| *known == other_rejoins).unwrap_or((other_rejoins, now)),
+        );
         // Taking over restarts the copy, so the other rejoin gets more time with each page. If nothing is
         // claimed, the epochs may differ only because a raise is in progress, which one more probe shows.
         let pages = survey.probes.iter().flatten().map(|probe| probe.progress).max().unwrap_or(0);
-        let pauses = u32::try_from(pages).unwrap_or(u32::MAX).saturating_add(PATIENCE).min(COPY_PATIENCE);
-        let (pause, patience) = match rivals {
-            0 => (courtesy, courtesy),
-            _ => (courtesy * (pauses / 6).max(1), courtesy * pauses + round_trip * PATIENCE),
+        let pauses =
+            u32::try_from(pages).unwrap_or(u32::MAX).saturating_add(TAKEOVER_PAUSES).min(MAX_TAKEOVER_PAUSES);
+        let (pause, takeover_timeout) = match other_rejoins {
+            0 => (base_pause, base_pause),
+            _ => (base_pause * (pauses / 6).max(1), base_pause * pauses + round_trip * TAKEOVER_PAUSES),
         };
-        (now.since(since) < patience).then(|| self.wait(now + pause))
+        (now.since(since) < takeover_timeout).then(|| self.wait(now + pause))
     }
 
     /// Passes replies to the join, and carries out its next step.
-    fn tell(&mut self, now: Timestamp, replies: impl IntoIterator<Item = (NodeId, Reply)>) -> Option<Step> {
+    fn advance_join(
+        &mut self,
+        now: Timestamp,
+        replies: impl IntoIterator<Item = (NodeId, Reply)>,
+    ) -> Option<Step> {
         let join = self.join.as_mut()?;
         let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(node, reply))? {
             Step::Ask(nodes) => nodes,
-            Step::Done(outcome) => return Some(self.done(self.survey.explain(outcome))),
+            Step::Done(outcome) => return Some(self.done(self.survey.report_replaced(outcome))),
             Step::Wait(_) => unreachable!("a join never waits"),
         };
         let Settings { quorum, plan, .. } = self.survey.settings;
@@ -381,23 +387,25 @@ impl<const MAX: usize> Rejoin<MAX> {
             let seen = nodes.iter().filter_map(|node| self.survey.lineage(node));
             self.lineage = Some(Lineage::after(plan.epoch, seen));
         }
-        let early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied.is_none();
-        let (epoch, ends, quarantine) = match join.request(NodeId::new(0)) {
+        let copies_early = mutated!(plan.mutants, CopyBeforeRaise) && self.copied_quarantine.is_none();
+        let (epoch, sources_and_targets, quarantine) = match join.request(NodeId::new(0)) {
             Request::Greet { .. } => return Some(self.probe(now, nodes)),
             Request::Admit { epoch, terms, .. } if join.is_bootstrap() => {
                 (epoch, (nodes, nodes), self.survey.settings.quarantine(terms.longest))
             }
-            Request::Admit { epoch, .. } if self.copied.is_none() => (epoch, (join.raised(), nodes), 0),
-            Request::Raise { epoch, .. } if early && self.survey.responded() != nodes => {
+            Request::Admit { epoch, .. } if self.copied_quarantine.is_none() => {
+                (epoch, (join.raised(), nodes), 0)
+            }
+            Request::Raise { epoch, .. } if copies_early && self.survey.responded() != nodes => {
                 (epoch, (nodes, self.survey.responded().without(nodes)), 0)
             }
             _ => {
                 self.phase = Phase::Joining;
-                return Some(self.ask(nodes));
+                return Some(self.send_to(nodes));
             }
         };
         self.phase = Phase::Transferring(
-            Box::new(Transfer::new(quorum, epoch, ends, quarantine, plan.mutants)),
+            Box::new(Transfer::new(quorum, epoch, sources_and_targets, quarantine, plan.mutants)),
             nodes,
         );
         self.transfer(now)
@@ -405,21 +413,24 @@ impl<const MAX: usize> Rejoin<MAX> {
 
     /// Continues the copy. Afterwards, only the targets that completed it are admitted.
     fn transfer(&mut self, now: Timestamp) -> Option<Step> {
-        let Phase::Transferring(transfer, held) = &mut self.phase else { return None };
+        let Phase::Transferring(transfer, postponed) = &mut self.phase else { return None };
         let next = transfer.advance();
         if !next.is_empty() {
-            return Some(self.ask(next));
+            return Some(self.send_to(next));
         }
-        let (held, ready) = (*held, transfer.targets);
-        self.copied = Some(transfer.quarantine);
+        let (postponed, ready) = (*postponed, transfer.targets);
+        self.copied_quarantine = Some(transfer.quarantine);
         if ready.is_empty() {
-            return Some(self.done(JoinOutcome::Stopped { at: held }));
+            return Some(self.done(JoinOutcome::Stopped { at: postponed }));
         }
-        let failed =
-            if mutated!(self.plan().mutants, CopyBeforeRaise) { NodeSet::EMPTY } else { held.without(ready) };
+        let failed = if mutated!(self.plan().mutants, CopyBeforeRaise) {
+            NodeSet::EMPTY
+        } else {
+            postponed.without(ready)
+        };
         self.phase = Phase::Joining;
-        self.tell(now, failed.iter().map(|node| (node, Reply::Unknown)))
-            .or_else(|| Some(self.ask(held.without(failed))))
+        self.advance_join(now, failed.iter().map(|node| (node, Reply::Unknown)))
+            .or_else(|| Some(self.send_to(postponed.without(failed))))
     }
 
     fn probe(&mut self, now: Timestamp, nodes: NodeSet) -> Step {
@@ -427,28 +438,28 @@ impl<const MAX: usize> Rejoin<MAX> {
         self.lineage = None;
         self.phase =
             Phase::Probing { probes, histories: BTreeMap::new(), nodes, start: now, round_trip: None };
-        self.ask(nodes)
+        self.send_to(nodes)
     }
 
     fn prepare(&mut self, commands: Commands) -> Step {
         let nodes = commands.keys().copied().collect();
         self.phase = Phase::Preparing(commands);
-        self.ask(nodes)
+        self.send_to(nodes)
     }
 
-    fn ask(&mut self, nodes: NodeSet) -> Step {
-        self.asked = nodes;
+    fn send_to(&mut self, nodes: NodeSet) -> Step {
+        self.pending = nodes;
         Step::Ask(nodes)
     }
 
     fn wait(&mut self, until: Timestamp) -> Step {
-        (self.phase, self.asked, self.caught_up) = (Phase::Waiting(until), NodeSet::EMPTY, None);
+        (self.phase, self.pending, self.catch_up_epoch) = (Phase::Waiting(until), NodeSet::EMPTY, None);
         Step::Wait(until)
     }
 
     fn done(&mut self, outcome: JoinOutcome) -> Step {
-        (self.phase, self.asked) = (Phase::Done, NodeSet::EMPTY);
-        let Some(epoch) = self.caught_up.filter(|_| outcome == JoinOutcome::NotNeeded) else {
+        (self.phase, self.pending) = (Phase::Done, NodeSet::EMPTY);
+        let Some(epoch) = self.catch_up_epoch.filter(|_| outcome == JoinOutcome::NotNeeded) else {
             return Step::Done(outcome);
         };
         let floor =

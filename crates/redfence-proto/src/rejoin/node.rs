@@ -39,16 +39,16 @@ impl Node {
     pub fn advance(&mut self, millis: u64) {
         self.state.advance(millis);
         self.quarantine = self.quarantine.saturating_sub(millis);
-        self.tombstones.retain(|_, (_, life)| {
-            *life = life.saturating_sub(millis);
-            *life > 0
+        self.tombstones.retain(|_, (_, remaining_ttl)| {
+            *remaining_ttl = remaining_ttl.saturating_sub(millis);
+            *remaining_ttl > 0
         });
     }
 
     /// Executes a command. A page has at most `page` entries.
     pub fn execute(&mut self, command: &Command, page: usize, mutants: Mutants) -> Response {
-        let greeting = Request::Greet { longest: Ttl::MIN };
-        let Ok(Reply::Record(before)) = execute_mutated(&mut self.state, greeting, mutants) else {
+        let handshake = Request::Greet { longest: Ttl::MIN };
+        let Ok(Reply::Record(before)) = execute_mutated(&mut self.state, handshake, mutants) else {
             return Response::Failed;
         };
         let is_claimed = |epoch| before.epoch.is_none() && before.joining == Some(epoch);
@@ -89,26 +89,27 @@ impl Node {
     }
 
     fn read(&self, after: Option<&str>, page: usize) -> Page {
-        let tombstones = self.tombstones.iter().map(|(&owner, &(ending, life))| {
+        let tombstones = self.tombstones.iter().map(|(&owner, &(ending, remaining_ttl))| {
             (
                 format!("{}{owner}", crate::lua::TOMBSTONE_PREFIX),
-                Entry { kind: Kind::Tombstone(ending), owner, life },
+                Entry { kind: Kind::Tombstone(ending), owner, life: remaining_ttl },
             )
         });
-        let lease =
-            |(owner, life)| (NAME.to_owned(), Entry { kind: Kind::Lease(NAME.to_owned()), owner, life });
+        let lease = |(owner, remaining_ttl)| {
+            (NAME.to_owned(), Entry { kind: Kind::Lease(NAME.to_owned()), owner, life: remaining_ttl })
+        };
         let index = tombstones.chain(self.state.lock.map(lease));
         let listed = index.filter(|(name, _)| after.is_none_or(|after| name.as_str() > after)).take(page);
         let (mut names, entries): (Vec<_>, Vec<_>) = listed.unzip();
         Page { next: names.pop().filter(|_| entries.len() == page), entries, quarantine: self.quarantine }
     }
 
-    fn write(&mut self, &Entry { ref kind, owner, life }: &Entry) {
+    fn write(&mut self, &Entry { ref kind, owner, life: remaining_ttl }: &Entry) {
         match *kind {
-            Kind::Tombstone(ending) => self.end(owner, ending, life),
+            Kind::Tombstone(ending) => self.end(owner, ending, remaining_ttl),
             Kind::Lease(_) => {
                 let own = self.state.lock.filter(|(held, _)| *held == owner).map_or(0, |(_, left)| left);
-                self.state.lock = (life > 0).then_some((owner, life.max(own)));
+                self.state.lock = (remaining_ttl > 0).then_some((owner, remaining_ttl.max(own)));
             }
         }
     }
@@ -116,7 +117,7 @@ impl Node {
 
 impl Entries for Node {
     fn life(&self) -> u64 {
-        self.state.lock.map_or(0, |(_, life)| life)
+        self.state.lock.map_or(0, |(_, remaining_ttl)| remaining_ttl)
     }
 
     fn is_quarantined(&mut self) -> bool {
@@ -127,9 +128,9 @@ impl Entries for Node {
         self.tombstones.contains_key(&owner)
     }
 
-    fn end(&mut self, owner: Owner, ending: Ending, life: u64) {
-        let (_, left) = self.tombstones.entry(owner).or_insert((ending, life));
-        *left = life.max(*left);
+    fn end(&mut self, owner: Owner, ending: Ending, remaining_ttl: u64) {
+        let (_, left) = self.tombstones.entry(owner).or_insert((ending, remaining_ttl));
+        *left = remaining_ttl.max(*left);
     }
 }
 

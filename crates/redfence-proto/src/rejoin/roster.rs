@@ -21,7 +21,7 @@ use crate::{NodeId, NodeSet};
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Roster {
     pub(super) seats: Vec<Seat>,
-    pub(super) taken: Vec<Option<NodeId>>,
+    pub(super) occupants: Vec<Option<NodeId>>,
     /// Servers whose seat belongs to another server, which is not in this client's list.
     pub(super) replaced: NodeSet,
     /// Voters that need a new generation, and so must rejoin as if they had lost their data.
@@ -37,10 +37,10 @@ pub(super) struct Roster {
 }
 
 /// A server that has responded.
-struct Server<'a> {
+struct ProbedServer<'a> {
     node: NodeId,
     probe: &'a Probe,
-    place: u64,
+    address_digest: u64,
     /// Its seat, according to its own record.
     own: Option<(usize, Seat)>,
     /// It has not restarted since it voted, so its record is not from an old dump.
@@ -49,21 +49,24 @@ struct Server<'a> {
 
 impl Roster {
     /// Assigns the seats. If `address_digests` is empty, membership is not tracked.
-    pub(super) fn of(probes: &[Option<Probe>], places: &[u64], same_process: NodeSet) -> Self {
+    pub(super) fn of(probes: &[Option<Probe>], address_digests: &[u64], same_process: NodeSet) -> Self {
         let clusters = || probes.iter().flatten().filter_map(|probe| Some(probe.record.terms?.cluster));
         // The join refuses nodes of different clusters.
-        if places.len() != probes.len() || clusters().min() != clusters().max() {
+        if address_digests.len() != probes.len() || clusters().min() != clusters().max() {
             return Self::default();
         }
-        let mut roster =
-            Self { seats: latest(probes, places), taken: vec![None; places.len()], ..Self::default() };
+        let mut roster = Self {
+            seats: latest_seats(probes, address_digests),
+            occupants: vec![None; address_digests.len()],
+            ..Self::default()
+        };
         let server = |index: usize| {
             let (node, probe) = (NodeId::new(index), probes[index].as_ref()?);
-            let own = seating(probe, places).map(|own| (own.seat, own.roster[own.seat]));
-            Some(Server {
+            let own = seating(probe, address_digests).map(|own| (own.seat, own.roster[own.seat]));
+            Some(ProbedServer {
                 node,
                 probe,
-                place: places[index],
+                address_digest: address_digests[index],
                 own,
                 is_same_process: same_process.contains(node),
             })
@@ -72,14 +75,18 @@ impl Roster {
         // Voters get their seats first, because a list can have both a voter and its copy.
         servers.sort_by_key(|server| !server.votes());
         servers.retain(|server| !roster.keep_seat(server));
-        let held: Vec<_> = roster.taken.iter().map(Option::is_some).collect();
+        let held: Vec<_> = roster.occupants.iter().map(Option::is_some).collect();
         for silent in (0..probes.len()).filter(|node| probes[*node].is_none()) {
-            if let Some(seat) = roster.at(places[silent]) {
-                roster.taken[seat] = Some(NodeId::new(silent));
+            if let Some(seat) = roster.free_seat_at(address_digests[silent]) {
+                roster.occupants[seat] = Some(NodeId::new(silent));
             }
         }
         servers.sort_by_key(|server| {
-            (roster.at(server.place).is_none(), roster.former_seat(server).is_none(), server.node)
+            (
+                roster.free_seat_at(server.address_digest).is_none(),
+                roster.former_seat(server).is_none(),
+                server.node,
+            )
         });
         servers.iter().for_each(|server| roster.assign_seat(server, &held));
         roster
@@ -90,12 +97,13 @@ impl Roster {
         &mut self,
         node: NodeId,
         probe: &Probe,
-        places: &[u64],
+        address_digests: &[u64],
         is_bootstrap: bool,
         mutants: Mutants,
     ) {
         let Some(index) = self.seat_of(node) else { return };
-        let is_replacement = is_new(probe) || seating(probe, places).is_some_and(|own| own.seat != index);
+        let is_replacement =
+            is_new(probe) || seating(probe, address_digests).is_some_and(|own| own.seat != index);
         if mutated!(mutants, SameGeneration) && !is_replacement && !self.outdated.contains(node) {
             return;
         }
@@ -104,12 +112,12 @@ impl Roster {
         // A bootstrap keeps the recorded addresses. If it were interrupted, a client that spells them
         // differently would otherwise conclude that most nodes have moved.
         if is_replacement || !is_bootstrap {
-            seat.place = places[node.index()];
+            seat.place = address_digests[node.index()];
         }
     }
 
     pub(super) fn seat_of(&self, node: NodeId) -> Option<usize> {
-        self.taken.iter().position(|taken| *taken == Some(node))
+        self.occupants.iter().position(|occupants| *occupants == Some(node))
     }
 
     /// What a raise or an admission records at this node.
@@ -126,21 +134,21 @@ impl Roster {
     }
 
     /// Gives a server its recorded seat if it has the latest generation. Returns whether it did.
-    fn keep_seat(&mut self, server: &Server<'_>) -> bool {
+    fn keep_seat(&mut self, server: &ProbedServer<'_>) -> bool {
         let Some((seat, own)) = server.own.filter(|_| !server.has_vacated()) else { return false };
         let keeps = self.is_free(seat) && own.generation == self.seats[seat].generation;
         if keeps {
-            self.taken[seat] = Some(server.node);
+            self.occupants[seat] = Some(server.node);
         }
         keeps
     }
 
     /// Finds a seat for a server without the latest generation, or marks it as replaced. `held` marks the
     /// seats whose latest servers have responded.
-    fn assign_seat(&mut self, server: &Server<'_>, held: &[bool]) {
-        let &Server { node, probe, place, own, .. } = server;
+    fn assign_seat(&mut self, server: &ProbedServer<'_>, held: &[bool]) {
+        let &ProbedServer { node, probe, address_digest, own, .. } = server;
         // The server joined the cluster before seats were recorded.
-        let is_founder = !is_new(probe)
+        let predates_seats = !is_new(probe)
             && !server.has_vacated()
             && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
         let is_original =
@@ -148,21 +156,21 @@ impl Roster {
         // If its successor is in this list too, it was not replaced: that node took the wrong seat.
         let may_move = is_new(probe) || own.is_some_and(|(seat, _)| held[seat]);
         let seat = self
-            .at(place)
+            .free_seat_at(address_digest)
             .or_else(|| self.former_seat(server))
-            .or_else(|| self.find(|seat| is_founder && is_original(seat)))
+            .or_else(|| self.find_free_seat(|seat| predates_seats && is_original(seat)))
             .or_else(|| Some(node.index()).filter(|seat| may_move && self.is_free(*seat)))
-            .or_else(|| self.find(|_| may_move));
+            .or_else(|| self.find_free_seat(|_| may_move));
         let Some(seat) = seat else {
             self.replaced.insert(node);
             return;
         };
-        self.taken[seat] = Some(node);
+        self.occupants[seat] = Some(node);
         let latest = self.seats[seat];
         // Once any server has been admitted, a server without a generation at an unknown address may be the
         // one that it replaced.
-        let is_known = latest.place == place || self.seats.iter().all(|seat| seat.generation == 0);
-        if server.votes() && !(is_founder && latest.generation == 0 && is_known) {
+        let is_known = latest.place == address_digest || self.seats.iter().all(|seat| seat.generation == 0);
+        if server.votes() && !(predates_seats && latest.generation == 0 && is_known) {
             self.displaced.insert(node);
         }
         let Some((_, own)) = own.filter(|(former, _)| *former == seat) else { return };
@@ -172,13 +180,13 @@ impl Roster {
         }
         if server.votes() || server.has_vacated() {
             self.superseded.insert(node);
-        } else if latest.place != place && latest.place != own.place {
+        } else if latest.place != address_digest && latest.place != own.place {
             self.moved.insert(node);
         }
     }
 
     /// The seat of a non-voter whose record may be an old dump of that seat's latest server, at any address.
-    fn former_seat(&self, server: &Server<'_>) -> Option<usize> {
+    fn former_seat(&self, server: &ProbedServer<'_>) -> Option<usize> {
         let (seat, own) = server.own.filter(|(seat, _)| !server.votes() && self.is_free(*seat))?;
         let latest = self.seats[seat];
         let may_be_dump =
@@ -186,20 +194,20 @@ impl Roster {
         (own.place == latest.place || may_be_dump).then_some(seat)
     }
 
-    fn at(&self, place: u64) -> Option<usize> {
-        self.find(|seat| seat.place == place)
+    fn free_seat_at(&self, address_digest: u64) -> Option<usize> {
+        self.find_free_seat(|seat| seat.place == address_digest)
     }
 
     fn is_free(&self, seat: usize) -> bool {
-        self.taken[seat].is_none()
+        self.occupants[seat].is_none()
     }
 
-    fn find(&self, test: impl Fn(&Seat) -> bool) -> Option<usize> {
+    fn find_free_seat(&self, test: impl Fn(&Seat) -> bool) -> Option<usize> {
         (0..self.seats.len()).find(|seat| self.is_free(*seat) && test(&self.seats[*seat]))
     }
 }
 
-impl Server<'_> {
+impl ProbedServer<'_> {
     const fn votes(&self) -> bool {
         self.probe.record.epoch.is_some()
     }
@@ -210,11 +218,15 @@ impl Server<'_> {
 }
 
 /// The greatest generation of each seat that any node knows.
-fn latest(probes: &[Option<Probe>], places: &[u64]) -> Vec<Seat> {
-    let known = probes.iter().flatten().filter_map(|probe| Some(seating(probe, places)?.roster.clone()));
+fn latest_seats(probes: &[Option<Probe>], address_digests: &[u64]) -> Vec<Seat> {
+    let known =
+        probes.iter().flatten().filter_map(|probe| Some(seating(probe, address_digests)?.roster.clone()));
     let latest = known.reduce(|one, other| one.into_iter().zip(other).map(|(a, b)| a.max(b)).collect());
     latest.unwrap_or_else(|| {
-        let mut seats: Vec<_> = places.iter().map(|&place| Seat { generation: 0, place }).collect();
+        let mut seats: Vec<_> = address_digests
+            .iter()
+            .map(|&address_digest| Seat { generation: 0, place: address_digest })
+            .collect();
         // The voters of an older cluster have no seats yet, so rival runs must agree on an order.
         if !probes.iter().flatten().all(is_new) {
             seats.sort_unstable();
@@ -223,8 +235,8 @@ fn latest(probes: &[Option<Probe>], places: &[u64]) -> Vec<Seat> {
     })
 }
 
-fn seating<'a>(probe: &'a Probe, places: &[u64]) -> Option<&'a Seating> {
-    probe.seating.as_ref().filter(|known| known.roster.len() == places.len())
+fn seating<'a>(probe: &'a Probe, address_digests: &[u64]) -> Option<&'a Seating> {
+    probe.seating.as_ref().filter(|known| known.roster.len() == address_digests.len())
 }
 
 fn is_new(probe: &Probe) -> bool {

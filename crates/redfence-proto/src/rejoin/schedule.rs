@@ -8,16 +8,16 @@ use crate::retry::Backoff;
 use crate::{NodeSet, Timestamp};
 
 /// The pauses between failed rejoins.
-const AGAIN: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
+const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
 
 /// How many node timeouts an attempt waits for a rejoin that needs no quarantine.
-const PATIENCE: u32 = 8;
+const REJOIN_WAIT_TIMEOUTS: u32 = 8;
 
 /// A recovery with no waiting left.
-const DUE: Availability = Availability::Recovering(Duration::ZERO);
+const RECOVERABLE_NOW: Availability = Availability::Recovering(Duration::ZERO);
 
 /// For this long, a voter that refused its raise triggers no further raise.
-const EXCUSED: Duration = Duration::from_secs(5);
+const RAISE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// What a caller needs of the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -46,9 +46,9 @@ pub struct Schedule {
     /// The rejoin has nothing to do but wait.
     idle: bool,
     /// The latest state of the nodes, and when it was seen.
-    seen: Option<(Availability, Timestamp)>,
+    last_availability: Option<(Availability, Timestamp)>,
     /// When a quorum was last seen in one epoch.
-    united: Option<Timestamp>,
+    last_quorum_at: Option<Timestamp>,
     /// Voters that refused a raise, and until when they are left in their old epoch.
     stragglers: Option<(NodeSet, Timestamp)>,
     /// Consecutive rejoins without success.
@@ -86,7 +86,7 @@ impl Schedule {
 
     /// Why the nodes grant no locks, if that is known.
     pub fn obstacle(&self, now: Timestamp) -> Option<Availability> {
-        match self.seen? {
+        match self.last_availability? {
             (Availability::Recovering(wait), at) => Some(Availability::Recovering((at + wait).since(now))),
             (Availability::Ready, _) => None,
             (blocked, _) => Some(blocked),
@@ -114,12 +114,13 @@ impl Schedule {
 
     /// Notes what the running rejoin has seen.
     pub fn observe(&mut self, Seen { availability, united, idle }: Seen, now: Timestamp) {
-        (self.seen, self.united, self.idle) = (Some((availability, now)), united.then_some(now), idle);
+        (self.last_availability, self.last_quorum_at, self.idle) =
+            (Some((availability, now)), united.then_some(now), idle);
     }
 
     /// Notes the outcome of the rejoin that began at `began`. Returns whether it differs from the one before.
     ///
-    /// `stragglers` have refused a raise, and `replaced` says that a server was replaced. `chance` draws a
+    /// `stragglers` have refused a raise, and `replaced` says that a server was replaced. `jitter` draws a
     /// random number in 0..1.
     pub fn conclude(
         &mut self,
@@ -127,10 +128,10 @@ impl Schedule {
         (stragglers, replaced): (NodeSet, bool),
         began: Timestamp,
         now: Timestamp,
-        chance: impl FnOnce() -> f64,
+        jitter: impl FnOnce() -> f64,
     ) -> bool {
         if stragglers != self.stragglers(began) {
-            self.stragglers = Some((stragglers, now + EXCUSED));
+            self.stragglers = Some((stragglers, now + RAISE_RETRY_DELAY));
         }
         if outcome.is_settled() {
             self.observe(Seen { availability: Availability::Ready, united: true, idle: false }, now);
@@ -138,9 +139,9 @@ impl Schedule {
             self.not_before = (replaced || !stragglers.is_empty()).then(|| now + POLL);
             self.failures = 0;
         } else {
-            self.not_before = Some(now + AGAIN.delay(self.failures, chance()));
+            self.not_before = Some(now + RETRY_BACKOFF.delay(self.failures, jitter()));
             self.failures = self.failures.saturating_add(1);
-            self.seen = Some((Availability::Blocked(outcome), now));
+            self.last_availability = Some((Availability::Blocked(outcome), now));
         }
         // An interrupted rejoin reveals nothing new about the nodes.
         self.stopped = matches!(outcome, JoinOutcome::Stopped { .. });
@@ -150,22 +151,24 @@ impl Schedule {
     /// Whether the nodes have met the goal since a round began at `began`.
     pub fn meets(&self, goal: Goal, began: Timestamp) -> bool {
         match goal {
-            Goal::Grant => self.seen.is_some_and(|(seen, at)| seen == Availability::Ready && at > began),
-            Goal::Extend => self.united.is_some_and(|at| at > began),
+            Goal::Grant => {
+                self.last_availability.is_some_and(|(seen, at)| seen == Availability::Ready && at > began)
+            }
+            Goal::Extend => self.last_quorum_at.is_some_and(|at| at > began),
         }
     }
 
     /// For how many node timeouts after its first round a caller waits, if its latest began at `began`. It is
     /// more than one only for a rejoin that is making requests, so nobody waits for a quarantine.
     pub fn patience(&self, goal: Goal, began: Timestamp) -> u32 {
-        let is_due = self.seen.is_none_or(|(seen, _)| seen == DUE);
-        if is_due || goal == Goal::Extend || self.meets(goal, began) { PATIENCE } else { 1 }
+        let is_due = self.last_availability.is_none_or(|(seen, _)| seen == RECOVERABLE_NOW);
+        if is_due || goal == Goal::Extend || self.meets(goal, began) { REJOIN_WAIT_TIMEOUTS } else { 1 }
     }
 
     /// When a waiting caller should start another rejoin, if the last one was interrupted. An extension
     /// cannot be postponed, so it also starts one if the last is older than its own round.
     pub fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
-        let outdated = goal == Goal::Extend && self.seen.is_some_and(|(_, at)| at <= began);
+        let outdated = goal == Goal::Extend && self.last_availability.is_some_and(|(_, at)| at <= began);
         self.not_before.filter(|_| self.stopped || outdated)
     }
 }
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejoin_that_came_to_nothing_is_followed_by_a_growing_pause() {
+    fn a_failed_rejoin_is_followed_by_a_growing_pause() {
         let mut schedule = Schedule::default();
         assert!(schedule.start(at(0)) && !schedule.start(at(0)));
         assert!(schedule.conclude(JoinOutcome::Exhausted, NONE, at(0), at(0), || 1.0));
@@ -198,7 +201,7 @@ mod tests {
     #[test]
     fn a_quarantine_ends_the_wait_of_a_grant_and_meets_the_goal_of_an_extension() {
         let (mut schedule, second) = (Schedule::default(), Duration::from_secs(1));
-        assert_eq!(schedule.patience(Goal::Grant, at(0)), PATIENCE);
+        assert_eq!(schedule.patience(Goal::Grant, at(0)), REJOIN_WAIT_TIMEOUTS);
         schedule.observe(
             Seen { availability: Availability::Recovering(second), united: true, idle: true },
             at(5),
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_is_excused_for_a_time_that_later_rejoins_do_not_prolong() {
+    fn a_voter_that_refused_a_raise_is_skipped_for_a_fixed_time() {
         let (mut schedule, one) = (Schedule::default(), NodeSet::only(NodeId::new(1)));
         for now in [at(0), at(4_000)] {
             schedule.conclude(JoinOutcome::NotNeeded, (one, false), now, now, || 1.0);

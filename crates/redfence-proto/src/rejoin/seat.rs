@@ -5,13 +5,13 @@ use core::str::FromStr;
 
 /// Every admission adds a multiple of this to the generation. The remainder counts the servers that took the
 /// seat without its data, which are the only admissions that release 0.4.0 counts.
-const STRIDE: u64 = 1 << 20;
+const GENERATION_STRIDE: u64 = 1 << 20;
 
 /// A clock beyond this many milliseconds, in the year 2248, must not exhaust the generations.
-const MAX_CLOCK: u64 = 1 << 43;
+const MAX_CLOCK_MS: u64 = 1 << 43;
 
 /// Milliseconds for which an original cannot take its seat back. Its address may be cached for that long.
-const GRACE: u64 = 60_000;
+const RECLAIM_DELAY_MS: u64 = 60_000;
 
 /// One node's position in the cluster, which outlasts its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -36,24 +36,25 @@ impl Seat {
     pub(super) const VACATED: Self = Self { generation: 0, place: 0 };
 
     pub(super) const fn replacements(self) -> u64 {
-        self.generation % STRIDE
+        self.generation % GENERATION_STRIDE
     }
 
     /// Whether this generation was chosen before `time`, in microseconds on the clock of the seat's server.
     pub(super) const fn precedes(self, time: u64) -> bool {
-        time / 1_000 < MAX_CLOCK && self.generation / STRIDE < time / 1_000
+        time / 1_000 < MAX_CLOCK_MS && self.generation / GENERATION_STRIDE < time / 1_000
     }
 
     /// Whether this generation was chosen shortly before `time`, which is 0 if the clock cannot be read.
     pub(super) const fn is_recent(self, time: u64) -> bool {
-        time > 0 && (self.generation / STRIDE).abs_diff(time / 1_000) < GRACE
+        time > 0 && (self.generation / GENERATION_STRIDE).abs_diff(time / 1_000) < RECLAIM_DELAY_MS
     }
 
     /// The next generation. Safety needs only a greater one. Following the server's clock also puts it above
     /// those that abandoned runs have left on silent nodes, which would otherwise cost the server its vote.
     pub(super) const fn next_generation(self, time: u64, is_replacement: bool) -> u64 {
-        let strides = if self.precedes(time) { time / 1_000 } else { self.generation / STRIDE + 1 };
-        strides.saturating_mul(STRIDE).saturating_add(self.replacements() + is_replacement as u64)
+        let strides =
+            if self.precedes(time) { time / 1_000 } else { self.generation / GENERATION_STRIDE + 1 };
+        strides.saturating_mul(GENERATION_STRIDE).saturating_add(self.replacements() + is_replacement as u64)
     }
 }
 

@@ -8,10 +8,11 @@ use crate::NodeSet;
 use crate::retry::Backoff;
 
 /// Pauses between runs that were interrupted.
-const AGAIN: Backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
+const RETRY_BACKOFF: Backoff =
+    Backoff { initial: Duration::from_millis(20), max: Duration::from_millis(250) };
 
 /// The series gives up after this many consecutive interruptions.
-const MAX_STOPS: u32 = 5;
+const MAX_INTERRUPTIONS: u32 = 5;
 
 /// The series ends after this many runs, even if nodes keep losing their votes.
 const MAX_RUNS: u32 = 32;
@@ -34,7 +35,7 @@ pub enum Sequel {
 pub struct Series {
     achieved: Option<JoinOutcome>,
     runs: u32,
-    stops: u32,
+    interruptions: u32,
     /// The epoch of the previous run.
     previous: u64,
 }
@@ -44,7 +45,7 @@ impl Series {
     pub fn begin(&mut self, settings: &mut Settings) {
         self.runs += 1;
         // Runs that keep interrupting each other give way for longer.
-        settings.plan.courtesy *= self.stops + 1;
+        settings.plan.courtesy *= self.interruptions + 1;
         settings.previous = core::mem::replace(&mut self.previous, settings.plan.epoch);
     }
 
@@ -55,13 +56,13 @@ impl Series {
 
     /// Decides what follows an outcome for which [`confirmed_by`](Self::confirmed_by) returns `None`. The
     /// `refusing` nodes answered their latest request with an error, and an operator has declared the `lost`
-    /// ones lost. `chance` draws a random number in 0..1.
+    /// ones lost. `jitter` draws a random number in 0..1.
     pub fn conclude(
         &mut self,
         outcome: JoinOutcome,
         refusing: NodeSet,
         lost: NodeSet,
-        chance: impl FnOnce() -> f64,
+        jitter: impl FnOnce() -> f64,
     ) -> Sequel {
         let is_refused = |at: NodeSet| !at.is_empty() && at.without(refusing).is_empty();
         match outcome {
@@ -70,17 +71,17 @@ impl Series {
                 self.achieved = Some(achieved);
                 // A voter that keeps missing its raise must not keep the series going.
                 let reunited = matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
-                self.stops = if reunited { self.stops + 1 } else { 0 };
-                if self.stops > MAX_STOPS || self.runs >= MAX_RUNS {
+                self.interruptions = if reunited { self.interruptions + 1 } else { 0 };
+                if self.interruptions > MAX_INTERRUPTIONS || self.runs >= MAX_RUNS {
                     Sequel::Done(achieved)
                 } else {
                     Sequel::Run
                 }
             }
             // Every run changes the epoch, so one that a node refused is not repeated at once.
-            JoinOutcome::Stopped { at } if self.stops < MAX_STOPS && !is_refused(at) => {
-                self.stops += 1;
-                Sequel::Pause(AGAIN.delay(self.stops - 1, chance()))
+            JoinOutcome::Stopped { at } if self.interruptions < MAX_INTERRUPTIONS && !is_refused(at) => {
+                self.interruptions += 1;
+                Sequel::Pause(RETRY_BACKOFF.delay(self.interruptions - 1, jitter()))
             }
             JoinOutcome::Unanswered { silent } if silent.without(lost).is_empty() => Sequel::StandIn(silent),
             _ => Sequel::Done(outcome),

@@ -26,7 +26,7 @@ impl Server {
     /// The milliseconds for which the lock key protects this owner's lease.
     pub fn protection(&self, owner: Owner) -> u64 {
         let protects = |value| value == owner || (value == Owner::CONFLICT && self.conflict.contains(owner));
-        self.state.lock.filter(|(value, _)| protects(*value)).map_or(0, |(_, life)| life)
+        self.state.lock.filter(|(value, _)| protects(*value)).map_or(0, |(_, remaining_ttl)| remaining_ttl)
     }
 
     /// Executes one operation on the lock.
@@ -49,8 +49,10 @@ impl Server {
                 }
             }
             (_, Response::Page(page)) => {
-                if let Some(Entry { owner, life, .. }) = page.entries.pop_if(|entry| is_lease(entry)) {
-                    page.entries.extend(self.conflict.entries(NAME, owner, life));
+                if let Some(Entry { owner, life: remaining_ttl, .. }) =
+                    page.entries.pop_if(|entry| is_lease(entry))
+                {
+                    page.entries.extend(self.conflict.entries(NAME, owner, remaining_ttl));
                 }
             }
             _ => {}

@@ -5,10 +5,10 @@ use crate::{NodeId, NodeSet, Quorum, Reply};
 /// Whether the replies to one round show that nodes must rejoin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Signs {
-    empty: NodeSet,
+    non_voting: NodeSet,
     epoch: Option<u64>,
-    apart: bool,
-    was_empty: bool,
+    epochs_differ: bool,
+    saw_non_voting: bool,
 }
 
 impl Signs {
@@ -16,16 +16,16 @@ impl Signs {
     pub fn note(&mut self, node: NodeId, reply: Reply) -> bool {
         match reply {
             Reply::Empty => {
-                self.empty.insert(node);
-                self.was_empty = true;
+                self.non_voting.insert(node);
+                self.saw_non_voting = true;
                 true
             }
-            Reply::Mine(stand) => {
-                self.empty.remove(node);
-                let apart = self.epoch.is_some_and(|epoch| epoch != stand.epoch);
-                self.apart |= apart;
-                self.epoch = Some(stand.epoch);
-                apart
+            Reply::Mine(vote) => {
+                self.non_voting.remove(node);
+                let epochs_differ = self.epoch.is_some_and(|epoch| epoch != vote.epoch);
+                self.epochs_differ |= epochs_differ;
+                self.epoch = Some(vote.epoch);
+                epochs_differ
             }
             _ => false,
         }
@@ -33,12 +33,12 @@ impl Signs {
 
     /// Whether any reply so far has shown that a rejoin is needed.
     pub const fn need_a_join(self) -> bool {
-        self.apart || self.was_empty
+        self.epochs_differ || self.saw_non_voting
     }
 
     /// Whether no attempt can win before nodes have joined.
     pub const fn forbid_a_win(self, quorum: Quorum) -> bool {
-        self.apart || quorum.is_blocked_by(self.empty.len())
+        self.epochs_differ || quorum.is_blocked_by(self.non_voting.len())
     }
 }
 
@@ -48,12 +48,12 @@ mod tests {
     use crate::Stand;
 
     #[test]
-    fn signs_of_a_join_are_empty_nodes_and_two_epochs() {
+    fn a_non_voting_node_or_a_second_epoch_calls_for_a_rejoin() {
         let signs = |replies: &[Reply]| {
             let mut signs = Signs::default();
-            let called =
+            let needs_rejoin =
                 replies.iter().enumerate().map(|(node, reply)| signs.note(NodeId::new(node), *reply));
-            (called.collect::<Vec<_>>().contains(&true), signs.forbid_a_win(Quorum::of(3)))
+            (needs_rejoin.collect::<Vec<_>>().contains(&true), signs.forbid_a_win(Quorum::of(3)))
         };
         let mine = |epoch| Reply::Mine(Stand { number: 1, epoch });
         assert_eq!(signs(&[mine(1), mine(1), Reply::Taken { number: 1 }]), (false, false));
@@ -63,7 +63,7 @@ mod tests {
         // A change of epoch is reported once, and not with every later reply.
         let mut signs = Signs::default();
         let node = NodeId::new(0);
-        let called = [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.note(node, reply));
-        assert_eq!(called, [false, true, false, false]);
+        let needs_rejoin = [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.note(node, reply));
+        assert_eq!(needs_rejoin, [false, true, false, false]);
     }
 }

@@ -35,7 +35,7 @@ pub struct Survey {
     /// The nodes' histories, if the host reports them.
     pub(super) histories: BTreeMap<NodeId, History>,
     /// For each server that may have a successor, the command that revokes its vote.
-    pub(super) unseated: Commands,
+    pub(super) revocations: Commands,
 }
 
 /// One command for each of some nodes.
@@ -59,7 +59,7 @@ impl Survey {
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
-        let mut survey = Self { settings, probes, roster, histories, unseated: Commands::new() };
+        let mut survey = Self { settings, probes, roster, histories, revocations: Commands::new() };
         survey.exclude_old_servers(same_process);
         survey
     }
@@ -72,13 +72,13 @@ impl Survey {
         let is_unmarked = |probe: &Probe| {
             probe.record.joining.is_none() && !probe.seating.as_ref().is_none_or(Seating::is_vacated)
         };
-        let running = self.voters().union(same_process.intersection(self.those(is_unmarked)));
+        let running = self.voters().union(same_process.intersection(self.nodes_where(is_unmarked)));
         // The command also makes the host reconnect, so it goes to some servers that have no vote to revoke.
         let mut unseated = replaced.intersection(running).union(displaced).union(superseded);
         // A bootstrap of old servers would found a second cluster beside their successors.
         if !quorum.is_reached_by(self.voters().without(replaced).len()) {
-            unseated =
-                unseated.union(outdated.intersection(self.those(|probe| probe.record.joining.is_none())));
+            unseated = unseated
+                .union(outdated.intersection(self.nodes_where(|probe| probe.record.joining.is_none())));
             if plan.start == Start::UnlessLost {
                 let moved = if quorum.is_blocked_by(moved.len()) { moved } else { NodeSet::EMPTY };
                 self.roster.replaced = replaced.union(superseded).union(moved);
@@ -94,29 +94,31 @@ impl Survey {
                 self.roster.vacated(node, probe).filter(|_| running.union(displaced).contains(node));
             Some((node, Command::Join { request, seating }))
         };
-        self.unseated = unseated.iter().filter_map(revoke).collect();
+        self.revocations = unseated.iter().filter_map(revoke).collect();
         self.roster.replaced.iter().for_each(|node| self.probes[node.index()] = None);
     }
 
     /// Whether the nodes can grant locks.
     pub fn availability(&self) -> Availability {
         if self.is_united() {
-            let mut waits: Vec<_> = self.members().iter().map(|node| self.remaining(node)).collect();
+            let mut waits: Vec<_> =
+                self.main_epoch_voters().iter().map(|node| self.remaining(node)).collect();
             waits.sort_unstable();
             return waits[self.settings.quorum.needed() - 1]
                 .map_or(Availability::Ready, Availability::Recovering);
         }
-        self.foregone().map_or(Availability::Recovering(self.next_quarantine()), Availability::Blocked)
+        self.outcome_without_changes()
+            .map_or(Availability::Recovering(self.next_quarantine()), Availability::Blocked)
     }
 
     /// Whether a quorum votes in one epoch, so that leases can be extended.
     pub fn is_united(&self) -> bool {
-        self.settings.quorum.is_reached_by(self.members().len())
+        self.settings.quorum.is_reached_by(self.main_epoch_voters().len())
     }
 
     /// Whether a node that responded has no vote, or is in another epoch than the rest.
     pub fn needs_rejoin(&self) -> bool {
-        !self.strays().is_empty()
+        !self.outside_main_epoch().is_empty()
     }
 
     /// The servers that were replaced by others, and cannot vote.
@@ -132,8 +134,8 @@ impl Survey {
     /// Whether this node may lack a valid lease, so that a report must count it against no owner (`R27`).
     pub fn may_lack_leases(&self, node: NodeId) -> bool {
         // Nodes that have never been bootstrapped have lost nothing, and can hold the locks of other clients.
-        let is_unused =
-            self.those(|probe| probe.record.high.is_some()).is_empty() && self.next_quarantine().is_zero();
+        let is_unused = self.nodes_where(|probe| probe.record.high.is_some()).is_empty()
+            && self.next_quarantine().is_zero();
         let grants = self.voters().contains(node) && self.remaining(node).is_none();
         let is_complete = grants || (is_unused && self.replaced().is_empty());
         !is_complete && !mutated!(self.settings.plan.mutants, NonVoterRefutes)
@@ -153,12 +155,12 @@ impl Survey {
     fn next_quarantine(&self) -> Duration {
         let running = self.probes.iter().flatten().map(|probe| probe.quarantine).max().unwrap_or(0);
         let is_bootstrap = !self.settings.quorum.is_reached_by(self.voters().len());
-        let new = if is_bootstrap { self.settings.quarantine(self.longest()) } else { 0 };
+        let new = if is_bootstrap { self.settings.quarantine(self.max_ttl()) } else { 0 };
         Duration::from_millis(running.max(new))
     }
 
     /// The longest TTL that a forgotten lease can have, in milliseconds.
-    fn longest(&self) -> u64 {
+    fn max_ttl(&self) -> u64 {
         let recorded = |Probe { record, .. }: &Probe| match (record.terms, record.high) {
             (Some(terms), _) => terms.longest,
             // Node record 1 has counters but no TTL.
@@ -172,7 +174,7 @@ impl Survey {
     pub(super) fn join<const MAX: usize>(&self) -> Join<MAX> {
         let Settings { quorum, mut plan, cap, .. } = self.settings;
         (plan.courtesy, plan.longest) =
-            (Duration::ZERO, Ttl::from_millis(self.longest().min(cap.as_millis())).unwrap_or(Ttl::MIN));
+            (Duration::ZERO, Ttl::from_millis(self.max_ttl().min(cap.as_millis())).unwrap_or(Ttl::MIN));
         Join::new(quorum, plan)
     }
 
@@ -212,7 +214,8 @@ impl Survey {
                 (lineage.earlier.contains(&from) || mutated!(mutants, CatchUpAnyEpoch))
                     .then_some((node, command))
             };
-            let behind = voters.intersection(self.those(|probe| probe.record.epoch != Some(lineage.epoch)));
+            let behind =
+                voters.intersection(self.nodes_where(|probe| probe.record.epoch != Some(lineage.epoch)));
             let raises: Commands = behind.iter().map(raise).collect::<Option<_>>()?;
             (!raises.is_empty()).then_some((lineage, raises))
         };
@@ -227,7 +230,7 @@ impl Survey {
 
     /// The join sees a replaced server as unresponsive. Reports it as replaced instead, so that the operator
     /// is not advised to start it or to continue without it.
-    pub(super) fn explain(&self, outcome: JoinOutcome) -> JoinOutcome {
+    pub(super) fn report_replaced(&self, outcome: JoinOutcome) -> JoinOutcome {
         match (outcome, self.roster.replaced) {
             (JoinOutcome::Unanswered { .. }, at) if !at.is_empty() => JoinOutcome::Replaced { at },
             _ => outcome,
@@ -235,7 +238,7 @@ impl Survey {
     }
 
     /// The outcome of a join that would end after its probes. `None` if it would change a node.
-    fn foregone(&self) -> Option<JoinOutcome> {
+    fn outcome_without_changes(&self) -> Option<JoinOutcome> {
         let (mut join, mut step): (Join, _) = (self.join(), Step::Ask(self.settings.quorum.all()));
         while let Step::Ask(nodes) = step
             && matches!(join.request(NodeId::new(0)), Request::Greet { .. })
@@ -245,7 +248,7 @@ impl Survey {
             }
         }
         if let Step::Done(outcome) = step {
-            Some(self.explain(outcome)).filter(|_| self.roster.displaced.is_empty())
+            Some(self.report_replaced(outcome)).filter(|_| self.roster.displaced.is_empty())
         } else {
             None
         }
@@ -253,33 +256,33 @@ impl Survey {
 
     /// A digest of other rejoins' claims and progress. 0 if nothing is claimed but the voters' epochs differ,
     /// and `None` if there is no sign of another rejoin.
-    pub(super) fn rivals(&self) -> Option<u64> {
+    pub(super) fn other_rejoins_digest(&self) -> Option<u64> {
         let claim = |probe: &Probe| {
             let epoch = probe.record.joining.filter(|epoch| *epoch != self.settings.previous)?;
             Some(epoch.wrapping_add(probe.progress))
         };
         let claims = self.probes.iter().flatten().filter_map(claim).reduce(u64::wrapping_add);
-        claims.or((self.voters() != self.members()).then_some(0))
+        claims.or((self.voters() != self.main_epoch_voters()).then_some(0))
     }
 
     pub(super) fn responded(&self) -> NodeSet {
-        self.those(|_| true)
+        self.nodes_where(|_| true)
     }
 
     /// The nodes that respond and do not vote with the rest.
-    pub(super) fn strays(&self) -> NodeSet {
-        self.responded().without(self.members())
+    pub(super) fn outside_main_epoch(&self) -> NodeSet {
+        self.responded().without(self.main_epoch_voters())
     }
 
     pub(super) fn voters(&self) -> NodeSet {
-        self.those(|probe| probe.record.epoch.is_some()).without(self.roster.displaced)
+        self.nodes_where(|probe| probe.record.epoch.is_some()).without(self.roster.displaced)
     }
 
     /// The largest set of voters that share an epoch.
-    fn members(&self) -> NodeSet {
+    fn main_epoch_voters(&self) -> NodeSet {
         let epochs = self.probes.iter().flatten().filter_map(|probe| probe.record.epoch);
         let members =
-            |epoch| self.those(|probe| probe.record.epoch == Some(epoch)).intersection(self.voters());
+            |epoch| self.nodes_where(|probe| probe.record.epoch == Some(epoch)).intersection(self.voters());
         epochs
             .map(|epoch| (members(epoch), epoch))
             .max_by_key(|(nodes, epoch)| (nodes.len(), *epoch))
@@ -287,7 +290,7 @@ impl Survey {
             .0
     }
 
-    fn those(&self, test: impl Fn(&Probe) -> bool) -> NodeSet {
+    fn nodes_where(&self, test: impl Fn(&Probe) -> bool) -> NodeSet {
         let all = self.settings.quorum.all().iter();
         all.filter(|node| self.probes[node.index()].as_ref().is_some_and(&test)).collect()
     }

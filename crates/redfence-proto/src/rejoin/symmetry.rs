@@ -30,13 +30,24 @@ impl<const MAX: usize> Rejoin<MAX> {
 
 impl<const MAX: usize> ByNode for Rejoin<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        let Self { survey, phase, join, asked: _, floor, rivals, copied, has_displaced, caught_up, lineage } =
-            self;
+        let Self {
+            survey,
+            phase,
+            join,
+            pending: _,
+            floor,
+            other_rejoins,
+            copied_quarantine,
+            has_revoked,
+            catch_up_epoch,
+            lineage,
+        } = self;
         let Settings { quorum, plan, cap, remembered, exact_floor, places: _, previous, stragglers: _ } =
             &survey.settings;
-        (quorum, plan, cap, remembered, exact_floor, previous, floor, rivals, copied).hash(state);
+        (quorum, plan, cap, remembered, exact_floor, previous, floor, other_rejoins, copied_quarantine)
+            .hash(state);
         survey.roster.hash_shared(state);
-        (core::mem::discriminant(phase), join.is_some(), has_displaced, caught_up, lineage).hash(state);
+        (core::mem::discriminant(phase), join.is_some(), has_revoked, catch_up_epoch, lineage).hash(state);
         join.iter().for_each(|join| join.hash_shared(state));
         match phase {
             Phase::Probing { start, round_trip, .. } => (start, round_trip).hash(state),
@@ -48,7 +59,8 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
         let (at, settings) = (node.index(), &self.survey.settings);
-        (settings.places.get(at), settings.stragglers.contains(node), self.asked.contains(node)).hash(state);
+        (settings.places.get(at), settings.stragglers.contains(node), self.pending.contains(node))
+            .hash(state);
         self.survey.roster.hash_node(node, state);
         self.join.iter().for_each(|join| join.hash_node(node, state));
         // Except for this mutant, the join has all that is still needed of the latest complete probe.
@@ -61,8 +73,8 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
                 (nodes.contains(node), probe.is_some(), histories.get(&node)).hash(state);
                 probe.into_iter().for_each(|probe| self.hash_probe(probe, state));
             }
-            Phase::Transferring(transfer, held) => {
-                held.contains(node).hash(state);
+            Phase::Transferring(transfer, postponed) => {
+                postponed.contains(node).hash(state);
                 transfer.hash_node(node, state);
             }
             Phase::Preparing(commands) => commands.get(&node).hash(state),
@@ -88,6 +100,6 @@ impl ByNode for Transfer {
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
         (self.sources.contains(node), self.targets.contains(node)).hash(state);
-        (self.tasks.get(&node), self.witnesses.get(&node), self.present.get(&node)).hash(state);
+        (self.tasks.get(&node), self.source_leases.get(&node), self.target_leases.get(&node)).hash(state);
     }
 }

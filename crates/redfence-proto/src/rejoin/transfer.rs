@@ -26,7 +26,7 @@ use crate::operation::Ending;
 use crate::{NodeId, NodeSet, Owner, Quorum};
 
 /// The number of entries in one write, which takes a node a few milliseconds.
-const BATCH: usize = 500;
+const WRITE_BATCH_SIZE: usize = 500;
 
 /// The owners and remaining TTL of each lock key at one node.
 type Leases = BTreeMap<String, (Owners, u64)>;
@@ -59,9 +59,9 @@ pub(super) struct Transfer {
     pub(super) targets: NodeSet,
     /// The nodes that have not finished the stage.
     pub(super) tasks: BTreeMap<NodeId, Task>,
-    pub(super) witnesses: BTreeMap<NodeId, Leases>,
+    pub(super) source_leases: BTreeMap<NodeId, Leases>,
     /// What each target had at the latest read.
-    pub(super) present: BTreeMap<NodeId, Leases>,
+    pub(super) target_leases: BTreeMap<NodeId, Leases>,
     /// The tombstones of all nodes. Dropping their owners' keys is equivalent to a delayed release.
     pub(super) tombstones: BTreeMap<Owner, (u64, Ending)>,
     /// The longest quarantine of any source, because it can protect leases that only that source knew of.
@@ -86,8 +86,8 @@ impl Transfer {
             sources,
             targets,
             tasks: BTreeMap::new(),
-            witnesses: BTreeMap::new(),
-            present: BTreeMap::new(),
+            source_leases: BTreeMap::new(),
+            target_leases: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             quarantine,
         };
@@ -103,9 +103,9 @@ impl Transfer {
     /// The nodes to ask next, which are none at the end. It moves on to the next stage where one is complete.
     pub(super) fn advance(&mut self) -> NodeSet {
         while self.tasks.is_empty() && !self.targets.is_empty() {
-            let has_leases = self.witnesses.values().any(|leases| !leases.is_empty());
+            let has_leases = self.source_leases.values().any(|leases| !leases.is_empty());
             match self.stage {
-                Stage::FirstRead if self.witnesses.len() < self.witnesses_needed() => {
+                Stage::FirstRead if self.source_leases.len() < self.sources_needed() => {
                     self.targets = NodeSet::EMPTY
                 }
                 Stage::FirstRead if has_leases => self.read(Stage::SecondRead),
@@ -142,21 +142,21 @@ impl Transfer {
                 if self.stage == Stage::FirstRead && self.sources.contains(node) && counts {
                     self.quarantine = self.quarantine.max(page.quarantine);
                 }
-                for (at, &Entry { ref kind, owner, life }) in page.entries.iter().enumerate() {
+                for (at, &Entry { ref kind, owner, life: remaining_ttl }) in page.entries.iter().enumerate() {
                     match *kind {
                         Kind::Lease(ref name) => {
-                            found.insert(name.clone(), (Owners::of(&page.entries, at), life));
+                            found.insert(name.clone(), (Owners::of(&page.entries, at), remaining_ttl));
                         }
                         Kind::Tombstone(_) if mutated!(self.mutants, TombstoneNotCopied) => {}
                         Kind::Tombstone(ending) => {
-                            let known = self.tombstones.entry(owner).or_insert((life, ending));
-                            known.0 = known.0.max(life);
+                            let known = self.tombstones.entry(owner).or_insert((remaining_ttl, ending));
+                            known.0 = known.0.max(remaining_ttl);
                         }
                     }
                 }
                 match page.next.filter(|_| !mutated!(self.mutants, FirstPageOnly)) {
                     after @ Some(_) => drop(self.tasks.insert(node, Task::Read { after, found })),
-                    None => self.completed(node, found),
+                    None => self.finish_read(node, found),
                 }
             }
             (Some(Task::Write(mut entries)), Response::Written) => {
@@ -174,22 +174,22 @@ impl Transfer {
     }
 
     /// Records a complete read of a node's index.
-    fn completed(&mut self, node: NodeId, found: Leases) {
+    fn finish_read(&mut self, node: NodeId, found: Leases) {
         if self.targets.contains(node) {
-            self.present.insert(node, found.clone());
+            self.target_leases.insert(node, found.clone());
         }
         if !self.sources.contains(node) {
             return;
         }
-        let least = self.witnesses.entry(node).or_insert_with(|| found.clone());
-        least.retain(|name, key| {
+        let common_leases = self.source_leases.entry(node).or_insert_with(|| found.clone());
+        common_leases.retain(|name, key| {
             let common =
                 found.get(name).and_then(|later| Some((key.0.intersection(&later.0)?, key.1.min(later.1))));
             common.map(|common| *key = common).is_some()
         });
     }
 
-    fn witnesses_needed(&self) -> usize {
+    fn sources_needed(&self) -> usize {
         match self.is_bootstrap {
             true => self.quorum.nodes(),
             false if mutated!(self.mutants, RaiseMinority) || mutated!(self.mutants, RaiseBeforeClaims) => 1,
@@ -203,17 +203,17 @@ impl Transfer {
     }
 
     fn write(&mut self, stage: Stage) {
-        let names: BTreeSet<_> = self.witnesses.values().flat_map(Leases::keys).collect();
+        let names: BTreeSet<_> = self.source_leases.values().flat_map(Leases::keys).collect();
         let needed: BTreeMap<_, _> =
-            names.into_iter().filter_map(|name| Some((name, self.need(name)?))).collect();
-        let copy = |entries: &mut Vec<Entry>, name: &str, (owners, life): &(Owners, u64)| {
-            entries.extend(owners.entries(name, owners.value(), *life));
+            names.into_iter().filter_map(|name| Some((name, self.required_key(name)?))).collect();
+        let copy = |entries: &mut Vec<Entry>, name: &str, (owners, remaining_ttl): &(Owners, u64)| {
+            entries.extend(owners.entries(name, owners.value(), *remaining_ttl));
         };
         let is_first = stage == Stage::Write;
         let (mut tasks, mut next) = (BTreeMap::new(), stage);
         for node in self.targets.iter() {
             let mut entries = Vec::new();
-            for (name, (owners, _)) in self.present.get(&node).into_iter().flatten() {
+            for (name, (owners, _)) in self.target_leases.get(&node).into_iter().flatten() {
                 match needed.get(name) {
                     None => entries.push(Entry {
                         kind: Kind::Lease(name.clone()),
@@ -229,8 +229,11 @@ impl Transfer {
             }
             if is_first {
                 needed.iter().for_each(|(name, need)| copy(&mut entries, name, need));
-                let tombstone =
-                    |(&owner, &(life, ending))| Entry { kind: Kind::Tombstone(ending), owner, life };
+                let tombstone = |(&owner, &(remaining_ttl, ending))| Entry {
+                    kind: Kind::Tombstone(ending),
+                    owner,
+                    life: remaining_ttl,
+                };
                 entries.extend(self.tombstones.iter().map(tombstone));
             }
             if !entries.is_empty() || (is_first && self.quarantine > 0) {
@@ -241,29 +244,31 @@ impl Transfer {
     }
 
     /// The key that a target needs for this lock, if any.
-    fn need(&self, name: &str) -> Option<(Owners, u64)> {
+    fn required_key(&self, name: &str) -> Option<(Owners, u64)> {
         let rank = match self.is_bootstrap {
             _ if mutated!(self.mutants, NoCopy) => return None,
             true if mutated!(self.mutants, BootstrapPrunesByCount) => self.quorum.spare() + 1,
             false if mutated!(self.mutants, OneAbsenceRefutes) => 1,
-            _ => self.witnesses_needed(),
+            _ => self.sources_needed(),
         };
-        let values: Vec<_> = self.witnesses.values().map(|leases| leases.get(name)).collect();
-        let life_of = |owner| {
-            let life = |value: &Option<&(Owners, u64)>| {
+        let values: Vec<_> = self.source_leases.values().map(|leases| leases.get(name)).collect();
+        let ttl_of = |owner| {
+            let remaining_ttl = |value: &Option<&(Owners, u64)>| {
                 value.filter(|(owners, _)| owners.contains(owner)).map_or(0, |key| key.1)
             };
-            let mut lives: Vec<_> = values.iter().map(life).collect();
-            lives.sort_unstable();
-            lives[rank - 1]
+            let mut ttls: Vec<_> = values.iter().map(remaining_ttl).collect();
+            ttls.sort_unstable();
+            ttls[rank - 1]
         };
         let owners: BTreeSet<_> = values.iter().flatten().flat_map(|(owners, _)| owners.iter()).collect();
         // The tombstone of a broken conflict says nothing about other conflicts.
         let alive = owners
             .into_iter()
             .filter(|owner| *owner == Owner::CONFLICT || !self.tombstones.contains_key(owner));
-        let mut leases: Vec<_> =
-            alive.map(|owner| (owner, life_of(owner))).filter(|(_, life)| *life > 0).collect();
+        let mut leases: Vec<_> = alive
+            .map(|owner| (owner, ttl_of(owner)))
+            .filter(|(_, remaining_ttl)| *remaining_ttl > 0)
+            .collect();
         if mutated!(self.mutants, ConflictPicksOne) {
             leases.truncate(1);
         }
@@ -279,5 +284,5 @@ impl Transfer {
 fn last_batch(entries: &[Entry]) -> usize {
     let splits =
         |at: &usize| matches!(entries[*at].kind, Kind::Lease(_)) && entries[at - 1].kind == entries[*at].kind;
-    (1..=entries.len().saturating_sub(BATCH)).rev().find(|at| !splits(at)).unwrap_or(0)
+    (1..=entries.len().saturating_sub(WRITE_BATCH_SIZE)).rev().find(|at| !splits(at)).unwrap_or(0)
 }

@@ -9,7 +9,7 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::{AcquireFailure, Config, Facts, Round};
+use super::{AcquireFailure, Config, KeyTracker, Round};
 use crate::message::{Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
@@ -19,13 +19,13 @@ use crate::time::Timestamp;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct AcquirePhase<const MAX: usize> {
     /// Each node's latest vote, unless the node has since refused or failed.
-    last: [Option<Stand>; MAX],
+    latest_votes: [Option<Stand>; MAX],
     /// Nodes that refused or failed. A late vote removes a node from this set.
     refused: NodeSet,
     /// The refusing nodes that reported another owner's key, or no key of this owner.
     taken: NodeSet,
     /// The counter of the latest confirm round, or 0 before the first.
-    sent: u64,
+    confirm_counter: u64,
 }
 
 pub(super) enum Decision {
@@ -37,20 +37,20 @@ pub(super) enum Decision {
 
 impl<const MAX: usize> Default for AcquirePhase<MAX> {
     fn default() -> Self {
-        Self { last: [None; MAX], refused: NodeSet::EMPTY, taken: NodeSet::EMPTY, sent: 0 }
+        Self { latest_votes: [None; MAX], refused: NodeSet::EMPTY, taken: NodeSet::EMPTY, confirm_counter: 0 }
     }
 }
 
 /// When an attempt ends at the latest: its node timeout is over, or winning would leave no
 /// validity.
-pub(super) fn deadline(facts: &Facts, config: &Config) -> Timestamp {
-    (facts.start + config.node_timeout).min(promise(facts, config))
+pub(super) fn deadline(keys: &KeyTracker, config: &Config) -> Timestamp {
+    (keys.start + config.node_timeout).min(validity_end(keys, config))
 }
 
 /// The end of validity if the attempt wins, limited by the maximum hold.
-fn promise(facts: &Facts, config: &Config) -> Timestamp {
-    let until = config.valid_until(facts.start, config.ttl);
-    config.extend.map_or(until, |auto| until.min(facts.start + auto.max_hold))
+fn validity_end(keys: &KeyTracker, config: &Config) -> Timestamp {
+    let until = config.valid_until(keys.start, config.ttl);
+    config.extend.map_or(until, |auto| until.min(keys.start + auto.max_hold))
 }
 
 impl<const MAX: usize> AcquirePhase<MAX> {
@@ -58,48 +58,49 @@ impl<const MAX: usize> AcquirePhase<MAX> {
     pub(super) fn count(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         // A confirm counts only in the epoch of the node's own grant. In another epoch the key may be a
         // rejoin's copy, which bypasses the quarantine and may not have the attempt's TTL.
-        let granted_in = |epoch| self.last[node.index()].is_some_and(|last| last.epoch == epoch);
+        let granted_in =
+            |epoch| self.latest_votes[node.index()].is_some_and(|latest_votes| latest_votes.epoch == epoch);
         let unchecked = confirms_any_epoch(config);
-        let stand = match reply {
-            Reply::Mine(stand) if round == Round::Confirm && !granted_in(stand.epoch) && !unchecked => None,
-            Reply::Mine(stand) => Some(stand),
+        let vote = match reply {
+            Reply::Mine(vote) if round == Round::Confirm && !granted_in(vote.epoch) && !unchecked => None,
+            Reply::Mine(vote) => Some(vote),
             Reply::Unknown if mutated!(config.mutants, UnknownIsGrant) => Some(Stand::CLASSIC),
             _ => None,
         };
         // A refusal after a grant withdraws the vote, because the key may be gone.
-        self.last[node.index()] = stand;
+        self.latest_votes[node.index()] = vote;
         let taken = matches!(reply, Reply::Taken { .. } | Reply::NotMine);
-        set(&mut self.refused, node, stand.is_none());
-        set(&mut self.taken, node, taken);
+        set_membership(&mut self.refused, node, vote.is_none());
+        set_membership(&mut self.taken, node, taken);
     }
 
-    pub(super) fn decide(&mut self, facts: &Facts, config: &Config, now: Timestamp) -> Decision {
+    pub(super) fn decide(&mut self, keys: &KeyTracker, config: &Config, now: Timestamp) -> Decision {
         let quorum = config.quorum;
-        let until = promise(facts, config);
+        let until = validity_end(keys, config);
         let until = if mutated!(config.mutants, ValidityFromEnd) {
             config.valid_until(now, config.ttl)
         } else {
             until
         };
         // With a quorum of equal votes, the other nodes' replies do not matter.
-        if let Some(stand) = self.agreed(config, self.needed(config)) {
+        if let Some(vote) = self.winning_vote(config, self.needed(config)) {
             if now >= until && !mutated!(config.mutants, NoElapsedCheck) {
                 return Decision::Lost(AcquireFailure::ValidityExhausted);
             }
             // One tombstone ends a lease, also one that was broken before it was won.
-            if facts.tombstone.is_some() {
+            if keys.tombstone.is_some() {
                 return Decision::Lost(AcquireFailure::Contended);
             }
-            return Decision::Won(stand, until);
+            return Decision::Won(vote, until);
         }
-        let granted = self.last.iter().flatten().count();
+        let granted = self.latest_votes.iter().flatten().count();
         if quorum.verdict(granted, self.refused.len()) == Verdict::Lost {
-            return Decision::Lost(self.blame(config));
+            return Decision::Lost(self.failure_reason(config));
         }
         if self.is_split_by_epoch(config) {
             return Decision::Lost(AcquireFailure::NoQuorum);
         }
-        if now >= deadline(facts, config)
+        if now >= deadline(keys, config)
             && !mutated!(config.mutants, NoElapsedCheck)
             && !mutated!(config.mutants, ValidityFromEnd)
         {
@@ -108,9 +109,12 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             return Decision::Lost(reason);
         }
         // Confirm each new largest counter only once, so that the confirm rounds of an attempt end.
-        let largest = self.last.iter().flatten().map(|stand| stand.number).max().unwrap_or(0);
-        if granted >= quorum.needed() && largest > self.sent && !mutated!(config.mutants, NeverConfirms) {
-            self.sent = largest;
+        let largest = self.latest_votes.iter().flatten().map(|vote| vote.number).max().unwrap_or(0);
+        if granted >= quorum.needed()
+            && largest > self.confirm_counter
+            && !mutated!(config.mutants, NeverConfirms)
+        {
+            self.confirm_counter = largest;
             return Decision::Confirm(largest);
         }
         Decision::Wait
@@ -118,7 +122,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
 
     /// Whether no epoch can still have a quorum of grants, as when a rejoin has raised only some nodes.
     fn is_split_by_epoch(&self, config: &Config) -> bool {
-        let epochs = || self.last.iter().flatten().map(|stand| stand.epoch);
+        let epochs = || self.latest_votes.iter().flatten().map(|vote| vote.epoch);
         let others = epochs().map(|epoch| epochs().filter(|other| *other != epoch).count()).min();
         config.quorum.is_blocked_by(self.refused.len() + others.unwrap_or(0))
             && !confirms_any_epoch(config)
@@ -128,41 +132,42 @@ impl<const MAX: usize> AcquirePhase<MAX> {
     /// The number of equal votes that wins.
     fn needed(&self, config: &Config) -> usize {
         let needed = config.quorum.needed();
-        let fast = mutated!(config.mutants, FastPathMinority) && self.sent == 0;
-        let confirmed = mutated!(config.mutants, ConfirmMinority) && self.sent > 0;
+        let fast = mutated!(config.mutants, FastPathMinority) && self.confirm_counter == 0;
+        let confirmed = mutated!(config.mutants, ConfirmMinority) && self.confirm_counter > 0;
         if fast || confirmed {
             return needed - 1;
         }
         if mutated!(config.mutants, MajorityOfAnswers) {
-            let answers = self.last.iter().flatten().count() + self.taken.len();
-            return answers / 2 + 1;
+            let replies = self.latest_votes.iter().flatten().count() + self.taken.len();
+            return replies / 2 + 1;
         }
         needed
     }
 
     /// A vote that `needed` nodes have returned.
-    fn agreed(&self, config: &Config, needed: usize) -> Option<Stand> {
+    fn winning_vote(&self, config: &Config, needed: usize) -> Option<Stand> {
         if mutated!(config.mutants, NoWriteBack) {
-            let largest = self.last.iter().flatten().max_by_key(|stand| stand.number).copied();
-            return largest.filter(|_| self.last.iter().flatten().count() >= needed);
+            let largest = self.latest_votes.iter().flatten().max_by_key(|vote| vote.number).copied();
+            return largest.filter(|_| self.latest_votes.iter().flatten().count() >= needed);
         }
         let equal = |one: &Stand, other: &Stand| {
             one == other
                 || (mutated!(config.mutants, NumbersMayDiffer) && one.number + 1 == other.number)
                 || (mutated!(config.mutants, EpochIgnored) && one.number == other.number)
                 || (mutated!(config.mutants, LargerConfirms)
-                    && one.number == self.sent
+                    && one.number == self.confirm_counter
                     && one.number < other.number)
                 || (mutated!(config.mutants, SmallerConfirms)
-                    && one.number == self.sent
+                    && one.number == self.confirm_counter
                     && one.number > other.number)
         };
-        let votes = |stand: &Stand| self.last.iter().flatten().filter(|other| equal(stand, other)).count();
-        self.last.iter().flatten().find(|stand| votes(stand) >= needed).copied()
+        let votes =
+            |vote: &Stand| self.latest_votes.iter().flatten().filter(|other| equal(vote, other)).count();
+        self.latest_votes.iter().flatten().find(|vote| votes(vote) >= needed).copied()
     }
 
     /// The failure counts as contention, unless the failed nodes alone make a quorum impossible.
-    fn blame(&self, config: &Config) -> AcquireFailure {
+    fn failure_reason(&self, config: &Config) -> AcquireFailure {
         let failed = self.refused.without(self.taken).len();
         match config.quorum.verdict(0, failed) {
             Verdict::Lost => AcquireFailure::NoQuorum,
@@ -173,11 +178,11 @@ impl<const MAX: usize> AcquirePhase<MAX> {
 
 impl<const MAX: usize> ByNode for AcquirePhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        self.sent.hash(state);
+        self.confirm_counter.hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        self.last[node.index()].hash(state);
+        self.latest_votes[node.index()].hash(state);
         state.write_u8(u8::from(self.refused.contains(node)) | u8::from(self.taken.contains(node)) << 1);
     }
 }
@@ -190,7 +195,7 @@ fn confirms_any_epoch(config: &Config) -> bool {
         || mutated!(config.mutants, FloorNotAbove)
 }
 
-fn set(nodes: &mut NodeSet, node: NodeId, member: bool) {
+fn set_membership(nodes: &mut NodeSet, node: NodeId, member: bool) {
     if member {
         nodes.insert(node);
     } else {

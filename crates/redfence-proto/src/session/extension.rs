@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 use super::votes::Votes;
-use super::{Config, Facts, Output, Round};
+use super::{Config, KeyTracker, Output, Round};
 use crate::message::{Reply, Request, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
@@ -47,7 +47,7 @@ pub(super) struct Extension<const MAX: usize> {
 impl<const MAX: usize> Extension<MAX> {
     /// Sends an extension to `ttl` to every node.
     pub(super) fn begin(
-        facts: &mut Facts,
+        keys: &mut KeyTracker,
         config: &Config,
         (round, purpose): (u32, Purpose),
         now: Timestamp,
@@ -56,9 +56,9 @@ impl<const MAX: usize> Extension<MAX> {
     ) -> Self {
         // Even without a reply, a key may now have this TTL, so the release must allow for it.
         if !mutated!(config.mutants, LongerLifeForgotten) {
-            facts.longest = facts.longest.max(ttl);
+            keys.max_ttl = keys.max_ttl.max(ttl);
         }
-        let request = Request::Extend { owner: facts.owner, ttl };
+        let request = Request::Extend { owner: keys.owner, ttl };
         out.push(Output::Send { to: config.quorum.all(), round: Round::Extend(round), request });
         let none = NodeSet::EMPTY;
         let votes = Votes::NONE;
@@ -76,11 +76,11 @@ impl<const MAX: usize> Extension<MAX> {
         let is_check = self.purpose == Purpose::Check;
         match reply {
             // A key within the drift margin of its expiry belongs to a lease that has ended (`R7`).
-            Reply::Mine(stand) if is_check && validity(config, stand.number).is_zero() => {
+            Reply::Mine(vote) if is_check && validity(config, vote.number).is_zero() => {
                 self.denied.insert(node);
             }
-            Reply::Mine(stand) if is_check => self.votes.note(node, stand),
-            Reply::Mine(stand) => self.votes.note(node, Stand { number: 0, ..stand }),
+            Reply::Mine(vote) if is_check => self.votes.note(node, vote),
+            Reply::Mine(vote) => self.votes.note(node, Stand { number: 0, ..vote }),
             Reply::Extended => self.votes.note(node, Stand::CLASSIC),
             Reply::NotMine if mutated!(config.mutants, RestoreUnanswered) => {
                 self.votes.note(node, Stand::CLASSIC);
@@ -105,7 +105,7 @@ impl<const MAX: usize> Extension<MAX> {
         }
         self.won = true;
         let start = if mutated!(config.mutants, ExtendFromAnswer) { now } else { self.start };
-        let shortest = agreed.iter().filter_map(|node| self.votes.of(node)).map(|stand| stand.number).min();
+        let shortest = agreed.iter().filter_map(|node| self.votes.of(node)).map(|vote| vote.number).min();
         Some(match is_check {
             true => start + validity(config, shortest.unwrap_or(0)),
             false => config.valid_until(start, self.ttl),
@@ -124,31 +124,36 @@ impl<const MAX: usize> Extension<MAX> {
 
     /// Nodes that have not replied.
     pub(super) fn outstanding(&self, config: &Config) -> NodeSet {
-        config.quorum.all().without(self.votes.those(|_| true)).without(self.denied).without(self.failed)
+        config
+            .quorum
+            .all()
+            .without(self.votes.nodes_where(|_| true))
+            .without(self.denied)
+            .without(self.failed)
     }
 
     /// Whether no further reply can win the round.
-    pub(super) fn is_hopeless(&self, config: &Config) -> bool {
+    pub(super) fn cannot_win(&self, config: &Config) -> bool {
         !self.won && !config.quorum.is_reached_by(self.agreed(config).len() + self.outstanding(config).len())
     }
 
     /// Whether so many voters deny the key that no quorum has it. Silence proves nothing.
-    pub(super) fn is_refuted(&self, config: &Config) -> bool {
+    pub(super) fn proves_loss(&self, config: &Config) -> bool {
         config.quorum.is_blocked_by(self.denied.len())
     }
 
     /// Sets the key again where it was found absent, once the round has won.
-    pub(super) fn restore(&mut self, facts: &mut Facts, config: &Config, out: &mut Vec<Output>) {
+    pub(super) fn restore(&mut self, keys: &mut KeyTracker, config: &Config, out: &mut Vec<Output>) {
         if self.won {
-            facts.restore(config, core::mem::take(&mut self.absent), self.round, self.ttl, out);
+            keys.restore(config, core::mem::take(&mut self.absent), self.round, self.ttl, out);
         }
     }
 }
 
 /// The validity that a key provides, given its remaining TTL in milliseconds.
-fn validity(config: &Config, life: u64) -> Duration {
-    let longest = Ttl::from_millis(life).unwrap_or(Ttl::MAX).max(config.ttl);
-    Duration::from_millis(life).saturating_sub(config.drift.margin(longest))
+fn validity(config: &Config, remaining_ttl: u64) -> Duration {
+    let max_ttl = Ttl::from_millis(remaining_ttl).unwrap_or(Ttl::MAX).max(config.ttl);
+    Duration::from_millis(remaining_ttl).saturating_sub(config.drift.margin(max_ttl))
 }
 
 impl<const MAX: usize> ByNode for Extension<MAX> {

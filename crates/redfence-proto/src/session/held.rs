@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 use super::extension::{Extension, Purpose};
-use super::{Config, Event, Facts, Mode, Output, Round};
+use super::{Config, Event, KeyTracker, Mode, Output, Round};
 use crate::message::{FencingToken, Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
@@ -70,31 +70,41 @@ pub enum LostReason {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct HeldPhase<const MAX: usize> {
     /// The token, and the epoch in which it was won.
-    stand: Stand,
+    vote: Stand,
     mode: Mode,
     valid_until: Timestamp,
     /// The end of the maximum hold.
-    cap: Option<Timestamp>,
+    hold_deadline: Option<Timestamp>,
     /// When the next automatic extension is due.
-    next: Option<Timestamp>,
+    next_extension_at: Option<Timestamp>,
     /// The TTL of automatic extensions.
     pub(super) ttl: Ttl,
-    repairs: u32,
+    restorations: u32,
     /// The latest extension.
     extension: Option<Extension<MAX>>,
     /// The outcome has yet to be reported to the caller.
-    open: bool,
+    outcome_pending: bool,
 }
 
 impl<const MAX: usize> HeldPhase<MAX> {
-    pub(super) fn new(facts: &Facts, config: &Config, stand: Stand, until: Timestamp) -> Self {
-        let cap = config.extend.map(|auto| facts.start + auto.max_hold);
-        let (mode, ttl, next) = (config.mode, config.ttl, config.next_extension(facts.start));
-        Self { stand, mode, valid_until: until, cap, next, ttl, repairs: 0, extension: None, open: false }
+    pub(super) fn new(keys: &KeyTracker, config: &Config, vote: Stand, until: Timestamp) -> Self {
+        let hold_deadline = config.extend.map(|auto| keys.start + auto.max_hold);
+        let (mode, ttl, next_extension_at) = (config.mode, config.ttl, config.next_extension(keys.start));
+        Self {
+            vote,
+            mode,
+            valid_until: until,
+            hold_deadline,
+            next_extension_at,
+            ttl,
+            restorations: 0,
+            extension: None,
+            outcome_pending: false,
+        }
     }
 
     pub(super) fn token(&self) -> Option<FencingToken> {
-        (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.stand.number))
+        (self.mode == Mode::Fenced).then_some(FencingToken::from_wire(self.vote.number))
     }
 
     pub(super) fn valid_until(&self) -> Timestamp {
@@ -102,38 +112,42 @@ impl<const MAX: usize> HeldPhase<MAX> {
     }
 
     fn open_extension(&self) -> Option<&Extension<MAX>> {
-        self.extension.as_ref().filter(|_| self.open)
+        self.extension.as_ref().filter(|_| self.outcome_pending)
     }
 
     pub(super) fn open_round(&self) -> Option<u32> {
         self.open_extension().map(|extension| extension.round)
     }
 
-    pub(super) fn next_wake(&self, facts: &Facts, config: &Config) -> Timestamp {
-        let own = match self.open_extension() {
+    pub(super) fn next_wake(&self, keys: &KeyTracker, config: &Config) -> Timestamp {
+        let extension_timer = match self.open_extension() {
             Some(extension) => Some(extension.start + config.node_timeout),
-            None => self.next_auto(),
+            None => self.next_auto_extension(),
         };
-        [own, self.next_repair(facts, config)].into_iter().flatten().fold(self.valid_until, Ord::min)
+        [extension_timer, self.next_restoration(keys, config)]
+            .into_iter()
+            .flatten()
+            .fold(self.valid_until, Ord::min)
     }
 
     /// When to extend automatically. `None` once the validity has reached the maximum hold.
-    fn next_auto(&self) -> Option<Timestamp> {
-        self.next.filter(|_| self.cap.is_none_or(|cap| self.valid_until < cap))
+    fn next_auto_extension(&self) -> Option<Timestamp> {
+        self.next_extension_at
+            .filter(|_| self.hold_deadline.is_none_or(|hold_deadline| self.valid_until < hold_deadline))
     }
 
     /// When to restore the key at nodes that did not grant it, so that the lease survives another node's
     /// failure. The pauses double. After the first extension, the extensions find such nodes instead.
-    fn next_repair(&self, facts: &Facts, config: &Config) -> Option<Timestamp> {
-        let lacking = self.mode == Mode::Fenced && facts.signed != config.quorum.all();
-        let due = lacking && self.extension.is_none() && self.repairs < u32::BITS;
-        due.then(|| facts.start + config.settling_time() * (1 << self.repairs))
+    fn next_restoration(&self, keys: &KeyTracker, config: &Config) -> Option<Timestamp> {
+        let lacking = self.mode == Mode::Fenced && keys.had_key != config.quorum.all();
+        let due = lacking && self.extension.is_none() && self.restorations < u32::BITS;
+        due.then(|| keys.start + config.reply_window() * (1 << self.restorations))
     }
 
     /// Sends an extension to `ttl` to every node.
     pub(super) fn extend(
         &mut self,
-        facts: &mut Facts,
+        keys: &mut KeyTracker,
         config: &Config,
         now: Timestamp,
         ttl: Ttl,
@@ -143,17 +157,17 @@ impl<const MAX: usize> HeldPhase<MAX> {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Superseded }));
         }
         let round = self.extension.as_ref().map_or(1, |extension| extension.round.saturating_add(1));
-        self.extension = Some(Extension::begin(facts, config, (round, Purpose::Hold), now, ttl, out));
-        (self.open, self.next) = (true, config.next_extension(now));
+        self.extension = Some(Extension::begin(keys, config, (round, Purpose::Hold), now, ttl, out));
+        (self.outcome_pending, self.next_extension_at) = (true, config.next_extension(now));
         if mutated!(config.mutants, CapMoves) {
-            self.cap = config.extend.map(|auto| now + auto.max_hold);
+            self.hold_deadline = config.extend.map(|auto| now + auto.max_hold);
         }
     }
 
     /// Counts one reply to an extension.
     pub(super) fn count(
         &mut self,
-        facts: &mut Facts,
+        keys: &mut KeyTracker,
         config: &Config,
         now: Timestamp,
         (node, round, reply): (NodeId, Round, Reply),
@@ -164,64 +178,80 @@ impl<const MAX: usize> HeldPhase<MAX> {
         // lease.
         let ended = now >= self.valid_until && !mutated!(config.mutants, RestoreExpired);
         let latest = number == extension.round || mutated!(config.mutants, RoundsMixed);
-        if !latest || ended || facts.tombstone.is_some() {
+        if !latest || ended || keys.tombstone.is_some() {
             return;
         }
         if let Some(until) = extension.count(config, now, node, reply) {
             // A quorum counts even after the round's timeout, since the keys were extended. A shorter TTL
             // never reduces the validity.
-            (self.open, self.valid_until) = (false, capped(self.valid_until.max(until), self.cap));
+            (self.outcome_pending, self.valid_until) =
+                (false, capped(self.valid_until.max(until), self.hold_deadline));
             out.push(Output::Event(Event::Extended { round: number, valid_until: self.valid_until }));
         }
-        extension.restore(facts, config, out);
+        extension.restore(keys, config, out);
         // If the lease is lost, the session reports that as the reason instead of a missing quorum.
-        if extension.is_hopeless(config) && self.lost(facts, config, now).is_none() {
-            self.give_up(config, now, out);
+        if extension.cannot_win(config) && self.lost(keys, config, now).is_none() {
+            self.fail_extension(config, now, out);
         }
     }
 
     /// Why the lock is lost, if it is.
-    pub(super) fn lost(&self, facts: &Facts, config: &Config, now: Timestamp) -> Option<LostReason> {
+    pub(super) fn lost(&self, keys: &KeyTracker, config: &Config, now: Timestamp) -> Option<LostReason> {
         if now >= self.valid_until {
-            let capped = self.cap == Some(self.valid_until);
+            let capped = self.hold_deadline == Some(self.valid_until);
             return Some(if capped { LostReason::MaxHold } else { LostReason::Expired });
         }
-        let refuted = self.extension.as_ref().is_some_and(|extension| extension.is_refuted(config));
-        (refuted || facts.tombstone.is_some()).then_some(LostReason::QuorumGone)
+        let refuted = self.extension.as_ref().is_some_and(|extension| extension.proves_loss(config));
+        (refuted || keys.tombstone.is_some()).then_some(LostReason::QuorumGone)
     }
 
     /// Times out the current extension, and begins the next one or a restoration if it is due.
-    pub(super) fn wake(&mut self, facts: &mut Facts, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
+    pub(super) fn wake(
+        &mut self,
+        keys: &mut KeyTracker,
+        config: &Config,
+        now: Timestamp,
+        out: &mut Vec<Output>,
+    ) {
         if self.open_extension().is_some_and(|extension| now >= extension.start + config.node_timeout) {
-            self.give_up(config, now, out);
+            self.fail_extension(config, now, out);
         }
-        if !self.open && self.next_auto().is_some_and(|at| now >= at) {
-            self.extend(facts, config, now, self.ttl, out);
+        if !self.outcome_pending && self.next_auto_extension().is_some_and(|at| now >= at) {
+            self.extend(keys, config, now, self.ttl, out);
         }
-        let before = self.repairs;
-        while self.next_repair(facts, config).is_some_and(|at| now >= at) {
-            self.repairs += 1;
+        let before = self.restorations;
+        while self.next_restoration(keys, config).is_some_and(|at| now >= at) {
+            self.restorations += 1;
         }
-        if self.repairs > before {
+        if self.restorations > before {
             // The restored keys expire together with the original ones.
-            let left = (facts.start + config.ttl.as_duration()).since(now).as_millis();
+            let left = (keys.start + config.ttl.as_duration()).since(now).as_millis();
             let ttl = u64::try_from(left).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MIN);
-            facts.restore(config, config.quorum.all().without(facts.signed), 0, ttl, out);
+            keys.restore(config, config.quorum.all().without(keys.had_key), 0, ttl, out);
         }
     }
 
     /// Reports that the extension reached no quorum, and schedules an early retry.
-    fn give_up(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
+    fn fail_extension(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Some(round) = self.open_round() else { return };
         let sooner = |auto: super::AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));
-        (self.open, self.next) = (false, config.extend.map(sooner));
+        (self.outcome_pending, self.next_extension_at) = (false, config.extend.map(sooner));
         out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }
 }
 
 impl<const MAX: usize> ByNode for HeldPhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.stand, self.valid_until, self.cap, self.next, self.ttl, self.repairs, self.open).hash(state);
+        (
+            self.vote,
+            self.valid_until,
+            self.hold_deadline,
+            self.next_extension_at,
+            self.ttl,
+            self.restorations,
+            self.outcome_pending,
+        )
+            .hash(state);
         self.extension.iter().for_each(|extension| extension.hash_shared(state));
     }
 
@@ -230,6 +260,6 @@ impl<const MAX: usize> ByNode for HeldPhase<MAX> {
     }
 }
 
-fn capped(until: Timestamp, cap: Option<Timestamp>) -> Timestamp {
-    cap.map_or(until, |cap| until.min(cap))
+fn capped(until: Timestamp, hold_deadline: Option<Timestamp>) -> Timestamp {
+    hold_deadline.map_or(until, |hold_deadline| until.min(hold_deadline))
 }

@@ -23,8 +23,8 @@
 
 mod acquiring;
 mod extension;
-mod facts;
 mod held;
+mod keys;
 mod releasing;
 mod renewing;
 mod votes;
@@ -42,9 +42,9 @@ use super::time::Timestamp;
 use super::validity::{Drift, Ttl, valid_until};
 use acquiring::AcquirePhase;
 use extension::{Extension, Purpose};
-use facts::Facts;
 use held::HeldPhase;
 pub use held::{AutoExtend, ExtendFailure, LostReason};
+use keys::KeyTracker;
 pub use releasing::ReleaseOutcome;
 use releasing::ReleasePhase;
 use renewing::RenewPhase;
@@ -99,7 +99,7 @@ impl Config {
     }
 
     /// The time within which every healthy node replies to an acquisition.
-    fn settling_time(&self) -> Duration {
+    fn reply_window(&self) -> Duration {
         self.node_timeout.min(Duration::from_secs(1))
     }
 
@@ -254,7 +254,7 @@ pub enum AcquireFailure {
 /// The model takes a small `MAX` to keep its states small; the live host takes the default.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Session<const MAX: usize = MAX_NODES> {
-    facts: Facts,
+    keys: KeyTracker,
     phase: Phase<MAX>,
 }
 
@@ -282,7 +282,10 @@ impl<const MAX: usize> Session<MAX> {
         };
         let all = config.quorum.all();
         out.push(Output::Send { to: all, round: Round::Grant, request });
-        Self { facts: Facts::new(config, owner, now, all), phase: Phase::Acquiring(AcquirePhase::default()) }
+        Self {
+            keys: KeyTracker::new(config, owner, now, all),
+            phase: Phase::Acquiring(AcquirePhase::default()),
+        }
     }
 
     /// Extends another session's lease to the configured TTL, and restores its missing keys. Reports
@@ -307,14 +310,14 @@ impl<const MAX: usize> Session<MAX> {
         out: &mut Vec<Output>,
     ) -> Self {
         assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
-        let mut facts = Facts::new(config, owner, now, NodeSet::EMPTY);
+        let mut keys = KeyTracker::new(config, owner, now, NodeSet::EMPTY);
         // The conflict value protects other leases, but is not a lease itself.
         if owner == Owner::CONFLICT {
             out.push(Output::Event(Event::NotExtended { round: 1, reason: ExtendFailure::Lost }));
-            return Self { facts, phase: Phase::Done };
+            return Self { keys, phase: Phase::Done };
         }
-        let extension = Extension::begin(&mut facts, config, (1, purpose), now, ttl, out);
-        Self { facts, phase: Phase::Renewing(RenewPhase::new(extension)) }
+        let extension = Extension::begin(&mut keys, config, (1, purpose), now, ttl, out);
+        Self { keys, phase: Phase::Renewing(RenewPhase::new(extension)) }
     }
 
     /// Releases or breaks another session's lease, whose TTL is the configured one as far as it is known.
@@ -324,15 +327,16 @@ impl<const MAX: usize> Session<MAX> {
     /// If the quorum has more than `MAX` nodes.
     pub fn end(config: &Config, owner: Owner, ending: Ending, now: Timestamp, out: &mut Vec<Output>) -> Self {
         assert!(config.quorum.nodes() <= MAX, "a session of {MAX} nodes");
-        let mut session = Self { facts: Facts::new(config, owner, now, NodeSet::EMPTY), phase: Phase::Done };
-        session.facts.bury(ending);
+        let mut session =
+            Self { keys: KeyTracker::new(config, owner, now, NodeSet::EMPTY), phase: Phase::Done };
+        session.keys.require_tombstones(ending);
         session.release_by_owner(config, now, true, out);
         session
     }
 
     /// What a node executes for a request. Call it for each [`Output::Send`] before the next input.
     pub fn operation(&self, config: &Config, round: Round, request: Request) -> Operation {
-        match (round, request, self.facts.tombstone) {
+        match (round, request, self.keys.tombstone) {
             (Round::Restore(_), Request::Acquire { owner, ttl, .. }, _) => Operation::Restore { owner, ttl },
             (_, Request::Extend { owner, ttl }, _) if config.mode == Mode::Fenced => {
                 Operation::Renew { owner, ttl }
@@ -348,21 +352,21 @@ impl<const MAX: usize> Session<MAX> {
             // A reply from an unknown node only advances the clock.
             Input::Reply { node, .. } if !config.quorum.all().contains(node) => Input::Wake,
             Input::Reply { node, round: Round::NOTICE, .. } => {
-                self.facts.is_epoch_new |= input == Input::new_epoch(node);
+                self.keys.is_epoch_new |= input == Input::new_epoch(node);
                 if input == Input::voided(node) {
-                    self.facts.voided.insert(node);
+                    self.keys.discarded.insert(node);
                 }
                 if input == Input::resent(node) && !mutated!(config.mutants, ResendIgnored) {
-                    self.facts.doubted.insert(node);
+                    self.keys.resent.insert(node);
                 }
                 if let Phase::Held(held) = &mut self.phase
                     && input == Input::raise_ttl()
                 {
-                    held.ttl = self.facts.longest;
+                    held.ttl = self.keys.max_ttl;
                 }
                 // Every input reports an expiry (`R7`). Other decisions wait for the reply that follows.
                 if matches!(&self.phase, Phase::Held(held) if now >= held.valid_until()) {
-                    self.expire(config, now, out);
+                    self.check_lease(config, now, out);
                 }
                 return;
             }
@@ -371,7 +375,7 @@ impl<const MAX: usize> Session<MAX> {
         // Replies matter in every phase: a key that was set must be deleted, and the largest counter gives
         // the next attempt's hint.
         if let Input::Reply { node, round, reply } = input {
-            self.facts.note(config, node, round, reply);
+            self.keys.note(config, node, round, reply);
         }
         match (&mut self.phase, input) {
             (
@@ -386,31 +390,31 @@ impl<const MAX: usize> Session<MAX> {
                 self.fail(config, now, AcquireFailure::GivenUp, out);
             }
             (Phase::Held(held), Input::Reply { node, round: round @ Round::Extend(_), reply }) => {
-                held.count(&mut self.facts, config, now, (node, round, reply), out);
-                self.expire(config, now, out);
+                held.count(&mut self.keys, config, now, (node, round, reply), out);
+                self.check_lease(config, now, out);
             }
             // A late grant or confirm changes nothing, but every input checks the deadline.
-            (Phase::Held(_), Input::Reply { .. } | Input::Wake) => self.expire(config, now, out),
+            (Phase::Held(_), Input::Reply { .. } | Input::Wake) => self.check_lease(config, now, out),
             (Phase::Held(held), Input::Extend { ttl }) => {
                 if now < held.valid_until() {
-                    held.extend(&mut self.facts, config, now, ttl, out);
+                    held.extend(&mut self.keys, config, now, ttl, out);
                 }
-                self.expire(config, now, out);
+                self.check_lease(config, now, out);
             }
             (Phase::Held(_) | Phase::Lost(_), Input::Release) => self.release(config, now, true, out),
             (Phase::Renewing(renewing), Input::Reply { node, round, reply }) => {
-                let heard = renewing.count(&mut self.facts, config, now, (node, round, reply), out);
-                if self.facts.tombstone.is_some() && renewing.extends() {
+                let all_replied = renewing.count(&mut self.keys, config, now, (node, round, reply), out);
+                if self.keys.tombstone.is_some() && renewing.extends() {
                     // Complete the release, or failing extensions would keep a minority's keys alive beyond
                     // the tombstones.
                     self.release_by_owner(config, now, false, out);
-                } else if heard || self.facts.tombstone.is_some() {
+                } else if all_replied || self.keys.tombstone.is_some() {
                     self.phase = Phase::Done;
                 }
             }
             (Phase::Renewing(_), Input::Wake | Input::Extend { .. } | Input::Release) => {}
             (Phase::Releasing(releasing), Input::Reply { node, round, reply }) => {
-                releasing.count(&self.facts, node, round, reply, out);
+                releasing.count(&self.keys, node, round, reply, out);
                 self.settle(config, now, out);
             }
             (Phase::Releasing(_), Input::Wake) => self.settle(config, now, out),
@@ -433,9 +437,9 @@ impl<const MAX: usize> Session<MAX> {
     /// When to call `handle` with [`Input::Wake`] at the latest.
     pub fn poll_timeout(&self, config: &Config) -> Option<Timestamp> {
         match &self.phase {
-            Phase::Acquiring(_) => Some(acquiring::deadline(&self.facts, config)),
-            Phase::Held(held) => Some(held.next_wake(&self.facts, config)),
-            Phase::Releasing(releasing) => releasing.next_wake(&self.facts, config),
+            Phase::Acquiring(_) => Some(acquiring::deadline(&self.keys, config)),
+            Phase::Held(held) => Some(held.next_wake(&self.keys, config)),
+            Phase::Releasing(releasing) => releasing.next_wake(&self.keys, config),
             // A lost lease needs no timer: it waits for the holder's release.
             Phase::Renewing(_) | Phase::Lost(_) | Phase::Done => None,
         }
@@ -443,12 +447,12 @@ impl<const MAX: usize> Session<MAX> {
 
     /// The owner value in this attempt's keys.
     pub fn owner(&self) -> Owner {
-        self.facts.owner
+        self.keys.owner
     }
 
     /// The largest counter that any node has returned, or 0. The next attempt's hint is one more.
     pub fn best(&self) -> u64 {
-        self.facts.best
+        self.keys.max_counter
     }
 
     /// The token and the end of validity, while held.
@@ -475,7 +479,7 @@ impl<const MAX: usize> Session<MAX> {
     /// After [`end`](Self::end): whether a quorum of one epoch has a tombstone, so that no later round of
     /// this owner can win. That may be so although the outcome is not [`ReleaseOutcome::Released`].
     pub fn is_final(&self) -> bool {
-        self.facts.is_final
+        self.keys.is_final
     }
 
     /// Whether nothing is left to do: the host may forget the session.
@@ -485,7 +489,7 @@ impl<const MAX: usize> Session<MAX> {
 
     /// Nodes that have reported having this owner's key, now or earlier.
     pub fn signed(&self) -> NodeSet {
-        self.facts.signed
+        self.keys.had_key
     }
 
     /// Whether [`Input::new_epoch`] would matter: the grant has missed a node that may be rejoining, or the
@@ -493,19 +497,19 @@ impl<const MAX: usize> Session<MAX> {
     pub fn asks_for_new_epoch(&self, config: &Config) -> bool {
         let omits =
             matches!(&self.phase, Phase::Releasing(releasing) if !releasing.omitted(config).is_empty());
-        (omits || !self.facts.away.is_empty()) && !self.facts.is_epoch_new
+        (omits || !self.keys.unavailable.is_empty()) && !self.keys.is_epoch_new
     }
 
     fn decide(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
-        match acquiring.decide(&self.facts, config, now) {
+        match acquiring.decide(&self.keys, config, now) {
             acquiring::Decision::Wait => {}
-            acquiring::Decision::Confirm(number) => {
-                let request = Request::Confirm { owner: self.facts.owner, number };
+            acquiring::Decision::Confirm(counter) => {
+                let request = Request::Confirm { owner: self.keys.owner, number: counter };
                 out.push(Output::Send { to: config.quorum.all(), round: Round::Confirm, request });
             }
-            acquiring::Decision::Won(stand, valid_until) => {
-                let held = HeldPhase::new(&self.facts, config, stand, valid_until);
+            acquiring::Decision::Won(vote, valid_until) => {
+                let held = HeldPhase::new(&self.keys, config, vote, valid_until);
                 let token = held.token();
                 self.phase = Phase::Held(held);
                 out.push(Output::Event(Event::Acquired { token, valid_until }));
@@ -521,12 +525,12 @@ impl<const MAX: usize> Session<MAX> {
         out.push(Output::Event(Event::Failed(reason)));
     }
 
-    fn expire(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
+    fn check_lease(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Phase::Held(held) = &mut self.phase else { return };
         // Loss is decided before anything else: an extension must not begin, or succeed, after the
         // end of validity.
-        let Some(reason) = held.lost(&self.facts, config, now) else {
-            held.wake(&mut self.facts, config, now, out);
+        let Some(reason) = held.lost(&self.keys, config, now) else {
+            held.wake(&mut self.keys, config, now, out);
             return;
         };
         if let Some(round) = held.open_round() {
@@ -543,43 +547,43 @@ impl<const MAX: usize> Session<MAX> {
         {
             out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::Released }));
         }
-        self.facts.choose_tombstone(config);
-        let there = match mutated!(config.mutants, ReleaseOnlySigned) {
-            true => self.facts.signed,
+        self.keys.choose_tombstone(config);
+        let targets = match mutated!(config.mutants, ReleaseOnlySigned) {
+            true => self.keys.had_key,
             false => self.may_have_key(config, now),
         };
         // Only a failed attempt can have no keys, and it reports no outcome of the release.
-        if there.is_empty() && !report {
+        if targets.is_empty() && !report {
             self.phase = Phase::Done;
             return;
         }
-        let request = Request::Release { owner: self.facts.owner };
-        out.push(Output::Send { to: there, round: Round::Release, request });
-        self.phase = Phase::Releasing(ReleasePhase::new(&self.facts, config, now, there, report));
+        let request = Request::Release { owner: self.keys.owner };
+        out.push(Output::Send { to: targets, round: Round::Release, request });
+        self.phase = Phase::Releasing(ReleasePhase::new(&self.keys, config, now, targets, report));
     }
 
     /// The nodes to send the release to. They include those whose grant may still be executed, and those to
     /// which a rejoin may have copied the key. A failed attempt omits the nodes that have just refused it,
     /// until it learns of a new epoch.
     fn may_have_key(&self, config: &Config, now: Timestamp) -> NodeSet {
-        let (facts, has_won) = (&self.facts, !matches!(self.phase, Phase::Acquiring(_)));
-        match config.mode == Mode::Fenced && !facts.signed.is_empty() {
-            true if has_won || now >= facts.start + config.settling_time() => config.quorum.all(),
-            true => facts.at_risk().union(facts.away),
-            false => facts.at_risk(),
+        let (keys, has_won) = (&self.keys, !matches!(self.phase, Phase::Acquiring(_)));
+        match config.mode == Mode::Fenced && !keys.had_key.is_empty() {
+            true if has_won || now >= keys.start + config.reply_window() => config.quorum.all(),
+            true => keys.possible_keys().union(keys.unavailable),
+            false => keys.possible_keys(),
         }
     }
 
     fn release_by_owner(&mut self, config: &Config, now: Timestamp, report: bool, out: &mut Vec<Output>) {
-        let (to, request) = (config.quorum.all(), Request::Release { owner: self.facts.owner });
-        self.facts.unanswered = to;
+        let (to, request) = (config.quorum.all(), Request::Release { owner: self.keys.owner });
+        self.keys.unanswered = to;
         out.push(Output::Send { to, round: Round::Release, request });
-        self.phase = Phase::Releasing(ReleasePhase::by_owner(&self.facts, config, now, report));
+        self.phase = Phase::Releasing(ReleasePhase::by_owner(&self.keys, config, now, report));
     }
 
     fn settle(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Phase::Releasing(releasing) = &mut self.phase else { return };
-        if releasing.settle(&mut self.facts, config, now, out) {
+        if releasing.settle(&mut self.keys, config, now, out) {
             self.phase = Phase::Done;
         }
     }
@@ -587,10 +591,10 @@ impl<const MAX: usize> Session<MAX> {
     /// Checks the invariants of the session's state.
     fn is_consistent(&self, config: &Config) -> bool {
         let all = config.quorum.all();
-        let known_nodes = self.facts.at_risk().without(all).is_empty();
+        let known_nodes = self.keys.possible_keys().without(all).is_empty();
         let held = match &self.phase {
             Phase::Held(held) => {
-                self.facts.signed.len() >= config.quorum.needed()
+                self.keys.had_key.len() >= config.quorum.needed()
                     && held.token().is_some() == (config.mode == Mode::Fenced)
             }
             _ => true,
@@ -601,7 +605,7 @@ impl<const MAX: usize> Session<MAX> {
 
 impl<const MAX: usize> ByNode for Session<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        self.facts.hash_shared(state);
+        self.keys.hash_shared(state);
         core::mem::discriminant(&self.phase).hash(state);
         match &self.phase {
             Phase::Acquiring(acquiring) => acquiring.hash_shared(state),
@@ -614,7 +618,7 @@ impl<const MAX: usize> ByNode for Session<MAX> {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        self.facts.hash_node(node, state);
+        self.keys.hash_node(node, state);
         match &self.phase {
             Phase::Acquiring(acquiring) => acquiring.hash_node(node, state),
             Phase::Held(held) => held.hash_node(node, state),

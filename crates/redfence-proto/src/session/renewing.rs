@@ -5,7 +5,7 @@
 use core::hash::{Hash, Hasher};
 
 use super::extension::{Extension, Purpose};
-use super::{Config, Event, ExtendFailure, Facts, Output, Round};
+use super::{Config, Event, ExtendFailure, KeyTracker, Output, Round};
 use crate::message::Reply;
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;
@@ -15,12 +15,12 @@ use crate::time::Timestamp;
 pub(super) struct RenewPhase<const MAX: usize> {
     extension: Extension<MAX>,
     /// The outcome has not been reported.
-    open: bool,
+    outcome_pending: bool,
 }
 
 impl<const MAX: usize> RenewPhase<MAX> {
     pub(super) const fn new(extension: Extension<MAX>) -> Self {
-        Self { extension, open: true }
+        Self { extension, outcome_pending: true }
     }
 
     /// False for a check, which never writes.
@@ -31,7 +31,7 @@ impl<const MAX: usize> RenewPhase<MAX> {
     /// Counts one reply. Returns true when every node has replied to the round.
     pub(super) fn count(
         &mut self,
-        facts: &mut Facts,
+        keys: &mut KeyTracker,
         config: &Config,
         now: Timestamp,
         (node, round, reply): (NodeId, Round, Reply),
@@ -40,29 +40,29 @@ impl<const MAX: usize> RenewPhase<MAX> {
         let extension = &mut self.extension;
         let won =
             if matches!(round, Round::Extend(_)) { extension.count(config, now, node, reply) } else { None };
-        let (round, heard) = (extension.round, extension.outstanding(config).is_empty());
+        let (round, all_replied) = (extension.round, extension.outstanding(config).is_empty());
         let event = match won {
-            _ if facts.tombstone.is_some() || extension.is_refuted(config) => {
+            _ if keys.tombstone.is_some() || extension.proves_loss(config) => {
                 Some(Event::NotExtended { round, reason: ExtendFailure::Lost })
             }
             Some(valid_until) => Some(Event::Extended { round, valid_until }),
             // Await all replies even if the round cannot win, because they may show that the lease is lost.
-            None => heard.then_some(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }),
+            None => all_replied.then_some(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }),
         };
-        if let Some(event) = event.filter(|_| self.open) {
-            self.open = false;
+        if let Some(event) = event.filter(|_| self.outcome_pending) {
+            self.outcome_pending = false;
             out.push(Output::Event(event));
         }
-        if facts.tombstone.is_none() {
-            extension.restore(facts, config, out);
+        if keys.tombstone.is_none() {
+            extension.restore(keys, config, out);
         }
-        heard
+        all_replied
     }
 }
 
 impl<const MAX: usize> ByNode for RenewPhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        self.open.hash(state);
+        self.outcome_pending.hash(state);
         self.extension.hash_shared(state);
     }
 

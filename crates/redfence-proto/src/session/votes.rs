@@ -10,8 +10,8 @@ pub(super) struct Votes<const MAX: usize>([Option<Stand>; MAX]);
 impl<const MAX: usize> Votes<MAX> {
     pub(super) const NONE: Self = Self([None; MAX]);
 
-    pub(super) fn note(&mut self, node: NodeId, stand: Stand) {
-        self.0[node.index()] = Some(stand);
+    pub(super) fn note(&mut self, node: NodeId, vote: Stand) {
+        self.0[node.index()] = Some(vote);
     }
 
     pub(super) fn of(&self, node: NodeId) -> Option<Stand> {
@@ -19,14 +19,17 @@ impl<const MAX: usize> Votes<MAX> {
     }
 
     /// The nodes whose reply passes the test.
-    pub(super) fn those(&self, test: impl Fn(Stand) -> bool) -> NodeSet {
+    pub(super) fn nodes_where(&self, test: impl Fn(Stand) -> bool) -> NodeSet {
         (0..MAX).map(NodeId::new).filter(|node| self.of(*node).is_some_and(&test)).collect()
     }
 
     /// The largest set of nodes whose epochs `agree` with that of one vote.
     pub(super) fn largest(&self, agree: impl Fn(u64, u64) -> bool) -> NodeSet {
-        let sets =
-            self.0.iter().flatten().map(|one| (self.those(|other| agree(one.epoch, other.epoch)), one.epoch));
+        let sets = self
+            .0
+            .iter()
+            .flatten()
+            .map(|one| (self.nodes_where(|other| agree(one.epoch, other.epoch)), one.epoch));
         sets.max_by_key(|(nodes, epoch)| (nodes.len(), *epoch)).map_or(NodeSet::EMPTY, |(nodes, _)| nodes)
     }
 }

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use crate::Timestamp;
 
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One waiter's entry at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -29,9 +29,9 @@ impl Departure {
     }
 
     /// Once the waiter has ended: the pause after which to send that request again, if it is needed.
-    pub fn retry(&mut self, now: Timestamp, list_life: Duration) -> Option<Duration> {
-        let expiry = *self.expiry.get_or_insert(now + list_life);
-        (self.is_listed && self.has_failed && now < expiry).then_some(PAUSE)
+    pub fn retry(&mut self, now: Timestamp, list_ttl: Duration) -> Option<Duration> {
+        let expiry = *self.expiry.get_or_insert(now + list_ttl);
+        (self.is_listed && self.has_failed && now < expiry).then_some(RETRY_INTERVAL)
     }
 }
 
@@ -41,12 +41,12 @@ mod tests {
 
     #[test]
     fn a_listed_entry_is_removed_again_until_the_node_replies_or_the_list_expires() {
-        let (mut departure, start, life) = (Departure::default(), Timestamp::ORIGIN, PAUSE * 8);
+        let (mut departure, start, ttl) = (Departure::default(), Timestamp::ORIGIN, RETRY_INTERVAL * 8);
         departure.left(false);
-        assert_eq!(departure.retry(start, life), None);
+        assert_eq!(departure.retry(start, ttl), None);
         departure.entered();
-        assert_eq!([start, start + life].map(|now| departure.retry(now, life)), [Some(PAUSE), None]);
+        assert_eq!([start, start + ttl].map(|now| departure.retry(now, ttl)), [Some(RETRY_INTERVAL), None]);
         departure.left(true);
-        assert_eq!(departure.retry(start, life), None);
+        assert_eq!(departure.retry(start, ttl), None);
     }
 }

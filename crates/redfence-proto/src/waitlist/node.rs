@@ -58,7 +58,7 @@ pub fn granted<S: Store>(store: &mut S, member: &S::Member) {
 
 /// The lock key was deleted by its owner.
 pub fn released<S: Store>(store: &mut S) {
-    call(store, None);
+    give_turn(store, None);
 }
 
 /// Lists a waiter. Without a ticket it goes behind all others.
@@ -71,7 +71,7 @@ pub fn enter<S: Store>(store: &mut S, member: &S::Member, ticket: Option<u64>) -
     end_turn(store, member);
     let held_for = store.held_for();
     if held_for.is_none() {
-        call(store, Some(member));
+        give_turn(store, Some(member));
     }
     let Some(position) = store.position(member) else {
         return Standing { ticket, position: 0, obstacle: None };
@@ -88,9 +88,9 @@ pub fn leave<S: Store>(store: &mut S, member: &S::Member) {
     let was_first = store.entries().next().is_some_and(|first| first.member == *member);
     store.remove(member);
     if end_turn(store, member) && store.held_for().is_none() {
-        call(store, None);
+        give_turn(store, None);
     } else if was_first {
-        warn(store);
+        notify_next(store);
     }
 }
 
@@ -103,7 +103,7 @@ fn end_turn<S: Store>(store: &mut S, member: &S::Member) -> bool {
 }
 
 /// Gives the turn to the earliest listening waiter, taking it from a later one if necessary.
-fn call<S: Store>(store: &mut S, caller: Option<&S::Member>) {
+fn give_turn<S: Store>(store: &mut S, caller: Option<&S::Member>) {
     if let Some((current, _)) = store.turn() {
         if store.entries().next().is_none_or(|first| first > current) {
             return;
@@ -115,12 +115,12 @@ fn call<S: Store>(store: &mut S, caller: Option<&S::Member>) {
         store.remove(&first.member);
         if caller == Some(&first.member) || store.notify(&first.member, Notice::Go) {
             store.set_turn(Some(first));
-            return warn(store);
+            return notify_next(store);
         }
     }
 }
 
-fn warn<S: Store>(store: &mut S) {
+fn notify_next<S: Store>(store: &mut S) {
     while let Some(first) = first(store)
         && !store.notify(&first.member, Notice::Next)
     {

@@ -74,7 +74,7 @@ fn the_ticket_is_the_largest_of_a_quorum_and_other_nodes_are_corrected() {
 }
 
 #[test]
-fn only_a_quorum_of_denials_ends_the_order() {
+fn a_waiter_abandons_the_list_only_if_a_quorum_denies_it() {
     let mut host = Host::new();
     assert_eq!(host.all_reply(Reply::Denied), [Output::Unordered]);
 
@@ -152,7 +152,7 @@ fn a_waiter_polls_at_the_end_of_a_turn_only_while_the_list_is_stalled() {
 }
 
 #[test]
-fn a_waiter_called_by_a_minority_polls_before_its_turn_expires() {
+fn a_waiter_with_the_turn_at_a_minority_polls_before_it_expires() {
     let mut host = Host::new();
     host.all_reply(behind_holder(1, 10));
     assert_eq!(host.handle(Input::Notice(NodeId::new(0), Notice::Go)), []);

@@ -12,14 +12,14 @@ use crate::tally::MAX_NODES;
 use crate::{NodeId, NodeSet, Quorum, Timestamp};
 
 /// Waiters far back in the list poll this rarely, unless their backoff is longer still.
-const RAREST_POLL: Duration = Duration::from_secs(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Spreads the polls that follow the holder's expiry, per position.
-const STAGGER: Duration = Duration::from_millis(10);
+const POLL_STAGGER: Duration = Duration::from_millis(10);
 
 /// A list in which a waiter advances by at most this many positions between two polls may be stalled: the
 /// release starts one turn, and the poll another.
-const STALLED: u32 = 2;
+const MAX_STALLED_ADVANCE: u32 = 2;
 
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -40,7 +40,7 @@ impl Config {
 
     /// How long a list outlives this waiter's last poll.
     pub fn list_life(&self) -> Duration {
-        RAREST_POLL.max(self.backoff.max).saturating_mul(3)
+        MAX_POLL_INTERVAL.max(self.backoff.max).saturating_mul(3)
     }
 }
 
@@ -102,7 +102,7 @@ enum Phase {
     Attempting,
     /// Backs off after a fault. The waiter keeps its ticket, so that an outage does not change the order.
     /// Nodes that granted its attempt no longer list it, so that its own fault blocks no other waiter.
-    Resting,
+    BackingOff,
 }
 
 /// One waiter for one lock, on up to `MAX` nodes.
@@ -117,13 +117,13 @@ pub struct Waiter<const MAX: usize = MAX_NODES> {
     /// The pending nodes whose request predates the latest poll.
     outdated: NodeSet,
     /// Nodes that have given this waiter the turn since the latest poll.
-    called: NodeSet,
+    turn_nodes: NodeSet,
     /// Nodes whose request the current attempt may overtake.
     overtaken: NodeSet,
     /// Consecutive polls that found this waiter first, behind a holder.
     polls_as_first: u8,
     /// If the next poll finds this position or a later one, the turns are probably not being used.
-    stalled_at: u32,
+    stall_position: u32,
     /// Failed attempts, and how many of the latest in a row were faults.
     failures: u8,
     faults: u8,
@@ -139,15 +139,15 @@ impl<const MAX: usize> Waiter<MAX> {
     pub fn new(config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Self {
         assert!(config.quorum.nodes() <= MAX, "a waiter of {MAX} nodes");
         let mut waiter = Self {
-            phase: Phase::Resting,
+            phase: Phase::BackingOff,
             ticket: None,
             replies: [None; MAX],
             pending: NodeSet::EMPTY,
             outdated: NodeSet::EMPTY,
-            called: NodeSet::EMPTY,
+            turn_nodes: NodeSet::EMPTY,
             overtaken: NodeSet::EMPTY,
             polls_as_first: 0,
-            stalled_at: 0,
+            stall_position: 0,
             failures: 0,
             faults: 0,
             not_before: now,
@@ -157,48 +157,48 @@ impl<const MAX: usize> Waiter<MAX> {
         waiter
     }
 
-    /// Takes one input and appends its consequences to `out`. `chance` is a random number in 0..1.
+    /// Takes one input and appends its consequences to `out`. `jitter` is a random number in 0..1.
     pub fn handle(
         &mut self,
         config: &Config,
         now: Timestamp,
         input: Input,
-        chance: f64,
+        jitter: f64,
         out: &mut Vec<Output>,
     ) {
         match (self.phase, input) {
-            (Phase::Attempting | Phase::Resting, Input::Reply(node, _)) => {
+            (Phase::Attempting | Phase::BackingOff, Input::Reply(node, _)) => {
                 self.pending.remove(node);
             }
             (Phase::Polling(_) | Phase::Waiting, Input::Reply(node, reply)) => {
-                self.count(config, now, node, reply, chance, out);
+                self.count(config, now, node, reply, jitter, out);
             }
-            (_, Input::Failed { contended }) => self.failed(config, now, contended, chance, out),
+            (_, Input::Failed { contended }) => self.failed(config, now, contended, jitter, out),
             (Phase::Attempting, _) => {}
             (_, Input::Wake) if self.poll_timeout().is_some_and(|at| now < at) => {}
             (Phase::Polling(_), Input::Wake) => self.attempt(out),
-            (Phase::Waiting, Input::Wake) if self.is_called(config) => {}
-            (Phase::Waiting | Phase::Resting, Input::Wake) => self.poll(config, now, out),
-            (Phase::Resting, _) => {}
+            (Phase::Waiting, Input::Wake) if self.has_turn(config) => {}
+            (Phase::Waiting | Phase::BackingOff, Input::Wake) => self.poll(config, now, out),
+            (Phase::BackingOff, _) => {}
             (_, Input::Notice(node, Notice::Go)) => {
-                self.called.insert(node);
+                self.turn_nodes.insert(node);
                 // If the other nodes send no notice, they have lost the entry or given the turn to another
                 // waiter.
                 self.wake_by(now + config.turn_timeout() / 8);
             }
             (_, Input::Notice(_, Notice::Next)) => {
-                self.wake_by(now + config.turn_timeout().min(config.backoff.delay(u32::MAX, chance)));
+                self.wake_by(now + config.turn_timeout().min(config.backoff.delay(u32::MAX, jitter)));
             }
             (_, Input::Disconnected) => {
                 let turn = config.turn_timeout();
-                self.wake_by(now + Backoff { initial: turn, max: turn }.delay(0, chance));
+                self.wake_by(now + Backoff { initial: turn, max: turn }.delay(0, jitter));
             }
             (Phase::Waiting, Input::Released) | (_, Input::Vacated) if self.polls_as_first > 0 => {
                 self.attempt(out)
             }
             (_, Input::Released | Input::Vacated) => {}
         }
-        if self.phase == Phase::Waiting && self.is_called(config) {
+        if self.phase == Phase::Waiting && self.has_turn(config) {
             match now < self.not_before {
                 true => self.next_poll = Some(self.not_before),
                 false => self.attempt(out),
@@ -210,7 +210,7 @@ impl<const MAX: usize> Waiter<MAX> {
     pub fn poll_timeout(&self) -> Option<Timestamp> {
         match self.phase {
             Phase::Polling(until) => Some(until),
-            Phase::Waiting | Phase::Resting => self.next_poll,
+            Phase::Waiting | Phase::BackingOff => self.next_poll,
             Phase::Attempting => None,
         }
     }
@@ -231,8 +231,8 @@ impl<const MAX: usize> Waiter<MAX> {
         self.overtaken
     }
 
-    fn is_called(&self, config: &Config) -> bool {
-        config.quorum.is_reached_by(self.called.len())
+    fn has_turn(&self, config: &Config) -> bool {
+        config.quorum.is_reached_by(self.turn_nodes.len())
     }
 
     fn wake_by(&mut self, at: Timestamp) {
@@ -251,7 +251,7 @@ impl<const MAX: usize> Waiter<MAX> {
 
     fn poll(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         self.phase = Phase::Polling(now + config.node_timeout);
-        (self.replies, self.called, self.next_poll) = ([None; MAX], NodeSet::EMPTY, None);
+        (self.replies, self.turn_nodes, self.next_poll) = ([None; MAX], NodeSet::EMPTY, None);
         self.outdated = self.pending;
         self.enter(config.quorum.all().without(self.pending), out);
     }
@@ -268,23 +268,23 @@ impl<const MAX: usize> Waiter<MAX> {
         config: &Config,
         now: Timestamp,
         contended: bool,
-        chance: f64,
+        jitter: f64,
         out: &mut Vec<Output>,
     ) {
         let earlier = u32::from(self.failures);
         self.failures = self.failures.saturating_add(1);
         if contended {
             // The first retry is immediate, and later ones fit into a turn.
-            let pause = earlier.checked_sub(1).map(|retry| config.backoff.delay(retry, chance));
+            let pause = earlier.checked_sub(1).map(|retry| config.backoff.delay(retry, jitter));
             self.not_before = now + pause.unwrap_or_default().min(config.turn_timeout() / 2);
             self.faults = 0;
             return self.poll(config, now, out);
         }
         self.faults = self.faults.saturating_add(1);
-        self.phase = Phase::Resting;
-        let pause = config.backoff.delay(u32::from(self.faults - 1), chance);
+        self.phase = Phase::BackingOff;
+        let pause = config.backoff.delay(u32::from(self.faults - 1), jitter);
         // While nodes wait to rejoin, the first waiter renews its turn before it expires.
-        let listed = config.quorum.is_reached_by(self.standings().count());
+        let listed = config.quorum.is_reached_by(self.list_entries().count());
         self.next_poll = Some(now + if listed { pause.min(config.turn_timeout() / 2) } else { pause });
     }
 
@@ -294,7 +294,7 @@ impl<const MAX: usize> Waiter<MAX> {
         now: Timestamp,
         node: NodeId,
         reply: Reply,
-        chance: f64,
+        jitter: f64,
         out: &mut Vec<Output>,
     ) {
         if !self.pending.remove(node) {
@@ -305,7 +305,7 @@ impl<const MAX: usize> Waiter<MAX> {
         }
         self.replies[node.index()] = Some(reply);
         let quorum = config.quorum;
-        let listed = self.standings().count();
+        let listed = self.list_entries().count();
         if !quorum.is_reached_by(listed) {
             let denied = self.replies.iter().filter(|reply| **reply == Some(Reply::Denied)).count();
             if quorum.is_blocked_by(denied) {
@@ -315,37 +315,38 @@ impl<const MAX: usize> Waiter<MAX> {
                 && (denied == 0 || self.pending.is_empty())
             {
                 // Too many nodes have failed. Make an attempt, which finds the cause and reports it.
-                (self.phase, self.called) = (Phase::Waiting, quorum.all());
+                (self.phase, self.turn_nodes) = (Phase::Waiting, quorum.all());
             }
             return;
         }
-        let largest = self.standings().map(|(_, standing)| standing.ticket).max().unwrap_or(0);
+        let largest = self.list_entries().map(|(_, entry)| entry.ticket).max().unwrap_or(0);
         let was_listed = self.ticket.is_some();
         let ticket = *self.ticket.get_or_insert(largest);
-        let wrong = self.standings().filter(|(_, standing)| standing.ticket != ticket).map(|(node, _)| node);
-        let wrong = wrong.collect::<NodeSet>().without(self.pending);
+        let wrong_ticket =
+            self.list_entries().filter(|(_, entry)| entry.ticket != ticket).map(|(node, _)| node);
+        let wrong_ticket = wrong_ticket.collect::<NodeSet>().without(self.pending);
         let turns =
-            self.standings().filter(|(_, standing)| standing.ticket == ticket && standing.obstacle.is_none());
-        self.called = self.called.union(turns.map(|(node, _)| node).collect());
-        self.enter(wrong, out);
-        let position = of_quorum(quorum, self.standings().map(|(_, standing)| standing.position));
+            self.list_entries().filter(|(_, entry)| entry.ticket == ticket && entry.obstacle.is_none());
+        self.turn_nodes = self.turn_nodes.union(turns.map(|(node, _)| node).collect());
+        self.enter(wrong_ticket, out);
+        let position = quorum_bound(quorum, self.list_entries().map(|(_, entry)| entry.position));
         let mut is_stalled = false;
         if self.phase != Phase::Waiting {
             self.polls_as_first = if position == 0 { (self.polls_as_first + 1).min(2) } else { 0 };
-            is_stalled = was_listed && position >= self.stalled_at;
-            self.stalled_at = position.saturating_sub(STALLED);
+            is_stalled = was_listed && position >= self.stall_position;
+            self.stall_position = position.saturating_sub(MAX_STALLED_ADVANCE);
         }
         self.phase = Phase::Waiting;
-        self.wake_by(now + self.pause(config, position, is_stalled, chance));
+        self.wake_by(now + self.pause(config, position, is_stalled, jitter));
     }
 
     fn failed_nodes(&self) -> usize {
         self.replies.iter().filter(|reply| **reply == Some(Reply::Failed)).count()
     }
 
-    fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
+    fn list_entries(&self) -> impl Iterator<Item = (NodeId, Standing)> {
         self.replies.iter().enumerate().filter_map(|(index, reply)| match reply {
-            Some(Reply::Listed(standing)) => Some((NodeId::new(index), *standing)),
+            Some(Reply::Listed(entry)) => Some((NodeId::new(index), *entry)),
             _ => None,
         })
     }
@@ -355,22 +356,22 @@ impl<const MAX: usize> Waiter<MAX> {
     ///
     /// Only a poll passes on an unused turn, and the first waiter may be as silent as the one that has the
     /// turn. In a stalled list, every waiter therefore polls when the turn ends.
-    fn pause(&self, config: &Config, position: u32, is_stalled: bool, chance: f64) -> Duration {
-        let free = self.standings().map(|(_, standing)| match standing.obstacle {
+    fn pause(&self, config: &Config, position: u32, is_stalled: bool, jitter: f64) -> Duration {
+        let free = self.list_entries().map(|(_, entry)| match entry.obstacle {
             None => Duration::ZERO,
             Some(Obstacle::Turn(_)) if position > 0 && !is_stalled => Duration::MAX,
             Some(Obstacle::Held(left) | Obstacle::Turn(left)) => left,
         });
-        let free =
-            of_quorum(config.quorum, free).saturating_add(STAGGER * position + Duration::from_millis(1));
-        let base = config.backoff.delay(u32::MAX, chance);
-        let behind = (config.turn_timeout() / 4 * position).min(RAREST_POLL.saturating_sub(base));
+        let free = quorum_bound(config.quorum, free)
+            .saturating_add(POLL_STAGGER * position + Duration::from_millis(1));
+        let base = config.backoff.delay(u32::MAX, jitter);
+        let behind = (config.turn_timeout() / 4 * position).min(MAX_POLL_INTERVAL.saturating_sub(base));
         base.saturating_add(behind).min(free)
     }
 }
 
 /// The smallest value that a quorum does not exceed.
-fn of_quorum<T: Ord + Default>(quorum: Quorum, values: impl Iterator<Item = T>) -> T {
+fn quorum_bound<T: Ord + Default>(quorum: Quorum, values: impl Iterator<Item = T>) -> T {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();
     values.into_iter().nth(quorum.needed() - 1).unwrap_or_default()

@@ -38,7 +38,7 @@ pub(crate) fn settings(nodes: usize, epoch: u64) -> Settings {
 struct Runner {
     machine: Rejoin<5>,
     requests: Vec<(NodeId, Command)>,
-    answers: Vec<(NodeId, Response)>,
+    responses: Vec<(NodeId, Response)>,
     raised: bool,
     now: Timestamp,
     /// The latest step.
@@ -52,12 +52,12 @@ impl Runner {
         let now = Timestamp::ORIGIN;
         let (machine, step) = Rejoin::new(settings, now);
         let mut runner =
-            Self { machine, requests: Vec::new(), answers: Vec::new(), raised: false, now, step };
-        runner.follow(step);
+            Self { machine, requests: Vec::new(), responses: Vec::new(), raised: false, now, step };
+        runner.apply_step(step);
         runner
     }
 
-    fn follow(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         self.step = step;
         let Step::Ask(nodes) = step else { return };
         for node in nodes.iter() {
@@ -71,43 +71,43 @@ impl Runner {
     }
 
     /// Delivers the message that `pick` selects, or ends a pause. With `lost`, the node's response is lost.
-    fn step(&mut self, nodes: &mut [Node], turn: usize, lost: bool) {
-        if !self.requests.is_empty() && (self.answers.is_empty() || turn.is_multiple_of(2)) {
-            let (node, command) = self.requests.remove(turn % self.requests.len());
+    fn step(&mut self, nodes: &mut [Node], pick: usize, lost: bool) {
+        if !self.requests.is_empty() && (self.responses.is_empty() || pick.is_multiple_of(2)) {
+            let (node, command) = self.requests.remove(pick % self.requests.len());
             let response = nodes[node.index()].execute(&command, 2, Mutants::NONE);
-            self.answers.push((node, if lost { Response::Failed } else { response }));
-        } else if !self.answers.is_empty() {
-            let (node, response) = self.answers.remove(turn % self.answers.len());
+            self.responses.push((node, if lost { Response::Failed } else { response }));
+        } else if !self.responses.is_empty() {
+            let (node, response) = self.responses.remove(pick % self.responses.len());
             let step = self.machine.handle(self.now, node, response);
-            step.into_iter().for_each(|step| self.follow(step));
+            step.into_iter().for_each(|step| self.apply_step(step));
         } else if let Step::Wait(until) = self.step {
             let millis = (until.as_micros() - self.now.as_micros()) / 1_000;
             nodes.iter_mut().for_each(|node| node.advance(millis));
             self.now = until;
             let step = self.machine.wake(until);
-            step.into_iter().for_each(|step| self.follow(step));
+            step.into_iter().for_each(|step| self.apply_step(step));
         }
     }
 }
 
 /// What happens to a node while runs are under way.
 #[derive(Clone, Copy, Debug)]
-enum Mishap {
+enum NodeEvent {
     Wipe(usize),
     Restart(usize),
     Grant(usize),
 }
 
-fn mishaps() -> impl Strategy<Value = Mishap> {
+fn node_events() -> impl Strategy<Value = NodeEvent> {
     prop_oneof![
-        1 => (0usize..5).prop_map(Mishap::Wipe),
-        2 => (0usize..5).prop_map(Mishap::Restart),
-        4 => (0usize..5).prop_map(Mishap::Grant),
+        1 => (0usize..5).prop_map(NodeEvent::Wipe),
+        2 => (0usize..5).prop_map(NodeEvent::Restart),
+        4 => (0usize..5).prop_map(NodeEvent::Grant),
     ]
 }
 
-impl Mishap {
-    fn befall(self, nodes: &mut [Node]) {
+impl NodeEvent {
+    fn apply(self, nodes: &mut [Node]) {
         let (Self::Wipe(node) | Self::Restart(node) | Self::Grant(node)) = self;
         let Some(node) = nodes.get_mut(node) else { return };
         match self {
@@ -136,22 +136,22 @@ fn nodes() -> impl Strategy<Value = Vec<Node>> {
 }
 
 /// Which rejoin acts, which message is delivered, whether its response is lost, and any event at a node.
-type Choice = (usize, usize, bool, Option<Mishap>);
+type Choice = (usize, usize, bool, Option<NodeEvent>);
 
 fn choices() -> impl Strategy<Value = Vec<Choice>> {
     let lost = prop::bool::weighted(0.05);
-    let choice = (0usize..3, 0usize..60, lost, prop::option::weighted(0.04, mishaps()));
+    let choice = (0usize..3, 0usize..60, lost, prop::option::weighted(0.04, node_events()));
     prop::collection::vec(choice, 0..200)
 }
 
 /// Runs one rejoin to its end, without faults or other rejoins.
-fn alone(nodes: &mut [Node], epoch: u64, start: Start) -> JoinOutcome {
+fn run_alone(nodes: &mut [Node], epoch: u64, start: Start) -> JoinOutcome {
     let mut runner = Runner::new(nodes.len(), epoch, Duration::from_millis(1), start);
-    for turn in 0..10_000 {
+    for pick in 0..10_000 {
         if let Step::Done(outcome) = runner.step {
             return outcome;
         }
-        runner.step(nodes, turn, false);
+        runner.step(nodes, pick, false);
     }
     panic!("a run that works alone does not end: {:?}", runner.machine)
 }
@@ -160,19 +160,19 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_several_runs_leave_behind_the_next_one_mends(mut nodes in nodes(), choices in choices()) {
+    fn a_later_rejoin_repairs_any_state_that_concurrent_ones_leave(mut nodes in nodes(), choices in choices()) {
         let mut runners: Vec<_> =
             (0..3).map(|run| Runner::new(nodes.len(), 10 + run, Duration::ZERO, Start::Always)).collect();
-        for (run, turn, lost, mishap) in choices {
-            mishap.into_iter().for_each(|mishap| mishap.befall(&mut nodes));
-            runners[run].step(&mut nodes, turn, lost);
+        for (run, pick, lost, event) in choices {
+            event.into_iter().for_each(|event| event.apply(&mut nodes));
+            runners[run].step(&mut nodes, pick, lost);
         }
-        let mut outcome = alone(&mut nodes, 20, Start::Always);
+        let mut outcome = run_alone(&mut nodes, 20, Start::Always);
         for epoch in 21..24 {
             if outcome == JoinOutcome::NotNeeded {
                 break;
             }
-            outcome = alone(&mut nodes, epoch, Start::Always);
+            outcome = run_alone(&mut nodes, epoch, Start::Always);
         }
         prop_assert_eq!(outcome, JoinOutcome::NotNeeded);
         let epoch = nodes[0].state.record.epoch;
@@ -181,37 +181,37 @@ proptest! {
 
     /// Nodes that were never used have lost nothing, so their bootstrap needs no operator's consent.
     #[test]
-    fn a_first_start_that_stops_anywhere_needs_no_operator(size in 1usize..=5, choices in choices()) {
+    fn an_interrupted_first_bootstrap_needs_no_operator(size in 1usize..=5, choices in choices()) {
         let mut nodes = vec![Node::default(); size];
         let start = Start::UnlessLost;
         let mut runners: Vec<_> = (0..3).map(|run| Runner::new(size, 10 + run, Duration::ZERO, start)).collect();
-        for (run, turn, lost, _) in choices {
-            runners[run].step(&mut nodes, turn, lost);
+        for (run, pick, lost, _) in choices {
+            runners[run].step(&mut nodes, pick, lost);
         }
         for runner in &runners {
             prop_assert!(!matches!(runner.step, Step::Done(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
         }
-        let outcome = alone(&mut nodes, 20, start);
+        let outcome = run_alone(&mut nodes, 20, start);
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
     }
 
     /// A bare `Join` copies nothing, so a lease that a node lost must expire before the node votes again.
     #[test]
     #[allow(deprecated)]
-    fn a_bare_join_waits_for_the_longest_ttl_that_any_node_was_told(
-        size in 3usize..=5, told in 1u64..500, lost in 0usize..5, greeted in 1usize..5,
+    fn a_bare_join_waits_for_the_longest_ttl_that_any_node_recorded(
+        size in 3usize..=5, max_ttl in 1u64..500, lost in 0usize..5, offset in 1usize..5,
     ) {
         let mut nodes = vec![NodeState::member(1, 3); size];
-        let longest = Ttl::from_millis(told).expect("a TTL");
-        let greeting = execute(&mut nodes[(lost + greeted) % size], Request::Greet { longest });
-        prop_assert!(matches!(greeting, Ok(Reply::Record(_))));
+        let longest = Ttl::from_millis(max_ttl).expect("a TTL");
+        let handshake = execute(&mut nodes[(lost + offset) % size], Request::Greet { longest });
+        prop_assert!(matches!(handshake, Ok(Reply::Record(_))));
         nodes[lost % size].wipe();
-        prop_assume!(greeted % size > 0);
+        prop_assume!(offset % size > 0);
         let (mut join, mut step) = redfence_proto::Join::<5>::new(Quorum::of(size), settings(size, 20).plan);
         let mut now = Timestamp::ORIGIN;
         let outcome = loop {
             match step {
-                Step::Ask(asked) => for node in asked.iter() {
+                Step::Ask(targets) => for node in targets.iter() {
                     let reply = execute(&mut nodes[node.index()], join.request(node)).expect("a record");
                     step = join.handle(now, node, reply).unwrap_or(step);
                 },
@@ -220,17 +220,17 @@ proptest! {
             }
         };
         prop_assert!(matches!(outcome, JoinOutcome::Joined { .. }), "{}", outcome);
-        prop_assert!(now >= Timestamp::from_millis(told.max(50)), "{}", now);
+        prop_assert!(now >= Timestamp::from_millis(max_ttl.max(50)), "{}", now);
     }
 
     /// An undisturbed rejoin admits non-voting nodes above every voter's counters.
     #[test]
-    fn an_admitted_node_starts_above_every_number(mut nodes in nodes()) {
+    fn an_admitted_node_starts_above_every_counter(mut nodes in nodes()) {
         let before: Vec<_> = nodes.iter().map(|node| node.state).collect();
-        let empty = |node: &NodeState| node.restarted || node.record.epoch.is_none();
-        let known = before.iter().filter(|node| !empty(node)).filter_map(|node| node.record.high).max();
-        if let JoinOutcome::Joined { floor, .. } | JoinOutcome::Started { floor } = alone(&mut nodes, 20, Start::Always) {
-            for (_, Node { state: node, .. }) in before.iter().zip(&nodes).filter(|(before, _)| empty(before)) {
+        let is_non_voting = |node: &NodeState| node.restarted || node.record.epoch.is_none();
+        let known = before.iter().filter(|node| !is_non_voting(node)).filter_map(|node| node.record.high).max();
+        if let JoinOutcome::Joined { floor, .. } | JoinOutcome::Started { floor } = run_alone(&mut nodes, 20, Start::Always) {
+            for (_, Node { state: node, .. }) in before.iter().zip(&nodes).filter(|(before, _)| is_non_voting(before)) {
                 prop_assert!(node.number == floor && known.is_none_or(|known| floor > known), "{}", node);
             }
         }

@@ -11,8 +11,8 @@
 
 mod cluster;
 mod join;
+mod naive;
 mod node;
 mod queue;
 mod rules;
 mod session;
-mod twin;

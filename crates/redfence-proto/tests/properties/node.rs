@@ -105,16 +105,16 @@ proptest! {
             Operation::Renew { ttl, .. } => (may_win && own(&before).is_some(), ttl),
             Operation::End { tombstone: Tombstone { ttl, unless, .. }, .. } => {
                 let ending = if ended == Some(by) { Ending::Broken } else { Ending::Released };
-                let life = own(&before).unwrap_or(0).max(ttl.as_millis()) + TOMBSTONE_MARGIN;
+                let tombstone_ttl = own(&before).unwrap_or(0).max(ttl.as_millis()) + TOMBSTONE_MARGIN;
                 let is_spared = unless.is_some() && unless == state.record.epoch;
-                let expected = if is_spared { before.tombstones.get(&by).copied() } else { Some((ending, life)) };
+                let expected = if is_spared { before.tombstones.get(&by).copied() } else { Some((ending, tombstone_ttl)) };
                 prop_assert_eq!((own(&after), after.tombstones.get(&by).copied()), (None, expected));
                 return Ok(());
             }
             Operation::Request(_) => unreachable!("not drawn"),
         };
-        if let Reply::Mine(stand) = reply {
-            prop_assert!(wins && Some(stand.epoch) == state.record.epoch);
+        if let Reply::Mine(vote) = reply {
+            prop_assert!(wins && Some(vote.epoch) == state.record.epoch);
             prop_assert_eq!(own(&after), own(&before).max(Some(ttl.as_millis())));
             prop_assert!(after.state.record.terms.is_some_and(|terms| terms.longest >= ttl.as_millis()));
         } else {
@@ -127,7 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_node_keeps_its_promises_whatever_it_is_asked(before in nodes(), request in requests()) {
+    fn every_request_preserves_the_invariants_of_a_node(before in nodes(), request in requests()) {
         let mut after = before;
         let Ok(reply) = execute(&mut after, request) else {
             prop_assert_eq!(after, before, "an error has changed nothing");
@@ -140,14 +140,14 @@ proptest! {
         }
         let left = |node: &NodeState| node.lock.map_or(0, |(_, left)| left);
         match (request, reply) {
-            (Request::Acquire { ttl, hint, .. }, Reply::Mine(stand)) => {
-                prop_assert_eq!((Some(stand.epoch), stand.number), (before.record.epoch, after.number));
-                prop_assert!(stand.number > before.number && stand.number >= hint, "{}", stand.number);
+            (Request::Acquire { ttl, hint, .. }, Reply::Mine(vote)) => {
+                prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
+                prop_assert!(vote.number > before.number && vote.number >= hint, "{}", vote.number);
                 prop_assert_eq!((left(&before), left(&after)), (0, ttl.as_millis()));
             }
-            (Request::Confirm { owner: by, number }, Reply::Mine(stand)) => {
-                prop_assert_eq!((Some(stand.epoch), stand.number), (before.record.epoch, after.number));
-                prop_assert!(stand.number >= number && owner(&before) == Some(by));
+            (Request::Confirm { owner: by, number }, Reply::Mine(vote)) => {
+                prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
+                prop_assert!(vote.number >= number && owner(&before) == Some(by));
             }
             (Request::Extend { owner: by, ttl }, Reply::Extended) => {
                 prop_assert_eq!((owner(&before), left(&after)), (Some(by), left(&before).max(ttl.as_millis())));
@@ -160,14 +160,14 @@ proptest! {
         }
         // Only an admission resets the counters. No other request lowers one.
         let admitted = before.record.epoch.is_none() && after.record.epoch.is_some();
-        let asked = matches!(request, Request::Admit { epoch, .. } if before.record.joining == Some(epoch));
-        prop_assert!(asked || !admitted);
+        let may_admit = matches!(request, Request::Admit { epoch, .. } if before.record.joining == Some(epoch));
+        prop_assert!(may_admit || !admitted);
         if !admitted {
             prop_assert!(after.number >= before.number && after.record.high >= before.record.high);
             prop_assert!(after.record.high.is_none_or(|high| high >= after.number), "{}", after);
             let longest = |node: &NodeState| node.record.terms.map(|terms| terms.longest);
-            let told = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
-            prop_assert_eq!(longest(&after), longest(&before).map(|known| known.max(told)));
+            let reported_ttl = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
+            prop_assert_eq!(longest(&after), longest(&before).map(|known| known.max(reported_ttl)));
         }
         // The handshake and every step of a join detect a new incarnation.
         if request.owner().is_none() && before.restarted && !before.record.terms.is_some_and(|terms| terms.trusts_restarts) {

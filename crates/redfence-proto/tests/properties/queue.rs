@@ -17,7 +17,7 @@ const START: Timestamp = Timestamp::from_millis(5);
 
 /// The next input. A reply to a keep-alive names its request by index, with 0 for the latest.
 #[derive(Clone, Copy, Debug)]
-enum Said {
+enum Action {
     Input(Input),
     Renewed(usize, Result<(), Fault>),
 }
@@ -25,10 +25,10 @@ enum Said {
 /// A queued acquisition, with the history of its inputs and outputs.
 struct Monitor {
     config: Config,
-    campaign: Campaign,
+    machine: Campaign,
     granted: Option<Duration>,
     /// When each keep-alive was sent, and which of them the service has confirmed.
-    asked: Vec<Timestamp>,
+    sent_times: Vec<Timestamp>,
     confirmed: BTreeSet<Timestamp>,
     inputs: Vec<Input>,
     outputs: Vec<Output>,
@@ -37,18 +37,18 @@ struct Monitor {
 impl Monitor {
     fn start(config: Config) -> Self {
         let mut outputs = Vec::new();
-        let campaign = Campaign::new(&config, START, &mut outputs);
+        let machine = Campaign::new(&config, START, &mut outputs);
         assert_eq!(outputs, [Output::Enter(config.wait)]);
-        let (asked, confirmed, inputs) = (vec![START], BTreeSet::new(), Vec::new());
-        Self { config, campaign, granted: None, asked, confirmed, inputs, outputs }
+        let (sent_times, confirmed, inputs) = (vec![START], BTreeSet::new(), Vec::new());
+        Self { config, machine, granted: None, sent_times, confirmed, inputs, outputs }
     }
 
-    fn say(&mut self, now: Timestamp, said: Said) -> Vec<Output> {
-        let input = match said {
-            Said::Input(input) => input,
-            Said::Renewed(back, answer) => {
-                let index = self.asked.len().saturating_sub(1 + back);
-                Input::Renewed { asked: self.asked[index], answer }
+    fn apply(&mut self, now: Timestamp, action: Action) -> Vec<Output> {
+        let input = match action {
+            Action::Input(input) => input,
+            Action::Renewed(back, answer) => {
+                let index = self.sent_times.len().saturating_sub(1 + back);
+                Input::Renewed { asked: self.sent_times[index], answer }
             }
         };
         self.handle(now, input)
@@ -57,8 +57,8 @@ impl Monitor {
     /// Passes one input, and checks and returns the outputs.
     fn handle(&mut self, now: Timestamp, input: Input) -> Vec<Output> {
         match input {
-            Input::Entered(Ok(Some(place))) if self.granted.is_none() && self.inputs_until_entered() => {
-                self.granted = Some(place.granted);
+            Input::Entered(Ok(Some(entry))) if self.granted.is_none() && self.awaits_entry() => {
+                self.granted = Some(entry.granted);
                 self.confirmed.insert(START);
             }
             Input::Renewed { asked, answer: Ok(()) } => {
@@ -68,21 +68,21 @@ impl Monitor {
         }
         self.inputs.push(input);
         let mut outputs = Vec::new();
-        self.campaign.handle(&self.config, now, input, &mut outputs);
+        self.machine.handle(&self.config, now, input, &mut outputs);
         for &output in &outputs {
             self.check(now, output);
             self.outputs.push(output);
         }
-        if let Some((token, until)) = self.campaign.held() {
+        if let Some((token, until)) = self.machine.held() {
             assert!(now < until && until <= self.latest_end(), "at {now} token {token} until {until}");
         }
-        if self.campaign.is_done() && !outputs.is_empty() {
+        if self.machine.is_done() && !outputs.is_empty() {
             self.check_end();
         }
         outputs
     }
 
-    fn inputs_until_entered(&self) -> bool {
+    fn awaits_entry(&self) -> bool {
         !self.inputs.iter().any(|input| matches!(input, Input::Entered(_)))
     }
 
@@ -112,7 +112,7 @@ impl Monitor {
             Output::AwaitTurn => assert!(!held && !left && self.config.wait == WaitMode::Queue),
             Output::Renew { asked } => {
                 assert!(asked == now && !lost && !left, "a sign of life after the end");
-                self.asked.push(asked);
+                self.sent_times.push(asked);
             }
             Output::Watch => assert!(held && !lost && !left),
             Output::Leave => {}
@@ -122,14 +122,14 @@ impl Monitor {
                 assert!(now < valid_until && valid_until <= self.latest_end());
                 assert!(cap.is_none_or(|cap| valid_until <= cap));
                 let entered =
-                    |input: &Input| matches!(input, Input::Entered(Ok(Some(place))) if place.token == token);
+                    |input: &Input| matches!(input, Input::Entered(Ok(Some(entry))) if entry.token == token);
                 assert!(self.inputs.iter().any(entered));
             }
             Output::Event(Event::Failed(failure)) => {
                 assert!(events.is_empty(), "the first thing that happens");
-                let never_in =
+                let never_entered =
                     self.config.wait == WaitMode::OnlyIfFree && failure == AcquireFailure::Contended;
-                assert!(left || never_in, "a failure that leaves nothing");
+                assert!(left || never_entered, "a failure that leaves nothing");
             }
             Output::Event(Event::Extended { valid_until, .. }) => {
                 assert!(held && !lost && now < valid_until && valid_until <= self.latest_end());
@@ -155,31 +155,31 @@ impl Monitor {
         let gone = |input: &Input| matches!(input, Input::Left(Ok(_) | Err(Fault::Gone)));
         let failed = |input: &&Input| matches!(input, Input::Left(Err(Fault::Failed)));
         let tries = self.count(|output| *output == Output::Leave);
-        let never_in = self.config.wait == WaitMode::OnlyIfFree
+        let never_entered = self.config.wait == WaitMode::OnlyIfFree
             && self.inputs.iter().any(|input| matches!(input, Input::Entered(Ok(None))));
         let lease = self.config.liveness == Liveness::Lease;
         let kept = lease && self.inputs.contains(&Input::Keep);
-        let spent = lease && self.inputs.iter().filter(failed).count() >= tries && tries > 0;
+        let retries_exhausted = lease && self.inputs.iter().filter(failed).count() >= tries && tries > 0;
         let left = tries > 0 && self.inputs.iter().any(gone);
-        assert!(left || never_in || kept || spent, "{:?}: {:?}", self.inputs, self.outputs);
-        if !kept && !never_in && !left {
+        assert!(left || never_entered || kept || retries_exhausted, "{:?}: {:?}", self.inputs, self.outputs);
+        if !kept && !never_entered && !left {
             assert!(tries > self.config.leave_rounds as usize, "given up after {tries}");
         }
     }
 
     /// Fires the timer, if one is set, and returns its time.
     fn wake(&mut self, no_earlier: Timestamp) -> Option<Timestamp> {
-        let at = self.campaign.poll_timeout(&self.config)?.max(no_earlier);
+        let at = self.machine.poll_timeout(&self.config)?.max(no_earlier);
         self.handle(at, Input::Wake);
-        if let Some(next) = self.campaign.poll_timeout(&self.config) {
-            assert!(next > at, "woken at {at}, it asks to be woken at {next}: {:?}", self.campaign);
+        if let Some(next) = self.machine.poll_timeout(&self.config) {
+            assert!(next > at, "woken at {at}, it asks to be woken at {next}: {:?}", self.machine);
         }
         Some(at)
     }
 
     /// The reply to the latest request, from a service that is down or up.
-    fn answer(&self, away: bool) -> Option<Input> {
-        let answer = if away { Err(Fault::Failed) } else { Ok(()) };
+    fn pending_reply(&self, is_down: bool) -> Option<Input> {
+        let answer = if is_down { Err(Fault::Failed) } else { Ok(()) };
         match self.outputs.iter().rev().find(|output| !matches!(output, Output::Event(_)))? {
             Output::Enter(_) => Some(Input::Entered(Err(Fault::Failed))),
             Output::Renew { asked } => Some(Input::Renewed { asked: *asked, answer }),
@@ -218,24 +218,24 @@ prop_compose! {
     }
 }
 
-fn answers() -> impl Strategy<Value = Result<(), Fault>> {
+fn replies() -> impl Strategy<Value = Result<(), Fault>> {
     prop_oneof![6 => Just(Ok(())), 2 => Just(Err(Fault::Failed)), 1 => Just(Err(Fault::Gone))]
 }
 
 fn entries() -> impl Strategy<Value = Input> {
-    let place = (1u64..9, millis(1..80), any::<bool>()).prop_map(|(token, granted, first)| {
+    let entry = (1u64..9, millis(1..80), any::<bool>()).prop_map(|(token, granted, first)| {
         Ok(Some(Enqueued { token: FencingToken::from_wire(token), granted, first }))
     });
     let failure = prop_oneof![Just(Ok(None)), Just(Err(Fault::Failed)), Just(Err(Fault::Gone))];
-    prop_oneof![9 => place, 1 => failure].prop_map(Input::Entered)
+    prop_oneof![9 => entry, 1 => failure].prop_map(Input::Entered)
 }
 
-fn said() -> impl Strategy<Value = Said> {
+fn actions() -> impl Strategy<Value = Action> {
     let input = prop_oneof![
         1 => entries(),
-        4 => answers().prop_map(Input::Turn),
+        4 => replies().prop_map(Input::Turn),
         1 => Just(Input::Gone),
-        3 => (answers(), any::<bool>()).prop_map(|(answer, there)| Input::Left(answer.map(|()| there))),
+        3 => (replies(), any::<bool>()).prop_map(|(answer, there)| Input::Left(answer.map(|()| there))),
         8 => Just(Input::Wake),
         2 => millis(1..90).prop_map(|ttl| Input::Extend { ttl }),
         1 => Just(Input::Release),
@@ -244,17 +244,17 @@ fn said() -> impl Strategy<Value = Said> {
     // Most replies are to the latest keep-alive.
     let back = prop_oneof![6 => Just(0usize), 1 => 1usize..4];
     prop_oneof![
-        3 => input.prop_map(Said::Input),
-        1 => (back, answers()).prop_map(|(back, answer)| Said::Renewed(back, answer)),
+        3 => input.prop_map(Action::Input),
+        1 => (back, replies()).prop_map(|(back, answer)| Action::Renewed(back, answer)),
     ]
 }
 
 /// Inputs, each with its delay in microseconds. The first is usually the reply to `Output::Enter`.
-fn sequences() -> impl Strategy<Value = Vec<(u64, Said)>> {
+fn sequences() -> impl Strategy<Value = Vec<(u64, Action)>> {
     let whole = (1u64..9).prop_map(|millis| millis * 1_000);
     let pause = prop_oneof![6 => Just(0u64), 4 => whole, 3 => 1u64..3_000, 1 => 3_000u64..40_000].boxed();
-    let first = prop_oneof![9 => entries().prop_map(Said::Input), 1 => said()];
-    let rest = prop::collection::vec((pause.clone(), said()), 0..40);
+    let first = prop_oneof![9 => entries().prop_map(Action::Input), 1 => actions()];
+    let rest = prop::collection::vec((pause.clone(), actions()), 0..40);
     ((pause, first), rest).prop_map(|(first, rest)| std::iter::once(first).chain(rest).collect())
 }
 
@@ -267,23 +267,23 @@ proptest! {
 
     /// `Monitor` checks the rules at each step. Afterwards the service may go down, and any holder releases.
     #[test]
-    fn a_campaign_keeps_the_rules_and_comes_to_rest(
-        config in configs(), sequence in sequences(), away in any::<bool>(),
+    fn a_queued_acquisition_follows_the_rules_and_terminates(
+        config in configs(), sequence in sequences(), is_down in any::<bool>(),
     ) {
         let mut monitor = Monitor::start(config);
         let mut now = START;
-        for (pause, said) in sequence {
+        for (pause, action) in sequence {
             now = later(now, pause);
-            monitor.say(now, said);
+            monitor.apply(now, action);
         }
         // An entry that belongs to a session would be removed again for ever during an outage.
-        let away = away && config.liveness == Liveness::Lease;
+        let is_down = is_down && config.liveness == Liveness::Lease;
         let mut steps = 0;
-        while !monitor.campaign.is_done() {
+        while !monitor.machine.is_done() {
             steps += 1;
-            prop_assert!(steps < 500, "no end: {:?}", monitor.campaign);
+            prop_assert!(steps < 500, "no end: {:?}", monitor.machine);
             let before = monitor.outputs.len();
-            if let Some(answer) = monitor.answer(away && steps < 400) {
+            if let Some(answer) = monitor.pending_reply(is_down && steps < 400) {
                 monitor.handle(now, answer);
             }
             let woken = if steps < 100 { monitor.wake(now) } else { None };
@@ -307,14 +307,14 @@ proptest! {
     fn waking_early_changes_nothing(config in configs(), sequence in sequences()) {
         let mut monitor = Monitor::start(config);
         let mut now = START;
-        for (pause, said) in sequence {
+        for (pause, action) in sequence {
             now = later(now, pause);
-            if monitor.campaign.poll_timeout(&config).is_none_or(|at| now < at) {
-                let before = monitor.campaign.clone();
+            if monitor.machine.poll_timeout(&config).is_none_or(|at| now < at) {
+                let before = monitor.machine.clone();
                 prop_assert_eq!(monitor.handle(now, Input::Wake), []);
-                prop_assert!(monitor.campaign == before);
+                prop_assert!(monitor.machine == before);
             }
-            monitor.say(now, said);
+            monitor.apply(now, action);
         }
     }
 }

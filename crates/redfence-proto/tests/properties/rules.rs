@@ -8,7 +8,7 @@ use redfence_proto::{
     FencingToken, Input, NodeId, NodeSet, Output, Owner, Reply, Request, Round, Session, Timestamp, Ttl,
 };
 
-use super::twin::in_one_epoch;
+use super::naive::in_one_epoch;
 
 /// A session, with the history of its inputs and outputs.
 pub(crate) struct Monitor {
@@ -111,28 +111,28 @@ impl Monitor {
         if releases.len() >= usize::from(self.config.release_rounds) || self.inputs.iter().any(late) {
             return;
         }
-        let life = |request| match request {
+        let ttl_of = |request| match request {
             Request::Acquire { ttl, .. } | Request::AcquireClassic { ttl, .. } => Some(ttl),
             Request::Extend { ttl, .. } => Some(ttl),
             _ => None,
         };
-        let ends = self.sent().filter_map(|(at, _, _, request)| Some(at + life(request)?.as_duration()));
+        let ends = self.sent().filter_map(|(at, _, _, request)| Some(at + ttl_of(request)?.as_duration()));
         if ends.max().is_some_and(|end| now >= end) {
             return;
         }
         for node in self.all().iter() {
-            let answers = |test: &dyn Fn(Round, Reply) -> bool| {
+            let has_reply = |test: &dyn Fn(Round, Reply) -> bool| {
                 let fits = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { node: from, round, reply } if from == node && test(round, reply));
                 self.inputs.iter().any(fits)
             };
-            let gone = answers(&|round, reply| {
+            let gone = has_reply(&|round, reply| {
                 round == Round::Release && matches!(reply, Reply::Released | Reply::Mine(_))
             });
             // A grant can still follow a `NotMine`, unless the node has replied to the grant itself.
-            let denied = answers(&|round, reply| round == Round::Release && reply == Reply::NotMine);
+            let denied = has_reply(&|round, reply| round == Round::Release && reply == Reply::NotMine);
             let set =
-                answers(&|_, reply| matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released));
-            let refused = answers(&|round, reply| {
+                has_reply(&|_, reply| matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released));
+            let refused = has_reply(&|round, reply| {
                 matches!(round, Round::Grant | Round::Restore(_)) && reply != Reply::Unknown
             });
             let restored =
@@ -184,8 +184,8 @@ impl Monitor {
             (Round::Release, Request::Release { .. }) => {}
             (Round::Confirm, Request::Confirm { number, .. }) => {
                 assert!(!releasing && !held, "a confirm after the verdict");
-                let told = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Mine(stand), .. } if stand.number == number);
-                assert!(self.inputs.iter().any(told), "no node has told {number}");
+                let has_counter = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Mine(vote), .. } if vote.number == number);
+                assert!(self.inputs.iter().any(has_counter), "no node has told {number}");
             }
             (Round::Extend(_), Request::Extend { .. }) => {
                 assert!(!releasing && held, "an extension of what is not held");
@@ -213,12 +213,12 @@ impl Monitor {
         }
         let won = |event: &Event| matches!(*event, Event::Extended { round, .. } if round == number);
         assert!(self.events().iter().any(won), "{round} before its extension has won");
-        let said = self.said(number);
-        assert!(to.iter().all(|node| said.contains(&(node, Reply::NotMine))), "{to} denied no key");
+        let replies = self.extension_replies(number);
+        assert!(to.iter().all(|node| replies.contains(&(node, Reply::NotMine))), "{to} denied no key");
     }
 
     /// The nodes' replies to an extension.
-    fn said(&self, number: u32) -> Vec<(NodeId, Reply)> {
+    fn extension_replies(&self, number: u32) -> Vec<(NodeId, Reply)> {
         let answer = |(_, input): &(Timestamp, Input)| match *input {
             Input::Reply { node, round, reply } if round == Round::Extend(number) => Some((node, reply)),
             _ => None,
@@ -231,18 +231,21 @@ impl Monitor {
         assert!(valid_until <= self.latest_end(self.start, self.config.ttl));
         assert_eq!(token.is_some(), self.config.mode == Mode::Fenced);
         // A quorum of the nodes' latest votes must be equal, and their counter must be the token.
-        let mut words: [Option<Stand>; 16] = [None; 16];
+        let mut latest_replies: [Option<Stand>; 16] = [None; 16];
         for (_, input) in &self.inputs {
             if let Input::Reply { node, round: Round::Grant | Round::Confirm, reply } = *input {
-                words[node.index()] = if let Reply::Mine(stand) = reply { Some(stand) } else { None };
+                latest_replies[node.index()] = if let Reply::Mine(vote) = reply { Some(vote) } else { None };
             }
         }
-        let words = &words[..self.config.quorum.nodes()];
-        let agree = |stand: &Stand| words.iter().flatten().filter(|word| *word == stand).count();
-        let wins = |stand: &&Stand| {
-            agree(stand) > words.len() / 2 && token.is_none_or(|token| token == stand.number)
+        let latest_replies = &latest_replies[..self.config.quorum.nodes()];
+        let agree = |vote: &Stand| latest_replies.iter().flatten().filter(|latest| *latest == vote).count();
+        let wins = |vote: &&Stand| {
+            agree(vote) > latest_replies.len() / 2 && token.is_none_or(|token| token == vote.number)
         };
-        assert!(words.iter().flatten().any(|stand| wins(&stand)), "{token:?} won with {words:?}");
+        assert!(
+            latest_replies.iter().flatten().any(|vote| wins(&vote)),
+            "{token:?} won with {latest_replies:?}"
+        );
     }
 
     fn check_extension(&self, round: u32, valid_until: Timestamp) {
@@ -250,8 +253,8 @@ impl Monitor {
         let Some((start, _, _, Request::Extend { ttl, .. })) = asked else {
             panic!("extension {round} was never asked for")
         };
-        let said = self.said(round);
-        assert!(in_one_epoch(&said) >= self.config.quorum.needed(), "extended with {said:?}");
+        let replies = self.extension_replies(round);
+        assert!(in_one_epoch(&replies) >= self.config.quorum.needed(), "extended with {replies:?}");
         let promised = self.events().iter().rev().find_map(|event| match *event {
             Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. } => Some(valid_until),
             _ => None,

@@ -9,8 +9,8 @@ use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Event, Mode};
 use redfence_proto::{Drift, Input, NodeId, Output, Owner, Quorum, Reply, Request, Round, Timestamp, Ttl};
 
+use super::naive::{NaiveSession, Summary};
 use super::rules::Monitor;
-use super::twin::{Story, Twin};
 
 const OWNER: Owner = Owner::from_bits(0xA);
 
@@ -50,9 +50,9 @@ prop_compose! {
 }
 
 fn grants() -> impl Strategy<Value = Reply> {
-    let stand = (prop_oneof![4 => Just(1u64), 1 => 2u64..4], prop_oneof![9 => Just(1u64), 1 => Just(2u64)]);
+    let vote = (prop_oneof![4 => Just(1u64), 1 => 2u64..4], prop_oneof![9 => Just(1u64), 1 => Just(2u64)]);
     prop_oneof![
-        8 => stand.prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch })),
+        8 => vote.prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch })),
         1 => (0u64..4).prop_map(|number| Reply::Taken { number }),
         1 => failures(),
     ]
@@ -63,10 +63,11 @@ fn failures() -> impl Strategy<Value = Reply> {
 }
 
 /// A round and a reply, which usually fits that round.
-fn answers() -> impl Strategy<Value = (Round, Reply)> {
+fn replies() -> impl Strategy<Value = (Round, Reply)> {
     let extend = prop_oneof![4 => Just(1u32), 1 => 2u32..4].prop_map(Round::Extend);
     let epoch = || prop_oneof![5 => Just(1u64), 1 => Just(2u64)];
-    let mine = |lives| (lives, epoch()).prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch }));
+    let mine =
+        |ttl_range| (ttl_range, epoch()).prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch }));
     let extended = prop_oneof![
         30 => mine(1u64..80),
         10 => failures(),
@@ -96,7 +97,7 @@ fn inputs() -> impl Strategy<Value = Input> {
     // Some replies come from nodes outside the cluster.
     let nodes = prop_oneof![15 => 0usize..3, 15 => 0usize..7, 1 => 7usize..16].prop_map(NodeId::new);
     prop_oneof![
-        20 => (nodes, answers()).prop_map(|(node, (round, reply))| Input::Reply { node, round, reply }),
+        20 => (nodes, replies()).prop_map(|(node, (round, reply))| Input::Reply { node, round, reply }),
         2 => Just(Input::Wake),
         2 => ttls(80).prop_map(|ttl| Input::Extend { ttl }),
         1 => Just(Input::Release),
@@ -112,7 +113,7 @@ fn sequences() -> impl Strategy<Value = Vec<(u64, Input)>> {
 }
 
 /// Adapts a reply to classic mode, in which nodes return no counters.
-fn spoken(config: &Config, input: Input) -> Input {
+fn adapt_to_mode(config: &Config, input: Input) -> Input {
     match input {
         Input::Reply { node, round, reply: Reply::Mine(_) } if config.mode == Mode::Classic => {
             let reply = match round {
@@ -131,7 +132,7 @@ fn play(config: Config, sequence: &[(u64, Input)]) -> (Monitor, Timestamp) {
     let mut monitor = Monitor::start(config, OWNER, 0, now);
     for &(pause, input) in sequence {
         now = Timestamp::from_micros(now.as_micros() + pause);
-        monitor.handle(now, spoken(&config, input));
+        monitor.handle(now, adapt_to_mode(&config, input));
     }
     (monitor, now)
 }
@@ -140,26 +141,26 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_session_agrees_with_its_naive_twin(config in configs(), sequence in sequences()) {
+    fn a_session_agrees_with_the_naive_implementation(config in configs(), sequence in sequences()) {
         let config = Config { extend: None, ..config };
         let (monitor, _) = play(config, &sequence);
-        let twin = Twin { config: &config, start: monitor.start, inputs: &monitor.inputs };
-        let told = |event: &Event| !matches!(event, Event::Released(_));
+        let naive = NaiveSession { config: &config, start: monitor.start, inputs: &monitor.inputs };
+        let is_compared = |event: &Event| !matches!(event, Event::Released(_));
         let confirm = |(_, output): &(Timestamp, Output)| match *output {
             Output::Send { request: Request::Confirm { number, .. }, .. } => Some(number),
             _ => None,
         };
-        let story = Story {
-            events: monitor.events().into_iter().filter(told).collect(),
+        let summary = Summary {
+            events: monitor.events().into_iter().filter(is_compared).collect(),
             confirms: monitor.outputs.iter().filter_map(confirm).collect(),
             held: monitor.session.held(),
         };
-        prop_assert_eq!(story, twin.story());
+        prop_assert_eq!(summary, naive.summary());
     }
 
     /// `Monitor` checks the rules at each step. Afterwards no node replies, and only the timers fire.
     #[test]
-    fn a_session_keeps_the_rules_and_left_alone_it_ends(config in configs(), sequence in sequences()) {
+    fn a_session_follows_the_rules_and_terminates_without_replies(config in configs(), sequence in sequences()) {
         let (mut monitor, now) = play(config, &sequence);
         let mut wakes = 0;
         while monitor.wake(now).is_some() {
@@ -193,7 +194,7 @@ proptest! {
                 prop_assert_eq!(monitor.handle(now, Input::Wake), []);
                 prop_assert!(monitor.session == before || monitor.session.is_done());
             }
-            monitor.handle(now, spoken(&config, input));
+            monitor.handle(now, adapt_to_mode(&config, input));
         }
     }
 }

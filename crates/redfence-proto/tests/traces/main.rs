@@ -28,7 +28,7 @@ use world::{Lines, World};
 const UPDATE: &str = "REDFENCE_UPDATE";
 
 #[test]
-fn histories_read_word_for_word_as_written() {
+fn every_history_produces_its_recorded_output() {
     let update = env::var_os(UPDATE).is_some_and(|value| value == "1");
     let files = histories().unwrap();
     assert!(!files.is_empty(), "no histories under tests/testdata");
@@ -46,14 +46,14 @@ fn histories_read_word_for_word_as_written() {
 }
 
 #[test]
-fn a_difference_is_found_and_a_word_that_is_none_is_refused() {
+fn a_difference_is_found_and_an_invalid_line_is_rejected() {
     let history = "# T.\nstart ttl=10s\n  send nothing\n";
     let actual = replay(Path::new("here"), history);
     assert!(actual.ends_with("  send {0,1,2} grant: acquire a1b2c3d4 ttl 10000ms hint 0\n"), "{actual}");
     assert!(first_difference(history, &actual).contains(":3:"));
     for nonsense in ["reply 0 grant perhaps", "reply 0 grant mine 1", "start ttl=10", "start tll=10s", "sing"]
     {
-        assert!(World::default().line(nonsense).is_err(), "`{nonsense}` was understood");
+        assert!(World::default().execute_line(nonsense).is_err(), "`{nonsense}` was understood");
     }
 }
 
@@ -67,28 +67,28 @@ fn histories() -> io::Result<Vec<PathBuf>> {
 }
 
 /// Executes the commands of one history.
-enum Stage {
+enum Interpreter {
     Nodes(Box<World>),
     Queue(Box<QueueWorld>),
 }
 
-impl Stage {
+impl Interpreter {
     fn of(path: &Path) -> Self {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with("queue-") { Self::Queue(Box::default()) } else { Self::Nodes(Box::default()) }
     }
 
-    fn line(&mut self, line: &str) -> Lines {
+    fn execute_line(&mut self, line: &str) -> Lines {
         match self {
-            Self::Nodes(world) => world.line(line),
-            Self::Queue(world) => world.line(line),
+            Self::Nodes(world) => world.execute_line(line),
+            Self::Queue(world) => world.execute_line(line),
         }
     }
 }
 
 /// Executes a file's input lines, and returns them with their actual output.
 fn replay(path: &Path, written: &str) -> String {
-    let mut world = Stage::of(path);
+    let mut world = Interpreter::of(path);
     let mut actual = String::new();
     for (number, line) in written.lines().enumerate() {
         if line.starts_with("  ") {
@@ -96,13 +96,13 @@ fn replay(path: &Path, written: &str) -> String {
         }
         let _ = writeln!(actual, "{line}");
         if line.starts_with('#') {
-            world = Stage::of(path);
+            world = Interpreter::of(path);
             continue;
         }
         if line.is_empty() {
             continue;
         }
-        let outputs = world.line(line);
+        let outputs = world.execute_line(line);
         let outputs = outputs
             .unwrap_or_else(|why| panic!("{}:{}: {why}; so far\n{actual}", path.display(), number + 1));
         for output in outputs {

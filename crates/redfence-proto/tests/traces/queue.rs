@@ -8,46 +8,46 @@ use redfence_proto::retry::Backoff;
 use redfence_proto::session::AutoExtend;
 use redfence_proto::{Drift, FencingToken, Timestamp};
 
-use crate::world::{Lines, Options, parse, span};
+use crate::world::{Lines, Options, parse, parse_duration};
 
 /// The state of one history.
 #[derive(Default)]
 pub(crate) struct QueueWorld {
     now: Timestamp,
-    campaign: Option<(Config, Campaign)>,
+    machine: Option<(Config, Campaign)>,
 }
 
 impl QueueWorld {
     /// Executes one input line.
-    pub(crate) fn line(&mut self, line: &str) -> Lines {
+    pub(crate) fn execute_line(&mut self, line: &str) -> Lines {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let Some((verb, rest)) = words.split_first() else { return Err("an empty line".into()) };
-        match (*verb, rest) {
+        let Some((command, rest)) = words.split_first() else { return Err("an empty line".into()) };
+        match (*command, rest) {
             ("enter", [liveness, options @ ..]) => self.enter(liveness, options),
-            ("entered", answer) => self.input(Input::Entered(entered(answer)?)),
-            ("turn", answer) => self.input(Input::Turn(plain(answer)?)),
+            ("entered", answer) => self.input(Input::Entered(parse_entered(answer)?)),
+            ("turn", answer) => self.input(Input::Turn(parse_result(answer)?)),
             ("renewed", [asked, answer @ ..]) => {
-                let (asked, answer) = (moment(asked)?, plain(answer)?);
+                let (asked, answer) = (parse_time(asked)?, parse_result(answer)?);
                 self.input(Input::Renewed { asked, answer })
             }
             ("gone", []) => self.input(Input::Gone),
             ("left", ["absent"]) => self.input(Input::Left(Ok(false))),
-            ("left", answer) => self.input(Input::Left(plain(answer)?.map(|()| true))),
+            ("left", answer) => self.input(Input::Left(parse_result(answer)?.map(|()| true))),
             ("wake", [at]) => {
-                self.pass(moment(at)?)?;
+                self.advance_to(parse_time(at)?)?;
                 self.input(Input::Wake)
             }
             ("wake", []) => {
                 let Some(at) = self.timer()? else { return Ok(vec!["waits for nothing".into()]) };
-                self.pass(at)?;
+                self.advance_to(at)?;
                 let mut lines = vec![format!("at {at}")];
                 lines.extend(self.input(Input::Wake)?);
                 Ok(lines)
             }
-            ("extend", [ttl]) => self.input(Input::Extend { ttl: span(ttl)? }),
+            ("extend", [ttl]) => self.input(Input::Extend { ttl: parse_duration(ttl)? }),
             ("release", []) => self.input(Input::Release),
             ("keep", []) => self.input(Input::Keep),
-            ("at", [at]) => self.pass(moment(at)?).map(|()| Vec::new()),
+            ("at", [at]) => self.advance_to(parse_time(at)?).map(|()| Vec::new()),
             ("timer", []) => Ok(vec![self.timer()?.map_or("none".into(), |at| at.to_string())]),
             _ => Err(format!("`{line}` is no line of this language")),
         }
@@ -60,11 +60,11 @@ impl QueueWorld {
             "no" => Ok(WaitMode::OnlyIfFree),
             _ => Err(format!("`{word}` is no way to wait")),
         })?;
-        let every = options.take("every", span)?;
-        let max_hold = options.take("max-hold", span)?;
+        let every = options.take("every", parse_duration)?;
+        let max_hold = options.take("max-hold", parse_duration)?;
         let config = Config {
             wait: wait.unwrap_or(WaitMode::Queue),
-            until: options.take("until", moment)?,
+            until: options.take("until", parse_time)?,
             extend: every.map(|every| AutoExtend {
                 interval: every,
                 max_hold: max_hold.unwrap_or(Duration::from_secs(3_600)),
@@ -82,28 +82,28 @@ impl QueueWorld {
         };
         options.end()?;
         let mut outputs = Vec::new();
-        self.campaign = Some((config, Campaign::new(&config, self.now, &mut outputs)));
+        self.machine = Some((config, Campaign::new(&config, self.now, &mut outputs)));
         Ok(outputs.iter().map(Output::to_string).collect())
     }
 
     fn input(&mut self, input: Input) -> Lines {
-        let (config, campaign) = self.campaign.as_mut().ok_or("nobody has entered")?;
-        let done = campaign.is_done();
+        let (config, machine) = self.machine.as_mut().ok_or("nobody has entered")?;
+        let done = machine.is_done();
         let mut outputs = Vec::new();
-        campaign.handle(config, self.now, input, &mut outputs);
+        machine.handle(config, self.now, input, &mut outputs);
         let mut lines: Vec<String> = outputs.iter().map(Output::to_string).collect();
-        if !done && campaign.is_done() {
+        if !done && machine.is_done() {
             lines.push("done".into());
         }
         Ok(lines)
     }
 
     fn timer(&self) -> Result<Option<Timestamp>, String> {
-        let (config, campaign) = self.campaign.as_ref().ok_or("nobody has entered")?;
-        Ok(campaign.poll_timeout(config))
+        let (config, machine) = self.machine.as_ref().ok_or("nobody has entered")?;
+        Ok(machine.poll_timeout(config))
     }
 
-    fn pass(&mut self, to: Timestamp) -> Result<(), String> {
+    fn advance_to(&mut self, to: Timestamp) -> Result<(), String> {
         if to < self.now {
             return Err(format!("{to} is over, it is {}", self.now));
         }
@@ -112,26 +112,30 @@ impl QueueWorld {
     }
 }
 
-fn moment(word: &str) -> Result<Timestamp, String> {
-    Ok(Timestamp::ORIGIN + span(word)?)
+fn parse_time(word: &str) -> Result<Timestamp, String> {
+    Ok(Timestamp::ORIGIN + parse_duration(word)?)
 }
 
 /// Parses `first 7 10s`, `behind 7 10s`, `busy`, `gone` or `failed`.
-fn entered(words: &[&str]) -> Result<Result<Option<Enqueued>, Fault>, String> {
-    let place = |first, token, ttl| {
-        Ok(Ok(Some(Enqueued { token: FencingToken::from_wire(parse(token)?), granted: span(ttl)?, first })))
+fn parse_entered(words: &[&str]) -> Result<Result<Option<Enqueued>, Fault>, String> {
+    let entry = |first, token, ttl| {
+        Ok(Ok(Some(Enqueued {
+            token: FencingToken::from_wire(parse(token)?),
+            granted: parse_duration(ttl)?,
+            first,
+        })))
     };
     match words {
-        ["first", token, ttl] => place(true, token, ttl),
-        ["behind", token, ttl] => place(false, token, ttl),
+        ["first", token, ttl] => entry(true, token, ttl),
+        ["behind", token, ttl] => entry(false, token, ttl),
         ["busy"] => Ok(Ok(None)),
         [] => Err("an answer is missing".into()),
-        words => plain(words).map(|answer| answer.map(|()| None)),
+        words => parse_result(words).map(|answer| answer.map(|()| None)),
     }
 }
 
 /// Parses `gone`, `failed`, or no word for success.
-fn plain(words: &[&str]) -> Result<Result<(), Fault>, String> {
+fn parse_result(words: &[&str]) -> Result<Result<(), Fault>, String> {
     match words {
         [] => Ok(Ok(())),
         ["gone"] => Ok(Err(Fault::Gone)),

@@ -22,7 +22,7 @@ use redfence_proto::{
 pub(crate) type Lines = Result<Vec<String>, String>;
 
 /// A request in flight, and what the node executes for it.
-type Sent = (Round, Request, Operation);
+type SentRequest = (Round, Request, Operation);
 
 /// The state of one history. A session is named by a capital letter, `A` by default.
 #[derive(Default)]
@@ -30,35 +30,35 @@ pub(crate) struct World {
     now: Timestamp,
     clients: BTreeMap<char, Client>,
     nodes: Vec<Node>,
-    requests: BTreeMap<(char, usize), Vec<Sent>>,
-    answers: BTreeMap<(usize, char), Vec<(Round, Reply)>>,
+    requests: BTreeMap<(char, usize), Vec<SentRequest>>,
+    replies: BTreeMap<(usize, char), Vec<(Round, Reply)>>,
 }
 
 struct Client {
     config: Config,
     session: Session,
     /// The requests to each node that have neither been answered nor timed out.
-    open: BTreeMap<usize, Vec<Round>>,
+    pending: BTreeMap<usize, Vec<Round>>,
 }
 
 impl World {
     /// Executes one input line.
-    pub(crate) fn line(&mut self, line: &str) -> Lines {
+    pub(crate) fn execute_line(&mut self, line: &str) -> Lines {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (name, words) = match words.split_first() {
             Some((first, rest)) if is_name(first) && !rest.is_empty() => (first.chars().next(), rest),
             _ => (None, &words[..]),
         };
         let name = name.unwrap_or('A');
-        let Some((verb, rest)) = words.split_first() else { return Err("an empty line".into()) };
-        match (*verb, rest) {
-            ("nodes", numbers) => self.make_nodes(numbers),
+        let Some((command, rest)) = words.split_first() else { return Err("an empty line".into()) };
+        match (*command, rest) {
+            ("nodes", counters) => self.make_nodes(counters),
             ("start", options) => self.start(name, options, |config, hint, now, out| {
                 Session::new(config, owner(name), hint, now, out)
             }),
             ("renew" | "check" | "end" | "break", [holder, options @ ..]) if is_name(holder) => {
                 let owner = owner(parse(holder)?);
-                self.start(name, options, |config, _, now, out| match *verb {
+                self.start(name, options, |config, _, now, out| match *command {
                     "renew" => Session::renew(config, owner, now, out),
                     "check" => Session::check(config, owner, now, out),
                     "end" => Session::end(config, owner, Ending::Released, now, out),
@@ -66,43 +66,44 @@ impl World {
                 })
             }
             ("reply", [node, answer @ ..]) => {
-                let (round, reply) = parse_answer(answer)?;
+                let (round, reply) = parse_reply(answer)?;
                 let node = NodeId::new(parse(node)?);
                 self.input(name, Input::Reply { node, round, reply })
             }
             ("wake", [at]) => {
-                self.pass(span(at)?)?;
+                self.advance_to(parse_duration(at)?)?;
                 self.input(name, Input::Wake)
             }
-            ("wake", []) => self.wake_in_time(name),
+            ("wake", []) => self.fire_timer(name),
             ("extend", [ttl]) => self.input(name, Input::Extend { ttl: parse_ttl(ttl)? }),
             ("release", []) => self.input(name, Input::Release),
-            ("at", [at]) => self.pass(span(at)?).map(|()| Vec::new()),
+            ("at", [at]) => self.advance_to(parse_duration(at)?).map(|()| Vec::new()),
             ("timer", []) => Ok(vec![self.timer(name)?.map_or("none".into(), |at| at.to_string())]),
-            ("trip", [route]) => self.along(route, |world, client, node| {
+            ("trip", [route]) => self.for_each_on_route(route, |world, client, node| {
                 let mut lines = world.deliver_request(client, node)?;
-                lines.extend(world.deliver_answer(node, client)?);
+                lines.extend(world.deliver_reply(node, client)?);
                 Ok(lines)
             }),
-            ("deliver", [route]) if route.starts_with(|c: char| c.is_ascii_digit()) => {
-                self.along(&reversed(route)?, |world, client, node| world.deliver_answer(node, client))
-            }
-            ("deliver", [route]) => self.along(route, Self::deliver_request),
-            ("lose", [route]) if route.starts_with(|c: char| c.is_ascii_digit()) => self
-                .along(&reversed(route)?, |world, client, node| {
-                    take_first(world.answers.get_mut(&(node, client))).map(|_| Vec::new())
+            ("deliver", [route]) if route.starts_with(|c: char| c.is_ascii_digit()) => self
+                .for_each_on_route(&reversed(route)?, |world, client, node| {
+                    world.deliver_reply(node, client)
                 }),
-            ("lose", [route]) => self.along(route, |world, client, node| {
+            ("deliver", [route]) => self.for_each_on_route(route, Self::deliver_request),
+            ("lose", [route]) if route.starts_with(|c: char| c.is_ascii_digit()) => self
+                .for_each_on_route(&reversed(route)?, |world, client, node| {
+                    take_first(world.replies.get_mut(&(node, client))).map(|_| Vec::new())
+                }),
+            ("lose", [route]) => self.for_each_on_route(route, |world, client, node| {
                 take_first(world.requests.get_mut(&(client, node))).map(|_| Vec::new())
             }),
             ("overtake", [route]) if route.starts_with(|c: char| c.is_ascii_digit()) => self
-                .along(&reversed(route)?, |world, client, node| {
-                    last_first(world.answers.get_mut(&(node, client)))
+                .for_each_on_route(&reversed(route)?, |world, client, node| {
+                    move_last_to_front(world.replies.get_mut(&(node, client)))
                 }),
-            ("overtake", [route]) => {
-                self.along(route, |world, client, node| last_first(world.requests.get_mut(&(client, node))))
-            }
-            ("timeout", [route]) => self.along(route, Self::give_up_waiting),
+            ("overtake", [route]) => self.for_each_on_route(route, |world, client, node| {
+                move_last_to_front(world.requests.get_mut(&(client, node)))
+            }),
+            ("timeout", [route]) => self.for_each_on_route(route, Self::time_out),
             ("expire", [node]) => self.at_node(node, |node| node.state.expire()),
             ("wipe", [node]) => self.at_node(node, |node| *node = Node::default()),
             ("restart", [node]) => self.at_node(node, |Node { state, .. }| {
@@ -117,12 +118,12 @@ impl World {
     }
 
     /// `nodes 2 0 empty` creates two voters in epoch 1, with the counters 2 and 0, and a non-voting node.
-    fn make_nodes(&mut self, numbers: &[&str]) -> Lines {
+    fn make_nodes(&mut self, counters: &[&str]) -> Lines {
         let node = |word: &&str| match *word {
             "empty" => Ok(NodeState::default()),
             number => parse(number).map(|floor| NodeState::member(1, floor)),
         };
-        self.nodes = numbers.iter().map(node).map(|state| state.map(Node::new)).collect::<Result<_, _>>()?;
+        self.nodes = counters.iter().map(node).map(|state| state.map(Node::new)).collect::<Result<_, _>>()?;
         Ok(Vec::new())
     }
 
@@ -144,8 +145,8 @@ impl World {
             _ => Err(format!("`{word}` is no mode")),
         })?;
         let ttl = options.take("ttl", parse_ttl)?.ok_or("a start needs ttl=")?;
-        let every = options.take("every", span)?;
-        let max_hold = options.take("max-hold", span)?;
+        let every = options.take("every", parse_duration)?;
+        let max_hold = options.take("max-hold", parse_duration)?;
         let extend = match (every, max_hold) {
             (None, None) => None,
             (every, max_hold) => Some(AutoExtend {
@@ -158,9 +159,9 @@ impl World {
             mode: mode.unwrap_or_default(),
             ttl,
             drift: Drift::default(),
-            node_timeout: options.take("node-timeout", span)?.unwrap_or(Duration::from_secs(2)),
+            node_timeout: options.take("node-timeout", parse_duration)?.unwrap_or(Duration::from_secs(2)),
             extend,
-            extend_slack: options.take("slack", span)?.unwrap_or_default(),
+            extend_slack: options.take("slack", parse_duration)?.unwrap_or_default(),
             release_backoff: Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) },
             release_rounds: options.take("rounds", parse)?.unwrap_or(3),
             mutants: Mutants::NONE,
@@ -169,8 +170,8 @@ impl World {
         options.end()?;
         let mut outputs = Vec::new();
         let session = begin(&config, hint, self.now, &mut outputs);
-        self.clients.insert(name, Client { config, session, open: BTreeMap::new() });
-        Ok(self.carry_out(name, &outputs))
+        self.clients.insert(name, Client { config, session, pending: BTreeMap::new() });
+        Ok(self.apply_outputs(name, &outputs))
     }
 
     fn input(&mut self, name: char, input: Input) -> Lines {
@@ -179,9 +180,9 @@ impl World {
         let mut outputs = Vec::new();
         client.session.handle(&client.config, self.now, input, &mut outputs);
         let ended = !done && client.session.is_done();
-        let mut lines = self.carry_out(name, &outputs);
+        let mut lines = self.apply_outputs(name, &outputs);
         if ended {
-            lines.push(self.said_by(name, "done"));
+            lines.push(self.labelled(name, "done"));
         }
         Ok(lines)
     }
@@ -192,16 +193,16 @@ impl World {
     }
 
     /// Advances the time to the session's timer, and fires it.
-    fn wake_in_time(&mut self, name: char) -> Lines {
-        let Some(at) = self.timer(name)? else { return Ok(vec![self.said_by(name, "waits for nothing")]) };
+    fn fire_timer(&mut self, name: char) -> Lines {
+        let Some(at) = self.timer(name)? else { return Ok(vec![self.labelled(name, "waits for nothing")]) };
         let at = at.max(self.now);
-        self.pass(at.since(Timestamp::ORIGIN))?;
+        self.advance_to(at.since(Timestamp::ORIGIN))?;
         let mut lines = vec![format!("at {at}")];
         lines.extend(self.input(name, Input::Wake)?);
         Ok(lines)
     }
 
-    fn pass(&mut self, since_origin: Duration) -> Result<(), String> {
+    fn advance_to(&mut self, since_origin: Duration) -> Result<(), String> {
         let to = Timestamp::ORIGIN + since_origin;
         if to < self.now {
             return Err(format!("{to} is over, it is {}", self.now));
@@ -213,10 +214,10 @@ impl World {
     }
 
     /// Queues the requests among the outputs, and returns all outputs as text.
-    fn carry_out(&mut self, name: char, outputs: &[Output]) -> Vec<String> {
+    fn apply_outputs(&mut self, name: char, outputs: &[Output]) -> Vec<String> {
         let mut lines = Vec::new();
         for output in outputs {
-            let mut line = self.said_by(name, &output.to_string());
+            let mut line = self.labelled(name, &output.to_string());
             if let (&Output::Send { to, round, request }, Some(client)) =
                 (output, self.clients.get_mut(&name))
             {
@@ -224,7 +225,7 @@ impl World {
                 line.push_str(&tombstone_of(operation));
                 for node in to.iter().map(NodeId::index).filter(|&node| node < self.nodes.len()) {
                     self.requests.entry((name, node)).or_default().push((round, request, operation));
-                    client.open.entry(node).or_default().push(round);
+                    client.pending.entry(node).or_default().push(round);
                 }
             }
             lines.push(line);
@@ -233,12 +234,12 @@ impl World {
     }
 
     /// Prefixes a line with the session's name, if the history has nodes.
-    fn said_by(&self, name: char, text: &str) -> String {
+    fn labelled(&self, name: char, text: &str) -> String {
         if self.nodes.is_empty() { text.to_owned() } else { format!("{name} {text}") }
     }
 
     /// Calls `step` for each node of a route such as `A->0,1`.
-    fn along(&mut self, route: &str, step: impl Fn(&mut Self, char, usize) -> Lines) -> Lines {
+    fn for_each_on_route(&mut self, route: &str, step: impl Fn(&mut Self, char, usize) -> Lines) -> Lines {
         let (client, nodes) = route.split_once("->").ok_or_else(|| format!("`{route}` is no route"))?;
         let client = client.chars().next().filter(|_| is_name(client)).ok_or("a route needs a session")?;
         let mut lines = Vec::new();
@@ -256,23 +257,23 @@ impl World {
             Ok(reply) => (reply, reply.to_string()),
             Err(obstacle) => (Reply::Refused, format!("refused: {obstacle}")),
         };
-        self.answers.entry((node, client)).or_default().push((round, reply));
+        self.replies.entry((node, client)).or_default().push((round, reply));
         Ok(vec![format!("{node} {request}{}: {text}", tombstone_of(operation))])
     }
 
     /// The oldest reply in flight reaches the session.
-    fn deliver_answer(&mut self, node: usize, name: char) -> Lines {
-        let (round, reply) = take_first(self.answers.get_mut(&(node, name)))?;
-        if let Some(open) = self.clients.get_mut(&name).and_then(|client| client.open.get_mut(&node)) {
-            open.iter().position(|&asked| asked == round).map(|at| open.remove(at));
+    fn deliver_reply(&mut self, node: usize, name: char) -> Lines {
+        let (round, reply) = take_first(self.replies.get_mut(&(node, name)))?;
+        if let Some(pending) = self.clients.get_mut(&name).and_then(|client| client.pending.get_mut(&node)) {
+            pending.iter().position(|&asked| asked == round).map(|at| pending.remove(at));
         }
         self.input(name, Input::Reply { node: NodeId::new(node), round, reply })
     }
 
     /// Times out the oldest request to this node. Messages in flight can still be delivered.
-    fn give_up_waiting(&mut self, name: char, node: usize) -> Lines {
+    fn time_out(&mut self, name: char, node: usize) -> Lines {
         let client = self.clients.get_mut(&name).ok_or_else(|| format!("{name} has not started"))?;
-        let round = take_first(client.open.get_mut(&node))?;
+        let round = take_first(client.pending.get_mut(&node))?;
         self.input(name, Input::Reply { node: NodeId::new(node), round, reply: Reply::Unknown })
     }
 
@@ -281,8 +282,8 @@ impl World {
             self.nodes.get_mut(parse::<usize>(index)?).ok_or_else(|| format!("there is no node {index}"))?;
         change(node);
         let mut parts = vec![format!("{index} {}", node.state)];
-        let tombstone = |(owner, (ending, life)): (&Owner, &(Ending, u64))| {
-            format!("{} {} {life}ms", owner.short(), ending.as_str())
+        let tombstone = |(owner, (ending, remaining_ttl)): (&Owner, &(Ending, u64))| {
+            format!("{} {} {remaining_ttl}ms", owner.short(), ending.as_str())
         };
         parts.extend(node.tombstones.iter().map(tombstone));
         parts.extend((node.quarantine > 0).then(|| format!("quarantine {}ms", node.quarantine)));
@@ -364,7 +365,7 @@ fn take_first<T>(queue: Option<&mut Vec<T>>) -> Result<T, String> {
     }
 }
 
-fn last_first<T>(queue: Option<&mut Vec<T>>) -> Lines {
+fn move_last_to_front<T>(queue: Option<&mut Vec<T>>) -> Lines {
     let queue = queue.filter(|queue| queue.len() > 1).ok_or("there is nothing to overtake")?;
     queue.rotate_right(1);
     Ok(Vec::new())
@@ -380,7 +381,7 @@ pub(crate) fn parse<T: FromStr>(word: &str) -> Result<T, String> {
 }
 
 /// Parses a duration such as `10s`, `250ms` or `1500us`.
-pub(crate) fn span(word: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(word: &str) -> Result<Duration, String> {
     let unit = word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len());
     let count = parse(&word[..unit])?;
     match &word[unit..] {
@@ -392,11 +393,11 @@ pub(crate) fn span(word: &str) -> Result<Duration, String> {
 }
 
 fn parse_ttl(word: &str) -> Result<Ttl, String> {
-    Ttl::from_duration(span(word)?).ok_or_else(|| format!("`{word}` is no TTL"))
+    Ttl::from_duration(parse_duration(word)?).ok_or_else(|| format!("`{word}` is no TTL"))
 }
 
 /// Parses a round and a reply in their `Display` format, such as `grant mine 1/1` or `release not mine`.
-fn parse_answer(words: &[&str]) -> Result<(Round, Reply), String> {
+fn parse_reply(words: &[&str]) -> Result<(Round, Reply), String> {
     let (round, reply) = match words {
         ["grant", reply @ ..] => (Round::Grant, reply),
         ["confirm", reply @ ..] => (Round::Confirm, reply),
@@ -407,8 +408,8 @@ fn parse_answer(words: &[&str]) -> Result<(Round, Reply), String> {
     };
     let reply = match reply {
         ["mine"] => Reply::Mine(Stand::CLASSIC),
-        ["mine", stand] => {
-            let (number, epoch) = stand.split_once('/').ok_or_else(|| format!("`{stand}` is no stand"))?;
+        ["mine", vote] => {
+            let (number, epoch) = vote.split_once('/').ok_or_else(|| format!("`{vote}` is no stand"))?;
             Reply::Mine(Stand { number: parse(number)?, epoch: parse(epoch)? })
         }
         ["taken", number] => Reply::Taken { number: parse(number)? },

@@ -77,7 +77,7 @@ pub struct Queue {
     /// The current step of the first entry, and when it began.
     step: Option<(Step, Timestamp)>,
     /// When the queue last wrote the key or acquired its lock.
-    progressed: Timestamp,
+    last_progress: Timestamp,
     acquired: Timestamp,
     /// Since when every update has awaited or held the lock.
     locking_since: Option<Timestamp>,
@@ -85,10 +85,10 @@ pub struct Queue {
     updates: u32,
     suspended_until: Timestamp,
     /// What the previous update passes on.
-    offer: Handover,
+    handover: Handover,
     version: u64,
     /// This and later entries joined after the request for `version` was sent.
-    too_late: Ticket,
+    first_late_ticket: Ticket,
 }
 
 impl Queue {
@@ -99,14 +99,14 @@ impl Queue {
             entries: BTreeSet::new(),
             next: Ticket(0),
             step: None,
-            progressed: now,
+            last_progress: now,
             acquired: now,
             locking_since: None,
             updates: 0,
             suspended_until: now,
-            offer: Handover::default(),
+            handover: Handover::default(),
             version: 0,
-            too_late: Ticket(0),
+            first_late_ticket: Ticket(0),
         }
     }
 
@@ -140,7 +140,7 @@ impl Queue {
     /// the lock. Such an update gains nothing by leaving while the first entry waits for that lock.
     pub fn wait(&self, ticket: Ticket, locks: bool, now: Timestamp) -> Wait {
         let is_acquiring = locks && matches!(self.step, Some((Step::Acquire, _)));
-        let until = if is_acquiring { now } else { self.progressed } + self.limits.stall;
+        let until = if is_acquiring { now } else { self.last_progress } + self.limits.stall;
         if self.first() == Some(ticket) {
             Wait::Turn
         } else if now < until {
@@ -158,21 +158,21 @@ impl Queue {
     /// Withdraws a lease that has become too old to pass on, because the next update is not being polled.
     /// Returns whether the driver must release it.
     pub fn expire(&mut self, now: Timestamp) -> bool {
-        !self.is_lease_young(now) && std::mem::take(&mut self.offer.lease)
+        !self.can_pass_lease(now) && std::mem::take(&mut self.handover.lease)
     }
 
     /// Starts the first entry's new `update`, and returns what it inherits. The driver discards
     /// the rest, and releases a lease among it. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
-        let (offer, locks) = (std::mem::take(&mut self.offer), update.step == Step::Acquire);
-        let lease = offer.lease && locks && self.is_lease_young(now);
-        let is_fresh = self.first().is_some_and(|ticket| ticket < self.too_late);
-        let value = offer.value && accepts_value && is_fresh && lease == locks;
+        let (handover, locks) = (std::mem::take(&mut self.handover), update.step == Step::Acquire);
+        let lease = handover.lease && locks && self.can_pass_lease(now);
+        let is_fresh = self.first().is_some_and(|ticket| ticket < self.first_late_ticket);
+        let value = handover.value && accepts_value && is_fresh && lease == locks;
         if lease {
             (update.step, update.held, update.inherited_lease) = (Step::Read, true, true);
         }
         if value {
-            (update.step, update.base, update.unreserved) = (Step::Compute, self.version, lease);
+            (update.step, update.base_version, update.unreserved) = (Step::Compute, self.version, lease);
         }
         Handover { value, lease }
     }
@@ -184,7 +184,7 @@ impl Queue {
     pub fn advance(&mut self, update: &mut Update, usable: Handover, now: Timestamp) -> Option<Handover> {
         match self.step.replace((update.step, now)) {
             Some((Step::Acquire, _)) if update.held => {
-                (self.acquired, self.progressed, self.suspended_until, self.updates) = (now, now, now, 0);
+                (self.acquired, self.last_progress, self.suspended_until, self.updates) = (now, now, now, 0);
             }
             Some((Step::Compute, begun)) if update.held && now.since(begun) > self.limits.quick => {
                 self.suspended_until = now + self.limits.suspension;
@@ -192,18 +192,20 @@ impl Queue {
             _ => {}
         }
         match (update.step, update.resume) {
-            (Step::Read, _) if update.held => self.too_late = self.next,
-            (Step::Read, _) => (self.too_late, self.updates, self.locking_since) = (self.next, 0, None),
+            (Step::Read, _) if update.held => self.first_late_ticket = self.next,
+            (Step::Read, _) => {
+                (self.first_late_ticket, self.updates, self.locking_since) = (self.next, 0, None)
+            }
             (Step::Compute, _) if !update.held => self.locking_since = None,
             (Step::Acquire, _) => _ = self.locking_since.get_or_insert(now),
             // A write in doubt may have been applied when it was first sent.
-            (Step::Write { .. }, _) if !update.in_doubt => self.too_late = self.next,
+            (Step::Write { .. }, _) if !update.in_doubt => self.first_late_ticket = self.next,
             (Step::Pause { reason: Retry::Conflict, .. }, _) => {
                 self.suspended_until = now + self.limits.suspension;
             }
             (Step::Done(outcome), _) | (Step::Release, Step::Done(outcome)) => {
-                self.offer = self.end(update, outcome, usable, now);
-                return Some(self.offer);
+                self.handover = self.end(update, outcome, usable, now);
+                return Some(self.handover);
             }
             _ => {}
         }
@@ -212,7 +214,7 @@ impl Queue {
 
     fn end(&mut self, update: &mut Update, outcome: Outcome, usable: Handover, now: Timestamp) -> Handover {
         match outcome {
-            Outcome::Applied(version) => (self.version, self.progressed) = (version, now),
+            Outcome::Applied(version) => (self.version, self.last_progress) = (version, now),
             Outcome::Kept(version) => self.version = version,
             _ => return Handover::default(),
         }
@@ -220,14 +222,14 @@ impl Queue {
         if self.updates >= self.limits.updates || self.second().is_none() {
             return Handover::default();
         }
-        let lease = usable.lease && update.step == Step::Release && self.is_lease_young(now);
+        let lease = usable.lease && update.step == Step::Release && self.can_pass_lease(now);
         if lease {
             update.step = Step::Done(outcome);
         }
         Handover { value: usable.value && self.suspended_until <= now, lease }
     }
 
-    fn is_lease_young(&self, now: Timestamp) -> bool {
+    fn can_pass_lease(&self, now: Timestamp) -> bool {
         now.since(self.acquired) < self.limits.lease_age
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::operation::{Ending, Tombstone};
 
 /// The last node has lost its data, and the others have one owner each.
-fn split() -> Cluster {
+fn with_two_owners() -> Cluster {
     let mut cluster = Cluster::holding(&[500, 0]);
     cluster.nodes[1].state.lock = Some((B, 700));
     cluster
@@ -17,7 +17,7 @@ fn release(cluster: &mut Cluster, owner: Owner) {
 
 #[test]
 fn r21_only_the_last_release_removes_a_conflict_that_has_spread() {
-    let mut cluster = split();
+    let mut cluster = with_two_owners();
     cluster.run();
     for node in 0..2 {
         cluster.wipe(node);
@@ -33,7 +33,7 @@ fn r21_only_the_last_release_removes_a_conflict_that_has_spread() {
 
 #[test]
 fn a_conflict_without_a_list_is_copied_without_one() {
-    let mut cluster = split();
+    let mut cluster = with_two_owners();
     cluster.nodes[1].state.lock = Some((Owner::CONFLICT, 700));
     cluster.run();
     release(&mut cluster, A);
@@ -43,7 +43,7 @@ fn a_conflict_without_a_list_is_copied_without_one() {
 #[test]
 fn no_key_remains_whenever_the_two_releases_arrive() {
     for (first, second) in (0..40).flat_map(|first| (first..40).map(move |second| (first, second))) {
-        let (mut cluster, mut due) = (split(), vec![(second, B), (first, A)]);
+        let (mut cluster, mut due) = (with_two_owners(), vec![(second, B), (first, A)]);
         cluster.run_with(|cluster, _, _| {
             while let Some((_, owner)) = due.pop_if(|(at, _)| *at < cluster.log.len()) {
                 release(cluster, owner);
@@ -56,9 +56,9 @@ fn no_key_remains_whenever_the_two_releases_arrive() {
 }
 
 #[test]
-fn the_end_of_a_batch_splits_no_list() {
+fn the_owners_of_a_conflict_value_are_never_split_between_writes() {
     for tombstones in 497..=500 {
-        let mut cluster = Cluster { page: 1_000, ..split() };
+        let mut cluster = Cluster { page: 1_000, ..with_two_owners() };
         let ended = (0..tombstones).map(|bits| (Owner::from_bits(100 + bits), (Ending::Released, 900)));
         cluster.nodes[0].tombstones.extend(ended);
         cluster.run();

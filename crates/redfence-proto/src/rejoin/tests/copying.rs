@@ -14,15 +14,16 @@ fn has_written_a_lease(cluster: &Cluster) -> bool {
 fn a_copy_lives_as_long_as_any_quorum_that_included_the_target() {
     for sources in 2..=4_u32 {
         for case in 0..3_u64.pow(sources) {
-            let lives: Vec<_> = (0..sources).map(|node| case / 3_u64.pow(node) % 3 * 100).collect();
-            let mut cluster = Cluster::holding(&lives);
+            let ttls: Vec<_> = (0..sources).map(|node| case / 3_u64.pow(node) % 3 * 100).collect();
+            let mut cluster = Cluster::holding(&ttls);
             let others = cluster.settings.quorum.needed() - 1;
             let quorums = (0..1_u32 << sources).filter(|nodes| nodes.count_ones() as usize == others);
-            let members = |nodes: u32| lives.iter().enumerate().filter(move |(at, _)| nodes >> at & 1 == 1);
-            let need = quorums.filter_map(|nodes| members(nodes).map(|(_, life)| *life).min()).max().unwrap();
-            assert_admitted(cluster.run(), &[lives.len()]);
-            assert_eq!(cluster.lock(lives.len()), (need > 0).then_some((A, need)), "{lives:?}");
-            assert!(cluster.is_united());
+            let members = |nodes: u32| ttls.iter().enumerate().filter(move |(at, _)| nodes >> at & 1 == 1);
+            let need =
+                quorums.filter_map(|nodes| members(nodes).map(|(_, ttl_ms)| *ttl_ms).min()).max().unwrap();
+            assert_admitted(cluster.run(), &[ttls.len()]);
+            assert_eq!(cluster.lock(ttls.len()), (need > 0).then_some((A, need)), "{ttls:?}");
+            assert!(cluster.all_in_one_epoch());
         }
     }
 }
@@ -36,17 +37,17 @@ fn a_silent_node_may_have_the_key() {
 }
 
 #[test]
-fn the_old_key_of_a_target_follows_the_same_rule() {
-    for (lives, old, expected) in [
+fn the_old_key_of_a_rejoining_node_is_kept_only_if_its_lease_may_be_held() {
+    for (ttls, old, expected) in [
         ([0, 0], (A, 900), None),
         ([500, 0], (B, 900), Some((A, 500))),
         ([500, 0], (A, 100), Some((A, 500))),
         ([500, 0], (A, 900), Some((A, 900))),
     ] {
-        let mut cluster = Cluster::holding(&lives);
+        let mut cluster = Cluster::holding(&ttls);
         cluster.nodes[2].state.lock = Some(old);
         assert_admitted(cluster.run(), &[2]);
-        assert_eq!(cluster.lock(2), expected, "{lives:?} {old:?}");
+        assert_eq!(cluster.lock(2), expected, "{ttls:?} {old:?}");
     }
 }
 
@@ -77,7 +78,7 @@ fn the_second_read_prunes_before_the_write_and_the_third_after_it() {
 }
 
 #[test]
-fn an_absence_clears_only_the_node_that_showed_it() {
+fn a_key_that_expires_at_one_source_is_still_copied_from_another() {
     let mut cluster = Cluster::holding(&[500, 300]);
     cluster.run_with(|cluster, _, _| {
         if cluster.reads(0) == 2 {
@@ -171,8 +172,8 @@ fn every_page_is_read_and_every_batch_written() {
 
 #[test]
 fn a_source_counts_only_once_its_whole_index_is_read() {
-    for (lives, is_admitted) in [(&[0, 500][..], false), (&[0, 500, 500, 0], true)] {
-        let (mut cluster, target) = (Cluster::holding(lives), lives.len());
+    for (ttls, is_admitted) in [(&[0, 500][..], false), (&[0, 500, 500, 0], true)] {
+        let (mut cluster, target) = (Cluster::holding(ttls), ttls.len());
         cluster.nodes[1].tombstones.insert(B, (Ending::Released, 900));
         cluster.page = 1;
         let outcome = cluster.run_with(|cluster, node, command| {
@@ -186,18 +187,18 @@ fn a_source_counts_only_once_its_whole_index_is_read() {
 }
 
 #[test]
-fn a_source_that_restarts_or_leaves_the_epoch_is_no_witness() {
-    let mishaps: [fn(&mut Server); 3] = [
+fn a_source_that_restarts_or_leaves_the_epoch_does_not_count() {
+    let faults: [fn(&mut Server); 3] = [
         |node| node.state.restarted = true,
         |node| node.state.record.epoch = Some(99),
         // The node has lost its data, and a claim of this run has arrived late.
         |node| node.state.record.joining = node.state.record.epoch.take(),
     ];
-    for mishap in mishaps {
+    for fault in faults {
         let mut cluster = Cluster::holding(&[0, 0]);
         let outcome = cluster.run_with(|cluster, node, _| {
             if node == 1 && cluster.reads(1) == 1 {
-                mishap(&mut cluster.nodes[1]);
+                fault(&mut cluster.nodes[1]);
             }
         });
         assert_eq!((outcome, cluster.epoch(2)), (JoinOutcome::Stopped { at: set(&[2]) }, None));

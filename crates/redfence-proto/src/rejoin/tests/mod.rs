@@ -1,9 +1,9 @@
 //! Complete rejoins, run against the node specification.
 
+mod concurrent;
 mod conflicts;
 mod copying;
 mod quarantine;
-mod rivals;
 mod roster;
 
 use core::time::Duration;
@@ -73,12 +73,12 @@ impl Cluster {
     }
 
     /// The last node has lost its data, and each other node has a key of `A` with this TTL, unless it is 0.
-    fn holding(lives: &[u64]) -> Self {
-        let mut cluster = Self::voting(lives.len() + 1);
-        for (node, &life) in cluster.nodes.iter_mut().zip(lives) {
-            node.state.lock = (life > 0).then_some((A, life));
+    fn holding(ttls: &[u64]) -> Self {
+        let mut cluster = Self::voting(ttls.len() + 1);
+        for (node, &ttl_ms) in cluster.nodes.iter_mut().zip(ttls) {
+            node.state.lock = (ttl_ms > 0).then_some((A, ttl_ms));
         }
-        cluster.wipe(lives.len());
+        cluster.wipe(ttls.len());
         cluster
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
         self.nodes[node].state.record.epoch
     }
 
-    fn is_united(&self) -> bool {
+    fn all_in_one_epoch(&self) -> bool {
         (0..self.nodes.len()).all(|node| self.epoch(node).is_some() && self.epoch(node) == self.epoch(0))
     }
 
@@ -106,8 +106,8 @@ impl Cluster {
         self.nodes[node].perform(operation, Mutants::NONE).unwrap()
     }
 
-    fn grant(&mut self, node: usize, owner: Owner, life: u64) -> Reply {
-        self.perform(node, Operation::Request(Request::Acquire { owner, ttl: ttl(life), hint: 0 }))
+    fn grant(&mut self, node: usize, owner: Owner, ttl_ms: u64) -> Reply {
+        self.perform(node, Operation::Request(Request::Acquire { owner, ttl: ttl(ttl_ms), hint: 0 }))
     }
 
     fn respond(&mut self, node: usize, command: &Command) -> Response {

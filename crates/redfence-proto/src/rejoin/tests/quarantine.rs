@@ -8,17 +8,17 @@ fn quarantines(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Three nodes, bootstrapped again after two of them granted a lease of this TTL.
-fn bootstrapped(life: u64) -> Cluster {
+fn bootstrapped(ttl_ms: u64) -> Cluster {
     let mut cluster = Cluster::voting(3);
-    cluster.grant(0, A, life);
-    cluster.grant(1, A, life);
+    cluster.grant(0, A, ttl_ms);
+    cluster.grant(1, A, ttl_ms);
     cluster.restart_all();
     assert!(matches!(cluster.run(), JoinOutcome::Started { .. }));
     cluster
 }
 
 #[test]
-fn nodes_that_never_granted_a_lock_have_none() {
+fn nodes_that_never_granted_a_lock_have_no_quarantine() {
     let mut cluster = Cluster::voting(3);
     assert_eq!(quarantines(&cluster), [0; 3]);
     cluster.restart_all();
@@ -27,7 +27,7 @@ fn nodes_that_never_granted_a_lock_have_none() {
 }
 
 #[test]
-fn it_lasts_for_the_longest_ttl_up_to_the_cap() {
+fn a_quarantine_lasts_for_the_longest_ttl_up_to_the_cap() {
     assert_eq!(quarantines(&bootstrapped(2_000)), [2_000; 3]);
     assert_eq!(quarantines(&bootstrapped(90_000)), [DEFAULT_CAP.as_millis(); 3]);
 }
@@ -42,7 +42,7 @@ fn a_client_remembers_the_ttl_that_all_nodes_lost() {
 }
 
 #[test]
-fn it_refuses_new_locks_but_no_holder() {
+fn a_quarantine_refuses_new_locks_but_serves_holders() {
     let mut cluster = bootstrapped(2_000);
     cluster.nodes[2].state.expire();
     assert_eq!(cluster.grant(2, B, 9), Reply::Empty);
@@ -51,7 +51,7 @@ fn it_refuses_new_locks_but_no_holder() {
 }
 
 #[test]
-fn a_rejoin_copies_what_is_left_of_it() {
+fn a_rejoin_copies_the_remaining_quarantine() {
     let mut cluster = bootstrapped(2_000);
     cluster.nodes[0].advance(1_500);
     cluster.nodes[1].advance(800);
@@ -61,7 +61,7 @@ fn a_rejoin_copies_what_is_left_of_it() {
 }
 
 #[test]
-fn a_rejoin_begins_none() {
+fn a_rejoin_starts_no_quarantine() {
     let mut cluster = Cluster::voting(3);
     cluster.grant(0, A, 2_000);
     cluster.wipe(2);
@@ -70,7 +70,7 @@ fn a_rejoin_begins_none() {
 }
 
 #[test]
-fn the_next_run_waits_for_its_end_and_changes_nothing() {
+fn the_next_rejoin_waits_out_the_quarantine_and_changes_nothing() {
     let mut cluster = bootstrapped(1_200);
     assert_eq!(cluster.survey().availability(), Availability::Recovering(Duration::from_millis(1_200)));
     assert_eq!((cluster.run(), cluster.now), (JoinOutcome::NotNeeded, Timestamp::from_millis(1_200)));

@@ -5,20 +5,20 @@ use crate::node::NodeState;
 use crate::rejoin::{Availability, Seat, Seating};
 
 /// A server, and the digest of its address.
-type Host = (Server, u64);
+type AddressedServer = (Server, u64);
 
-fn new_server() -> Host {
+fn new_server() -> AddressedServer {
     (Server::default(), 200)
 }
 
 /// Exchanges the last server of the list for another.
-fn swap(cluster: &mut Cluster, (node, place): &mut Host) {
+fn swap(cluster: &mut Cluster, (node, address): &mut AddressedServer) {
     core::mem::swap(cluster.nodes.last_mut().unwrap(), node);
-    core::mem::swap(cluster.settings.places.last_mut().unwrap(), place);
+    core::mem::swap(cluster.settings.places.last_mut().unwrap(), address);
 }
 
 /// Replaces the last of three servers. Returns the cluster with the old node list, and the new server.
-fn replaced(mut cluster: Cluster) -> (Cluster, Host) {
+fn replaced(mut cluster: Cluster) -> (Cluster, AddressedServer) {
     let mut other = new_server();
     swap(&mut cluster, &mut other);
     assert_admitted(cluster.run(), &[2]);
@@ -33,7 +33,7 @@ fn without_roster(size: usize) -> Cluster {
 #[track_caller]
 fn assert_all_seated(cluster: &mut Cluster) {
     cluster.settle();
-    assert!(cluster.is_united() && cluster.survey().replaced().is_empty(), "{:#?}", cluster.nodes);
+    assert!(cluster.all_in_one_epoch() && cluster.survey().replaced().is_empty(), "{:#?}", cluster.nodes);
     let seats: NodeSet =
         cluster.nodes.iter().map(|node| NodeId::new(node.seating.as_ref().unwrap().seat)).collect();
     assert_eq!(seats, cluster.settings.quorum.all());
@@ -255,10 +255,10 @@ fn a_seating_is_read_as_it_is_written() {
     }
 }
 
-/// Moves a node to a copy of its server at `place`, and returns the original.
-fn copy(cluster: &mut Cluster, node: usize, place: u64) -> Host {
+/// Moves a node to a copy of its server at `address`, and returns the original.
+fn copy(cluster: &mut Cluster, node: usize, address: u64) -> AddressedServer {
     let original = (cluster.nodes[node].clone(), cluster.settings.places[node]);
-    (cluster.nodes[node].state.restarted, cluster.settings.places[node]) = (true, place);
+    (cluster.nodes[node].state.restarted, cluster.settings.places[node]) = (true, address);
     assert_admitted(cluster.run(), &[node]);
     original
 }
@@ -289,10 +289,10 @@ fn an_original_at_the_same_address_takes_its_seat_back_only_after_a_minute() {
 
 #[test]
 fn the_originals_of_a_majority_are_bootstrapped_only_by_an_operator() {
-    for (first_place, restarted) in [(100, false), (200, true)] {
+    for (first_address, restarted) in [(100, false), (200, true)] {
         let mut cluster = Cluster::voting(3);
-        let originals =
-            [(0, first_place), (1, first_place + 1)].map(|(node, place)| copy(&mut cluster, node, place));
+        let originals = [(0, first_address), (1, first_address + 1)]
+            .map(|(node, address)| copy(&mut cluster, node, address));
         for (node, original) in originals.into_iter().enumerate() {
             (cluster.nodes[node], cluster.settings.places[node]) = original;
             cluster.nodes[node].state.restarted = restarted;

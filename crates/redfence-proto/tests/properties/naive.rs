@@ -9,7 +9,7 @@ use redfence_proto::message::Stand;
 use redfence_proto::session::{AcquireFailure, Config, Event, ExtendFailure, LostReason, Mode};
 use redfence_proto::{FencingToken, Input, NodeId, Reply, Round, Timestamp, Ttl};
 
-pub(crate) struct Twin<'a> {
+pub(crate) struct NaiveSession<'a> {
     pub config: &'a Config,
     pub start: Timestamp,
     pub inputs: &'a [(Timestamp, Input)],
@@ -17,7 +17,7 @@ pub(crate) struct Twin<'a> {
 
 /// The result of a list of inputs. It omits the outcomes of releases, which `rules` checks.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Story {
+pub(crate) struct Summary {
     pub events: Vec<Event>,
     /// The counters of the confirm rounds.
     pub confirms: Vec<u64>,
@@ -25,27 +25,27 @@ pub(crate) struct Story {
     pub held: Option<(Option<FencingToken>, Timestamp)>,
 }
 
-enum End {
+enum AttemptOutcome {
     Won(Stand),
     Failed(AcquireFailure),
 }
 
-impl Twin<'_> {
-    pub(crate) fn story(&self) -> Story {
+impl NaiveSession<'_> {
+    pub(crate) fn summary(&self) -> Summary {
         let end = (0..self.inputs.len()).find_map(|k| self.end_at(k).map(|end| (k, end)));
         let confirms = self.confirms(end.as_ref().map_or(self.inputs.len(), |(k, _)| *k));
         match end {
-            None => Story { confirms, ..Story::default() },
-            Some((_, End::Failed(reason))) => {
-                Story { confirms, events: vec![Event::Failed(reason)], held: None }
+            None => Summary { confirms, ..Summary::default() },
+            Some((_, AttemptOutcome::Failed(reason))) => {
+                Summary { confirms, events: vec![Event::Failed(reason)], held: None }
             }
-            Some((k, End::Won(stand))) => {
+            Some((k, AttemptOutcome::Won(vote))) => {
                 let token =
-                    (self.config.mode == Mode::Fenced).then_some(FencingToken::from_wire(stand.number));
-                let valid_until = self.promise(self.start, self.config.ttl);
+                    (self.config.mode == Mode::Fenced).then_some(FencingToken::from_wire(vote.number));
+                let valid_until = self.validity_end(self.start, self.config.ttl);
                 let events = vec![Event::Acquired { token, valid_until }];
-                let (more, held) = self.tenure(k + 1, valid_until);
-                Story {
+                let (more, held) = self.held_events(k + 1, valid_until);
+                Summary {
                     confirms,
                     events: events.into_iter().chain(more).collect(),
                     held: held.map(|until| (token, until)),
@@ -67,7 +67,7 @@ impl Twin<'_> {
     }
 
     /// `start + ttl - drift`, and not before `start`.
-    fn promise(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
+    fn validity_end(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
         let ttl = i128::from(ttl.as_millis()) * 1_000;
         let drift = (ttl * i128::from(self.config.drift.rate_ppm) + 999_999) / 1_000_000
             + i128::try_from(self.config.drift.fixed.as_micros()).unwrap_or(i128::MAX);
@@ -80,36 +80,36 @@ impl Twin<'_> {
     }
 
     /// Each node's latest reply to a grant or a confirm, among the first `k + 1` inputs.
-    fn words(&self, k: usize) -> Vec<Reply> {
-        let mut words = BTreeMap::new();
+    fn latest_replies(&self, k: usize) -> Vec<Reply> {
+        let mut latest_replies = BTreeMap::new();
         for (_, input) in &self.inputs[..=k] {
             let Input::Reply { node, round: round @ (Round::Grant | Round::Confirm), reply } = *input else {
                 continue;
             };
             // A confirm only repeats a grant of the same epoch.
-            let word = match (round, reply, words.get(&node)) {
+            let latest = match (round, reply, latest_replies.get(&node)) {
                 (Round::Confirm, Reply::Mine(new), Some(Reply::Mine(old))) if new.epoch == old.epoch => reply,
                 (Round::Confirm, Reply::Mine(_), _) => Reply::Refused,
                 _ => reply,
             };
-            words.insert(node, word);
+            latest_replies.insert(node, latest);
         }
-        words.into_iter().filter(|(node, _)| self.is_node(*node)).map(|(_, word)| word).collect()
+        latest_replies.into_iter().filter(|(node, _)| self.is_node(*node)).map(|(_, latest)| latest).collect()
     }
 
-    fn stands(&self, k: usize) -> Vec<Stand> {
-        let stand = |word: Reply| if let Reply::Mine(stand) = word { Some(stand) } else { None };
-        self.words(k).into_iter().filter_map(stand).collect()
+    fn latest_votes(&self, k: usize) -> Vec<Stand> {
+        let vote = |latest: Reply| if let Reply::Mine(vote) = latest { Some(vote) } else { None };
+        self.latest_replies(k).into_iter().filter_map(vote).collect()
     }
 
     fn agreed(&self, k: usize) -> Option<Stand> {
-        let stands = self.stands(k);
-        let votes = |stand: Stand| stands.iter().filter(|other| **other == stand).count();
-        stands.iter().copied().find(|stand| votes(*stand) >= self.needed())
+        let latest_votes = self.latest_votes(k);
+        let votes = |vote: Stand| latest_votes.iter().filter(|other| **other == vote).count();
+        latest_votes.iter().copied().find(|vote| votes(*vote) >= self.needed())
     }
 
     /// Whether input `k` can decide the attempt.
-    fn judges(&self, k: usize) -> bool {
+    fn can_decide(&self, k: usize) -> bool {
         match self.inputs[k].1 {
             Input::Wake => true,
             Input::Reply { node, round, .. } => {
@@ -119,49 +119,54 @@ impl Twin<'_> {
         }
     }
 
-    fn end_at(&self, k: usize) -> Option<End> {
+    fn end_at(&self, k: usize) -> Option<AttemptOutcome> {
         let (now, input) = self.inputs[k];
         if input == Input::Release {
-            return Some(End::Failed(AcquireFailure::GivenUp));
+            return Some(AttemptOutcome::Failed(AcquireFailure::GivenUp));
         }
-        if !self.judges(k) {
+        if !self.can_decide(k) {
             return None;
         }
-        let too_late = now >= self.promise(self.start, self.config.ttl);
-        if let Some(stand) = self.agreed(k) {
-            let late = End::Failed(AcquireFailure::ValidityExhausted);
+        let too_late = now >= self.validity_end(self.start, self.config.ttl);
+        if let Some(vote) = self.agreed(k) {
+            let late = AttemptOutcome::Failed(AcquireFailure::ValidityExhausted);
             if !too_late && self.has_met_a_tombstone(k) {
-                return Some(End::Failed(AcquireFailure::Contended));
+                return Some(AttemptOutcome::Failed(AcquireFailure::Contended));
             }
-            return Some(if too_late { late } else { End::Won(stand) });
+            return Some(if too_late { late } else { AttemptOutcome::Won(vote) });
         }
-        let words = self.words(k);
-        let refused: Vec<_> = words.iter().filter(|word| !matches!(word, Reply::Mine(_))).collect();
+        let latest_replies = self.latest_replies(k);
+        let refused: Vec<_> =
+            latest_replies.iter().filter(|latest| !matches!(latest, Reply::Mine(_))).collect();
         if refused.len() > self.spare() {
-            let held_by_another = |word: &&&Reply| matches!(word, Reply::Taken { .. } | Reply::NotMine);
+            let held_by_another = |latest: &&&Reply| matches!(latest, Reply::Taken { .. } | Reply::NotMine);
             let failed = refused.len() - refused.iter().filter(held_by_another).count();
             let hopeless = failed > self.spare();
             let reason = if hopeless { AcquireFailure::NoQuorum } else { AcquireFailure::Contended };
-            return Some(End::Failed(reason));
+            return Some(AttemptOutcome::Failed(reason));
         }
-        let stands = self.stands(k);
-        let against = |epoch| words.len() - stands.iter().filter(|stand| stand.epoch == epoch).count();
-        if !stands.is_empty() && stands.iter().all(|stand| against(stand.epoch) > self.spare()) {
-            return Some(End::Failed(AcquireFailure::NoQuorum));
+        let latest_votes = self.latest_votes(k);
+        let against =
+            |epoch| latest_replies.len() - latest_votes.iter().filter(|vote| vote.epoch == epoch).count();
+        if !latest_votes.is_empty() && latest_votes.iter().all(|vote| against(vote.epoch) > self.spare()) {
+            return Some(AttemptOutcome::Failed(AcquireFailure::NoQuorum));
         }
         if too_late {
-            return Some(End::Failed(AcquireFailure::ValidityExhausted));
+            return Some(AttemptOutcome::Failed(AcquireFailure::ValidityExhausted));
         }
-        self.timed_out(self.start, now).then_some(End::Failed(AcquireFailure::NoQuorum))
+        self.timed_out(self.start, now).then_some(AttemptOutcome::Failed(AcquireFailure::NoQuorum))
     }
 
     /// The counters of the confirm rounds before input `end`.
     fn confirms(&self, end: usize) -> Vec<u64> {
         let mut sent = Vec::new();
-        for k in (0..end).filter(|&k| self.judges(k)) {
-            let stands = self.stands(k);
-            let largest = stands.iter().map(|stand| stand.number).max().unwrap_or(0);
-            if stands.len() >= self.needed() && sent.iter().all(|&before| before < largest) && largest > 0 {
+        for k in (0..end).filter(|&k| self.can_decide(k)) {
+            let latest_votes = self.latest_votes(k);
+            let largest = latest_votes.iter().map(|vote| vote.number).max().unwrap_or(0);
+            if latest_votes.len() >= self.needed()
+                && sent.iter().all(|&before| before < largest)
+                && largest > 0
+            {
                 sent.push(largest);
             }
         }
@@ -169,7 +174,7 @@ impl Twin<'_> {
     }
 
     /// The events of a lease that is held from input `from` on, and its end of validity if it is still held.
-    fn tenure(&self, from: usize, promised: Timestamp) -> (Vec<Event>, Option<Timestamp>) {
+    fn held_events(&self, from: usize, promised: Timestamp) -> (Vec<Event>, Option<Timestamp>) {
         let mut events = Vec::new();
         let mut until = promised;
         let mut rounds: Vec<(usize, Timestamp, Ttl)> = Vec::new();
@@ -187,23 +192,24 @@ impl Twin<'_> {
                 events.push(Event::Lost(LostReason::Expired));
                 return (events, None);
             }
-            let mut asked = false;
+            let mut is_new_round = false;
             if let Input::Extend { ttl } = input {
                 events.extend(open.then(|| not_extended(ExtendFailure::Superseded)));
                 rounds.push((k, now, ttl));
-                asked = true;
+                is_new_round = true;
             }
             if self.has_met_a_tombstone(k) {
-                let round = round + u32::from(asked);
+                let round = round + u32::from(is_new_round);
                 let reason = ExtendFailure::Lost;
-                events.extend((open || asked).then_some(Event::NotExtended { round, reason }));
+                events.extend((open || is_new_round).then_some(Event::NotExtended { round, reason }));
                 events.push(Event::Lost(LostReason::QuorumGone));
                 return (events, None);
             }
-            let Some(&(first, start, ttl)) = rounds.last().filter(|_| !asked) else { continue };
-            let said = self.said(first..k + 1, round);
+            let Some(&(first, start, ttl)) = rounds.last().filter(|_| !is_new_round) else { continue };
+            let replies = self.extension_replies(first..k + 1, round);
             let nodes = |test: fn(&Reply) -> bool| {
-                said.iter()
+                replies
+                    .iter()
                     .filter(|(_, reply)| test(reply))
                     .map(|(node, _)| node)
                     .collect::<BTreeSet<_>>()
@@ -212,13 +218,14 @@ impl Twin<'_> {
             let denied =
                 nodes(|reply| matches!(reply, Reply::NotMine | Reply::Taken { .. } | Reply::Released));
             let silent = self.config.quorum.nodes() - nodes(|_| true);
-            let has_won = |heard| (0..=heard).any(|heard| in_one_epoch(&said[..heard]) >= self.needed());
-            if has_won(said.len()) && !has_won(self.said(first..k, round).len()) {
-                until = until.max(self.promise(start, ttl));
+            let has_won = |count| (0..=count).any(|count| in_one_epoch(&replies[..count]) >= self.needed());
+            if has_won(replies.len()) && !has_won(self.extension_replies(first..k, round).len()) {
+                until = until.max(self.validity_end(start, ttl));
                 events.push(Event::Extended { round, valid_until: until });
             } else if open && denied > self.spare() {
                 events.push(not_extended(ExtendFailure::Lost));
-            } else if open && (in_one_epoch(&said) + silent < self.needed() || self.timed_out(start, now)) {
+            } else if open && (in_one_epoch(&replies) + silent < self.needed() || self.timed_out(start, now))
+            {
                 events.push(not_extended(ExtendFailure::NoQuorum));
             }
             if denied > self.spare() {
@@ -242,7 +249,7 @@ impl Twin<'_> {
     }
 
     /// The replies to an extension, in their order.
-    fn said(&self, inputs: std::ops::Range<usize>, round: u32) -> Vec<(NodeId, Reply)> {
+    fn extension_replies(&self, inputs: std::ops::Range<usize>, round: u32) -> Vec<(NodeId, Reply)> {
         let fits = |(_, input): &(Timestamp, Input)| match *input {
             Input::Reply { node, round: Round::Extend(r), reply } if r == round && self.is_node(node) => {
                 Some((node, reply))
@@ -254,13 +261,13 @@ impl Twin<'_> {
 }
 
 /// The most nodes whose latest positive replies name one epoch.
-pub(crate) fn in_one_epoch(said: &[(NodeId, Reply)]) -> usize {
+pub(crate) fn in_one_epoch(replies: &[(NodeId, Reply)]) -> usize {
     let epoch = |&(node, reply): &(NodeId, Reply)| match reply {
-        Reply::Mine(stand) => Some((node, stand.epoch)),
+        Reply::Mine(vote) => Some((node, vote.epoch)),
         Reply::Extended => Some((node, 0)),
         _ => None,
     };
-    let latest: BTreeMap<_, _> = said.iter().filter_map(epoch).collect();
+    let latest: BTreeMap<_, _> = replies.iter().filter_map(epoch).collect();
     latest.values().map(|one| latest.values().filter(|other| *other == one).count()).max().unwrap_or(0)
 }
 

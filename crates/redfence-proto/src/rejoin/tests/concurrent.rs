@@ -2,12 +2,12 @@
 
 use super::*;
 
-const RIVAL: u64 = 99;
+const OTHER_EPOCH: u64 = 99;
 
 /// Another run has claimed node 2, and this client gives way in pauses of 10 ms.
 fn claimed() -> Cluster {
     let mut cluster = Cluster::holding(&[500, 500]);
-    cluster.perform(2, Operation::Request(Request::Claim { epoch: RIVAL }));
+    cluster.perform(2, Operation::Request(Request::Claim { epoch: OTHER_EPOCH }));
     cluster.settings.plan.courtesy = Duration::from_millis(10);
     cluster
 }
@@ -43,11 +43,11 @@ fn a_run_changes_nothing_if_the_other_completes() {
 }
 
 #[test]
-fn a_run_gives_no_way_to_its_own_previous_claim_or_without_courtesy() {
-    let (mut own, mut rude) = (claimed(), claimed());
-    own.settings.previous = RIVAL;
-    rude.settings.plan.courtesy = Duration::ZERO;
-    for mut cluster in [own, rude] {
+fn a_rejoin_takes_over_at_once_from_its_own_claim_or_if_pauses_are_disabled() {
+    let (mut own, mut without_pause) = (claimed(), claimed());
+    own.settings.previous = OTHER_EPOCH;
+    without_pause.settings.plan.courtesy = Duration::ZERO;
+    for mut cluster in [own, without_pause] {
         assert_admitted(cluster.run(), &[2]);
         assert_eq!(cluster.now, Timestamp::ORIGIN);
     }
@@ -58,7 +58,7 @@ fn a_run_whose_claim_is_taken_over_writes_and_admits_nothing() {
     let mut cluster = Cluster::holding(&[500, 500]);
     let outcome = cluster.run_with(|cluster, _, command| {
         if matches!(command, Command::Write { entries, .. } if !entries.is_empty()) {
-            cluster.perform(2, Operation::Request(Request::Claim { epoch: RIVAL }));
+            cluster.perform(2, Operation::Request(Request::Claim { epoch: OTHER_EPOCH }));
         }
     });
     assert_eq!(outcome, JoinOutcome::Stopped { at: set(&[2]) });
@@ -66,19 +66,19 @@ fn a_run_whose_claim_is_taken_over_writes_and_admits_nothing() {
 }
 
 #[test]
-fn voters_that_stay_apart_are_reunited_after_one_more_look() {
+fn voters_in_different_epochs_are_raised_after_one_more_probe() {
     let mut cluster = claimed();
     cluster.run();
     let start = cluster.now;
-    cluster.nodes[2].state.record.epoch = Some(RIVAL);
+    cluster.nodes[2].state.record.epoch = Some(OTHER_EPOCH);
     assert_admitted(cluster.run(), &[]);
-    assert_eq!((cluster.is_united(), cluster.now.since(start)), (true, Duration::from_millis(10)));
+    assert_eq!((cluster.all_in_one_epoch(), cluster.now.since(start)), (true, Duration::from_millis(10)));
 }
 
 #[test]
-fn a_straggler_alone_is_no_reason_for_a_raise() {
+fn a_voter_that_refused_a_raise_does_not_trigger_another() {
     let mut cluster = Cluster::voting(5);
-    cluster.nodes[4].state.record.epoch = Some(RIVAL);
+    cluster.nodes[4].state.record.epoch = Some(OTHER_EPOCH);
     cluster.settings.stragglers = set(&[4]);
     assert_eq!(cluster.run(), JoinOutcome::NotNeeded);
     assert!((0..5).all(|node| cluster.only_probed(node)));
@@ -86,7 +86,7 @@ fn a_straggler_alone_is_no_reason_for_a_raise() {
     let mut beside_another = cluster.clone();
     beside_another.wipe(3);
     assert_admitted(beside_another.run(), &[3]);
-    assert!(beside_another.is_united());
+    assert!(beside_another.all_in_one_epoch());
 
     cluster.wipe(4);
     assert_admitted(cluster.run(), &[4]);

@@ -12,49 +12,49 @@ use crate::time::Timestamp;
 use crate::validity::Ttl;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Facts {
+pub(super) struct KeyTracker {
     pub(super) owner: Owner,
     /// When the attempt began.
     pub(super) start: Timestamp,
     /// The largest counter that any node has returned. It determines the next attempt's hint.
-    pub(super) best: u64,
+    pub(super) max_counter: u64,
     /// Nodes that have reported having this owner's key, now or earlier.
-    pub(super) signed: NodeSet,
+    pub(super) had_key: NodeSet,
     /// Nodes whose grant has no definite reply, and may still be executed.
     pub(super) unanswered: NodeSet,
     /// Nodes that were sent a second grant while the first was unanswered. No reply settles both.
-    pub(super) doubted: NodeSet,
+    pub(super) resent: NodeSet,
     /// Nodes whose grant has ended without a usable reply. It may have set the key, but cannot arrive later.
-    pub(super) voided: NodeSet,
+    pub(super) discarded: NodeSet,
     /// Nodes that were down or had no vote at the grant. A rejoin may copy the key to them.
-    pub(super) away: NodeSet,
+    pub(super) unavailable: NodeSet,
     /// The smallest epoch of any grant before the release. `None` where no rejoin copies keys.
     pub(super) epoch: Option<u64>,
     /// The rejoin that created `epoch` may read the index after the grant, and so copy the key.
     pub(super) is_epoch_new: bool,
     /// The longest TTL requested for any key.
-    pub(super) longest: Ttl,
+    pub(super) max_ttl: Ttl,
     /// The tombstone to send with each release.
     pub(super) tombstone: Option<Tombstone>,
     /// Whether a quorum of one epoch has a tombstone. It is derived state, kept for the host and not hashed.
     pub(super) is_final: bool,
 }
 
-impl Facts {
+impl KeyTracker {
     pub(super) const fn new(config: &Config, owner: Owner, start: Timestamp, unanswered: NodeSet) -> Self {
-        let (none, longest) = (NodeSet::EMPTY, config.ttl);
+        let (none, max_ttl) = (NodeSet::EMPTY, config.ttl);
         Self {
             owner,
             start,
-            best: 0,
-            signed: none,
+            max_counter: 0,
+            had_key: none,
             unanswered,
-            doubted: none,
-            voided: none,
-            away: none,
+            resent: none,
+            discarded: none,
+            unavailable: none,
             epoch: None,
             is_epoch_new: false,
-            longest,
+            max_ttl,
             tombstone: None,
             is_final: false,
         }
@@ -63,36 +63,36 @@ impl Facts {
     /// Records what a reply shows about the keys, in any phase.
     pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         let is_grant = round.sets_key();
-        if let (Round::Grant, Reply::Mine(stand)) = (round, reply)
+        if let (Round::Grant, Reply::Mine(vote)) = (round, reply)
             && config.compares_epochs()
         {
-            let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < stand.epoch;
-            self.epoch = self.epoch.filter(is_fixed).or(Some(stand.epoch));
+            let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < vote.epoch;
+            self.epoch = self.epoch.filter(is_fixed).or(Some(vote.epoch));
         }
         if let Reply::Mine(Stand { number, .. }) | Reply::Taken { number } = reply
             && (is_grant || round == Round::Confirm)
         {
-            self.best = self.best.max(number);
+            self.max_counter = self.max_counter.max(number);
         }
         let granted = match (round, reply) {
-            (Round::Release, Reply::Mine(Stand { number: life, .. })) => life > 0,
+            (Round::Release, Reply::Mine(Stand { number: remaining_ttl, .. })) => remaining_ttl > 0,
             (Round::Extend(_), Reply::Released) | (Round::Grant | Round::Restore(_), Reply::NotMine) => {
                 // The node has a tombstone, so the lease is unprotected from now on.
                 if config.mode == Mode::Fenced {
-                    self.bury(Ending::Broken);
+                    self.require_tombstones(Ending::Broken);
                 }
                 false
             }
             (_, reply) => matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released),
         };
         if granted {
-            self.signed.insert(node);
+            self.had_key.insert(node);
         }
         if round == Round::Grant
             && config.mode == Mode::Fenced
             && matches!(reply, Reply::Empty | Reply::Refused)
         {
-            self.away.insert(node);
+            self.unavailable.insert(node);
         }
         // A negative reply to a later request does not settle the grant, which may still arrive on an older
         // connection.
@@ -108,16 +108,16 @@ impl Facts {
         // script, and the next attempt would then overtake the release.
         if config.mode == Mode::Fenced
             && config.quorum.nodes() > 1
-            && (!self.doubted.is_empty() || self.lacks_epoch(config))
+            && (!self.resent.is_empty() || self.lacks_epoch(config))
         {
-            self.bury(Ending::Released);
+            self.require_tombstones(Ending::Released);
         }
         self.compare_epochs();
     }
 
     /// Whether a key was set, but no reply has named the epoch of its grant.
     pub(super) fn lacks_epoch(&self, config: &Config) -> bool {
-        config.compares_epochs() && self.epoch.is_none() && !self.signed.is_empty()
+        config.compares_epochs() && self.epoch.is_none() && !self.had_key.is_empty()
     }
 
     /// Makes every release compare the node's epoch with that of the grant. Returns whether this call enabled
@@ -126,29 +126,29 @@ impl Facts {
         let begins = self.epoch.is_some() && self.tombstone.is_none();
         if begins {
             self.tombstone =
-                Some(Tombstone { ending: Ending::Released, ttl: self.longest, unless: self.epoch });
+                Some(Tombstone { ending: Ending::Released, ttl: self.max_ttl, unless: self.epoch });
         }
         begins
     }
 
     /// From now on every release leaves a tombstone.
-    pub(super) fn bury(&mut self, ending: Ending) {
+    pub(super) fn require_tombstones(&mut self, ending: Ending) {
         let ending = self.tombstone.map_or(ending, |tombstone| tombstone.ending);
-        self.tombstone = Some(Tombstone { ending, ttl: self.longest, unless: None });
+        self.tombstone = Some(Tombstone { ending, ttl: self.max_ttl, unless: None });
     }
 
-    pub(super) fn is_buried(&self) -> bool {
+    pub(super) fn requires_tombstones(&self) -> bool {
         self.tombstone.is_some_and(|tombstone| tombstone.unless.is_none())
     }
 
     /// Nodes where a grant may still arrive.
     pub(super) fn in_doubt(&self) -> NodeSet {
-        self.unanswered.union(self.doubted)
+        self.unanswered.union(self.resent)
     }
 
     /// Nodes where a key of this owner may be, now or later.
-    pub(super) fn at_risk(&self) -> NodeSet {
-        self.signed.union(self.in_doubt())
+    pub(super) fn possible_keys(&self) -> NodeSet {
+        self.had_key.union(self.in_doubt())
     }
 
     /// Sets the key of a valid lease at nodes that lack it. Nobody else's key is touched.
@@ -165,22 +165,23 @@ impl Facts {
         }
         // As with a grant, the key may be set although the reply is lost.
         if !mutated!(config.mutants, RestoreForgotten) {
-            self.doubted = self.doubted.union(self.unanswered.intersection(nodes));
+            self.resent = self.resent.union(self.unanswered.intersection(nodes));
             self.unanswered = self.unanswered.union(nodes);
-            self.voided = self.voided.without(nodes);
+            self.discarded = self.discarded.without(nodes);
         }
         let request = Request::Acquire { owner: self.owner, ttl, hint: 0 };
         out.push(Output::Send { to: nodes, round: Round::Restore(round), request });
     }
 }
 
-impl ByNode for Facts {
+impl ByNode for KeyTracker {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
-        (self.start, self.best, self.longest, self.tombstone, self.epoch, self.is_epoch_new).hash(state);
+        (self.start, self.max_counter, self.max_ttl, self.tombstone, self.epoch, self.is_epoch_new)
+            .hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        let sets = [self.voided, self.signed, self.unanswered, self.doubted, self.away];
+        let sets = [self.discarded, self.had_key, self.unanswered, self.resent, self.unavailable];
         state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
     }
 }
