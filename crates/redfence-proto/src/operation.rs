@@ -52,7 +52,7 @@ pub struct Tombstone {
     pub ending: Ending,
     /// The lease's TTL, as far as it is known. The tombstone outlives this and the deleted key.
     pub ttl: Ttl,
-    /// A node that still votes in this epoch leaves none: no rejoin can have copied the lease.
+    /// A node that still votes in this epoch writes no tombstone: no rejoin can have copied the lease.
     pub unless: Option<u64>,
 }
 

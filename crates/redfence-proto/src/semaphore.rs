@@ -1,7 +1,7 @@
 //! A semaphore made of ordinary locks (`R18`).
 //!
 //! Counting holders on each node is unsound: clients that reach different majorities can each see a free
-//! place. So each permit is a lock of its own, and at most one client holds it. One more lock, the queue,
+//! permit. So each permit is a lock of its own, and at most one client holds it. One more lock, the queue,
 //! orders the waiters: only its holder waits for a permit.
 //!
 //! A client reads all of these locks in one round, and [`Survey`] says what to do. That is advice, since

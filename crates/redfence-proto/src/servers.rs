@@ -7,13 +7,13 @@
 //!
 //! A host must follow these rules:
 //!
-//! 1. Pass each handshake to [`Servers::identify`], and keep the result with its connection. Discard the handshake
-//!    if the node has a newer open connection.
+//! 1. Pass each handshake to [`Servers::identify`], and keep the result with its connection. Discard the
+//!    handshake if the node has a newer open connection.
 //! 2. Read [`Servers::departures`] before the first request of a round. A whole join is one round.
 //! 3. Count a reply only if its connection's identity [counts](Identity::counts), and the round's departures
 //!    [include](Departures::include) those that are then [required](Servers::required) for the node.
-//! 4. Send a command of a join only if the identity [permits](Identity::permits) it, under the same condition.
-//!    Send a release on any connection.
+//! 4. Send a command of a join only if the identity [permits](Identity::permits) it, under the same
+//!    condition. Send a release on any connection.
 
 use crate::mutant::{Mutants, mutated};
 use crate::rejoin::Command;

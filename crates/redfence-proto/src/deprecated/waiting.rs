@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! Line      waiters of one process, first come first served: the first alone asks the nodes
-//! Releases  what the nodes publish: news from a quorum wake a waiter
-//! Pauses    a release that nobody heard is found after the longest pause, or when the keys end
+//! Releases  what the nodes publish: releases from a quorum wake a waiter
+//! Pauses    an unnoticed release is found after the longest pause, or when the keys expire
 //! GivingWay a random delay after split votes, for waiters that cannot use the wait list
 //! ```
 //!

@@ -39,7 +39,8 @@ for i = 1, n do
 end
 if size == 0 then return reply end
 
--- Redis searches a small sorted set linearly. A member of more than 64 bytes makes it a skip list until it is empty.
+-- Redis searches a small sorted set linearly. A member of more than 64 bytes makes it a skip list until it is
+-- empty.
 local long = size >= 16 and INDEX .. INDEX .. INDEX
 if long and redis.pcall('ZADD', INDEX, '0', long) ~= 1 then long = false end
 if type(redis.pcall('ZADD', INDEX, unpack(entries, 1, size))) == 'table' then prolong(UNLISTED, life) end

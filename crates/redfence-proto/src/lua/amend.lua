@@ -1,5 +1,5 @@
--- An operator's change to a voting node: raises every token counter to a floor, and can declare restarts safe.
--- Counters only rise, as they do when another lock of the same slot is granted.
+-- An operator's change to a voting node: raises every token counter to a floor, and can declare restarts
+-- safe. Counters only rise, as they do when another lock of the same slot is granted.
 -- KEYS: node record. ARGV: floor, 1 to trust restarts. Returns 1, or 0 if the node does not vote.
 local key, floor = KEYS[1], tonumber(ARGV[1])
 local node = redis.call('HMGET', key, 'vote', 'floor', 'high')

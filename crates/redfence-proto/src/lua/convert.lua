@@ -1,13 +1,15 @@
--- Indexes the leases of release 0.3.0 and gives them the current mark, which ends the extensions of its clients.
--- KEYS: node record, then candidates. ARGV: FROM, TO, then the field of each candidate's slot. FROM and TO are the SCAN
--- cursors before and after this page. FROM may also be the owner value of one known lease, or 'denied' without SCAN.
+-- Indexes the leases of release 0.3.0 and gives them the current mark, which ends the extensions of its
+-- clients.
+-- KEYS: node record, then candidates. ARGV: FROM, TO, then the field of each candidate's slot. FROM and TO
+-- are the SCAN cursors before and after this page. FROM may also be the owner value of one known lease, or
+-- 'denied' without SCAN.
 -- Returns the cursor to continue from, or nil when the scan is complete.
 local record = redis.call('HMGET', KEYS[1], 'scan', 'vote', 'cluster', 'ttl', 'version')
 local from, longest = ARGV[1], tonumber(record[4]) or 0
 if record[5] ~= '3' then return false end
 
--- An application can store an owner value too. A lease has a TTL that was granted, and its slot has a counter, unless
--- a rejoin has reset the counters.
+-- An application can store an owner value too. A lease has a TTL that was granted, and its slot has a
+-- counter, unless a rejoin has reset the counters.
 local function is_lease(value, left, slot)
   if is_owner(from) then return value == from end
   return left <= longest and (record[2] ~= record[3] or redis.call('HMGET', KEYS[1], slot)[1])

@@ -1,5 +1,6 @@
--- Follows the handshake. Reads or writes one page of entries for the rejoin of an epoch. Further ARGV is one of:
---   read EPOCH COUNT AFTER        returns {ms of quarantine, the next AFTER or nil at the end, {{key, value, ms left}, ..}}
+-- Follows the handshake. Reads or writes one page of entries for a rejoin. Further ARGV is one of:
+--   read EPOCH COUNT AFTER        returns {ms of quarantine, the next AFTER or nil at the end,
+--                                 {{key, value, ms left}, ..}}
 --   review EPOCH COUNT AFTER      the same at a claimed node
 --   write EPOCH QUARANTINE KEY VALUE TTL ..      a TTL of 0 deletes; returns 1
 -- The owners of a conflict value precede it, as entries of the same key.
@@ -8,9 +9,9 @@ local step, epoch = ARGV[2], ARGV[3]
 local claimed = not record.vote and record.claim == epoch
 if not (step ~= 'read' and claimed or step == 'read' and record.vote == epoch) then return false end
 
--- CONFLICTS maps a lock to the owners of its conflict value, each followed by a space. Release 0.4.0 writes that value
--- without updating the hash. It does advance `progress`, and its admission clears the record, so the hash is valid only
--- while the field `conflicts` equals `progress`.
+-- CONFLICTS maps a lock to the owners of its conflict value, each followed by a space. Release 0.4.0 writes
+-- that value without updating the hash. It does advance `progress`, and its admission clears the record, so
+-- the hash is valid only while the field `conflicts` equals `progress`.
 local CONFLICT, CONFLICTS = '0000000072668e600000000000000000', 'redfence:conflicts:{redfence:node}'
 local has_lists = record.conflicts == (record.progress or '0')
 if claimed then
@@ -72,9 +73,10 @@ local function add(name)
   return true
 end
 
--- The index keeps the names of expired keys. SCAN returns only keys that exist, including those that the ACL denies,
--- so a read that meets a denied name begins again with SCAN. Returns a page, or false if SCAN or INFO is denied.
--- A cursor names its incarnation, because a node whose restarts are trusted keeps its vote but not its order of keys.
+-- The index keeps the names of expired keys. SCAN returns only keys that exist, including those that the ACL
+-- denies, so a read that meets a denied name begins again with SCAN. Returns a page, or false if SCAN or INFO
+-- is denied. A cursor names its incarnation, because a node whose restarts are trusted keeps its vote but not
+-- its order of keys.
 local CURSOR = 'redfence:cursor:'
 local function scan(cursor)
   local page = redis.pcall('SCAN', cursor, 'COUNT', count)

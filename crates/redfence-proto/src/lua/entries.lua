@@ -1,4 +1,5 @@
--- The index lists the keys of leases and tombstones, all with score 0, so that a rejoin can page through them by name.
+-- The index lists the keys of leases and tombstones, all with score 0, so that a rejoin can page through them
+-- by name.
 local INDEX, ENDED = 'redfence:index:{redfence:node}', 'redfence:ended:{redfence:node}:'
 local UNLISTED = 'redfence:unlisted:{redfence:node}'
 

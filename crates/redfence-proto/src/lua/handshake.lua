@@ -24,7 +24,8 @@ local function read()
 end
 local record, events = read(), ''
 
--- A server that is out of memory lets a script go on once it has begun to write, and always accepts a deletion.
+-- A server that is out of memory lets a script go on once it has begun to write, and always accepts a
+-- deletion.
 local function set(name, value)
   if mode ~= 'peek' and record[name] ~= value then
     redis.call('HDEL', key, name)

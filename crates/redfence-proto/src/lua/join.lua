@@ -1,9 +1,11 @@
--- Follows the handshake. Executes a step of a join, if given, and returns the node record. Further ARGV: nothing, or
+-- Follows the handshake. Executes a step of a join, if given, and returns the node record. Further ARGV:
+-- nothing, or
 --   history | claim EPOCH | begin EPOCH | raise FROM EPOCH SEATING [LINEAGE] | forget FROM [SEATING]
 --   admit EPOCH FLOOR CLUSTER NODES LONGEST RESTARTS SEATING [LINEAGE]
 -- `forget 0` replaces the seating of a node that has neither a vote nor a claim.
--- Returns {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan cursor}, each a
--- text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an incarnation, INFO is denied.
+-- Returns {epoch, claim, high, cluster, nodes, longest TTL, restarts, incarnation, seating, progress, scan
+-- cursor}, each a text or nil, then {ms of quarantine, time in us, what the handshake found}. Without an
+-- incarnation, INFO is denied.
 -- `history` adds {lineage or nil, 1 if this process lost the vote to a new replication id or else 0}.
 local step = ARGV[2]
 if step == 'claim' and not record.vote then

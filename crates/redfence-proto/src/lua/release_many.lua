@@ -1,5 +1,6 @@
 -- Follows the function `single`, which is the script for one release. The `batch` module describes the reply.
--- KEYS: n locks. ARGV: n owners, notice. To require an epoch, add the node record to KEYS, and 'epoch' EPOCH to ARGV.
+-- KEYS: n locks. ARGV: n owners, notice. To require an epoch, add the node record to KEYS, and 'epoch' EPOCH
+-- to ARGV.
 local n, lists = #KEYS, {unpack(KEYS)}
 if ARGV[n + 2] then
   if redis.pcall('HMGET', KEYS[n], 'vote')[1] ~= ARGV[n + 2] then return -3 end

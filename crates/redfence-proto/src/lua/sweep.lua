@@ -1,4 +1,5 @@
--- Removes the names of expired keys from the next page of the index. KEYS: node record. ARGV: size of the page.
+-- Removes the names of expired keys from the next page of the index. KEYS: node record. ARGV: size of the
+-- page.
 local CURSOR, count = 'redfence:sweep:{redfence:node}', tonumber(ARGV[1])
 local first = tonumber(redis.call('GET', CURSOR)) or 0
 local names, kept = redis.call('ZRANGE', INDEX, first, first + count - 1), 0

@@ -5,14 +5,24 @@
 
 use core::time::Duration;
 
+use super::config::{Config, Liveness, WaitMode};
 use super::held::HeldPhase;
+use super::keep_alive::KeepAlive;
 use super::leaving::LeavePhase;
-use super::{
-    AcquireFailure, Config, Enqueued, Event, Fault, Input, KeepAlive, Liveness, Output, Phase, WaitMode,
-};
+use super::message::{AcquireFailure, Enqueued, Event, Fault, Input, Output};
 use crate::message::FencingToken;
 use crate::mutant::mutated;
 use crate::time::Timestamp;
+
+/// The phases that can follow an input before the lock is held.
+pub(super) enum NextPhase {
+    Entering(EnterPhase),
+    Waiting(WaitPhase),
+    Confirming(ConfirmPhase),
+    Held(HeldPhase),
+    Leaving(LeavePhase),
+    Done,
+}
 
 /// The request to create the queue entry is in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -33,14 +43,14 @@ impl EnterPhase {
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         match input {
             Input::Entered(reply) => self.entered(config, now, reply, out),
             Input::Release => {
                 self.cancelled = true;
-                Phase::Entering(self)
+                NextPhase::Entering(self)
             }
-            _ => Phase::Entering(self),
+            _ => NextPhase::Entering(self),
         }
     }
 
@@ -50,13 +60,13 @@ impl EnterPhase {
         now: Timestamp,
         reply: Result<Option<Enqueued>, Fault>,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         let Enqueued { token, granted, first } = match reply {
             Ok(Some(entry)) => entry,
             // No entry was created, so there is none to remove.
             Ok(None) if config.wait == WaitMode::OnlyIfFree => {
                 out.push(Output::Event(Event::Failed(AcquireFailure::Contended)));
-                return Phase::Done;
+                return NextPhase::Done;
             }
             Ok(None) => return fail(config, AcquireFailure::Contended, out),
             Err(fault) => return fail(config, failure(fault), out),
@@ -107,7 +117,7 @@ impl WaitPhase {
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         match input {
             Input::Release => return fail(config, AcquireFailure::GivenUp, out),
             Input::Turn(Ok(())) if self.await_at.is_none() => {
@@ -139,7 +149,7 @@ impl WaitPhase {
         self.wake(config, now, out)
     }
 
-    fn wake(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
+    fn wake(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         let due = |moment: Option<Timestamp>| moment.is_some_and(|at| now >= at);
         if due(config.until) {
             let failure =
@@ -154,7 +164,7 @@ impl WaitPhase {
             (self.renewal_sent_at, self.renew_at) = (Some(now), None);
             out.push(Output::Renew { asked: now });
         }
-        Phase::Waiting(self)
+        NextPhase::Waiting(self)
     }
 
     pub(super) fn next_wake(&self, config: &Config) -> Option<Timestamp> {
@@ -177,7 +187,7 @@ impl ConfirmPhase {
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         match input {
             Input::Release => fail(config, AcquireFailure::GivenUp, out),
             Input::Renewed { asked: sent_at, answer: reply } if sent_at == self.sent_at => match reply {
@@ -187,7 +197,7 @@ impl ConfirmPhase {
                 }
                 Err(fault) => fail(config, failure(fault), out),
             },
-            _ => Phase::Confirming(self),
+            _ => NextPhase::Confirming(self),
         }
     }
 }
@@ -198,7 +208,7 @@ fn first_in_queue(
     token: FencingToken,
     mut keep_alive: KeepAlive,
     out: &mut Vec<Output>,
-) -> Phase {
+) -> NextPhase {
     if mutated!(config.mutants, QueueTurnUnconfirmed) {
         keep_alive.sent_at = now;
     }
@@ -206,7 +216,7 @@ fn first_in_queue(
     // whether its entry still exists.
     if now.since(keep_alive.sent_at) > keep_alive.validity(config) / 4 {
         out.push(Output::Renew { asked: now });
-        return Phase::Confirming(ConfirmPhase { token, keep_alive, sent_at: now });
+        return NextPhase::Confirming(ConfirmPhase { token, keep_alive, sent_at: now });
     }
     acquire(config, now, token, keep_alive, out)
 }
@@ -217,17 +227,17 @@ fn acquire(
     token: FencingToken,
     keep_alive: KeepAlive,
     out: &mut Vec<Output>,
-) -> Phase {
+) -> NextPhase {
     if now >= keep_alive.valid_until(config) {
         return fail(config, exhausted(config, keep_alive), out);
     }
-    Phase::Held(HeldPhase::begin(config, now, token, keep_alive, out))
+    NextPhase::Held(HeldPhase::begin(config, now, token, keep_alive, out))
 }
 
 /// Starts to remove the entry before it reports the failure, so that an immediate retry does not queue behind
 /// its own entry.
-fn fail(config: &Config, failure: AcquireFailure, out: &mut Vec<Output>) -> Phase {
-    let leaving = LeavePhase::begin(config, false, None, out);
+fn fail(config: &Config, failure: AcquireFailure, out: &mut Vec<Output>) -> NextPhase {
+    let leaving = LeavePhase::begin(config, false, None, out).map_or(NextPhase::Done, NextPhase::Leaving);
     out.push(Output::Event(Event::Failed(failure)));
     leaving
 }

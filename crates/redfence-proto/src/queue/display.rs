@@ -2,7 +2,8 @@
 
 use core::fmt;
 
-use super::{AcquireFailure, Enqueued, Event, ExtendFailure, Fault, Input, Output, WaitMode};
+use super::config::WaitMode;
+use super::message::{AcquireFailure, Enqueued, Event, ExtendFailure, Fault, Input, Output};
 
 impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,12 +5,22 @@
 
 use core::time::Duration;
 
+use super::config::{Config, Liveness};
+use super::keep_alive::KeepAlive;
 use super::leaving::LeavePhase;
-use super::{Config, Event, ExtendFailure, Fault, Input, KeepAlive, Liveness, LostReason, Output, Phase};
+use super::message::{Event, ExtendFailure, Fault, Input, Output};
 use crate::message::FencingToken;
 use crate::mutant::mutated;
-use crate::session::ReleaseOutcome;
+use crate::session::{LostReason, ReleaseOutcome};
 use crate::time::Timestamp;
+
+/// The phases that can follow an input while the lock is held or lost.
+pub(super) enum NextPhase {
+    Held(HeldPhase),
+    Lost(LostPhase),
+    Leaving(LeavePhase),
+    Done,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct HeldPhase {
@@ -69,7 +79,7 @@ impl HeldPhase {
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         match input {
             Input::Release if !self.left_to_expire => return self.release(config, out),
             Input::Keep => {
@@ -132,7 +142,7 @@ impl HeldPhase {
             self.extend_requested_at.filter(|extend_requested_at| *extend_requested_at > sent_at);
     }
 
-    fn wake(mut self, now: Timestamp, out: &mut Vec<Output>) -> Phase {
+    fn wake(mut self, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         if self.watch_at.is_some_and(|at| now >= at) {
             self.watch_at = None;
             out.push(Output::Watch);
@@ -142,7 +152,7 @@ impl HeldPhase {
             (self.renewal_sent_at, self.renew_at) = (Some(now), None);
             out.push(Output::Renew { asked: now });
         }
-        Phase::Held(self)
+        NextPhase::Held(self)
     }
 
     pub(super) fn next_wake(&self) -> Timestamp {
@@ -150,7 +160,7 @@ impl HeldPhase {
         [renew_at, self.watch_at].into_iter().flatten().fold(self.valid_until, Timestamp::min)
     }
 
-    fn lose(self, config: &Config, now: Timestamp, reason: LostReason, out: &mut Vec<Output>) -> Phase {
+    fn lose(self, config: &Config, now: Timestamp, reason: LostReason, out: &mut Vec<Output>) -> NextPhase {
         out.push(Output::Event(Event::Lost(reason)));
         if let Some(requested_at) = self.extend_requested_at {
             out.push(Output::Event(Event::NotExtended {
@@ -167,7 +177,7 @@ impl HeldPhase {
         if self.left_to_expire { lost.keep(config, now, out) } else { lost.wake(config, now, out) }
     }
 
-    fn release(self, config: &Config, out: &mut Vec<Output>) -> Phase {
+    fn release(self, config: &Config, out: &mut Vec<Output>) -> NextPhase {
         if let Some(requested_at) = self.extend_requested_at {
             out.push(Output::Event(Event::NotExtended {
                 asked: requested_at,
@@ -175,6 +185,7 @@ impl HeldPhase {
             }));
         }
         LeavePhase::begin(config, true, Some(entry_expiry(config, self.keep_alive)), out)
+            .map_or(NextPhase::Done, NextPhase::Leaving)
     }
 }
 
@@ -204,7 +215,7 @@ impl LostPhase {
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> NextPhase {
         match (input, self.removal) {
             (Input::Release, _) if !self.left_to_expire => return self.release(config, out),
             (Input::Keep, _) => return self.keep(config, now, out),
@@ -213,7 +224,7 @@ impl LostPhase {
                 out.push(Output::Event(Event::NotExtended { asked: now, reason }));
             }
             (Input::Left(Ok(_) | Err(Fault::Gone)), Removal::InFlight) if self.left_to_expire => {
-                return Phase::Done;
+                return NextPhase::Done;
             }
             (Input::Left(Ok(_) | Err(Fault::Gone)), Removal::InFlight) => self.removal = Removal::Done,
             (Input::Left(Err(Fault::Failed)), Removal::InFlight) => {
@@ -224,15 +235,16 @@ impl LostPhase {
         self.wake(config, now, out)
     }
 
-    fn wake(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
+    fn wake(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         if matches!(self.removal, Removal::DueAt(at) if now >= at) {
             if self.left_to_expire {
-                return LeavePhase::begin(config, false, None, out);
+                return LeavePhase::begin(config, false, None, out)
+                    .map_or(NextPhase::Done, NextPhase::Leaving);
             }
             self.removal = Removal::InFlight;
             out.push(Output::Leave);
         }
-        Phase::Lost(self)
+        NextPhase::Lost(self)
     }
 
     pub(super) fn next_wake(&self) -> Option<Timestamp> {
@@ -243,9 +255,9 @@ impl LostPhase {
     }
 
     /// Lets the entry expire. One that belongs to a session cannot, and is removed when its TTL has passed.
-    fn keep(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> Phase {
+    fn keep(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         match (config.liveness, self.removal) {
-            (Liveness::Lease, _) | (_, Removal::Done) => Phase::Done,
+            (Liveness::Lease, _) | (_, Removal::Done) => NextPhase::Done,
             (Liveness::Session, _) => {
                 self.left_to_expire = true;
                 self.wake(config, now, out)
@@ -253,14 +265,16 @@ impl LostPhase {
         }
     }
 
-    fn release(self, config: &Config, out: &mut Vec<Output>) -> Phase {
+    fn release(self, config: &Config, out: &mut Vec<Output>) -> NextPhase {
         let expires_at = Some(entry_expiry(config, self.keep_alive));
         match self.removal {
-            Removal::DueAt(_) => LeavePhase::begin(config, true, expires_at, out),
-            Removal::InFlight => Phase::Leaving(LeavePhase::already_sent(true, expires_at)),
+            Removal::DueAt(_) => {
+                LeavePhase::begin(config, true, expires_at, out).map_or(NextPhase::Done, NextPhase::Leaving)
+            }
+            Removal::InFlight => NextPhase::Leaving(LeavePhase::already_sent(true, expires_at)),
             Removal::Done => {
                 out.push(Output::Event(Event::Released(ReleaseOutcome::NotHeld)));
-                Phase::Done
+                NextPhase::Done
             }
         }
     }

@@ -3,7 +3,8 @@
 //! An entry that is left behind blocks all later waiters, so the removal is retried until the service
 //! confirms it. The retries stop only for an entry with its own lease, which expires by itself.
 
-use super::{Config, Event, Fault, Input, Liveness, Output, Phase};
+use super::config::{Config, Liveness};
+use super::message::{Event, Fault, Input, Output};
 use crate::mutant::mutated;
 use crate::session::ReleaseOutcome;
 use crate::time::Timestamp;
@@ -21,17 +22,18 @@ pub(super) struct LeavePhase {
 }
 
 impl LeavePhase {
+    /// Sends the first removal. Returns `None` only under the mutant that omits it.
     pub(super) fn begin(
         config: &Config,
         report: bool,
         expires_at: Option<Timestamp>,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> Option<Self> {
         if !report && mutated!(config.mutants, QueueLeaveForgotten) {
-            return Phase::Done;
+            return None;
         }
         out.push(Output::Leave);
-        Phase::Leaving(Self::already_sent(report, expires_at))
+        Some(Self::already_sent(report, expires_at))
     }
 
     /// A removal whose first request has already been sent.
@@ -39,29 +41,30 @@ impl LeavePhase {
         Self { report, expires_at, failures: 0, retry_at: None }
     }
 
+    /// Handles one input. Returns `None` once the removal has ended.
     pub(super) fn handle(
         mut self,
         config: &Config,
         now: Timestamp,
         input: Input,
         out: &mut Vec<Output>,
-    ) -> Phase {
+    ) -> Option<Self> {
         match input {
             Input::Left(reply) if self.retry_at.is_none() => match reply {
                 Ok(was_there) => {
                     let outcome = if was_there { ReleaseOutcome::Released } else { ReleaseOutcome::NotHeld };
                     self.report(outcome, out);
                     out.push(Output::Tidy);
-                    return Phase::Done;
+                    return None;
                 }
                 Err(Fault::Gone) => {
                     self.report(ReleaseOutcome::NotHeld, out);
-                    return Phase::Done;
+                    return None;
                 }
                 Err(Fault::Failed) => {
                     self.report(ReleaseOutcome::Unknown, out);
                     if self.should_give_up(config, now) {
-                        return Phase::Done;
+                        return None;
                     }
                     self.retry_at = Some(now + config.retry.delay(self.failures, 1.0));
                     self.failures += 1;
@@ -73,7 +76,7 @@ impl LeavePhase {
             self.retry_at = None;
             out.push(Output::Leave);
         }
-        Phase::Leaving(self)
+        Some(self)
     }
 
     pub(super) fn next_wake(&self) -> Option<Timestamp> {

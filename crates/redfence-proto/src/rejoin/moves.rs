@@ -22,7 +22,7 @@ impl Destination {
     /// Whether to reconnect. `present` is the record of the connected server, if that still answers and is
     /// not [disputed](crate::servers::Servers::is_disputed).
     pub fn is_followed(self, quorum: Quorum, present: Option<Record>) -> bool {
-        // Nothing else would tell a client that its only node has a successor.
+        // With a single node, always follow the name: no other node could report the replacement.
         quorum.nodes() == 1
             || present.is_none_or(|record| record.epoch.is_none())
             || matches!(self, Self::Probed(Record { terms: Some(_), .. }))

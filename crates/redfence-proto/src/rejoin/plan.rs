@@ -82,7 +82,7 @@ pub enum JoinOutcome {
     },
     /// Too few nodes have kept their token counters, and this client may not bootstrap the rest.
     NumbersLost {
-        /// The nodes that have kept theirs.
+        /// The nodes that have kept their counters.
         known: NodeSet,
     },
     /// Some nodes belong to a cluster of a different size: clients have different node lists.

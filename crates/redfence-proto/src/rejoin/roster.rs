@@ -153,7 +153,7 @@ impl Roster {
             && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
         let is_original =
             |seat: &Seat| if server.votes() { seat.generation == 0 } else { seat.replacements() == 0 };
-        // If its successor is in this list too, it was not replaced: that node took the wrong seat.
+        // If another server of this list has its seat, this one was not replaced, and may take a free seat.
         let may_move = is_new(probe) || own.is_some_and(|(seat, _)| held[seat]);
         let seat = self
             .free_seat_at(address_digest)

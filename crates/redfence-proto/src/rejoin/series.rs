@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use super::Settings;
 use super::plan::JoinOutcome;
+use super::settings::Settings;
 use crate::NodeSet;
 use crate::retry::Backoff;
 

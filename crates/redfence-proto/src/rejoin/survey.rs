@@ -3,13 +3,13 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::Settings;
 use super::join::Join;
 use super::lineage::{History, Lineage};
 use super::message::{Command, Probe};
 use super::plan::{JoinOutcome, Start, Step};
 use super::roster::Roster;
 use super::seat::Seating;
+use super::settings::Settings;
 use crate::mutant::mutated;
 use crate::{NodeId, NodeSet, Reply, Request, Ttl};
 

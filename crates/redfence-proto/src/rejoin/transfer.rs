@@ -8,9 +8,9 @@
 //! read -> read again -> write -> read a third time -> correct
 //! ```
 //!
-//! A *witness* is a source whose whole index has been read. Its value for a lease is the shortest TTL that
+//! A source counts only once its whole index has been read. Its value for a lease is the shortest TTL that
 //! any read showed, or 0 if one lacked the lease. Every quorum that includes the target also includes one of
-//! any N - quorum + 1 witnesses, so the target needs the lease for as long as the value of that rank. In a
+//! any N - quorum + 1 sources, so the target needs the lease for as long as the value of that rank. In a
 //! bootstrap any node may have lost data, so every node needs the largest value.
 //!
 //! One read is enough for safety. The second keeps short holds from being copied, and the third removes

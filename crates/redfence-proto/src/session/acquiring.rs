@@ -9,7 +9,9 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::{AcquireFailure, Config, KeyTracker, Round};
+use super::config::Config;
+use super::keys::KeyTracker;
+use super::message::{AcquireFailure, Round};
 use crate::message::{Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;

@@ -7,8 +7,10 @@
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
+use super::config::Config;
+use super::keys::KeyTracker;
+use super::message::{Output, Round};
 use super::votes::Votes;
-use super::{Config, KeyTracker, Output, Round};
 use crate::message::{Reply, Request, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;

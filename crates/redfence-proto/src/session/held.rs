@@ -8,64 +8,16 @@
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
+use super::config::{AutoExtend, Config, Mode};
 use super::extension::{Extension, Purpose};
-use super::{Config, Event, KeyTracker, Mode, Output, Round};
+use super::keys::KeyTracker;
+use super::message::{Event, ExtendFailure, LostReason, Output, Round};
 use crate::message::{FencingToken, Reply, Stand};
 use crate::mutant::mutated;
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;
 use crate::time::Timestamp;
 use crate::validity::Ttl;
-
-/// The settings of automatic extension.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct AutoExtend {
-    /// Time from the beginning of one extension to that of the next.
-    pub interval: Duration,
-    /// The maximum total hold. Without a bound, a stuck holder starves all other clients (Redis page).
-    pub max_hold: Duration,
-}
-
-/// Why an extension did not succeed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ExtendFailure {
-    /// Too many nodes failed or were silent.
-    NoQuorum,
-    /// A newer extension took its place.
-    Superseded,
-    /// The lock was lost meanwhile.
-    Lost,
-    /// The lock was released meanwhile.
-    Released,
-}
-
-impl ExtendFailure {
-    /// The loss that this failure proves, for a host that reports it before the machine's own
-    /// [`Event::Lost`](super::Event::Lost) arrives.
-    pub const fn proven_loss(self) -> Option<LostReason> {
-        match self {
-            Self::Lost => Some(LostReason::QuorumGone),
-            Self::NoQuorum | Self::Superseded | Self::Released => None,
-        }
-    }
-}
-
-/// Why a lease is lost. Another client may hold the lock now.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[non_exhaustive]
-pub enum LostReason {
-    /// The lease reached its deadline.
-    Expired,
-    /// Too many nodes no longer have this owner's key.
-    QuorumGone,
-    /// Automatic extension reached the maximum hold.
-    MaxHold,
-    /// The holder released the lock. Only a lease reports this; a session does not.
-    Released,
-    /// The task that extends and releases the lock has ended, for example with its runtime. Only a lease
-    /// reports this; a session does not.
-    Unattended,
-}
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct HeldPhase<const MAX: usize> {
@@ -139,8 +91,8 @@ impl<const MAX: usize> HeldPhase<MAX> {
     /// When to restore the key at nodes that did not grant it, so that the lease survives another node's
     /// failure. The pauses double. After the first extension, the extensions find such nodes instead.
     fn next_restoration(&self, keys: &KeyTracker, config: &Config) -> Option<Timestamp> {
-        let lacking = self.mode == Mode::Fenced && keys.had_key != config.quorum.all();
-        let due = lacking && self.extension.is_none() && self.restorations < u32::BITS;
+        let misses_a_node = self.mode == Mode::Fenced && keys.had_key != config.quorum.all();
+        let due = misses_a_node && self.extension.is_none() && self.restorations < u32::BITS;
         due.then(|| keys.start + config.reply_window() * (1 << self.restorations))
     }
 
@@ -234,7 +186,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
     /// Reports that the extension reached no quorum, and schedules an early retry.
     fn fail_extension(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
         let Some(round) = self.open_round() else { return };
-        let sooner = |auto: super::AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));
+        let sooner = |auto: AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));
         (self.outcome_pending, self.next_extension_at) = (false, config.extend.map(sooner));
         out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }

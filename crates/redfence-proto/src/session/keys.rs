@@ -2,7 +2,8 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::{Config, Mode, Output, Round};
+use super::config::{Config, Mode};
+use super::message::{Output, Round};
 use crate::message::{Owner, Reply, Request, Stand};
 use crate::mutant::mutated;
 use crate::operation::{Ending, Tombstone};

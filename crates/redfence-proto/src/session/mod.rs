@@ -11,7 +11,7 @@
 //!     |                                      |                                                      |
 //!     | Q impossible, deadline, given up     | released                                    released  |
 //!     `------------------------------------> Releasing <--------------------------------------------'
-//!                                              | every node that may hold the key has answered, or no key can be left
+//!                                              | every key is deleted or has expired
 //!                                              v
 //!                                             Done
 //! ```
@@ -22,232 +22,32 @@
 //! rules: [`Session::renew`], [`Session::check`] or [`Session::end`].
 
 mod acquiring;
+mod config;
 mod extension;
 mod held;
 mod keys;
+mod message;
 mod releasing;
 mod renewing;
 mod votes;
 
 use core::hash::{Hash, Hasher};
-use core::time::Duration;
 
-use super::message::{FencingToken, Owner, Reply, Request};
-use super::mutant::{Mutants, mutated};
+use super::message::{FencingToken, Owner, Request};
+use super::mutant::mutated;
 use super::operation::{Ending, Operation};
-use super::retry::Backoff;
 use super::symmetry::ByNode;
-use super::tally::{MAX_NODES, NodeId, NodeSet, Quorum};
+use super::tally::{MAX_NODES, NodeId, NodeSet};
 use super::time::Timestamp;
-use super::validity::{Drift, Ttl, valid_until};
+use super::validity::Ttl;
 use acquiring::AcquirePhase;
+pub use config::{AutoExtend, Config, Mode};
 use extension::{Extension, Purpose};
 use held::HeldPhase;
-pub use held::{AutoExtend, ExtendFailure, LostReason};
 use keys::KeyTracker;
-pub use releasing::ReleaseOutcome;
+pub use message::{AcquireFailure, Event, ExtendFailure, Input, LostReason, Output, ReleaseOutcome, Round};
 use releasing::ReleasePhase;
 use renewing::RenewPhase;
-
-/// The variant of the lock protocol.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub enum Mode {
-    /// Redlock with fencing tokens.
-    #[default]
-    Fenced,
-    /// Redlock as the Redis documentation specifies it, without tokens or protection against nodes that lost
-    /// their data.
-    Classic,
-}
-
-/// The settings of a session. The host passes the same ones to every call.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Config {
-    /// The size of the cluster.
-    pub quorum: Quorum,
-    /// Fenced or classic.
-    pub mode: Mode,
-    /// The TTL of the keys.
-    pub ttl: Ttl,
-    /// The allowance for clock drift.
-    pub drift: Drift,
-    /// How long one attempt, one extension or one release may wait for nodes; above zero.
-    pub node_timeout: Duration,
-    /// Automatic extension, if wanted.
-    pub extend: Option<AutoExtend>,
-    /// The start of an automatic extension is rounded down to a multiple of this, so that those of several
-    /// locks can be batched. Zero disables the rounding.
-    pub extend_slack: Duration,
-    /// Pauses between releases sent again to nodes that may still hold the key.
-    pub release_backoff: Backoff,
-    /// How often a release is sent to one node at most.
-    pub release_rounds: u8,
-    /// The mutants in force; none in a shipped build.
-    pub mutants: Mutants,
-}
-
-impl Config {
-    /// The end of validity of keys that were requested at `start` with this TTL.
-    fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
-        let drift = if mutated!(self.mutants, NoDrift) { Drift::NONE } else { self.drift };
-        valid_until(start, ttl, drift)
-    }
-
-    /// Whether a release must check for a rejoin. Keys are copied only in fenced mode, with several nodes.
-    fn compares_epochs(&self) -> bool {
-        self.mode == Mode::Fenced && self.quorum.nodes() > 1 && !mutated!(self.mutants, ReleaseIgnoresEpoch)
-    }
-
-    /// The time within which every healthy node replies to an acquisition.
-    fn reply_window(&self) -> Duration {
-        self.node_timeout.min(Duration::from_secs(1))
-    }
-
-    /// When the automatic extension is due that follows a round begun at `before`.
-    fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
-        let interval = self.extend?.interval;
-        let at = before + interval;
-        let slack = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
-        let early = at.as_micros().checked_rem(slack).unwrap_or(0);
-        Some(Timestamp::from_micros(at.as_micros() - early))
-    }
-}
-
-/// Identifies the request to which a reply belongs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Round {
-    /// Set the key.
-    Grant,
-    /// Raise the counters to the largest one.
-    Confirm,
-    /// The n-th extension.
-    Extend(u32),
-    /// Set the key at a node that lacks it, after the n-th extension, or for 0 after the acquisition.
-    Restore(u32),
-    /// Delete the key.
-    Release,
-}
-
-impl Round {
-    /// [`Input`] cannot gain variants, so the host's notices are encoded as replies to this unused round.
-    const NOTICE: Self = Self::Restore(u32::MAX);
-
-    /// Whether its request can create a key.
-    pub const fn sets_key(self) -> bool {
-        matches!(self, Self::Grant | Self::Restore(_))
-    }
-}
-
-/// An input from the host to a session.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Input {
-    /// A node has replied, or the host has stopped waiting for it.
-    Reply {
-        /// The node that was asked.
-        node: NodeId,
-        /// The round of the request that this answers.
-        round: Round,
-        /// The reply; [`Reply::Unknown`] if there will be none.
-        reply: Reply,
-    },
-    /// The time given by `poll_timeout` has come (or any other: waking early is harmless).
-    Wake,
-    /// The holder requests an extension.
-    Extend {
-        /// The new TTL, counted from now.
-        ttl: Ttl,
-    },
-    /// The holder releases the lock, or the caller has cancelled.
-    Release,
-}
-
-impl Input {
-    /// A request that [sets the key](Round::sets_key) was sent to this node twice, so one copy may be
-    /// executed at any later time. Pass this before the reply to the other copy.
-    pub const fn resent(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
-    }
-
-    /// The node has executed a request that sets the key, perhaps in part, but it must not count. Pass this
-    /// before the [`Reply::Unknown`] that stands for its reply.
-    pub const fn voided(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
-    }
-
-    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it before
-    /// a reply to the release, if the session [asks for it](Session::asks_for_new_epoch).
-    pub const fn new_epoch(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
-    }
-
-    /// From now on, automatic extensions ask for the longest TTL that this lease has asked for so far. It
-    /// follows the [`Extend`](Self::Extend) that raises the TTL of a lease that was granted with a shorter
-    /// one.
-    pub const fn raise_ttl() -> Self {
-        Self::Reply { node: NodeId::new(0), round: Round::NOTICE, reply: Reply::Extended }
-    }
-}
-
-/// An action that a session requires of its host.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Output {
-    /// Send a request to each of these nodes.
-    Send {
-        /// The nodes.
-        to: NodeSet,
-        /// The round, which the host passes back with each reply.
-        round: Round,
-        /// The request.
-        request: Request,
-    },
-    /// Report this event to the caller.
-    Event(Event),
-}
-
-/// What happened to the lock.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Event {
-    /// The lock is held.
-    Acquired {
-        /// The fencing token; `None` in classic mode.
-        token: Option<FencingToken>,
-        /// The end of the lease's validity.
-        valid_until: Timestamp,
-    },
-    /// The lock is not held; releases have been sent.
-    Failed(AcquireFailure),
-    /// The lease was extended.
-    Extended {
-        /// The number of the extension, counted from 1.
-        round: u32,
-        /// The end of the lease's validity.
-        valid_until: Timestamp,
-    },
-    /// An extension did not reach a quorum. The earlier validity still holds.
-    NotExtended {
-        /// The number of the extension, counted from 1.
-        round: u32,
-        /// Why the extension failed.
-        reason: ExtendFailure,
-    },
-    /// The lease is lost, and another client may acquire the lock. Reported before the keys can expire.
-    Lost(LostReason),
-    /// The outcome of the release.
-    Released(ReleaseOutcome),
-}
-
-/// Why an attempt failed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum AcquireFailure {
-    /// Other owners have the key on so many nodes that a quorum was impossible. Waiting helps.
-    Contended,
-    /// So many nodes are down, non-voting, failing or unresponsive that a quorum was impossible.
-    NoQuorum,
-    /// The nodes were too slow: TTL - elapsed - drift left no validity, or the maximum hold had passed.
-    ValidityExhausted,
-    /// The caller gave up.
-    GivenUp,
-}
 
 /// One owner's attempt, lease and release, on up to `MAX` nodes.
 ///

@@ -16,8 +16,10 @@
 
 use core::hash::{Hash, Hasher};
 
+use super::config::{Config, Mode};
+use super::keys::KeyTracker;
+use super::message::{Event, Output, ReleaseOutcome, Round};
 use super::votes::Votes;
-use super::{Config, Event, KeyTracker, Mode, Output, Round};
 use crate::message::{Reply, Request, Stand};
 use crate::mutant::mutated;
 use crate::operation::Ending;
@@ -28,19 +30,6 @@ use crate::time::Timestamp;
 /// After this many rounds, a repeated `NotMine` settles a node even if its grant is in doubt. By then the
 /// node has read any request that was buffered on an old connection.
 const ROUNDS_IN_DOUBT: u8 = 6;
-
-/// The outcome of a release.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[non_exhaustive]
-pub enum ReleaseOutcome {
-    /// A quorum of nodes deleted this owner's key.
-    Released,
-    /// The lock was no longer held: too many nodes did not have this owner's key.
-    NotHeld,
-    /// Too few nodes replied. The release is repeated in the background, and any remaining key expires with
-    /// its TTL.
-    Unknown,
-}
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ReleasePhase<const MAX: usize> {
@@ -320,18 +309,18 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             return config.quorum.all();
         }
         // If a grant is in doubt, it may follow a `NotMine`. A tombstone refuses it, except in classic mode.
-        let refusing = self.tombstones.nodes_where(|_| config.mode == Mode::Fenced);
+        let has_tombstone = self.tombstones.nodes_where(|_| config.mode == Mode::Fenced);
         if self.may_be_copied(keys, config) {
-            return config.quorum.all().without(refusing);
+            return config.quorum.all().without(has_tombstone);
         }
         let doubtful = match mutated!(config.mutants, AbsentSettles) {
             true => NodeSet::EMPTY,
-            false => keys.in_doubt().without(self.confirmed_absent).without(refusing),
+            false => keys.in_doubt().without(self.confirmed_absent).without(has_tombstone),
         };
         let settled = self.released.union(self.absent).without(doubtful);
         // A node that has deleted the key still needs a tombstone, in case the release has missed a copy.
         let unrecorded = match config.compares_epochs() && keys.requires_tombstones() {
-            true => keys.had_key.without(refusing),
+            true => keys.had_key.without(has_tombstone),
             false => NodeSet::EMPTY,
         };
         keys.possible_keys().without(settled).union(unrecorded)

@@ -4,8 +4,10 @@
 
 use core::hash::{Hash, Hasher};
 
+use super::config::Config;
 use super::extension::{Extension, Purpose};
-use super::{Config, Event, ExtendFailure, KeyTracker, Output, Round};
+use super::keys::KeyTracker;
+use super::message::{Event, ExtendFailure, Output, Round};
 use crate::message::Reply;
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;

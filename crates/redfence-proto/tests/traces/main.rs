@@ -25,11 +25,11 @@ use std::{env, fs, io};
 use queue::QueueWorld;
 use world::{Lines, World};
 
-const UPDATE: &str = "REDFENCE_UPDATE";
+const UPDATE_VARIABLE: &str = "REDFENCE_UPDATE";
 
 #[test]
 fn every_history_produces_its_recorded_output() {
-    let update = env::var_os(UPDATE).is_some_and(|value| value == "1");
+    let update = env::var_os(UPDATE_VARIABLE).is_some_and(|value| value == "1");
     let files = histories().unwrap();
     assert!(!files.is_empty(), "no histories under tests/testdata");
     let mut wrong = String::new();
@@ -42,7 +42,7 @@ fn every_history_produces_its_recorded_output() {
             let _ = writeln!(wrong, "{}{}", path.display(), first_difference(&written, &actual));
         }
     }
-    assert!(wrong.is_empty(), "{wrong}\n{UPDATE}=1 cargo test --test traces writes them anew");
+    assert!(wrong.is_empty(), "{wrong}\n{UPDATE_VARIABLE}=1 cargo test --test traces writes them anew");
 }
 
 #[test]

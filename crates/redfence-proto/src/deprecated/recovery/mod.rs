@@ -20,6 +20,7 @@
 mod holder;
 mod message;
 pub mod node;
+mod settings;
 mod survey;
 mod transfer;
 
@@ -27,34 +28,18 @@ use core::time::Duration;
 
 pub use holder::{Effect, Holder};
 pub use message::{Command, Key, Probe, Response, Stamp};
+pub use settings::Settings;
 pub use survey::Survey;
 
 pub use crate::rejoin::{Availability, DEFAULT_CAP, POLL};
 
-use crate::join::{JoinOutcome, Plan, Step};
+use crate::join::{JoinOutcome, Step};
 use crate::rejoin::floor::Floor;
-use crate::{Join, NodeId, NodeSet, Quorum, Reply, Request, Timestamp, Ttl};
+use crate::{Join, NodeId, NodeSet, Reply, Request, Timestamp, Ttl};
 use transfer::{Progress, Scope, Transfer};
 
 /// The time between two scans while there are leases that cannot be copied.
 const RESCAN: Duration = Duration::from_secs(5);
-
-/// The parameters of a recovery.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Settings {
-    /// The size of the cluster.
-    pub quorum: Quorum,
-    /// The parameters of the join. `courtesy` is the shortest pause between probes, and must not be zero.
-    pub plan: Plan,
-    /// The longest wait of a node. Every client must use the same cap.
-    pub cap: Ttl,
-    /// Identifies this client when it takes the turn: random, and above zero.
-    pub client: u64,
-    /// The longest TTL that these nodes have reported to this client, in milliseconds.
-    pub remembered: u64,
-    /// Start the counters of new nodes at the plan's floor, instead of the current time.
-    pub exact_floor: bool,
-}
 
 /// One recovery, which runs at most one join. Repeat it until it ends with
 /// [`JoinOutcome::NotNeeded`]; abandoning it at any point is safe.

@@ -1,10 +1,10 @@
 use super::node::Node;
 use super::*;
-use crate::join::Start;
+use crate::join::{Plan, Start};
 use crate::mutant::Mutants;
 use crate::node::{NodeState, execute};
 use crate::session::Mode;
-use crate::{Drift, Owner};
+use crate::{Drift, Owner, Quorum};
 
 const DAY: u64 = 86_400_000;
 const A: Owner = Owner::from_bits(0xA).marked(Mode::Fenced);

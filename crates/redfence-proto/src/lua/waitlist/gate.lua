@@ -1,5 +1,5 @@
--- Follows the function `grant`. Refuses a free lock while it is another waiter's turn.
--- A further ARGV is the caller's entry, or '*' to ignore the list. Returns as `grant`, or {0, 0, ms left of the turn, 0}.
+-- Follows the function `grant`. Refuses a free lock while it is another waiter's turn. A further ARGV is the
+-- caller's entry, or '*' to ignore the list. Returns as `grant`, or {0, 0, ms left of the turn, 0}.
 local member = ARGV[5]
 if member == '*' then return grant() end
 local current = redis.pcall('GET', turn)

@@ -1,0 +1,82 @@
+//! The settings of a session.
+
+use core::time::Duration;
+
+use crate::mutant::{Mutants, mutated};
+use crate::retry::Backoff;
+use crate::tally::Quorum;
+use crate::time::Timestamp;
+use crate::validity::{Drift, Ttl, valid_until};
+
+/// The settings of a session. The host passes the same ones to every call.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Config {
+    /// The size of the cluster.
+    pub quorum: Quorum,
+    /// Fenced or classic.
+    pub mode: Mode,
+    /// The TTL of the keys.
+    pub ttl: Ttl,
+    /// The allowance for clock drift.
+    pub drift: Drift,
+    /// How long one attempt, one extension or one release may wait for nodes; above zero.
+    pub node_timeout: Duration,
+    /// Automatic extension, if wanted.
+    pub extend: Option<AutoExtend>,
+    /// The start of an automatic extension is rounded down to a multiple of this, so that those of several
+    /// locks can be batched. Zero disables the rounding.
+    pub extend_slack: Duration,
+    /// Pauses between releases sent again to nodes that may still hold the key.
+    pub release_backoff: Backoff,
+    /// How often a release is sent to one node at most.
+    pub release_rounds: u8,
+    /// The mutants in force; none in a shipped build.
+    pub mutants: Mutants,
+}
+
+impl Config {
+    /// The end of validity of keys that were requested at `start` with this TTL.
+    pub(super) fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
+        let drift = if mutated!(self.mutants, NoDrift) { Drift::NONE } else { self.drift };
+        valid_until(start, ttl, drift)
+    }
+
+    /// Whether a release must check for a rejoin. Keys are copied only in fenced mode, with several nodes.
+    pub(super) fn compares_epochs(&self) -> bool {
+        self.mode == Mode::Fenced && self.quorum.nodes() > 1 && !mutated!(self.mutants, ReleaseIgnoresEpoch)
+    }
+
+    /// The time within which every healthy node replies to an acquisition.
+    pub(super) fn reply_window(&self) -> Duration {
+        self.node_timeout.min(Duration::from_secs(1))
+    }
+
+    /// When the automatic extension is due that follows a round begun at `before`.
+    pub(super) fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
+        let interval = self.extend?.interval;
+        let at = before + interval;
+        let slack = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
+        let early = at.as_micros().checked_rem(slack).unwrap_or(0);
+        Some(Timestamp::from_micros(at.as_micros() - early))
+    }
+}
+
+/// The variant of the lock protocol.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum Mode {
+    /// Redlock with fencing tokens.
+    #[default]
+    Fenced,
+    /// Redlock as the Redis documentation specifies it, without tokens or protection against nodes that lost
+    /// their data.
+    Classic,
+}
+
+/// The settings of automatic extension.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct AutoExtend {
+    /// Time from the beginning of one extension to that of the next.
+    pub interval: Duration,
+    /// The maximum total hold. Without a bound, a stuck holder starves all other clients (Redis page).
+    pub max_hold: Duration,
+}
