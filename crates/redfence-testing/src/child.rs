@@ -1,5 +1,4 @@
-//! The test binary as another process: a client that a test kills or freezes, and that reports
-//! whether it holds its lock.
+//! Runs the test binary as a child process: a lock client that a test can kill, freeze and query.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
@@ -8,27 +7,26 @@ use redfence::LockGuard;
 
 use super::KillOnDrop;
 
-/// Such a process. Dropping it kills it.
+/// A child process that runs the test binary. Dropping it kills the process.
 pub struct ChildProcess {
     process: KillOnDrop,
-    ask: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl ChildProcess {
-    /// Starts it. These variables of its environment say what it does.
+    /// Starts the child. The variables in `environment` select its role.
     pub fn start(environment: &[(&str, &str)]) -> Self {
-        let mut this = Command::new(std::env::current_exe().expect("a path"));
-        this.envs(environment.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = KillOnDrop::spawn(&mut this).expect("it starts");
-        let ask = process.child().stdin.take().expect("piped");
-        let answers = BufReader::new(process.child().stdout.take().expect("piped")).lines();
-        Self { process, ask, answers }
+        let mut command = Command::new(std::env::current_exe().expect("a path"));
+        command.envs(environment.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = KillOnDrop::spawn(&mut command).expect("it starts");
+        let stdin = process.child().stdin.take().expect("piped");
+        let stdout = BufReader::new(process.child().stdout.take().expect("piped")).lines();
+        Self { process, stdin, stdout }
     }
 
-    /// The rest of a child that holds a lock: for each line of its input it reports whether it
-    /// holds the lock, on this thread and without an await, so that the answer can only come from
-    /// the clock.
+    /// Called in the child: prints `holds` or `lost` for each line of stdin. It never awaits, so the reply
+    /// does not depend on a background task having run.
     pub fn answer_for(guard: &LockGuard) {
         for line in std::io::stdin().lines() {
             line.expect("a line");
@@ -36,19 +34,19 @@ impl ChildProcess {
         }
     }
 
-    /// What the holder reports now: `holds` or `lost`.
+    /// Asks the child whether it holds its lock. Returns `holds` or `lost`.
     pub fn believes(&mut self) -> String {
         self.ask_while_frozen();
         self.next_line()
     }
 
-    /// The question waits in its input when it wakes up.
+    /// Sends the query without waiting for the reply. A frozen child reads it as soon as it resumes.
     pub fn ask_while_frozen(&mut self) {
-        writeln!(self.ask, "well?").expect("the pipe is open");
+        writeln!(self.stdin, "well?").expect("the pipe is open");
     }
 
     pub fn next_line(&mut self) -> String {
-        self.answers.next().expect("it answers").expect("text")
+        self.stdout.next().expect("it answers").expect("text")
     }
 
     pub fn freeze(&self) {

@@ -1,10 +1,9 @@
-//! What the tests of redfence share.
+//! Support code for the tests of redfence. This crate is not published.
 //!
-//! [`trace`] is a run as data, which the model, the simulation and runs on real servers write and
-//! the explorer draws. [`counterexample`] reads those that the model finds. [`marks`] are what a
-//! search must have met. [`queue`] is the queue of a consensus service. With the feature `servers`:
-//! real servers, faults between them and the lock, and the runner of the tests that need them. This
-//! crate is not published.
+//! [`trace`] is the format in which the model, the simulation and live tests record runs for the explorer.
+//! [`counterexample`] reads the model's failing traces, [`marks`] tracks coverage marks, and [`queue`] is the
+//! executable specification of a queue service. The feature `servers` adds real servers, fault proxies, waits
+//! with deadlines, and a test runner.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "for tests only, and not published")]
 
@@ -15,20 +14,18 @@ mod child;
 #[cfg(feature = "servers")]
 pub mod log;
 #[cfg(feature = "servers")]
-mod reference;
-#[cfg(feature = "servers")]
 mod replay;
 #[cfg(feature = "servers")]
 mod runner;
 #[cfg(feature = "servers")]
 mod servers;
 #[cfg(feature = "servers")]
+mod specification;
+#[cfg(feature = "servers")]
 mod waiting;
 
 #[cfg(feature = "servers")]
 pub use child::ChildProcess;
-#[cfg(feature = "servers")]
-pub use reference::ReferenceNode;
 #[cfg(feature = "servers")]
 pub use replay::CampaignReplay;
 #[cfg(feature = "servers")]
@@ -37,6 +34,8 @@ pub use runner::{
 };
 #[cfg(feature = "servers")]
 pub use servers::*;
+#[cfg(feature = "servers")]
+pub use specification::ReferenceNode;
 #[cfg(feature = "servers")]
 pub use waiting::{
     CheckResult, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, eventually, eventually_async, wait_until,

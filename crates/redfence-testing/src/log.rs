@@ -1,4 +1,4 @@
-//! What the library writes to the log.
+//! Captures the library's log output.
 
 use std::fmt::{Debug, Write as _};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -8,53 +8,59 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::DefaultGuard;
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
-/// Everything that was said on this thread, from a level on.
+/// The lines that the library logged on this thread, at or above a minimum level.
 #[derive(Clone, Debug)]
 pub struct Lines {
-    from: Level,
-    said: Arc<Mutex<Vec<(Level, String)>>>,
+    min_level: Level,
+    captured: Arc<Mutex<Vec<(Level, String)>>>,
 }
 
-/// Listens until the guard is dropped, from `info` on. For tests on a current-thread runtime.
+/// Captures lines at `info` and above until the guard is dropped. For tests on a current-thread runtime.
 pub fn listen() -> (Lines, DefaultGuard) {
     listen_from(Level::INFO)
 }
 
-/// The same, from another level on.
-pub fn listen_from(from: Level) -> (Lines, DefaultGuard) {
-    // With one listener alone, what another thread logs first is decided for good by that thread,
-    // which may have none. So there is always a second one, which hears nothing.
-    static SECOND: OnceLock<Dispatch> = OnceLock::new();
-    SECOND.get_or_init(|| Dispatch::new(Lines { from: Level::ERROR, said: Arc::default() }));
-    let lines = Lines { from, said: Arc::default() };
+/// Like [`listen`], with another minimum level.
+pub fn listen_from(min_level: Level) -> (Lines, DefaultGuard) {
+    // `tracing` caches whether a call site is enabled. With a single dispatcher it consults only the first
+    // thread to reach the site, which may have no subscriber. A second, unused dispatcher prevents that.
+    static UNUSED_DISPATCHER: OnceLock<Dispatch> = OnceLock::new();
+    UNUSED_DISPATCHER
+        .get_or_init(|| Dispatch::new(Lines { min_level: Level::ERROR, captured: Arc::default() }));
+    let lines = Lines { min_level, captured: Arc::default() };
     let guard = tracing::subscriber::set_default(lines.clone());
     (lines, guard)
 }
 
 impl Lines {
-    fn count(&self, test: impl Fn(&(Level, String)) -> bool) -> usize {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner).iter().filter(|line| test(line)).count()
+    fn count(&self, predicate: impl Fn(&(Level, String)) -> bool) -> usize {
+        self.captured
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .filter(|line| predicate(line))
+            .count()
     }
 
-    /// Lines that contain this text.
+    /// Counts the lines that contain `text`.
     pub fn of(&self, text: &str) -> usize {
         self.count(|(_, line)| line.contains(text))
     }
 
-    /// All of them, each with its level.
+    /// Returns every captured line with its level.
     pub fn all(&self) -> Vec<(Level, String)> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.captured.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Warnings and errors.
+    /// Counts the warnings and errors.
     pub fn warnings(&self) -> usize {
         self.count(|(level, _)| *level <= Level::WARN)
     }
 }
 
-struct Text(String);
+struct FieldText(String);
 
-impl Visit for Text {
+impl Visit for FieldText {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         write!(self.0, " {field}={value:?}").expect("a string takes what is written");
     }
@@ -62,13 +68,18 @@ impl Visit for Text {
 
 impl Subscriber for Lines {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() <= self.from && metadata.target().starts_with("redfence")
+        metadata.is_event()
+            && *metadata.level() <= self.min_level
+            && metadata.target().starts_with("redfence")
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = Text(String::new());
+        let mut text = FieldText(String::new());
         event.record(&mut text);
-        self.said.lock().unwrap_or_else(PoisonError::into_inner).push((*event.metadata().level(), text.0));
+        self.captured
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((*event.metadata().level(), text.0));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -1,4 +1,4 @@
-//! Campaigns in queues, run again while they are recorded.
+//! Replays queued acquisitions while they are being recorded.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,67 +6,68 @@ use std::sync::{Mutex, PoisonError};
 use redfence_proto::queue::{Campaign, Config, Input, Output};
 use redfence_proto::{Owner, Timestamp};
 
-/// Runs every recorded campaign again: the machine must say what was recorded.
+/// Feeds the recorded inputs of each queued acquisition to a new state machine, and compares the outputs.
 ///
-/// A test implements `Recorder` over it: this crate cannot, for the unit tests of `redfence` have
-/// another `Recorder` than the library that this crate uses.
+/// Each test wraps this in its own `Recorder`. This crate cannot implement that trait for everyone, because
+/// the unit tests of `redfence` compile a separate copy of it.
 #[derive(Debug, Default)]
-pub struct CampaignReplay(Mutex<Replayed>);
+pub struct CampaignReplay(Mutex<ReplayState>);
 
 #[derive(Debug, Default)]
-struct Replayed {
-    campaigns: BTreeMap<Owner, (Campaign, Config)>,
-    /// Said to the latest input of a campaign, until the recorded outputs come.
-    said: BTreeMap<Owner, Vec<Output>>,
+struct ReplayState {
+    machines: BTreeMap<Owner, (Campaign, Config)>,
+    /// The outputs of each machine's latest step, until they are compared with the recorded ones.
+    pending_outputs: BTreeMap<Owner, Vec<Output>>,
     inputs: usize,
     differences: Vec<String>,
 }
 
-impl Replayed {
+impl ReplayState {
     fn compare(&mut self, owner: Owner, recorded: &[Output]) {
-        let said = self.said.remove(&owner).unwrap_or_default();
-        if said != recorded {
-            self.differences.push(format!("{}: {said:?}, recorded {recorded:?}", owner.short()));
+        let outputs = self.pending_outputs.remove(&owner).unwrap_or_default();
+        if outputs != recorded {
+            self.differences.push(format!("{}: {outputs:?}, recorded {recorded:?}", owner.short()));
         }
     }
 }
 
 impl CampaignReplay {
-    /// A campaign begins.
+    /// Starts the replay of a queued acquisition.
     pub fn start(&self, owner: Owner, config: &Config, now: Timestamp) {
-        let mut replayed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut said = Vec::new();
-        let campaign = Campaign::new(config, now, &mut said);
-        replayed.campaigns.insert(owner, (campaign, *config));
-        replayed.said.insert(owner, said);
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outputs = Vec::new();
+        let machine = Campaign::new(config, now, &mut outputs);
+        state.machines.insert(owner, (machine, *config));
+        state.pending_outputs.insert(owner, outputs);
     }
 
-    /// It is told something.
+    /// Passes a recorded input to the owner's machine.
     pub fn input(&self, owner: Owner, now: Timestamp, input: Input) {
-        let mut replayed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        replayed.compare(owner, &[]);
-        let mut said = Vec::new();
-        let (campaign, config) =
-            replayed.campaigns.get_mut(&owner).expect("a campaign begins before it is told anything");
-        campaign.handle(config, now, input, &mut said);
-        replayed.said.insert(owner, said);
-        replayed.inputs += 1;
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.compare(owner, &[]);
+        let mut outputs = Vec::new();
+        let (machine, config) =
+            state.machines.get_mut(&owner).expect("an acquisition starts before its first input");
+        machine.handle(config, now, input, &mut outputs);
+        state.pending_outputs.insert(owner, outputs);
+        state.inputs += 1;
     }
 
-    /// It has answered the step before.
+    /// Compares the outputs of the machine's latest step with the recorded ones.
     pub fn outputs(&self, owner: Owner, recorded: &[Output]) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).compare(owner, recorded);
     }
 
-    /// How many campaigns and inputs were run again.
+    /// Returns the numbers of replayed acquisitions and inputs.
     ///
     /// # Panics
-    /// If any said something else than what was recorded.
+    ///
+    /// If any output differed from the recorded one.
     pub fn conclude(&self) -> (usize, usize) {
-        let mut replayed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let owners: Vec<Owner> = replayed.said.keys().copied().collect();
-        owners.into_iter().for_each(|owner| replayed.compare(owner, &[]));
-        assert_eq!(replayed.differences, Vec::<String>::new());
-        (replayed.campaigns.len(), replayed.inputs)
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let owners: Vec<Owner> = state.pending_outputs.keys().copied().collect();
+        owners.into_iter().for_each(|owner| state.compare(owner, &[]));
+        assert_eq!(state.differences, Vec::<String>::new());
+        (state.machines.len(), state.inputs)
     }
 }

@@ -1,7 +1,7 @@
-//! Runs tests that need something which may be missing: then they are ignored and say why.
+//! A test runner that reports a test as ignored, with the reason, if a server that it needs is missing.
 //!
-//! With `REDFENCE_REQUIRE_LIVE=1`, as the test command sets it, a missing server fails the tests
-//! instead: a run that was meant to be live cannot pass by skipping.
+//! With `REDFENCE_REQUIRE_LIVE=1`, which `scripts/test` sets, such a test fails instead, so that a full run
+//! cannot pass by skipping.
 
 use std::any::Any;
 use std::pin::Pin;
@@ -11,12 +11,9 @@ use std::time::Duration;
 use libtest_mimic::{Arguments, Completion, Conclusion, Failed, Trial};
 
 use super::require_redis;
+use crate::waiting::DEADLINE;
 
-/// Longer than any honest live test takes on two busy cores; a test that hangs shall fail, not stop
-/// the run.
-const LIMIT: Duration = Duration::from_secs(300);
-
-/// What a test function may answer: nothing, or a result so that it can use `?`.
+/// The return type of a test function: `()`, or a `Result` so that it can use `?`.
 pub trait TestOutcome {
     fn outcome(self) -> Result<(), String>;
 }
@@ -33,11 +30,11 @@ impl<E: std::fmt::Debug> TestOutcome for Result<(), E> {
     }
 }
 
-/// One live test.
+/// A test that runs in real time, with its prerequisites and time limit.
 pub struct Live {
     name: String,
-    needs: fn() -> Result<(), String>,
-    possible: fn() -> Result<(), String>,
+    prerequisite: fn() -> Result<(), String>,
+    optional_prerequisite: fn() -> Result<(), String>,
     limit: Duration,
     long: bool,
     body: Box<dyn FnOnce() -> Result<(), String> + Send>,
@@ -47,23 +44,24 @@ impl Live {
     pub fn sync<V: TestOutcome>(name: &str, test: impl FnOnce() -> V + Send + 'static) -> Self {
         Self {
             name: name.into(),
-            needs: require_redis,
-            possible: || Ok(()),
-            limit: LIMIT,
+            prerequisite: require_redis,
+            optional_prerequisite: || Ok(()),
+            // Longer than any working test takes on two busy cores.
+            limit: DEADLINE * 5,
             long: false,
             body: Box::new(|| test().outcome()),
         }
     }
 
-    /// On a current-thread runtime: the strictest one for work that must go on in the background.
+    /// An async test on a current-thread runtime, where background tasks run only while the test awaits.
     pub fn current_thread<V: TestOutcome, F: Future<Output = V>>(
         name: &str,
         test: impl FnOnce() -> F + Send + 'static,
     ) -> Self {
-        Self::on(name, tokio::runtime::Builder::new_current_thread, test)
+        Self::on_runtime(name, tokio::runtime::Builder::new_current_thread, test)
     }
 
-    /// On a runtime with two worker threads.
+    /// An async test on a runtime with two worker threads.
     pub fn multi_thread<V: TestOutcome, F: Future<Output = V>>(
         name: &str,
         test: impl FnOnce() -> F + Send + 'static,
@@ -73,10 +71,10 @@ impl Live {
             builder.worker_threads(2);
             builder
         };
-        Self::on(name, two_workers, test)
+        Self::on_runtime(name, two_workers, test)
     }
 
-    fn on<V: TestOutcome, F: Future<Output = V>>(
+    fn on_runtime<V: TestOutcome, F: Future<Output = V>>(
         name: &str,
         runtime: impl FnOnce() -> tokio::runtime::Builder + Send + 'static,
         test: impl FnOnce() -> F + Send + 'static,
@@ -84,16 +82,16 @@ impl Live {
         Self::sync(name, move || run_on(runtime(), Box::pin(async move { test().await.outcome() })))
     }
 
-    /// Another requirement than a Redis server.
-    pub fn needing(mut self, needs: fn() -> Result<(), String>) -> Self {
-        self.needs = needs;
+    /// Replaces the default prerequisite, which is a Redis server.
+    pub fn needing(mut self, prerequisite: fn() -> Result<(), String>) -> Self {
+        self.prerequisite = prerequisite;
         self
     }
 
-    /// Ignored where this is missing, also when live tests are required: not every machine can be
-    /// had to allow it.
-    pub fn where_possible(mut self, possible: fn() -> Result<(), String>) -> Self {
-        self.possible = possible;
+    /// Adds a prerequisite that not every machine can meet. Without it the test is ignored, even with
+    /// `REDFENCE_REQUIRE_LIVE=1`.
+    pub fn where_possible(mut self, optional_prerequisite: fn() -> Result<(), String>) -> Self {
+        self.optional_prerequisite = optional_prerequisite;
         self
     }
 
@@ -113,7 +111,7 @@ impl Live {
         &self.name
     }
 
-    /// Another time limit.
+    /// Replaces the default time limit of five minutes.
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
@@ -135,27 +133,27 @@ impl Live {
 
     /// Why the test cannot run here. Fails if it is required to run.
     fn skip_reason(&self) -> Result<Option<String>, Failed> {
-        match (self.needs)() {
+        match (self.prerequisite)() {
             Err(reason) if live_required() => {
                 Err(format!("REDFENCE_REQUIRE_LIVE is set, but {reason}").into())
             }
             Err(reason) => Ok(Some(reason)),
-            Ok(()) => Ok((self.possible)().err()),
+            Ok(()) => Ok((self.optional_prerequisite)().err()),
         }
     }
 
-    /// On a thread of its own, named after the test, so that a test that hangs can be given up.
+    /// Runs the test on its own thread, so that the runner can abandon it if it hangs.
     fn run_body(self) -> Result<(), String> {
-        let (send, answer) = sync_channel(1);
+        let (sender, receiver) = sync_channel(1);
         let body = self.body;
         std::thread::Builder::new()
             .name(self.name)
             .spawn(move || {
                 let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(body));
-                let _ = send.send(outcome.unwrap_or_else(|panic| Err(message(&*panic))));
+                let _ = sender.send(outcome.unwrap_or_else(|panic| Err(panic_message(&*panic))));
             })
             .map_err(|error| format!("no thread: {error}"))?;
-        match answer.recv_timeout(self.limit) {
+        match receiver.recv_timeout(self.limit) {
             Ok(outcome) => outcome,
             Err(RecvTimeoutError::Timeout) => Err(format!("still running after {:?}", self.limit)),
             Err(RecvTimeoutError::Disconnected) => Err("the thread of the test is gone".into()),
@@ -163,8 +161,7 @@ impl Live {
     }
 }
 
-/// The future has no type of its own here, or a runtime would be compiled for each of more than a
-/// hundred tests.
+/// Takes a boxed future, so that `block_on` is compiled once instead of once for each test.
 fn run_on(
     mut runtime: tokio::runtime::Builder,
     test: Pin<Box<dyn Future<Output = Result<(), String>> + '_>>,
@@ -185,35 +182,33 @@ pub fn soak<T>(short: T, long: T) -> T {
     if std::env::var_os("REDFENCE_SOAK").is_some_and(|value| value == "1") { long } else { short }
 }
 
-/// Runs the tests as `cargo test` would, with its arguments and its closing line, and ends the
-/// process.
+/// Runs the tests with the arguments and summary line of `cargo test`, and exits the process.
 pub fn run_live(tests: Vec<Live>) -> ! {
     conclude_live(tests).exit()
 }
 
-/// The same for tests that wait for servers more than they compute: so many at a time, if the
-/// arguments do not say.
+/// Like [`run_live`], but runs `threads` tests at a time by default. For tests that mostly wait for servers.
 pub fn run_live_at_once(tests: Vec<Live>, threads: usize) -> ! {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(threads);
-    conclude(&arguments, tests).exit()
+    run_tests(&arguments, tests).exit()
 }
 
-/// The same for a binary that has something to say at the end.
+/// Like [`run_live`], but returns the result instead of exiting.
 pub fn conclude_live(tests: Vec<Live>) -> Conclusion {
-    conclude(&Arguments::from_args(), tests)
+    run_tests(&Arguments::from_args(), tests)
 }
 
-fn conclude(arguments: &Arguments, tests: Vec<Live>) -> Conclusion {
+fn run_tests(arguments: &Arguments, tests: Vec<Live>) -> Conclusion {
     libtest_mimic::run(arguments, tests.into_iter().map(|test| test.into_trial(arguments.list)).collect())
 }
 
-fn message(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic without text".into())
 }
 
-/// Lists test functions by the runtime they want, named by module and function:
+/// Lists test functions by their runtime, and names each after its module and function:
 /// `live_tests![sync: one, two; current_thread: three; multi_thread: four]`.
 #[macro_export]
 macro_rules! live_tests {

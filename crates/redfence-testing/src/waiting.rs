@@ -87,18 +87,10 @@ pub fn eventually<C: CheckResult>(
 #[track_caller]
 pub fn eventually_async<C: CheckResult, F: Future<Output = C>>(
     limit: Duration,
-    mut check: impl FnMut() -> F,
+    check: impl FnMut() -> F,
 ) -> impl Future<Output = C::Value> {
     let caller = Location::caller();
-    async move {
-        let deadline = Deadline::new(limit, caller);
-        loop {
-            if let Some(value) = deadline.evaluate(deadline.has_passed(), check().await) {
-                return value;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
+    async move { Deadline::new(limit, caller).poll_every(POLL_INTERVAL, check).await }
 }
 
 /// A limit on real time. Use it directly in a loop that does work between its checks.
@@ -126,6 +118,20 @@ impl Deadline {
     /// Panics with `state` if the deadline has passed.
     pub fn check(self, state: impl Debug) {
         assert!(!self.has_passed(), "the wait at {} exceeded {:?}: {state:?}", self.caller, self.limit);
+    }
+
+    /// Like [`eventually_async`], at a slower pace for a check that is costly or disturbs the system.
+    pub async fn poll_every<C: CheckResult, F: Future<Output = C>>(
+        self,
+        interval: Duration,
+        mut check: impl FnMut() -> F,
+    ) -> C::Value {
+        loop {
+            if let Some(value) = self.evaluate(self.has_passed(), check().await) {
+                return value;
+            }
+            tokio::time::sleep(interval).await;
+        }
     }
 
     /// Panics only if a check that started late fails. An earlier result may be stale after a stall.

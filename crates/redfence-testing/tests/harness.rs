@@ -1,13 +1,12 @@
-//! The harness itself: each operation on a server and each fault of the proxy, shown on a real
-//! Redis.
+//! Tests of the harness itself: each server operation and each proxy fault, on a real Redis.
 
 use redfence_testing as support;
 
 use std::time::Duration;
 
 use support::{
-    Cluster, Condition, Flow, Live, Options, Port, Proxy, RedisServer, Restart, Stopwatch, eventually,
-    live_tests, require_own_clock, wait_until,
+    Cluster, Condition, DEADLINE, Flow, Live, Options, Port, Proxy, RedisServer, Restart, Stopwatch,
+    eventually, live_tests, require_own_clock, wait_until,
 };
 
 fn main() {
@@ -27,32 +26,32 @@ fn tests() -> Vec<Live> {
             a_server_can_come_back_empty,
             a_server_that_is_shut_down_comes_back,
             without_an_append_only_file_a_crash_loses_everything,
-            passwords_and_users_are_asked_for,
+            passwords_and_acl_users_are_enforced,
             a_server_listens_on_a_unix_socket,
             a_server_talks_tls,
-            configuration_and_statistics_can_be_looked_at,
+            configuration_and_statistics_can_be_read,
             reserved_ports_differ,
             a_test_without_its_server_is_listed_as_ignored_unless_required,
             a_stopped_server_dies_when_dropped,
             servers_die_with_a_killed_test_process,
-            a_cluster_is_looked_at_as_a_whole,
+            a_cluster_query_returns_one_entry_per_node,
             shards_of_a_redis_cluster_send_clients_elsewhere,
-            a_proxy_passes_and_notes_the_requests,
+            a_proxy_forwards_and_records_requests,
             a_proxy_delays_each_direction,
             a_black_hole_accepts_and_never_answers,
-            dropped_replies_are_done_but_not_heard_of,
+            a_request_is_executed_when_its_reply_is_dropped,
             dropped_requests_never_arrive,
             a_gap_in_a_stream_closes_the_connection,
-            held_requests_arrive_in_order_when_let_go,
+            held_requests_are_delivered_in_order,
             held_requests_arrive_although_the_client_has_left,
             held_replies_come_later,
-            a_cut_closes_and_refuses_until_it_heals,
-            a_reset_closes_once,
+            a_partition_closes_and_refuses_connections_until_it_heals,
+            a_reset_closes_open_connections_and_accepts_new_ones,
             a_proxy_survives_its_node,
-            a_keeper_keeps_connections_over_a_restart,
-            a_proxy_leads_to_another_server,
+            a_reconnecting_proxy_keeps_connections_across_a_restart,
+            a_proxy_can_be_redirected_to_another_server,
             a_server_comes_back_from_an_older_snapshot,
-            a_server_votes_in_the_life_that_its_record_names;
+            a_server_votes_only_in_its_recorded_incarnation;
         current_thread:
             a_proxy_serves_a_current_thread_runtime;
         multi_thread:
@@ -60,14 +59,13 @@ fn tests() -> Vec<Live> {
     ]
 }
 
-const SOON: Duration = Duration::from_secs(60);
-const SILENCE: Duration = Duration::from_millis(150);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// A connection that gives up early: silence is what many of these tests wait for.
+/// Opens a connection with timeouts, so that a missing reply fails the test instead of hanging it.
 fn connect(url: &str) -> redis::Connection {
     let client = redis::Client::open(url).expect("a URL");
-    let connection = client.get_connection_with_timeout(SOON).expect("a connection");
-    connection.set_read_timeout(Some(SOON)).expect("a timeout");
+    let connection = client.get_connection_with_timeout(DEADLINE).expect("a connection");
+    connection.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     connection
 }
 
@@ -77,10 +75,6 @@ fn set(connection: &mut redis::Connection, key: &str, value: &str) -> redis::Red
 
 fn get(connection: &mut redis::Connection, key: &str) -> redis::RedisResult<Option<String>> {
     redis::cmd("GET").arg(key).query(connection)
-}
-
-fn is_silence(error: &redis::RedisError) -> bool {
-    error.is_timeout()
 }
 
 fn process_exists(pid: u32) -> bool {
@@ -105,9 +99,9 @@ fn a_stopped_server_is_silent_until_it_continues() {
     let mut connection = connect(&server.url());
     server.stop();
     assert_eq!(server.condition(), Condition::Stopped);
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
     let error = get(&mut connection, "key").expect_err("a frozen process does not answer");
-    assert!(is_silence(&error), "{error}");
+    assert!(error.is_timeout(), "{error}");
 
     server.cont();
     assert_eq!(server.condition(), Condition::Running);
@@ -153,10 +147,10 @@ fn without_an_append_only_file_a_crash_loses_everything() {
     assert_eq!(server.get("key"), None);
 }
 
-fn passwords_and_users_are_asked_for() {
+fn passwords_and_acl_users_are_enforced() {
     let server = Options::new().password("secret").user("agent on >word ~agent:* -@all +get").start();
-    let stranger = redis::Client::open(format!("redis://{}", server.addr())).expect("a URL");
-    let refused = stranger.get_connection().and_then(|mut connection| get(&mut connection, "key"));
+    let anonymous = redis::Client::open(format!("redis://{}", server.addr())).expect("a URL");
+    let refused = anonymous.get_connection().and_then(|mut connection| get(&mut connection, "key"));
     assert_eq!(refused.expect_err("no password was given").code(), Some("NOAUTH"));
 
     assert_eq!(get(&mut connect(&server.url()), "key").expect("an answer"), None);
@@ -180,11 +174,11 @@ fn a_server_talks_tls() {
     let mut connection = trusting.and_then(|client| client.get_connection()).expect("a TLS connection");
     assert_eq!(get(&mut connection, "key").expect("an answer").as_deref(), Some("value"));
 
-    let suspicious = redis::Client::open(server.tls_url()).and_then(|client| client.get_connection());
-    assert!(suspicious.is_err(), "a stranger's authority was trusted");
+    let untrusting = redis::Client::open(server.tls_url()).and_then(|client| client.get_connection());
+    assert!(untrusting.is_err(), "a stranger's authority was trusted");
 }
 
-fn configuration_and_statistics_can_be_looked_at() {
+fn configuration_and_statistics_can_be_read() {
     let server = Options::new().append_fsync("everysec").maxmemory_policy("allkeys-lru").start();
     let policy: (String, String) = server.ask(&["CONFIG", "GET", "maxmemory-policy"]);
     let fsync: (String, String) = server.ask(&["CONFIG", "GET", "appendfsync"]);
@@ -213,8 +207,8 @@ fn a_server_has_its_own_clock() {
     assert!((-3_600..-3_540).contains(&(seconds(&server) - before)));
     server.ask::<()>(&["SET", "key", "value", "PX", "60000"]);
     server.shift_clock(-3_600_000 - 30_000);
-    let left = server.pttl("key");
-    assert!((80_000..=90_000).contains(&left), "the key lives 30 s longer: {left}");
+    let remaining_ms = server.pttl("key");
+    assert!((80_000..=90_000).contains(&remaining_ms), "the key lives 30 s longer: {remaining_ms}");
     server.restart(Restart::KeepData);
     assert!((-3_660..-3_500).contains(&(seconds(&server) - before)));
 }
@@ -247,8 +241,8 @@ fn servers_die_with_a_killed_test_process() {
             std::thread::park();
         }
     }
-    let this = std::env::current_exe().expect("a path");
-    let mut child = Command::new(this)
+    let test_binary = std::env::current_exe().expect("a path");
+    let mut child = Command::new(test_binary)
         .args(["--exact", "servers_die_with_a_killed_test_process"])
         .env(ROLE, "1")
         .stdout(Stdio::piped())
@@ -261,7 +255,7 @@ fn servers_die_with_a_killed_test_process() {
     let report = report.expect("it names its server");
     let (pid, folder) = report.split_once(' ').expect("pid and folder");
     let pid = pid.parse().expect("a pid");
-    wait_until(SOON, || !process_exists(pid) && !std::path::Path::new(folder).exists());
+    wait_until(DEADLINE, || !process_exists(pid) && !std::path::Path::new(folder).exists());
 }
 
 fn a_test_without_its_server_is_listed_as_ignored_unless_required() {
@@ -278,7 +272,7 @@ fn a_test_without_its_server_is_listed_as_ignored_unless_required() {
     }
 }
 
-fn a_cluster_is_looked_at_as_a_whole() {
+fn a_cluster_query_returns_one_entry_per_node() {
     let nodes = Cluster::start(3);
     assert_eq!(nodes.urls().len(), nodes.len());
     assert!(!nodes.exists_anywhere("key"));
@@ -290,20 +284,19 @@ fn a_cluster_is_looked_at_as_a_whole() {
 
     nodes[0].kill();
     nodes[2].stop();
-    let left = nodes.pttl("key");
-    assert!(left[0].is_none() && left[2].is_none(), "{left:?}");
-    assert!(left[1].is_some_and(|ms| 0 < ms && ms <= 60_000), "{left:?}");
+    let remaining_ms = nodes.pttl("key");
+    assert!(remaining_ms[0].is_none() && remaining_ms[2].is_none(), "{remaining_ms:?}");
+    assert!(remaining_ms[1].is_some_and(|ms| 0 < ms && ms <= 60_000), "{remaining_ms:?}");
 }
 
 fn shards_of_a_redis_cluster_send_clients_elsewhere() {
     let shards = Cluster::shards(3);
-    let answers = shards.each(|node| node.try_ask::<Option<String>>(&["GET", "key"]));
-    let moved =
-        answers.iter().flatten().filter_map(|answer| answer.as_ref().err()?.code()).collect::<Vec<_>>();
+    let replies = shards.each(|node| node.try_ask::<Option<String>>(&["GET", "key"]));
+    let moved = replies.iter().flatten().filter_map(|reply| reply.as_ref().err()?.code()).collect::<Vec<_>>();
     assert_eq!(moved, ["MOVED", "MOVED"]);
 }
 
-fn a_proxy_passes_and_notes_the_requests() {
+fn a_proxy_forwards_and_records_requests() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
@@ -323,19 +316,19 @@ fn a_proxy_delays_each_direction() {
     let delay = Duration::from_millis(200);
     for (requests, replies) in [(delay, Duration::ZERO), (Duration::ZERO, delay), (delay, delay)] {
         proxy.delay(requests, replies);
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         set(&mut connection, "key", "value").expect("an answer");
-        let took = watch.elapsed();
-        assert!(took >= requests + replies, "{took:?} for {requests:?} and {replies:?}");
+        let elapsed = stopwatch.elapsed();
+        assert!(elapsed >= requests + replies, "{elapsed:?} for {requests:?} and {replies:?}");
     }
-    // A delay, not a low rate: what is sent at once arrives at once.
-    let watch = Stopwatch::start();
+    // The proxy adds latency without limiting throughput, so a pipeline is delayed only once.
+    let stopwatch = Stopwatch::start();
     let mut pipeline = redis::pipe();
     (0..50).for_each(|i| {
         pipeline.set(format!("key {i}"), "value").ignore();
     });
     pipeline.query::<()>(&mut connection).expect("answers");
-    assert!(watch.elapsed() < delay * 40, "{:?}", watch.elapsed());
+    assert!(stopwatch.elapsed() < delay * 40, "{:?}", stopwatch.elapsed());
 
     let forever = Duration::from_secs(3600);
     proxy.delay(forever, forever);
@@ -348,27 +341,27 @@ fn a_black_hole_accepts_and_never_answers() {
     let proxy = Proxy::before(&server);
     proxy.black_hole();
     let client = redis::Client::open(proxy.url()).expect("a URL");
-    let error = client.get_connection_with_timeout(SILENCE).err().expect("no answer");
-    assert!(is_silence(&error), "{error}");
+    let error = client.get_connection_with_timeout(SHORT_TIMEOUT).err().expect("no answer");
+    assert!(error.is_timeout(), "{error}");
     assert!(std::net::TcpStream::connect(proxy.addr()).is_ok(), "it accepts");
 
     proxy.pass();
     let mut connection = connect(&proxy.url());
     proxy.black_hole();
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
-    assert!(is_silence(&set(&mut connection, "key", "value").expect_err("no answer")));
-    wait_until(SOON, || proxy.requests_of("SET") == 1);
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
+    assert!(set(&mut connection, "key", "value").expect_err("no answer").is_timeout());
+    wait_until(DEADLINE, || proxy.requests_of("SET") == 1);
     assert_eq!(server.get("key"), None);
 }
 
-fn dropped_replies_are_done_but_not_heard_of() {
+fn a_request_is_executed_when_its_reply_is_dropped() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     proxy.drop_replies();
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
-    assert!(is_silence(&set(&mut connection, "key", "value").expect_err("no answer")));
-    wait_until(SOON, || server.get("key").as_deref() == Some("value"));
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
+    assert!(set(&mut connection, "key", "value").expect_err("no answer").is_timeout());
+    wait_until(DEADLINE, || server.get("key").as_deref() == Some("value"));
 }
 
 fn dropped_requests_never_arrive() {
@@ -381,12 +374,12 @@ fn dropped_requests_never_arrive() {
     let mut connection = connect(&proxy.url());
 
     proxy.drop_requests();
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
-    assert!(is_silence(&set(&mut connection, "key", "value").expect_err("no answer")));
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
+    assert!(set(&mut connection, "key", "value").expect_err("no answer").is_timeout());
     assert_eq!(server.get("key"), None);
-    // The other direction is open.
+    // Messages from the server still arrive.
     server.ask::<()>(&["PUBLISH", "channel", "hello"]);
-    subscription.set_read_timeout(Some(SOON)).expect("a timeout");
+    subscription.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     assert_eq!(
         subscription.get_message().expect("a message").get_payload::<String>().expect("text"),
         "hello"
@@ -401,35 +394,35 @@ fn a_gap_in_a_stream_closes_the_connection() {
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     proxy.drop_replies();
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
     // Once the proxy has forwarded the second request, it has dropped the first reply.
     for key in ["key", "second"] {
         set(&mut connection, key, "value").expect_err("no answer");
-        wait_until(SOON, || server.exists(key));
+        wait_until(DEADLINE, || server.exists(key));
     }
     proxy.pass();
-    connection.set_read_timeout(Some(SOON)).expect("a timeout");
+    connection.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     let error = get(&mut connection, "key").expect_err("the connection is closed");
-    assert!(!is_silence(&error), "{error}");
+    assert!(!error.is_timeout(), "{error}");
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer").as_deref(), Some("value"));
 }
 
-fn held_requests_arrive_in_order_when_let_go() {
+fn held_requests_are_delivered_in_order() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     proxy.hold_requests();
-    let answer = std::thread::spawn(move || {
+    let reply = std::thread::spawn(move || {
         let mut pipeline = redis::pipe();
         (0..100).for_each(|i| {
             pipeline.cmd("APPEND").arg("key").arg(i % 10).ignore();
         });
         pipeline.query::<()>(&mut connection)
     });
-    wait_until(SOON, || proxy.requests_of("APPEND") == 100);
+    wait_until(DEADLINE, || proxy.requests_of("APPEND") == 100);
     assert_eq!(server.get("key"), None);
     proxy.pass();
-    answer.join().expect("no panic").expect("answers");
+    reply.join().expect("no panic").expect("answers");
     assert_eq!(server.get("key"), Some("0123456789".repeat(10)));
 }
 
@@ -438,12 +431,12 @@ fn held_requests_arrive_although_the_client_has_left() {
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     proxy.hold_requests();
-    connection.set_read_timeout(Some(SILENCE)).expect("a timeout");
-    assert!(is_silence(&set(&mut connection, "key", "value").expect_err("no answer")));
+    connection.set_read_timeout(Some(SHORT_TIMEOUT)).expect("a timeout");
+    assert!(set(&mut connection, "key", "value").expect_err("no answer").is_timeout());
     drop(connection);
     assert_eq!(server.get("key"), None);
     proxy.pass();
-    wait_until(SOON, || server.get("key").as_deref() == Some("value"));
+    wait_until(DEADLINE, || server.get("key").as_deref() == Some("value"));
 }
 
 fn held_replies_come_later() {
@@ -451,22 +444,22 @@ fn held_replies_come_later() {
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     proxy.hold_replies();
-    let answer = std::thread::spawn(move || set(&mut connection, "key", "value"));
-    wait_until(SOON, || server.get("key").as_deref() == Some("value"));
-    std::thread::sleep(SILENCE);
-    assert!(!answer.is_finished(), "the answer was let through");
+    let reply = std::thread::spawn(move || set(&mut connection, "key", "value"));
+    wait_until(DEADLINE, || server.get("key").as_deref() == Some("value"));
+    std::thread::sleep(SHORT_TIMEOUT);
+    assert!(!reply.is_finished(), "the answer was let through");
     proxy.set(Flow::Hold, Flow::Pass);
-    answer.join().expect("no panic").expect("the answer");
+    reply.join().expect("no panic").expect("the answer");
 }
 
-fn a_cut_closes_and_refuses_until_it_heals() {
+fn a_partition_closes_and_refuses_connections_until_it_heals() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
     for _ in 0..3 {
         proxy.cut();
         let error = get(&mut connection, "key").expect_err("the connection is closed");
-        assert!(!is_silence(&error), "{error}");
+        assert!(!error.is_timeout(), "{error}");
         let error = std::net::TcpStream::connect(proxy.addr()).expect_err("nobody listens");
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
         proxy.pass();
@@ -475,7 +468,7 @@ fn a_cut_closes_and_refuses_until_it_heals() {
     }
 }
 
-fn a_reset_closes_once() {
+fn a_reset_closes_open_connections_and_accepts_new_ones() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let mut connection = connect(&proxy.url());
@@ -493,7 +486,7 @@ fn a_proxy_survives_its_node() {
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer"), None);
 }
 
-fn a_keeper_keeps_connections_over_a_restart() {
+fn a_reconnecting_proxy_keeps_connections_across_a_restart() {
     let server = RedisServer::start();
     let proxy = Proxy::keeper(&server);
     let mut connection = connect(&proxy.url());
@@ -501,22 +494,24 @@ fn a_keeper_keeps_connections_over_a_restart() {
     for _ in 0..3 {
         server.restart(Restart::KeepData);
         // A request fails until the proxy has noticed the restart.
-        wait_until(SOON, || get(&mut connection, "key").is_ok_and(|value| value.as_deref() == Some("value")));
+        wait_until(DEADLINE, || {
+            get(&mut connection, "key").is_ok_and(|value| value.as_deref() == Some("value"))
+        });
     }
-    // What was under way is an error, and the connection goes on.
+    // A request in flight fails, and the connection stays open.
     let waiting = std::thread::spawn(move || {
         let blocked: redis::RedisResult<()> = redis::cmd("BLPOP").arg("list").arg(0).query(&mut connection);
-        // The new one may still be loading.
-        wait_until(SOON, || get(&mut connection, "key").is_ok());
+        // The restarted server may still be loading its data.
+        wait_until(DEADLINE, || get(&mut connection, "key").is_ok());
         blocked.expect_err("the server has ended").to_string()
     });
-    wait_until(SOON, || server.ask::<String>(&["INFO", "clients"]).contains("blocked_clients:1"));
+    wait_until(DEADLINE, || server.ask::<String>(&["INFO", "clients"]).contains("blocked_clients:1"));
     server.restart(Restart::KeepData);
     let error = waiting.join().expect("the connection goes on");
     assert!(error.contains("has ended"), "{error}");
 }
 
-fn a_proxy_leads_to_another_server() {
+fn a_proxy_can_be_redirected_to_another_server() {
     let (first, second) = (RedisServer::start(), RedisServer::start());
     second.ask::<()>(&["SET", "key", "of the second"]);
     let proxy = Proxy::before(&first);
@@ -536,11 +531,11 @@ fn a_server_comes_back_from_an_older_snapshot() {
     assert_eq!(server.get("key").as_deref(), Some("old"));
 }
 
-fn a_server_votes_in_the_life_that_its_record_names() {
+fn a_server_votes_only_in_its_recorded_incarnation() {
     let server = RedisServer::start();
     assert!(!server.votes());
     server.ask::<()>(&["HSET", "redfence:node", "vote", "1"]);
-    assert!(server.votes(), "no life is named");
+    assert!(server.votes(), "the record names no incarnation");
     server.ask::<()>(&["HSET", "redfence:node", "incarnation", "another"]);
     assert!(!server.votes());
     server.ask::<()>(&["HSET", "redfence:node", "restarts", "trusted"]);
@@ -548,27 +543,27 @@ fn a_server_votes_in_the_life_that_its_record_names() {
 }
 
 async fn a_proxy_serves_a_current_thread_runtime() -> redis::RedisResult<()> {
-    an_async_client_meets_a_held_reply().await
+    an_async_client_waits_for_a_held_reply().await
 }
 
 async fn a_proxy_serves_a_multi_thread_runtime() -> redis::RedisResult<()> {
-    an_async_client_meets_a_held_reply().await
+    an_async_client_waits_for_a_held_reply().await
 }
 
-async fn an_async_client_meets_a_held_reply() -> redis::RedisResult<()> {
+async fn an_async_client_waits_for_a_held_reply() -> redis::RedisResult<()> {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(SOON))
-        .set_response_timeout(Some(SOON));
+        .set_connection_timeout(Some(DEADLINE))
+        .set_response_timeout(Some(DEADLINE));
     let mut connection =
         redis::Client::open(proxy.url())?.get_multiplexed_async_connection_with_config(&config).await?;
     proxy.hold_replies();
-    let answer = tokio::spawn(async move {
+    let reply = tokio::spawn(async move {
         redis::cmd("SET").arg("key").arg("value").query_async::<()>(&mut connection).await
     });
-    eventually(SOON, || server.get("key").as_deref() == Some("value")).await;
-    assert!(!answer.is_finished(), "the answer was let through");
+    eventually(DEADLINE, || server.get("key").as_deref() == Some("value")).await;
+    assert!(!reply.is_finished(), "the answer was let through");
     proxy.pass();
-    answer.await.expect("no panic")
+    reply.await.expect("no panic")
 }

@@ -1,4 +1,4 @@
-//! A wall clock of its own for one server, set by the test while the server runs.
+//! A separate wall clock for one server, which a test can shift while the server runs.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::require_redis;
 
-/// Whether a server can be given a clock of its own here.
+/// Checks that a server's clock can be shifted on this machine, which needs Linux and a C compiler.
 pub fn require_own_clock() -> Result<(), String> {
     require_redis()?;
     if !cfg!(target_os = "linux") {
@@ -18,13 +18,13 @@ pub fn require_own_clock() -> Result<(), String> {
 }
 
 #[derive(Debug)]
-pub(super) struct OwnClock {
+pub(super) struct ShiftedClock {
     path: PathBuf,
     file: File,
     library: PathBuf,
 }
 
-impl OwnClock {
+impl ShiftedClock {
     pub(super) fn create(folder: &Path) -> Self {
         let library = folder.join("shifted_clock.so");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/servers/shifted_clock.c");
@@ -40,13 +40,12 @@ impl OwnClock {
         clock
     }
 
-    /// Ahead of this machine's clock by `ms`, behind it if negative: from now on, also after a
-    /// restart.
-    pub(super) fn set(&self, ms: i64) {
-        self.file.write_all_at(&(ms * 1000).to_ne_bytes(), 0).expect("the clock can be set");
+    /// Sets the offset from this machine's clock, which may be negative. The offset survives a restart.
+    pub(super) fn set(&self, offset_ms: i64) {
+        self.file.write_all_at(&(offset_ms * 1000).to_ne_bytes(), 0).expect("the clock can be set");
     }
 
-    /// What the server has to be started with.
+    /// The environment variables that make a server use this clock.
     pub(super) fn environment(&self) -> [(&str, &Path); 2] {
         [("LD_PRELOAD", &self.library), ("REDFENCE_CLOCK", &self.path)]
     }

@@ -1,14 +1,14 @@
-//! Several independent nodes, as a quorum needs them, and looks at all of them at once.
+//! A set of independent Redis nodes, and queries to all of them.
 
 use std::ops::Index;
-use std::time::Duration;
 
-use super::{Condition, Options, RedisServer, wait_until};
+use super::{Condition, Options, RedisServer};
+use crate::waiting::{DEADLINE, wait_until};
 
-/// `n` independent Redis nodes. (Not a Redis Cluster: for that see [`Cluster::shards`].)
+/// Independent Redis nodes. For a Redis Cluster, see [`Cluster::shards`].
 ///
-/// The looks answer one entry per node, in order. A node that the test has stopped or killed cannot
-/// be looked at and answers `None`; a running one that does not answer is a failure of the test.
+/// Queries return one entry per node, in order. The entry is `None` for a node that the test has frozen or
+/// killed. A query panics if a running node does not reply.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<RedisServer>,
@@ -19,7 +19,7 @@ impl Cluster {
         Self::with(nodes, &Options::default())
     }
 
-    /// All nodes start at once.
+    /// Starts the nodes in parallel.
     pub fn with(nodes: usize, options: &Options) -> Self {
         let nodes = std::thread::scope(|scope| {
             let started: Vec<_> =
@@ -32,19 +32,18 @@ impl Cluster {
         Self { nodes }
     }
 
-    /// The masters of one Redis Cluster, which share the slots between them: what must *not* be
-    /// used as nodes.
+    /// Starts the primaries of one Redis Cluster, which a client must refuse as independent nodes.
     pub fn shards(nodes: usize) -> Self {
         let cluster = Self::with(nodes, &Options::default().cluster());
-        let share = 16_384_usize.div_ceil(nodes);
+        let slots_per_node = 16_384_usize.div_ceil(nodes);
         for (i, node) in cluster.nodes.iter().enumerate() {
-            let (first, last) = (i * share, ((i + 1) * share).min(16_384) - 1);
+            let (first, last) = (i * slots_per_node, ((i + 1) * slots_per_node).min(16_384) - 1);
             node.ask::<()>(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]);
             let first_node = &cluster.nodes[0];
             let (port, bus) = (first_node.addr().port().to_string(), first_node.bus_port().to_string());
             node.ask::<()>(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
         }
-        wait_until(Duration::from_secs(30), || {
+        wait_until(DEADLINE, || {
             cluster
                 .nodes
                 .iter()
@@ -66,9 +65,9 @@ impl Cluster {
         self.nodes.iter()
     }
 
-    /// Asks every running node.
-    pub fn each<T>(&self, mut look: impl FnMut(&RedisServer) -> T) -> Vec<Option<T>> {
-        self.nodes.iter().map(|node| (node.condition() == Condition::Running).then(|| look(node))).collect()
+    /// Calls `query` for every running node.
+    pub fn each<T>(&self, mut query: impl FnMut(&RedisServer) -> T) -> Vec<Option<T>> {
+        self.nodes.iter().map(|node| (node.condition() == Condition::Running).then(|| query(node))).collect()
     }
 
     /// The value of `key` at every node; an absent key is `None` as well.
@@ -76,7 +75,7 @@ impl Cluster {
         self.each(|node| node.get(key)).into_iter().map(Option::flatten).collect()
     }
 
-    /// As [`RedisServer::pttl`].
+    /// The remaining TTL of `key` at every node, as [`RedisServer::pttl`] returns it.
     pub fn pttl(&self, key: &str) -> Vec<Option<i64>> {
         self.each(|node| node.pttl(key))
     }
@@ -96,8 +95,8 @@ impl Cluster {
         self.count(|node| node.get(key).as_deref() == Some(value))
     }
 
-    fn count(&self, look: impl FnMut(&RedisServer) -> bool) -> usize {
-        self.each(look).into_iter().filter(|&seen| seen == Some(true)).count()
+    fn count(&self, query: impl FnMut(&RedisServer) -> bool) -> usize {
+        self.each(query).into_iter().filter(|&matched| matched == Some(true)).count()
     }
 }
 

@@ -5,18 +5,17 @@ mod peers;
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Deref;
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
 use self::peers::Relays;
-use super::member::{self, Member, talk};
+use super::member::{self, Member, tcp_request};
 use super::{Certificates, Members, Port, Traffic};
+use crate::waiting::DEADLINE;
 
-const START_LIMIT: Duration = Duration::from_secs(60);
 const NO_FSYNC: &str = "--unsafe-no-fsync";
 
-/// Whether etcd can be started here; else the reason.
+/// Checks that etcd can be started on this machine.
 pub fn require_etcd() -> Result<(), String> {
     static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
     FOUND.get_or_init(|| member::require(&program(), "--version", "install etcd-server")).clone()
@@ -26,8 +25,7 @@ fn program() -> String {
     std::env::var("REDFENCE_ETCD_SERVER").unwrap_or_else(|_| "etcd".to_owned())
 }
 
-/// A running cluster. Elections are as quick as tests want them: TTLs below 1.5 s are raised to 2
-/// s.
+/// A running etcd cluster. Its election timeout is 1 s, so etcd raises TTLs below 1.5 s to 2 s.
 #[derive(Debug)]
 pub struct EtcdCluster {
     members: Members,
@@ -38,7 +36,7 @@ pub struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Members that do not wait for the disk. Panics with the log of one that does not come up.
+    /// Starts members that do not fsync. Panics with a member's log if it fails to start.
     pub fn start(size: usize) -> Self {
         Self::with(size, "http", is_healthy, &[NO_FSYNC], false)
     }
@@ -48,42 +46,41 @@ impl EtcdCluster {
         Self::with(size, "http", is_healthy, &[NO_FSYNC], true)
     }
 
-    /// Members that have every write on disk before they answer, as in production.
+    /// Starts members that fsync every write before they reply, as in production.
     pub fn durable(size: usize) -> Self {
         Self::with(size, "http", is_healthy, &[], false)
     }
 
-    /// One member that speaks TLS with its clients, and asks them for a certificate of the same
-    /// authority.
+    /// Starts one member that uses TLS, and requires a client certificate from the same authority.
     pub fn encrypted(certificates: &Certificates) -> Self {
         let [authority, certificate, key] =
             [&certificates.authority, &certificates.certificate, &certificates.key]
-                .map(|file| member::text(file));
+                .map(|file| member::path_string(file));
         let files = ["--trusted-ca-file", &authority, "--cert-file", &certificate, "--key-file", &key];
-        let more = [&files[..], &["--client-cert-auth", NO_FSYNC]].concat();
-        Self::with(1, "https", |addr| TcpStream::connect(addr).is_ok(), &more, false)
+        let extra_arguments = [&files[..], &["--client-cert-auth", NO_FSYNC]].concat();
+        Self::with(1, "https", |addr| TcpStream::connect(addr).is_ok(), &extra_arguments, false)
     }
 
     fn with(
         size: usize,
         scheme: &'static str,
-        serves: fn(SocketAddr) -> bool,
-        more: &[&str],
+        is_serving: fn(SocketAddr) -> bool,
+        extra_arguments: &[&str],
         relayed: bool,
     ) -> Self {
-        let folder = member::folder("redfence-etcd-", !more.contains(&NO_FSYNC));
+        let folder = member::folder("redfence-etcd-", !extra_arguments.contains(&NO_FSYNC));
         let (clients, peers): (Vec<_>, Vec<_>) =
             (0..size).map(|_| (Port::reserve(), Port::reserve())).unzip();
         let url = |port: &Port| format!("http://{}", port.addr());
         let client_url = |port: &Port| format!("{scheme}://{}", port.addr());
-        let relays = relayed.then(|| Relays::before(&peers));
+        let relays = relayed.then(|| Relays::start(&peers));
         let advertised = relays.as_ref().map_or(&peers, |relays| &relays.ports);
-        let all: Vec<_> =
+        let initial_cluster: Vec<_> =
             advertised.iter().enumerate().map(|(i, peer)| format!("n{i}={}", url(peer))).collect();
-        let all = all.join(",");
+        let initial_cluster = initial_cluster.join(",");
         let member = |(i, (client, peer)): (usize, (Port, &Port))| {
-            let place = folder.path().join(format!("n{i}"));
-            let (data, log) = (member::text(&place), folder.path().join(format!("n{i}.log")));
+            let data_folder = folder.path().join(format!("n{i}"));
+            let (data, log) = (member::path_string(&data_folder), folder.path().join(format!("n{i}.log")));
             let arguments = [
                 ("--name", format!("n{i}")),
                 ("--data-dir", data),
@@ -91,7 +88,7 @@ impl EtcdCluster {
                 ("--advertise-client-urls", client_url(&client)),
                 ("--listen-peer-urls", url(peer)),
                 ("--initial-advertise-peer-urls", url(&advertised[i])),
-                ("--initial-cluster", all.clone()),
+                ("--initial-cluster", initial_cluster.clone()),
                 ("--heartbeat-interval", "100".to_owned()),
                 ("--election-timeout", "1000".to_owned()),
                 ("--logger", "zap".to_owned()),
@@ -99,11 +96,11 @@ impl EtcdCluster {
             ];
             let mut arguments: Vec<_> =
                 arguments.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect();
-            arguments.extend(more.iter().map(|&argument| argument.to_owned()));
+            arguments.extend(extra_arguments.iter().map(|&argument| argument.to_owned()));
             (Member::new(program(), arguments, log), client)
         };
         let members = clients.into_iter().zip(&peers).enumerate().map(member).collect();
-        let members = Members::start("etcd member", members, serves, START_LIMIT);
+        let members = Members::start("etcd member", members, is_serving, DEADLINE);
         Self { members, scheme, relays, _peers: peers, _folder: folder }
     }
 
@@ -111,12 +108,12 @@ impl EtcdCluster {
         self.members.addresses().map(|addr| format!("{}://{addr}", self.scheme)).collect()
     }
 
-    /// What a member has exchanged with clients since its start, as it counts itself.
+    /// A member's client traffic since it started, according to its metrics.
     pub fn traffic(&self, member: usize) -> Option<Traffic> {
-        let whole = self.metrics(member)?;
+        let sum = self.metrics(member)?;
         let (requests, bytes) =
             ("grpc_server_msg_received_total", "etcd_network_client_grpc_sent_bytes_total");
-        Some(Traffic { requests: whole(requests), bytes_sent: Some(whole(bytes)) })
+        Some(Traffic { requests: sum(requests), bytes_sent: Some(sum(bytes)) })
     }
 
     /// How many watches a member serves.
@@ -129,13 +126,13 @@ impl EtcdCluster {
         self.metrics(member).is_some_and(|sum| sum("etcd_server_has_leader") == 0)
     }
 
-    /// Reads a member's metrics. The result adds up the series of a name.
+    /// Reads a member's metrics, and returns a function that sums the series of one metric.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole numbers from 0 on")]
     fn metrics(&self, member: usize) -> Option<impl Fn(&str) -> u64> {
-        let metrics = talk(self.members.running(member)?, "GET /metrics HTTP/1.0\r\n\r\n")?;
+        let metrics = tcp_request(self.members.running(member)?, "GET /metrics HTTP/1.0\r\n\r\n")?;
         Some(move |name: &str| {
-            let of_it = metrics.lines().filter(|line| line.starts_with(name));
-            of_it.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum::<f64>() as u64
+            let series = metrics.lines().filter(|line| line.starts_with(name));
+            series.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum::<f64>() as u64
         })
     }
 
@@ -145,11 +142,11 @@ impl EtcdCluster {
         self.relays.as_ref().expect("a partitionable cluster").isolate(member, id);
     }
 
-    /// The member that leads, as a running member sees it.
+    /// The index of the leader, according to the first running member that knows one.
     pub fn leader(&self) -> Option<usize> {
         let ids: Vec<_> = (0..self.len()).map(|i| self.status(i)).collect();
         let leader = ids.iter().flatten().map(|(_, leader)| leader.clone()).find(|leader| leader != "0")?;
-        ids.iter().position(|seen| seen.as_ref().is_some_and(|(id, _)| *id == leader))
+        ids.iter().position(|status| status.as_ref().is_some_and(|(id, _)| *id == leader))
     }
 
     /// A member's own id, and the leader's.
@@ -170,10 +167,10 @@ impl Deref for EtcdCluster {
 }
 
 fn is_healthy(addr: SocketAddr) -> bool {
-    talk(addr, "GET /health HTTP/1.0\r\n\r\n").is_some_and(|answer| answer.contains("\"true\""))
+    tcp_request(addr, "GET /health HTTP/1.0\r\n\r\n").is_some_and(|response| response.contains("\"true\""))
 }
 
 fn post(addr: SocketAddr, path: &str) -> Option<String> {
-    let answer = talk(addr, &format!("POST {path} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}"))?;
-    answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned())
+    let response = tcp_request(addr, &format!("POST {path} HTTP/1.0\r\nContent-Length: 2\r\n\r\n{{}}"))?;
+    response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned())
 }

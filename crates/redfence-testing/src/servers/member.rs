@@ -1,4 +1,4 @@
-//! One process of a cluster: started, frozen, killed and started again with the files it left.
+//! One server process of a cluster, which a test can freeze, kill, and restart with its data.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::reaper::KillOnDrop;
 use super::redis_server::scratch_folder;
 
-const TALK_LIMIT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Member {
@@ -37,13 +37,13 @@ impl Member {
         *self.process() = Some(KillOnDrop::spawn(&mut command).expect("the server starts"));
     }
 
-    /// The server's own words, if it has ended by itself.
-    pub(super) fn complaint(&self) -> Option<String> {
+    /// Returns the server's log if the process has exited.
+    pub(super) fn log_if_exited(&self) -> Option<String> {
         let ended = self.process().as_mut().is_none_or(KillOnDrop::has_ended);
         ended.then(|| std::fs::read_to_string(&self.log).unwrap_or_default())
     }
 
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_started(&self) -> bool {
         self.process().is_some()
     }
 
@@ -51,11 +51,11 @@ impl Member {
         *self.process() = None;
     }
 
-    pub(super) fn stop(&self) {
+    pub(super) fn freeze(&self) {
         self.process().as_ref().expect("a process to freeze: it is down").freeze();
     }
 
-    pub(super) fn cont(&self) {
+    pub(super) fn thaw(&self) {
         self.process().as_ref().expect("a process to thaw: it is down").thaw();
     }
 
@@ -64,25 +64,25 @@ impl Member {
     }
 }
 
-/// Says something to a server and hears it out, until it hangs up.
-pub(super) fn talk(addr: SocketAddr, words: &str) -> Option<String> {
-    let mut stream = TcpStream::connect_timeout(&addr, TALK_LIMIT).ok()?;
-    stream.set_read_timeout(Some(TALK_LIMIT)).ok()?;
-    stream.write_all(words.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    Some(answer)
+/// Sends a request, and reads the response until the server closes the connection.
+pub(super) fn tcp_request(addr: SocketAddr, request: &str) -> Option<String> {
+    let mut stream = TcpStream::connect_timeout(&addr, REQUEST_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    Some(response)
 }
 
-/// A folder of ours that goes when its value goes, or the process.
+/// Creates a temporary folder that is removed on drop, or when this process dies.
 pub(super) fn folder(prefix: &str, durable: bool) -> tempfile::TempDir {
-    let place = if durable { std::env::temp_dir() } else { scratch_folder() };
-    let folder = tempfile::Builder::new().prefix(prefix).tempdir_in(place).expect("a temporary folder");
+    let parent = if durable { std::env::temp_dir() } else { scratch_folder() };
+    let folder = tempfile::Builder::new().prefix(prefix).tempdir_in(parent).expect("a temporary folder");
     super::remove_at_the_end(folder.path());
     folder
 }
 
-/// Whether a program answers to this, and else why not.
+/// Checks that `program argument` succeeds. The error ends with `hint`.
 pub(super) fn require(program: &str, argument: &str, hint: &str) -> Result<(), String> {
     match Command::new(program).arg(argument).output() {
         Ok(output) if output.status.success() => Ok(()),
@@ -91,6 +91,6 @@ pub(super) fn require(program: &str, argument: &str, hint: &str) -> Result<(), S
     }
 }
 
-pub(super) fn text(path: &Path) -> String {
+pub(super) fn path_string(path: &Path) -> String {
     path.display().to_string()
 }

@@ -1,32 +1,33 @@
-//! All members of a cluster, by number: frozen, killed, and started again until they serve.
+//! The members of an etcd or ZooKeeper cluster, which a test freezes, kills and restarts by index.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::Port;
 use super::member::Member;
-use super::{Port, Stopwatch};
+use crate::waiting::Deadline;
 
 /// The members of a running cluster, each with the port at which it serves its clients.
 #[derive(Debug)]
 pub struct Members {
-    /// What each is called in messages.
+    /// The name for a member in panic messages, such as "etcd member".
     kind: &'static str,
     members: Vec<(Member, Port)>,
-    /// Whether a member that listens here serves its clients.
-    serves: fn(SocketAddr) -> bool,
-    start_limit: Duration,
+    /// Checks whether the member at an address is ready for clients.
+    is_serving: fn(SocketAddr) -> bool,
+    start_timeout: Duration,
 }
 
 impl Members {
-    /// Starts all of them. Panics with the log of one that does not come up.
+    /// Starts all members. Panics with a member's log if it fails to start.
     pub(super) fn start(
         kind: &'static str,
         members: Vec<(Member, Port)>,
-        serves: fn(SocketAddr) -> bool,
-        start_limit: Duration,
+        is_serving: fn(SocketAddr) -> bool,
+        start_timeout: Duration,
     ) -> Self {
         members.iter().for_each(|(member, _)| member.launch());
-        let members = Self { kind, members, serves, start_limit };
+        let members = Self { kind, members, is_serving, start_timeout };
         (0..members.len()).for_each(|member| members.wait_until_serving(member));
         members
     }
@@ -36,7 +37,7 @@ impl Members {
         self.members.len()
     }
 
-    /// Where each serves its clients.
+    /// The client address of each member.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.iter().map(|(_, port)| port.addr())
     }
@@ -44,25 +45,25 @@ impl Members {
     /// The address of a member, unless the test has killed it.
     pub(super) fn running(&self, member: usize) -> Option<SocketAddr> {
         let (member, port) = &self.members[member];
-        member.runs().then(|| port.addr())
+        member.is_started().then(|| port.addr())
     }
 
     /// Freezes a member (SIGSTOP).
     pub fn stop(&self, member: usize) {
-        self.members[member].0.stop();
+        self.members[member].0.freeze();
     }
 
-    /// Lets it run on (SIGCONT).
+    /// Resumes a frozen member (SIGCONT).
     pub fn cont(&self, member: usize) {
-        self.members[member].0.cont();
+        self.members[member].0.thaw();
     }
 
-    /// Ends a member at once (SIGKILL).
+    /// Kills a member (SIGKILL).
     pub fn kill(&self, member: usize) {
         self.members[member].0.kill();
     }
 
-    /// Starts a member again, with the data it left; one that runs is killed first.
+    /// Kills a member if it is running, and starts it again with its data.
     pub fn restart(&self, member: usize) {
         self.members[member].0.kill();
         self.members[member].0.launch();
@@ -70,14 +71,14 @@ impl Members {
     }
 
     fn wait_until_serving(&self, index: usize) {
-        let Self { kind, members, serves, start_limit } = self;
+        let Self { kind, members, is_serving, start_timeout } = self;
         let (member, port) = &members[index];
-        let watch = Stopwatch::start();
-        while !serves(port.addr()) {
-            if let Some(log) = member.complaint() {
+        let deadline = Deadline::after(*start_timeout);
+        while !is_serving(port.addr()) {
+            if let Some(log) = member.log_if_exited() {
                 panic!("{kind} {index} has ended:\n{log}");
             }
-            assert!(watch.elapsed() < *start_limit, "{kind} {index} does not serve after {start_limit:?}");
+            deadline.check(format_args!("{kind} {index} is not serving"));
             std::thread::sleep(Duration::from_millis(20));
         }
     }

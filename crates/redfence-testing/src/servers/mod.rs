@@ -1,15 +1,14 @@
-//! Real servers, faults between them and the lock, and the runner of the tests that need them.
+//! Real servers for tests, and proxies that inject network faults.
 //!
-//! Everything is blocking and runs on its own threads, so that a test in any runtime, or in none,
-//! can use it. Nothing survives the test process: handles end what they started when dropped, and
-//! the [`reaper`] ends the rest if the process itself is killed.
+//! Everything is blocking and runs on its own threads, so that a test in any runtime, or in none, can use it.
+//! Dropping a handle stops its server. If the test process itself is killed, the [`reaper`] stops the
+//! servers.
 
 #![allow(clippy::disallowed_methods, reason = "real servers run on real time and on any free port")]
 
 mod clock;
 mod cluster;
 mod etcd_server;
-mod keeper;
 mod member;
 mod members;
 mod pgbouncer;
@@ -17,6 +16,8 @@ mod port;
 mod postgres_server;
 mod proxy;
 mod reaper;
+mod reconnecting_proxy;
+mod redis_binary;
 mod redis_cluster;
 mod redis_sentinel;
 mod redis_server;
@@ -32,21 +33,18 @@ pub use port::Port;
 pub use postgres_server::{LOCKED_USER, PostgresServer, require_pgvector, require_postgres};
 pub use proxy::{Flow, Proxy, Seen};
 pub use reaper::{KillOnDrop, remove_at_the_end};
+pub use redis_binary::{redis_binary, require_redis};
 pub use redis_cluster::RedisCluster;
 pub use redis_sentinel::SentinelGroup;
-pub use redis_server::{
-    Condition, Options, RedisServer, Restart, memory_folder, redis_binary, require_redis,
-};
+pub use redis_server::{Condition, Options, RedisServer, Restart, memory_folder};
 pub use tls::{Certificates, Issued};
 pub use zookeeper_server::{MAX_SESSION, ZooKeeperEnsemble, require_zookeeper};
 
-use crate::{Stopwatch, wait_until};
-
-/// What a server counts of its clients.
+/// A server's own counters of its client traffic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Traffic {
-    /// Requests, and messages of streams.
+    /// The number of requests received, including the messages of streams.
     pub requests: u64,
-    /// Bytes of answers, where the server counts them.
+    /// The bytes sent to clients, if the server counts them.
     pub bytes_sent: Option<u64>,
 }

@@ -4,12 +4,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
-use super::postgres_server::{USER, account, give};
-use super::{KillOnDrop, Port, memory_folder, require_postgres, wait_until};
+use super::postgres_server::{USER, chown_to_server, server_account};
+use super::{KillOnDrop, Port, memory_folder, require_postgres};
+use crate::waiting::{DEADLINE, wait_until};
 
 /// Whether PostgreSQL and PgBouncer can be started here.
 pub fn require_pgbouncer() -> Result<(), String> {
@@ -37,7 +37,7 @@ impl PgBouncer {
         Self::start_with(server, mode, connections, "")
     }
 
-    /// The same with one more line of `pgbouncer.ini`.
+    /// Like [`start`](Self::start), with an additional line of `pgbouncer.ini`.
     pub fn start_with(server: SocketAddr, mode: &str, connections: usize, line: &str) -> Self {
         let (port, config) = (Port::reserve(), NamedTempFile::new_in(memory_folder()).expect("a file"));
         let settings = format!(
@@ -48,14 +48,14 @@ impl PgBouncer {
             port.number(),
         );
         std::fs::write(&config, settings).expect("the settings can be written");
-        give(config.path());
-        let mut command = Command::new(binary().expect("looked for before"));
+        chown_to_server(config.path());
+        let mut command = Command::new(binary().expect("a checked prerequisite"));
         command.arg("-q").arg(config.path()).stdin(Stdio::null());
-        if let Some((user, group)) = account().expect("looked for before") {
+        if let Some((user, group)) = server_account().expect("a checked prerequisite") {
             command.uid(user).gid(group);
         }
         let process = KillOnDrop::spawn(&mut command).expect("pgbouncer starts");
-        wait_until(Duration::from_secs(60), || TcpStream::connect(port.addr()).is_ok());
+        wait_until(DEADLINE, || TcpStream::connect(port.addr()).is_ok());
         Self { _process: process, _config: config, port }
     }
 

@@ -1,4 +1,4 @@
-//! Loopback ports that stay ours, also while the server behind them is down.
+//! Loopback ports that stay reserved while their server is down.
 
 use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,26 +6,25 @@ use std::path::PathBuf;
 
 use tokio::net::TcpSocket;
 
-/// Below the range from which the kernel draws the ports of outgoing connections (32768 and up, on
-/// Linux): otherwise a client's own socket may sit on the port of a server that is about to be
-/// started again.
+/// Below the kernel's ephemeral ports (32768 and up on Linux), so that no outgoing connection can take the
+/// port of a server that is about to restart.
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
 
 /// A port that no other test, of this process or another, is given while this value lives.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// Locked, not read: the kernel unlocks it when the process ends, however it ends.
-    _claim: File,
+    /// A locked file. The kernel unlocks it when the process ends, even by a crash.
+    _lock_file: File,
 }
 
 impl Port {
-    /// A port that is free now. What is not a test may still take it before the server does: see
-    /// [`RedisServer::start`](super::RedisServer::start), which then takes another.
+    /// Reserves a port that is currently free. A program other than a test can still bind it first, in which
+    /// case [`RedisServer::start`](super::RedisServer::start) tries another.
     pub fn reserve() -> Self {
         let tries = 2_000;
         (0..tries)
-            .find_map(|_| Self::claim(fastrand::u16(RANGE)))
+            .find_map(|_| Self::try_reserve(fastrand::u16(RANGE)))
             .unwrap_or_else(|| panic!("no free port in {RANGE:?} after {tries} tries"))
     }
 
@@ -37,26 +36,26 @@ impl Port {
         (Ipv4Addr::LOCALHOST, self.number).into()
     }
 
-    fn claim(number: u16) -> Option<Self> {
-        let folder = claims();
+    fn try_reserve(number: u16) -> Option<Self> {
+        let folder = lock_folder();
         std::fs::create_dir_all(&folder).ok()?;
-        let claim = OpenOptions::new()
+        let lock_file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .open(folder.join(number.to_string()))
             .ok()?;
-        claim.try_lock().ok()?;
+        lock_file.try_lock().ok()?;
         // The probe must not listen: a child that another thread is spawning holds a copy until its
         // exec, and a listening copy would block the server's bind.
         let probe = TcpSocket::new_v4().ok()?;
         probe.set_reuseaddr(true).ok()?;
         probe.bind((Ipv4Addr::LOCALHOST, number).into()).ok()?;
-        Some(Self { number, _claim: claim })
+        Some(Self { number, _lock_file: lock_file })
     }
 }
 
-/// One directory per user, because another user's is not writable.
-fn claims() -> PathBuf {
+/// The directory of the lock files. Each user has one, because another user's is not writable.
+fn lock_folder() -> PathBuf {
     std::env::temp_dir().join(format!("redfence-test-ports-{}", rustix::process::geteuid().as_raw()))
 }

@@ -1,4 +1,4 @@
-//! One real PostgreSQL server on loopback. Databases in it are cheap: a test has one of its own.
+//! A real PostgreSQL server on loopback.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -12,30 +12,29 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::reaper::{self, KillOnDrop};
-use super::{Certificates, Port, Stopwatch, memory_folder};
+use super::{Certificates, Port, memory_folder};
+use crate::waiting::{DEADLINE, Deadline, wait_until};
 
-const START_LIMIT: Duration = Duration::from_secs(60);
 pub(super) const USER: &str = "tester";
 
-/// The one user who needs a password. Nobody has this name before a test creates it.
+/// The only role that must log in with a password. A test creates it if it needs it.
 pub const LOCKED_USER: &str = "locked";
 
-/// Whether a server can be started here; else the reason, in words for the person who runs the
-/// tests.
+/// Checks that PostgreSQL can be started on this machine. The error says what is missing.
 pub fn require_postgres() -> Result<(), String> {
     static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
-    FOUND.get_or_init(|| binaries().and_then(|_| account()).map(|_| ())).clone()
+    FOUND.get_or_init(|| binaries().and_then(|_| server_account()).map(|_| ())).clone()
 }
 
-/// The folder of `initdb` and `postgres`: one on the path, or Debian's of the newest version.
+/// Finds the folder of `initdb` and `postgres`: on `PATH`, or else in Debian's newest installed version.
 fn binaries() -> Result<PathBuf, String> {
     let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut debian: Vec<PathBuf> = debian.map(|version| version.path().join("bin")).collect();
     debian.sort();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let complete = |folder: &PathBuf| folder.join("initdb").exists() && folder.join("postgres").exists();
-    let found = std::env::split_paths(&path).chain(debian.into_iter().rev()).find(complete);
-    // The path may have links to only some of the programs.
+    let has_programs = |folder: &PathBuf| folder.join("initdb").exists() && folder.join("postgres").exists();
+    let found = std::env::split_paths(&path).chain(debian.into_iter().rev()).find(has_programs);
+    // Follow the symlink, because `PATH` may have links to only some of the programs.
     let found =
         found.and_then(|folder| Some(folder.join("initdb").canonicalize().ok()?.parent()?.to_owned()));
     found.ok_or_else(|| "there is no initdb and postgres: install postgresql".to_owned())
@@ -43,21 +42,23 @@ fn binaries() -> Result<PathBuf, String> {
 
 /// Whether a server with pgvector can be started here.
 pub fn require_pgvector() -> Result<(), String> {
-    pgvector_binaries().and_then(|_| account()).map(drop)
+    pgvector_binaries().and_then(|_| server_account()).map(drop)
 }
 
 /// The system's server if it has pgvector, or else the one that `scripts/prerequisites` installs.
 fn pgvector_binaries() -> Result<PathBuf, String> {
     let user = rustix::process::geteuid().as_raw();
     let conda = PathBuf::from(format!("/var/tmp/redfence-pgvector-{user}"));
-    // Anybody can create a folder there.
-    let own = conda.symlink_metadata().is_ok_and(|folder| folder.uid() == user).then(|| conda.join("bin"));
-    let found = binaries().into_iter().chain(own).find(|bin| bin.join("../lib/vector.so").exists());
+    // Any user can create a folder in /var/tmp, so check its owner.
+    let conda_binaries =
+        conda.symlink_metadata().is_ok_and(|folder| folder.uid() == user).then(|| conda.join("bin"));
+    let found =
+        binaries().into_iter().chain(conda_binaries).find(|bin| bin.join("../lib/vector.so").exists());
     found.ok_or_else(|| "there is no PostgreSQL with pgvector: scripts/test installs it".to_owned())
 }
 
-/// As whom the server runs, if not as ourselves: it refuses to run as root.
-pub(super) fn account() -> Result<Option<(u32, u32)>, String> {
+/// The user and group IDs for the server if this process is root, because PostgreSQL refuses to run as root.
+pub(super) fn server_account() -> Result<Option<(u32, u32)>, String> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
@@ -82,33 +83,32 @@ pub struct PostgresServer {
 }
 
 impl PostgresServer {
-    /// Panics with the server's own words if it does not come up: nothing sensible can follow in a
-    /// test.
+    /// Starts a server. Panics with its log if that fails.
     pub fn start() -> Self {
         Self::start_with(binaries(), |_| None)
     }
 
-    /// One that keeps its data on disk and flushes each commit.
+    /// Starts a server that keeps its data on disk and flushes each commit.
     pub fn durable() -> Self {
         let mut server =
-            Self::unstarted_in(&std::env::temp_dir(), binaries().expect("looked for before"), |_| None);
+            Self::unstarted_in(&std::env::temp_dir(), binaries().expect("a checked prerequisite"), |_| None);
         server.fsync = true;
         Self::initialized(server)
     }
 
-    /// One on which `CREATE EXTENSION vector` works.
+    /// Starts a server on which `CREATE EXTENSION vector` works.
     pub fn start_with_pgvector() -> Self {
         Self::start_with(pgvector_binaries(), |_| None)
     }
 
-    /// One that offers TLS, with a certificate of its own authority, and a Unix socket.
+    /// Starts a server that offers a Unix socket, and TLS with a certificate from a new authority.
     pub fn start_with_tls() -> Self {
         Self::start_with(binaries(), |folder| {
             let certificates = Certificates::create(folder);
-            // The server takes no key that others can read.
+            // PostgreSQL refuses a key file that other users can read.
             std::fs::set_permissions(&certificates.key, std::fs::Permissions::from_mode(0o600))
                 .expect("the key can be hidden");
-            give(&certificates.key);
+            chown_to_server(&certificates.key);
             Some(certificates)
         })
     }
@@ -125,7 +125,7 @@ impl PostgresServer {
         let folder = tempfile::Builder::new().prefix("redfence-postgres-").tempdir_in(parent);
         let folder = folder.expect("a temporary folder");
         reaper::remove_at_the_end(folder.path());
-        give(folder.path());
+        chown_to_server(folder.path());
         let certificates = certificates(folder.path());
         let (process, frozen) = Default::default();
         Self { binaries, port: Port::reserve(), folder, certificates, process, fsync: false, frozen }
@@ -135,26 +135,27 @@ impl PostgresServer {
         binaries: Result<PathBuf, String>,
         certificates: impl FnOnce(&Path) -> Option<Certificates>,
     ) -> Self {
-        Self::initialized(Self::unstarted(binaries.expect("looked for before"), certificates))
+        Self::initialized(Self::unstarted(binaries.expect("a checked prerequisite"), certificates))
     }
 
     fn initialized(server: Self) -> Self {
-        let made = server
+        let output = server
             .command("initdb")
             .args(["-U", USER, "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
-            .arg(server.data())
+            .arg(server.data_folder())
             .output();
-        expect_success("initdb", &made.expect("initdb runs"));
-        let rules = server.data().join("pg_hba.conf");
-        let trusting = std::fs::read_to_string(&rules).expect("what initdb wrote");
-        let rule = format!("host all {LOCKED_USER} all scram-sha-256\n{trusting}");
+        expect_success("initdb", &output.expect("initdb runs"));
+        let rules = server.data_folder().join("pg_hba.conf");
+        let default_rules = std::fs::read_to_string(&rules).expect("what initdb wrote");
+        let rule = format!("host all {LOCKED_USER} all scram-sha-256\n{default_rules}");
         // The role `localhost` logs in with the server's own certificate, if a test creates it.
         let rule = format!("hostssl all localhost all trust clientcert=verify-ca\n{rule}");
         let rule = format!("hostnossl all encrypted all reject\n{rule}");
         std::fs::write(rules, rule).expect("a rule can be added");
         // Not on the command line, so that ALTER SYSTEM can change them.
         let sizes = "shared_buffers = '16MB'\nmax_wal_size = '128MB'\n";
-        std::fs::write(server.data().join("postgresql.auto.conf"), sizes).expect("settings can be written");
+        std::fs::write(server.data_folder().join("postgresql.auto.conf"), sizes)
+            .expect("settings can be written");
         server.launch();
         server
     }
@@ -164,10 +165,13 @@ impl PostgresServer {
         let standby = Self::unstarted(self.binaries.clone(), |_| None);
         let mut backup = standby.command("pg_basebackup");
         backup.args(["-R", "--no-sync", "-c", "fast", "-d", &Self::url_at(self.addr(), "postgres"), "-D"]);
-        expect_success("pg_basebackup", &backup.arg(standby.data()).output().expect("pg_basebackup runs"));
+        expect_success(
+            "pg_basebackup",
+            &backup.arg(standby.data_folder()).output().expect("pg_basebackup runs"),
+        );
         standby.launch();
         let streaming = "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
-        super::wait_until(START_LIMIT, || standby.sql(streaming) == "1");
+        wait_until(DEADLINE, || standby.sql(streaming) == "1");
         standby
     }
 
@@ -177,7 +181,7 @@ impl PostgresServer {
         self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
         self.sql("SELECT pg_reload_conf()");
         let synchronous = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
-        super::wait_until(START_LIMIT, || self.sql(synchronous) == "1");
+        wait_until(DEADLINE, || self.sql(synchronous) == "1");
         standby
     }
 
@@ -187,7 +191,7 @@ impl PostgresServer {
         self.signal_all(Signal::STOP);
     }
 
-    /// Lets them continue.
+    /// Resumes a frozen server (SIGCONT).
     pub fn thaw(&self) {
         if self.frozen.swap(false, Ordering::AcqRel) {
             self.signal_all(Signal::CONT);
@@ -222,7 +226,7 @@ impl PostgresServer {
         self.port.addr()
     }
 
-    /// Holds its certificates and its socket, if it was started with TLS.
+    /// The folder with the certificates and the Unix socket, if the server was started with TLS.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -232,12 +236,12 @@ impl PostgresServer {
         self.binaries.join("psql")
     }
 
-    /// The authority that signed its certificate, in PEM.
+    /// The PEM file of the authority that signed the server's certificate.
     pub fn authority(&self) -> &Path {
         &self.certificates.as_ref().expect("started with TLS").authority
     }
 
-    /// The URL of a database of this server, also if it is reached through another address.
+    /// The URL of a database at `addr`, which may be a proxy's address.
     pub fn url_at(addr: SocketAddr, database: &str) -> String {
         format!("postgres://{USER}@{addr}/{database}")
     }
@@ -249,10 +253,11 @@ impl PostgresServer {
     }
 
     fn launch(&self) {
-        let log = std::fs::File::create(self.log()).expect("a log");
+        let log = std::fs::File::create(self.log_path()).expect("a log");
         let mut command = self.command("postgres");
-        command.arg("-D").arg(self.data()).args(["-p", &self.port.number().to_string()]);
-        // No files elsewhere, and nothing that outlives it: this is one of many for a moment.
+        command.arg("-D").arg(self.data_folder()).args(["-p", &self.port.number().to_string()]);
+        // Keep sockets and shared memory out of system folders, so that a killed server leaves no files
+        // there.
         let settings = [
             "listen_addresses=127.0.0.1",
             "unix_socket_directories=",
@@ -275,16 +280,16 @@ impl PostgresServer {
         command.stdin(Stdio::null()).stdout(log.0).stderr(log.1);
         let process = KillOnDrop::spawn(&mut command).expect("postgres starts");
         *self.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
-        let watch = Stopwatch::start();
+        let deadline = Deadline::after(DEADLINE);
         while !self.is_ready() {
-            assert!(watch.elapsed() < START_LIMIT && !self.has_ended(), "postgres: {}", self.words());
+            assert!(!deadline.has_passed() && !self.has_ended(), "postgres: {}", self.read_log());
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// The line that the server writes into its folder for `pg_ctl`.
+    /// Reads the status line of `postmaster.pid`, as `pg_ctl` does.
     fn is_ready(&self) -> bool {
-        let state = std::fs::read_to_string(self.data().join("postmaster.pid")).unwrap_or_default();
+        let state = std::fs::read_to_string(self.data_folder().join("postmaster.pid")).unwrap_or_default();
         state.lines().any(|line| line.trim_end() == "ready")
     }
 
@@ -293,22 +298,22 @@ impl PostgresServer {
         process.as_mut().is_none_or(KillOnDrop::has_ended)
     }
 
-    fn words(&self) -> String {
-        std::fs::read_to_string(self.log()).unwrap_or_default()
+    fn read_log(&self) -> String {
+        std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// Asks for what it calls an immediate shutdown: then it tidies up its shared memory. Else it
-    /// is killed.
+    /// Requests an immediate shutdown, which unlike SIGKILL frees the shared memory. Kills the server if it
+    /// does not exit in time.
     pub fn stop(&self) {
-        self.end(Signal::QUIT);
+        self.stop_with(Signal::QUIT);
     }
 
     /// Shuts down cleanly, so that connected standbys receive all commits.
     pub fn shutdown(&self) {
-        self.end(Signal::INT);
+        self.stop_with(Signal::INT);
     }
 
-    fn end(&self, signal: Signal) {
+    fn stop_with(&self, signal: Signal) {
         self.thaw();
         let Some(mut process) = self.process.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return;
@@ -316,30 +321,30 @@ impl PostgresServer {
         if let Some(pid) = i32::try_from(process.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, signal);
         }
-        let watch = Stopwatch::start();
-        while !process.has_ended() && watch.elapsed() < START_LIMIT {
+        let deadline = Deadline::after(DEADLINE);
+        while !process.has_ended() && !deadline.has_passed() {
             std::thread::sleep(Duration::from_millis(10));
         }
         drop(process);
-        let _ = std::fs::remove_file(self.data().join("postmaster.pid"));
+        let _ = std::fs::remove_file(self.data_folder().join("postmaster.pid"));
     }
 
     fn command(&self, program: &str) -> Command {
         use std::os::unix::process::CommandExt;
         let mut command = Command::new(self.binaries.join(program));
-        // The server looks at where it is started, and may not look into other people's folders.
+        // The server reads its working directory, and its user may have no access to the test's.
         command.current_dir(self.folder.path()).env("LC_ALL", "C").env("TZ", "UTC");
-        if let Some((user, group)) = account().expect("looked for before") {
+        if let Some((user, group)) = server_account().expect("a checked prerequisite") {
             command.uid(user).gid(group);
         }
         command
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_folder(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.folder.path().join("log")
     }
 }
@@ -364,13 +369,13 @@ fn children(parent: &str) -> Vec<String> {
     processes.filter(is_child).map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-pub(super) fn give(folder: &Path) {
-    if let Some((user, group)) = account().expect("looked for before") {
+pub(super) fn chown_to_server(folder: &Path) {
+    if let Some((user, group)) = server_account().expect("a checked prerequisite") {
         std::os::unix::fs::chown(folder, Some(user), Some(group)).expect("the folder can be given away");
     }
 }
 
-fn expect_success(what: &str, output: &Output) {
-    let words = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{what} ends with {}: {words}", output.status);
+fn expect_success(command: &str, output: &Output) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command} ends with {}: {stderr}", output.status);
 }

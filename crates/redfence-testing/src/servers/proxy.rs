@@ -1,9 +1,8 @@
-//! A TCP proxy in front of one node, whose faults a test switches while connections are open.
+//! A TCP proxy in front of one server, whose faults a test can change while connections are open.
 //!
-//! Own code, because what is needed here is small and the ready-made one lacks the part that
-//! matters: `noxious` (the Rust port of Toxiproxy) has no way to keep bytes back and let them go on
-//! later, does not count requests, and lets a connection go on after bytes of it were lost, so that
-//! a client would take the answer of one request for another's.
+//! `noxious`, the Rust port of Toxiproxy, does not suffice. It cannot hold bytes back and deliver them later,
+//! and it does not count requests. It also keeps a connection open after dropping some of its bytes, so a
+//! client would match replies to the wrong requests.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,21 +16,21 @@ use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{mpsc as queue, watch};
+use tokio::sync::{mpsc as async_mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Cluster, Port, RedisServer, keeper};
+use super::{Cluster, Port, RedisServer, reconnecting_proxy};
 
-/// What becomes of the bytes in one direction.
+/// How the proxy treats the bytes in one direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flow {
     Pass,
-    /// Each chunk arrives this much later; order and rate stay.
+    /// Each chunk arrives this much later. Order and throughput are unchanged.
     Delay(Duration),
-    /// Kept until the flow changes, then delivered in order.
+    /// Bytes are buffered until the flow changes, and then delivered in order.
     Hold,
-    /// Swallowed. As TCP cannot go on behind a gap, the connection is closed when the flow changes.
+    /// Bytes are dropped. TCP cannot continue after a gap, so the connection is closed when the flow changes.
     Lose,
     /// The next chunk closes the connection.
     Refuse,
@@ -42,8 +41,8 @@ pub enum Flow {
 impl Flow {
     fn delay(self, bytes: &[u8]) -> Option<Duration> {
         match self {
-            Self::Delay(by) => Some(by),
-            Self::DelayHandshake(by) if matches!(bytes, [0x16, 3, 1, _, _, 1, ..]) => Some(by),
+            Self::Delay(delay) => Some(delay),
+            Self::DelayHandshake(delay) if matches!(bytes, [0x16, 3, 1, _, _, 1, ..]) => Some(delay),
             _ => None,
         }
     }
@@ -55,99 +54,102 @@ struct Flows {
     replies: Flow,
 }
 
-/// One command that reached the proxy from a client, whether or not it went on to the node.
+/// A command that the proxy received from a client, whether or not it was forwarded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seen {
-    /// In upper case.
+    /// The command's name, in upper case.
     pub name: String,
     pub arguments: Vec<String>,
 }
 
 const PASS: Flows = Flows { requests: Flow::Pass, replies: Flow::Pass };
 
-/// The proxy. It runs on its own thread until dropped.
+/// A TCP proxy that injects faults. It runs on its own thread until it is dropped.
 #[derive(Debug)]
 pub struct Proxy {
     port: Arc<Port>,
     addr: SocketAddr,
-    orders: queue::UnboundedSender<(Order, mpsc::Sender<()>)>,
-    log: Log,
-    carried: Arc<AtomicUsize>,
+    controls: async_mpsc::UnboundedSender<(Control, mpsc::Sender<()>)>,
+    log: CommandLog,
+    chunk_count: Arc<AtomicUsize>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Order {
+enum Control {
     Flow(Flows),
     /// Close all connections and refuse new ones.
     Cut,
     /// Close all connections, accept new ones.
     Reset,
-    /// The same; new ones lead to another server.
+    /// Close all connections, and forward new ones to another server.
     Redirect(SocketAddr),
-    /// The requests of open connections meet this flow, and their replies are swallowed; new ones pass.
+    /// Apply this flow to the requests of open connections, and drop their replies. New connections work.
     Abandon(Flow),
-    /// Only new connections lead to another server.
+    /// Forward new connections to another server, and keep the open ones.
     Retarget(SocketAddr),
 }
 
-/// What a proxy understands.
+/// How much of the Redis protocol a proxy interprets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
-    /// Bytes.
+enum Mode {
+    /// Forwards bytes.
     Plain,
-    /// And it notes the requests.
-    Watched,
-    /// Requests and answers: it keeps connections while its server is restarted, and has no faults.
-    Keeper,
+    /// Forwards bytes, and records the commands in them.
+    Recording,
+    /// Keeps client connections open while the server restarts. Ignores flows.
+    Reconnecting,
 }
 
-type Log = Arc<Mutex<Vec<Seen>>>;
+type CommandLog = Arc<Mutex<Vec<Seen>>>;
 
 impl Proxy {
+    /// Starts a proxy in front of `server`.
     pub fn before(server: &RedisServer) -> Self {
         Self::to(server.addr())
     }
 
-    /// One before each node.
+    /// Starts a proxy in front of each node.
     pub fn before_each(nodes: &Cluster) -> Vec<Self> {
         nodes.iter().map(Self::before).collect()
     }
 
-    /// One that does not note commands: cheaper, for tests that send thousands. See
-    /// [`Proxy::carried`].
+    /// Starts a proxy that records no commands, which is cheaper for tests that send thousands.
+    /// [`Proxy::carried`] still counts.
     pub fn unwatched(server: &RedisServer) -> Self {
-        Self::start(server.addr(), Kind::Plain)
+        Self::start(server.addr(), Mode::Plain)
     }
 
-    /// One that speaks the Redis protocol, and keeps the connections of its clients while the server
-    /// is restarted. Its flows do nothing.
+    /// Starts a Redis-aware proxy that keeps client connections open while the server restarts. Setting a
+    /// [`Flow`] has no effect on it.
     pub fn keeper(server: &RedisServer) -> Self {
-        Self::start(server.addr(), Kind::Keeper)
+        Self::start(server.addr(), Mode::Reconnecting)
     }
 
-    /// A proxy to any address on loopback; bytes pass.
+    /// Starts a proxy to any loopback address, initially without a fault.
     pub fn to(target: SocketAddr) -> Self {
-        Self::start(target, Kind::Watched)
+        Self::start(target, Mode::Recording)
     }
 
     /// Another proxy with the same port number, at 127.0.0.2.
     pub fn twin(&self, target: SocketAddr) -> Self {
-        Self::start_at(Arc::clone(&self.port), [127, 0, 0, 2], target, Kind::Plain)
+        Self::start_at(Arc::clone(&self.port), [127, 0, 0, 2], target, Mode::Plain)
     }
 
-    fn start(target: SocketAddr, kind: Kind) -> Self {
-        Self::start_at(Arc::new(Port::reserve()), [127, 0, 0, 1], target, kind)
+    fn start(target: SocketAddr, mode: Mode) -> Self {
+        Self::start_at(Arc::new(Port::reserve()), [127, 0, 0, 1], target, mode)
     }
 
-    fn start_at(port: Arc<Port>, ip: [u8; 4], target: SocketAddr, kind: Kind) -> Self {
+    fn start_at(port: Arc<Port>, ip: [u8; 4], target: SocketAddr, mode: Mode) -> Self {
         let addr = (ip, port.number()).into();
-        let log = Log::default();
-        let (orders, inbox) = queue::unbounded_channel();
-        let carried = Arc::default();
-        let note =
-            Note { log: (kind == Kind::Watched).then(|| Arc::clone(&log)), carried: Arc::clone(&carried) };
-        let worker = Worker::new(addr, target, kind, note);
+        let log = CommandLog::default();
+        let (controls, inbox) = async_mpsc::unbounded_channel();
+        let chunk_count = Arc::default();
+        let traffic = TrafficRecord {
+            log: (mode == Mode::Recording).then(|| Arc::clone(&log)),
+            chunk_count: Arc::clone(&chunk_count),
+        };
+        let worker = Worker::new(addr, target, mode, traffic);
         let thread = std::thread::Builder::new()
             .name(format!("proxy to {target}"))
             .spawn(move || {
@@ -155,7 +157,7 @@ impl Proxy {
                 runtime.expect("a runtime").block_on(worker.run(inbox));
             })
             .expect("a thread");
-        let proxy = Self { port, addr, orders, log, carried, thread: Some(thread) };
+        let proxy = Self { port, addr, controls, log, chunk_count, thread: Some(thread) };
         proxy.pass();
         proxy
     }
@@ -168,13 +170,12 @@ impl Proxy {
         format!("redis://{}", self.addr())
     }
 
-    /// Sets both directions. The next chunk meets the new flow, and so does what is held or
-    /// delayed.
+    /// Sets the flow of each direction. It also applies to chunks that are already held or delayed.
     pub fn set(&self, requests: Flow, replies: Flow) {
-        self.order(Order::Flow(Flows { requests, replies }));
+        self.send_control(Control::Flow(Flows { requests, replies }));
     }
 
-    /// No fault. Lets go what was held.
+    /// Removes any fault, and delivers the held bytes.
     pub fn pass(&self) {
         self.set(Flow::Pass, Flow::Pass);
     }
@@ -183,17 +184,17 @@ impl Proxy {
         self.set(Flow::Delay(requests), Flow::Delay(replies));
     }
 
-    /// Accepts, swallows, never answers.
+    /// Accepts connections, and drops all bytes in both directions.
     pub fn black_hole(&self) {
         self.set(Flow::Lose, Flow::Lose);
     }
 
-    /// The node does what it is asked; nobody hears of it.
+    /// Forwards requests, and drops the replies.
     pub fn drop_replies(&self) {
         self.set(Flow::Pass, Flow::Lose);
     }
 
-    /// The node hears nothing any more; what it still has to say arrives.
+    /// Drops requests, and forwards whatever the server still sends.
     pub fn drop_requests(&self) {
         self.set(Flow::Lose, Flow::Pass);
     }
@@ -208,124 +209,125 @@ impl Proxy {
 
     /// Closes every connection and refuses new ones, until the next call that sets a flow.
     pub fn cut(&self) {
-        self.order(Order::Cut);
+        self.send_control(Control::Cut);
     }
 
-    /// Closes every connection once; what was held is lost. New ones are accepted.
+    /// Closes every open connection and discards its held bytes. New connections are accepted.
     pub fn reset(&self) {
-        self.order(Order::Reset);
+        self.send_control(Control::Reset);
     }
 
-    /// Leads to another server from now on, as an address does after a failover. Closes every
-    /// connection.
+    /// Closes every connection and forwards new ones to another server, as a virtual address does in a
+    /// failover.
     pub fn redirect(&self, server: &RedisServer) {
         self.redirect_to(server.addr());
     }
 
-    /// The same, for any server.
+    /// Like [`redirect`](Self::redirect), for any kind of server.
     pub fn redirect_to(&self, target: SocketAddr) {
-        self.order(Order::Redirect(target));
+        self.send_control(Control::Redirect(target));
     }
 
-    /// Leads new connections to another server and leaves open ones alone, as a DNS change does.
+    /// Forwards new connections to another server and keeps the open ones, as a DNS change does.
     pub fn retarget(&self, target: SocketAddr) {
-        self.order(Order::Retarget(target));
+        self.send_control(Control::Retarget(target));
     }
 
-    /// Forgets every open connection without a word to either side, as a firewall does with those that
-    /// were idle for long. New ones are accepted.
+    /// Silently drops the traffic of all open connections, as a firewall does after they were idle for long.
+    /// New connections work.
     pub fn abandon(&self) {
-        self.order(Order::Abandon(Flow::Lose));
+        self.send_control(Control::Abandon(Flow::Lose));
     }
 
-    /// The same, but the next request on such a connection closes it.
+    /// Like [`abandon`](Self::abandon), but the next request on an old connection closes it.
     pub fn abandon_and_refuse(&self) {
-        self.order(Order::Abandon(Flow::Refuse));
+        self.send_control(Control::Abandon(Flow::Refuse));
     }
 
-    /// The commands that came from clients since the start or the last [`Proxy::forget`], the
-    /// client's own greeting (HELLO, CLIENT SETINFO) included.
+    /// The commands received since the start or the last [`Proxy::forget`], including those of connection
+    /// setup (HELLO, CLIENT SETINFO).
     pub fn seen(&self) -> Vec<Seen> {
         lock(&self.log).clone()
     }
 
+    /// Clears the recorded commands.
     pub fn forget(&self) {
         lock(&self.log).clear();
     }
 
-    /// How many requests were seen.
+    /// The number of recorded commands.
     pub fn requests(&self) -> usize {
         lock(&self.log).len()
     }
 
-    /// How many of them were this command.
+    /// The number of recorded commands with this name.
     pub fn requests_of(&self, name: &str) -> usize {
         lock(&self.log).iter().filter(|seen| seen.name.eq_ignore_ascii_case(name)).count()
     }
 
-    /// How many pieces came from clients since the start: requests, or several sent at once.
+    /// The number of chunks read from clients since the start. A chunk can hold several pipelined requests.
     pub fn carried(&self) -> usize {
-        self.carried.load(Ordering::Relaxed)
+        self.chunk_count.load(Ordering::Relaxed)
     }
 
-    /// Returns when the order is carried out.
-    fn order(&self, order: Order) {
+    /// Sends a control message to the worker, and blocks until it has taken effect.
+    fn send_control(&self, control: Control) {
         let (done, wait) = mpsc::channel();
-        self.orders.send((order, done)).expect("the proxy runs");
+        self.controls.send((control, done)).expect("the proxy runs");
         wait.recv().expect("the proxy carries out its orders");
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        let (closed, _) = queue::unbounded_channel();
-        drop(std::mem::replace(&mut self.orders, closed));
+        let (closed, _) = async_mpsc::unbounded_channel();
+        drop(std::mem::replace(&mut self.controls, closed));
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-fn lock(log: &Log) -> MutexGuard<'_, Vec<Seen>> {
+fn lock(log: &CommandLog) -> MutexGuard<'_, Vec<Seen>> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What is noted of requests.
+/// The record of client traffic, which the connections share with the [`Proxy`].
 #[derive(Clone)]
-struct Note {
-    log: Option<Log>,
-    carried: Arc<AtomicUsize>,
+struct TrafficRecord {
+    log: Option<CommandLog>,
+    chunk_count: Arc<AtomicUsize>,
 }
 
-/// What runs on the proxy's thread.
+/// The state of the proxy's thread.
 struct Worker {
     addr: SocketAddr,
     target: SocketAddr,
-    kind: Kind,
-    note: Note,
+    mode: Mode,
+    traffic: TrafficRecord,
     flows: watch::Sender<Flows>,
-    /// Those of connections that were abandoned.
+    /// The flows of abandoned connections. Dropping a sender would close its connections.
     abandoned: Vec<watch::Sender<Flows>>,
-    /// Absent while cut.
+    /// `None` after [`Proxy::cut`].
     listener: Option<TcpListener>,
     connections: JoinSet<()>,
 }
 
 impl Worker {
-    fn new(addr: SocketAddr, target: SocketAddr, kind: Kind, note: Note) -> Self {
+    fn new(addr: SocketAddr, target: SocketAddr, mode: Mode, traffic: TrafficRecord) -> Self {
         let (flows, _) = watch::channel(PASS);
         let (abandoned, connections) = (Vec::new(), JoinSet::new());
-        Self { addr, target, kind, note, flows, abandoned, listener: None, connections }
+        Self { addr, target, mode, traffic, flows, abandoned, listener: None, connections }
     }
 
     /// Ends when the [`Proxy`] is dropped.
-    async fn run(mut self, mut orders: queue::UnboundedReceiver<(Order, mpsc::Sender<()>)>) {
+    async fn run(mut self, mut controls: async_mpsc::UnboundedReceiver<(Control, mpsc::Sender<()>)>) {
         loop {
             tokio::select! {
                 biased;
-                order = orders.recv() => {
-                    let Some((order, done)) = order else { return };
-                    self.carry_out(order).await;
+                control = controls.recv() => {
+                    let Some((control, done)) = control else { return };
+                    self.apply(control).await;
                     let _ = done.send(());
                 }
                 client = accept(self.listener.as_ref()) => self.serve(client),
@@ -334,23 +336,23 @@ impl Worker {
         }
     }
 
-    async fn carry_out(&mut self, order: Order) {
-        match order {
-            Order::Flow(flows) => {
+    async fn apply(&mut self, control: Control) {
+        match control {
+            Control::Flow(flows) => {
                 self.flows.send_replace(flows);
                 self.listen().await;
             }
-            Order::Cut => {
+            Control::Cut => {
                 self.listener = None;
                 self.connections.shutdown().await;
             }
-            Order::Reset => self.connections.shutdown().await,
-            Order::Abandon(requests) => {
+            Control::Reset => self.connections.shutdown().await,
+            Control::Abandon(requests) => {
                 self.flows.send_replace(Flows { requests, replies: Flow::Lose });
                 self.abandoned.push(std::mem::replace(&mut self.flows, watch::channel(PASS).0));
             }
-            Order::Retarget(target) => self.target = target,
-            Order::Redirect(target) => {
+            Control::Retarget(target) => self.target = target,
+            Control::Redirect(target) => {
                 self.target = target;
                 self.connections.shutdown().await;
             }
@@ -367,26 +369,26 @@ impl Worker {
     }
 
     fn serve(&mut self, client: TcpStream) {
-        if self.kind == Kind::Keeper {
+        if self.mode == Mode::Reconnecting {
             let target = self.target;
             self.connections.spawn(async move {
                 let _ = client.set_nodelay(true);
-                let _ = keeper::serve(client, target).await;
+                let _ = reconnecting_proxy::serve(client, target).await;
             });
             return;
         }
-        let (target, note, flows) = (self.target, self.note.clone(), self.flows.subscribe());
+        let (target, traffic, flows) = (self.target, self.traffic.clone(), self.flows.subscribe());
         self.connections.spawn(async move {
             let _ = client.set_nodelay(true);
             let Ok(node) = TcpStream::connect(target).await else { return };
             let _ = node.set_nodelay(true);
             let (from_client, to_client) = client.into_split();
             let (from_node, to_node) = node.into_split();
-            let watcher = Watcher { unread: note.log.is_some().then(BytesMut::new), note };
-            let requests = pump(from_client, to_node, flows.clone(), |flows| flows.requests, Some(watcher));
-            let replies = pump(from_node, to_client, flows, |flows| flows.replies, None);
-            // A direction that ended in order leaves the other one to end by itself; a torn one
-            // ends both.
+            let recorder = CommandRecorder { unparsed: traffic.log.is_some().then(BytesMut::new), traffic };
+            let requests =
+                forward(from_client, to_node, flows.clone(), |flows| flows.requests, Some(recorder));
+            let replies = forward(from_node, to_client, flows, |flows| flows.replies, None);
+            // After a clean EOF in one direction, the other continues. An error ends both.
             let _ = tokio::try_join!(requests, replies);
         });
     }
@@ -399,7 +401,7 @@ fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(1024)
 }
 
-/// Never, while there is no listener.
+/// Accepts the next connection. Stays pending if there is no listener.
 async fn accept(listener: Option<&TcpListener>) -> TcpStream {
     let Some(listener) = listener else { return std::future::pending().await };
     loop {
@@ -409,34 +411,42 @@ async fn accept(listener: Option<&TcpListener>) -> TcpStream {
     }
 }
 
-/// The connection cannot go on.
-struct Torn;
+/// An I/O error or an injected fault has ended the connection.
+struct ConnectionBroken;
 
-/// One direction of one connection: a reader that never waits for the writer, so that held and
-/// delayed bytes queue up here and not in the socket of the sender.
-async fn pump(
+/// Forwards one direction of a connection. The reader never waits for the writer, so held and delayed bytes
+/// queue up here and not in the sender's socket.
+async fn forward(
     mut from: OwnedReadHalf,
     to: OwnedWriteHalf,
     flows: watch::Receiver<Flows>,
-    which: fn(&Flows) -> Flow,
-    mut watcher: Option<Watcher>,
-) -> Result<(), Torn> {
-    let (send, chunks) = queue::unbounded_channel();
+    select_flow: fn(&Flows) -> Flow,
+    mut recorder: Option<CommandRecorder>,
+) -> Result<(), ConnectionBroken> {
+    let (send, chunks) = async_mpsc::unbounded_channel();
     let read = async move {
         let mut buffer = BytesMut::with_capacity(64 * 1024);
-        while from.read_buf(&mut buffer).await.map_err(|_| Torn)? > 0 {
+        while from.read_buf(&mut buffer).await.map_err(|_| ConnectionBroken)? > 0 {
             let bytes = buffer.split().freeze();
-            if let Some(watcher) = &mut watcher {
-                watcher.note(&bytes);
+            if let Some(recorder) = &mut recorder {
+                recorder.record(&bytes);
             }
             if send.send(Chunk { arrived: Instant::now(), bytes }).is_err() {
-                return Err(Torn);
+                return Err(ConnectionBroken);
             }
         }
         Ok(())
     };
-    let deliver = Deliver { to, flows, which, lossy: false, chunks, waiting: VecDeque::new(), ended: false };
-    tokio::try_join!(read, deliver.run()).map(|_| ())
+    let writer = ChunkWriter {
+        to,
+        flows,
+        select_flow,
+        has_gap: false,
+        chunks,
+        pending: VecDeque::new(),
+        at_eof: false,
+    };
+    tokio::try_join!(read, writer.run()).map(|_| ())
 }
 
 struct Chunk {
@@ -445,59 +455,59 @@ struct Chunk {
 }
 
 /// The writing end of one direction.
-struct Deliver {
+struct ChunkWriter {
     to: OwnedWriteHalf,
     flows: watch::Receiver<Flows>,
-    which: fn(&Flows) -> Flow,
-    /// Whether bytes were swallowed: then nothing may follow them.
-    lossy: bool,
-    chunks: queue::UnboundedReceiver<Chunk>,
-    waiting: VecDeque<Chunk>,
+    select_flow: fn(&Flows) -> Flow,
+    /// Whether bytes were dropped. If so, no later bytes may be delivered.
+    has_gap: bool,
+    chunks: async_mpsc::UnboundedReceiver<Chunk>,
+    pending: VecDeque<Chunk>,
     /// The sender has closed its side.
-    ended: bool,
+    at_eof: bool,
 }
 
-impl Deliver {
-    async fn run(mut self) -> Result<(), Torn> {
+impl ChunkWriter {
+    async fn run(mut self) -> Result<(), ConnectionBroken> {
         loop {
-            let flow = (self.which)(&self.flows.borrow_and_update());
-            if self.lossy && flow != Flow::Lose {
-                return Err(Torn);
+            let flow = (self.select_flow)(&self.flows.borrow_and_update());
+            if self.has_gap && flow != Flow::Lose {
+                return Err(ConnectionBroken);
             }
             self.deliver_due(flow).await?;
-            if self.ended && self.waiting.is_empty() {
-                return self.to.shutdown().await.map_err(|_| Torn);
+            if self.at_eof && self.pending.is_empty() {
+                return self.to.shutdown().await.map_err(|_| ConnectionBroken);
             }
             let due = self.due(flow);
             tokio::select! {
-                changed = self.flows.changed() => changed.map_err(|_| Torn)?,
-                chunk = self.chunks.recv(), if !self.ended => match chunk {
-                    Some(chunk) => self.waiting.push_back(chunk),
-                    None => self.ended = true,
+                changed = self.flows.changed() => changed.map_err(|_| ConnectionBroken)?,
+                chunk = self.chunks.recv(), if !self.at_eof => match chunk {
+                    Some(chunk) => self.pending.push_back(chunk),
+                    None => self.at_eof = true,
                 },
                 () = sleep_until(due) => {}
             }
         }
     }
 
-    async fn deliver_due(&mut self, flow: Flow) -> Result<(), Torn> {
-        while let Some(chunk) = self.waiting.front() {
+    async fn deliver_due(&mut self, flow: Flow) -> Result<(), ConnectionBroken> {
+        while let Some(chunk) = self.pending.front() {
             match flow {
                 Flow::Hold => return Ok(()),
                 _ if self.due(flow).is_some_and(|due| due > Instant::now()) => return Ok(()),
-                Flow::Refuse => return Err(Torn),
-                Flow::Lose => self.lossy = true,
+                Flow::Refuse => return Err(ConnectionBroken),
+                Flow::Lose => self.has_gap = true,
                 Flow::Pass | Flow::Delay(_) | Flow::DelayHandshake(_) => {
-                    self.to.write_all(&chunk.bytes).await.map_err(|_| Torn)?
+                    self.to.write_all(&chunk.bytes).await.map_err(|_| ConnectionBroken)?
                 }
             }
-            self.waiting.pop_front();
+            self.pending.pop_front();
         }
         Ok(())
     }
 
     fn due(&self, flow: Flow) -> Option<Instant> {
-        let chunk = self.waiting.front()?;
+        let chunk = self.pending.front()?;
         Some(chunk.arrived + flow.delay(&chunk.bytes)?)
     }
 }
@@ -509,23 +519,23 @@ async fn sleep_until(due: Option<Instant>) {
     }
 }
 
-/// Reads the requests that pass by. What is not the Redis protocol (TLS) is left alone.
-struct Watcher {
-    note: Note,
-    unread: Option<BytesMut>,
+/// Parses and records the commands on one connection. Stops parsing at input that is not RESP, such as TLS.
+struct CommandRecorder {
+    traffic: TrafficRecord,
+    unparsed: Option<BytesMut>,
 }
 
-impl Watcher {
-    fn note(&mut self, bytes: &[u8]) {
-        self.note.carried.fetch_add(1, Ordering::Relaxed);
-        let (Some(unread), Some(log)) = (&mut self.unread, &self.note.log) else { return };
-        unread.extend_from_slice(bytes);
+impl CommandRecorder {
+    fn record(&mut self, bytes: &[u8]) {
+        self.traffic.chunk_count.fetch_add(1, Ordering::Relaxed);
+        let (Some(unparsed), Some(log)) = (&mut self.unparsed, &self.traffic.log) else { return };
+        unparsed.extend_from_slice(bytes);
         loop {
-            match decode_bytes_mut(unread) {
-                Ok(Some((BytesFrame::Array(words), ..))) => lock(log).extend(seen(words)),
+            match decode_bytes_mut(unparsed) {
+                Ok(Some((BytesFrame::Array(arguments), ..))) => lock(log).extend(parse_command(arguments)),
                 Ok(None) => return,
                 Ok(Some(_)) | Err(_) => {
-                    self.unread = None;
+                    self.unparsed = None;
                     return;
                 }
             }
@@ -533,8 +543,8 @@ impl Watcher {
     }
 }
 
-fn seen(words: Vec<BytesFrame>) -> Option<Seen> {
-    let text = |word: BytesFrame| word.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    let mut words = words.into_iter().map_while(text);
-    Some(Seen { name: words.next()?.to_uppercase(), arguments: words.collect() })
+fn parse_command(arguments: Vec<BytesFrame>) -> Option<Seen> {
+    let text = |frame: BytesFrame| frame.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let mut arguments = arguments.into_iter().map_while(text);
+    Some(Seen { name: arguments.next()?.to_uppercase(), arguments: arguments.collect() })
 }

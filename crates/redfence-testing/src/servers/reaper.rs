@@ -1,23 +1,19 @@
-//! Ends the servers of a test process that could not do it itself: killed, aborted, or left by
+//! Stops the servers of a test process whose destructors never run, because it is killed, aborts or calls
 //! `process::exit`.
 //!
-//! A small shell reads pids and folders from a pipe whose other end only this process holds. When
-//! the process is gone, however it went, the shell reads the end of the pipe kills what is still on
-//! its list, and removes the folders that are left. (`PR_SET_PDEATHSIG` fires when the *thread*
-//! that started the child ends, which is wrong for servers that outlive the thread of their test.)
+//! `PR_SET_PDEATHSIG` does not work here: it fires when the *thread* that started the child ends, and servers
+//! can outlive that thread. Instead, a shell reads process IDs and folders from a pipe that only this process
+//! writes to. At EOF it kills the processes that are still listed, and removes the folders.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::wait_until;
-
-const SIGNAL_LIMIT: Duration = Duration::from_secs(60);
+use crate::waiting::{DEADLINE, wait_until};
 
 const SCRIPT: &str = r#"
 trap '' INT TERM HUP
@@ -37,12 +33,12 @@ printf %s "$folders" | while read -r folder; do rm -rf "$folder"; done
 "#;
 
 struct Reaper {
-    list: ChildStdin,
+    stdin: ChildStdin,
     _shell: Child,
 }
 
 static REAPER: LazyLock<Mutex<Reaper>> = LazyLock::new(|| {
-    // A group of its own: Ctrl-C in the terminal must not end it before its work.
+    // A separate process group, so that Ctrl-C does not kill the reaper before it has cleaned up.
     let mut shell = Command::new("sh")
         .args(["-c", SCRIPT])
         .stdin(Stdio::piped())
@@ -51,8 +47,8 @@ static REAPER: LazyLock<Mutex<Reaper>> = LazyLock::new(|| {
         .process_group(0)
         .spawn()
         .expect("sh starts");
-    let list = shell.stdin.take().expect("stdin is piped");
-    Mutex::new(Reaper { list, _shell: shell })
+    let stdin = shell.stdin.take().expect("stdin is piped");
+    Mutex::new(Reaper { stdin, _shell: shell })
 });
 
 /// A child that does not outlive this process. Dropping it kills and reaps it, also when it is
@@ -62,9 +58,9 @@ pub struct KillOnDrop(Child);
 
 impl KillOnDrop {
     pub fn spawn(command: &mut Command) -> std::io::Result<Self> {
-        note("", ""); // the reaper runs before the first child does
+        notify_reaper("", ""); // Starts the reaper before the first child.
         let child = command.process_group(0).spawn()?;
-        note("+", &child.id().to_string());
+        notify_reaper("+", &child.id().to_string());
         Ok(Self(child))
     }
 
@@ -77,21 +73,21 @@ impl KillOnDrop {
         !matches!(self.0.try_wait(), Ok(None))
     }
 
-    /// SIGSTOP. When this returns it stands still.
+    /// Sends SIGSTOP, and waits until every thread has stopped.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
-        wait_until(SIGNAL_LIMIT, || self.is_frozen());
+        wait_until(DEADLINE, || self.is_frozen());
     }
 
-    /// SIGCONT.
+    /// Resumes the process (SIGCONT).
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGSTOP is delivered a moment after it was sent; each thread runs until then.
+    /// Whether every thread has stopped. Threads keep running for a moment after SIGSTOP is sent.
     pub fn is_frozen(&self) -> bool {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.id())) else {
-            return true; // no procfs: nothing to look at
+            return true; // Without procfs, the state cannot be checked.
         };
         threads
             .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok())
@@ -113,16 +109,16 @@ impl Drop for KillOnDrop {
         let pid = self.0.id();
         let _ = self.0.kill();
         let _ = self.0.wait();
-        note("-", &pid.to_string());
+        notify_reaper("-", &pid.to_string());
     }
 }
 
-/// Has a folder of ours removed if this process does not come to do it.
+/// Registers a folder for removal after this process ends, even if it is killed.
 pub fn remove_at_the_end(folder: &Path) {
-    note("folder", &folder.display().to_string());
+    notify_reaper("folder", &folder.display().to_string());
 }
 
-fn note(sign: &str, what: &str) {
+fn notify_reaper(command: &str, argument: &str) {
     let mut reaper = REAPER.lock().unwrap_or_else(PoisonError::into_inner);
-    writeln!(reaper.list, "{sign} {what}").expect("the reaper reads");
+    writeln!(reaper.stdin, "{command} {argument}").expect("the reaper reads");
 }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Condition, Options, RedisServer, wait_until};
-
-const LIMIT: Duration = Duration::from_secs(120);
+use super::{Condition, Options, RedisServer};
+use crate::waiting::{DEADLINE, Stopwatch, wait_until};
 
 #[derive(Debug)]
 pub struct RedisCluster {
@@ -25,16 +24,18 @@ impl RedisCluster {
                 .expect("free slots");
             server.ask::<()>(&["CLUSTER", "SET-CONFIG-EPOCH", &format!("{epoch}")]);
         }
-        for (at, server) in servers.iter().enumerate() {
-            for other in &servers[..at] {
+        for (index, server) in servers.iter().enumerate() {
+            for other in &servers[..index] {
                 let (port, bus) = (other.addr().port().to_string(), other.bus_port().to_string());
                 server.ask::<()>(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
             }
         }
-        wait_until(LIMIT, || servers[3].try_ask::<()>(&["CLUSTER", "REPLICATE", &id(&servers[0])]).is_ok());
+        wait_until(DEADLINE * 2, || {
+            servers[3].try_ask::<()>(&["CLUSTER", "REPLICATE", &id(&servers[0])]).is_ok()
+        });
         let knows_replica =
             |server: &RedisServer| server.ask::<String>(&["CLUSTER", "NODES"]).contains("slave");
-        wait_until(LIMIT, || {
+        wait_until(DEADLINE * 2, || {
             cluster.is_up() && servers.iter().all(knows_replica) && servers[0].replicas() == 1
         });
         cluster
@@ -67,11 +68,13 @@ impl RedisCluster {
     pub fn fail_over(&self) {
         let (old, new) = self.first_shard();
         // A manual failover that takes five seconds is abandoned.
-        let mut asked = None::<super::Stopwatch>;
-        wait_until(LIMIT, || {
-            if !new.is_primary() && asked.is_none_or(|asked| asked.elapsed() > Duration::from_secs(6)) {
+        let mut requested = None::<Stopwatch>;
+        wait_until(DEADLINE * 2, || {
+            if !new.is_primary()
+                && requested.is_none_or(|requested| requested.elapsed() > Duration::from_secs(6))
+            {
                 let _ = new.try_ask::<()>(&["CLUSTER", "FAILOVER"]);
-                asked = Some(super::Stopwatch::start());
+                requested = Some(Stopwatch::start());
             }
             !old.is_primary() && new.replicas() == 1
         });
@@ -79,17 +82,17 @@ impl RedisCluster {
 
     /// Kills the primary of the first shard, and waits until the cluster has replaced it.
     pub fn crash(&self) {
-        let detect_within = |millis| {
+        let set_failure_timeout = |millis| {
             self.running().for_each(|server| server.ask(&["CONFIG", "SET", "cluster-node-timeout", millis]));
         };
         let (old, new) = self.first_shard();
         old.kill();
-        detect_within("1500");
-        wait_until(LIMIT, || new.is_primary() && self.is_up());
-        detect_within("15000");
+        set_failure_timeout("1500");
+        wait_until(DEADLINE * 2, || new.is_primary() && self.is_up());
+        set_failure_timeout("15000");
     }
 
-    /// Moves the slot of `key` from the first shard to the second, a key at a time. `between` runs before each.
+    /// Moves the slot of `key` from the first shard to the second in steps. `between` runs before each step.
     pub fn migrate(&self, key: &str, mut between: impl FnMut()) {
         let (source, target) = (self.first_shard().0, &self.servers[1]);
         let slot = source.ask::<u16>(&["CLUSTER", "KEYSLOT", key]).to_string();

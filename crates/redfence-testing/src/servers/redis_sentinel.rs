@@ -1,12 +1,12 @@
 //! A Redis primary with replicas, monitored by real Sentinels.
+//!
+//! The waits here take twice the usual deadline, because a Sentinel that was starved of CPU does nothing for
+//! 30 s.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use super::{Condition, Options, RedisServer, wait_until};
-
-/// A Sentinel that was starved of CPU does nothing for 30 s.
-const LIMIT: Duration = Duration::from_secs(120);
+use super::{Condition, Options, RedisServer};
+use crate::waiting::{DEADLINE, wait_until};
 
 #[derive(Debug)]
 pub struct SentinelGroup {
@@ -21,7 +21,7 @@ impl RedisServer {
         let (expected, primary) = (self.replicas() + 1, self.addr());
         let options = options.clone().config("repl-diskless-sync-delay", "0");
         let replica = options.config("replicaof", &format!("{} {}", primary.ip(), primary.port())).start();
-        wait_until(LIMIT, || self.replicas() == expected);
+        wait_until(DEADLINE * 2, || self.replicas() == expected);
         replica
     }
 
@@ -61,24 +61,25 @@ impl SentinelGroup {
         for _ in 0..replicas {
             servers.push(servers[0].replica(options));
         }
-        // Only `crash` shortens the detection, so that a busy machine causes no failover of its own.
+        // Only `crash` shortens the failure timeout, so that a busy machine causes no unintended failover.
         let sentinel = Options::new()
             .sentinel(Self::NAME, servers[0].addr(), sentinels / 2 + 1)
             .config(&format!("sentinel down-after-milliseconds {}", Self::NAME), "60000")
             .config(&format!("sentinel failover-timeout {}", Self::NAME), "5000");
         let group =
             Self { servers, sentinels: (0..sentinels).map(|_| adjust(sentinel.clone()).start()).collect() };
-        let knows = |sentinel, field, count: usize| Self::entry(sentinel)[field] == count.to_string();
+        let has_discovered =
+            |sentinel, field, count: usize| Self::primary_info(sentinel)[field] == count.to_string();
         for sentinel in &group.sentinels {
-            wait_until(LIMIT, || {
-                knows(sentinel, "num-slaves", replicas)
-                    && knows(sentinel, "num-other-sentinels", sentinels - 1)
+            wait_until(DEADLINE * 2, || {
+                has_discovered(sentinel, "num-slaves", replicas)
+                    && has_discovered(sentinel, "num-other-sentinels", sentinels - 1)
             });
         }
         group
     }
 
-    fn entry(sentinel: &RedisServer) -> HashMap<String, String> {
+    fn primary_info(sentinel: &RedisServer) -> HashMap<String, String> {
         sentinel.ask(&["SENTINEL", "MASTER", Self::NAME])
     }
 
@@ -92,7 +93,7 @@ impl SentinelGroup {
         format!("redis+sentinel://{}", self.address())
     }
 
-    /// The server that the first Sentinel names.
+    /// The primary, according to the first Sentinel.
     pub fn primary(&self) -> &RedisServer {
         let (_, port): (String, u16) =
             self.sentinels[0].ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", Self::NAME]);
@@ -102,34 +103,35 @@ impl SentinelGroup {
     /// `SENTINEL FAILOVER`. When it returns, the old primary accepts writes for several more seconds.
     pub fn fail_over(&self) -> &RedisServer {
         let old = self.primary().addr();
-        wait_until(LIMIT, || {
+        wait_until(DEADLINE * 2, || {
             self.primary().addr() != old || {
                 let _ = self.sentinels[0].try_ask::<()>(&["SENTINEL", "FAILOVER", Self::NAME]);
                 false
             }
         });
-        self.settled_after(old.port())
+        self.wait_for_new_primary(old.port())
     }
 
     /// Kills the primary, and waits until the Sentinels have replaced it.
     pub fn crash(&self) -> &RedisServer {
-        let detect_within = |millis| {
+        let set_failure_timeout = |millis| {
             for sentinel in &self.sentinels {
                 sentinel.ask::<()>(&["SENTINEL", "SET", Self::NAME, "down-after-milliseconds", millis]);
             }
         };
         let old = self.primary();
         old.kill();
-        detect_within("1500");
-        let new = self.settled_after(old.addr().port());
-        detect_within("60000");
+        set_failure_timeout("1500");
+        let new = self.wait_for_new_primary(old.addr().port());
+        set_failure_timeout("60000");
         new
     }
 
-    fn settled_after(&self, old: u16) -> &RedisServer {
-        let has_switched =
-            |entry: HashMap<String, String>| entry["port"] != old.to_string() && entry["flags"] == "master";
-        wait_until(LIMIT, || self.sentinels.iter().map(Self::entry).all(has_switched));
+    fn wait_for_new_primary(&self, old_port: u16) -> &RedisServer {
+        let has_switched = |primary_info: HashMap<String, String>| {
+            primary_info["port"] != old_port.to_string() && primary_info["flags"] == "master"
+        };
+        wait_until(DEADLINE * 2, || self.sentinels.iter().map(Self::primary_info).all(has_switched));
         self.primary()
     }
 }

@@ -1,26 +1,20 @@
-//! One real `redis-server` on loopback that a test starts, stops, kills and starts again.
+//! A real `redis-server` on loopback, which a test can freeze, kill and restart.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::clock::OwnClock;
+use super::clock::ShiftedClock;
 use super::reaper::{self, KillOnDrop};
-use super::{Certificates, Port, Stopwatch, wait_until};
-
-const START_LIMIT: Duration = Duration::from_secs(60);
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-
-/// The binary: `REDFENCE_REDIS_SERVER`, or `redis-server` on the path.
-pub fn redis_binary() -> PathBuf {
-    std::env::var_os("REDFENCE_REDIS_SERVER").map_or_else(|| "redis-server".into(), PathBuf::from)
-}
+use super::redis_binary::{major_version, redis_binary};
+use super::{Certificates, Port};
+use crate::waiting::{DEADLINE, Deadline, wait_until};
 
 /// A folder in a memory file system, where there is one.
 pub fn memory_folder() -> PathBuf {
@@ -47,41 +41,11 @@ pub(super) fn scratch_folder() -> PathBuf {
     std::env::temp_dir()
 }
 
-/// Whether a real Redis can be started here; else the reason, in words for the person who runs the
-/// tests.
-pub fn require_redis() -> Result<(), String> {
-    static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
-    FOUND.get_or_init(look_for_redis).clone()
-}
+/// Settings that Redis 6 rejects. They are left out of its configuration.
+const REDIS_7_SETTINGS: [&str; 3] = ["enable-debug-command", "latency-tracking", "cluster-port"];
 
-/// Settings that older servers do not know, and can do without.
-const SINCE_7: [&str; 3] = ["enable-debug-command", "latency-tracking", "cluster-port"];
-
-/// Of the server that the tests start.
-fn major_version() -> u32 {
-    static VERSION: OnceLock<u32> = OnceLock::new();
-    *VERSION.get_or_init(|| {
-        let told = Command::new(redis_binary()).arg("--version").output().map(|output| output.stdout);
-        let told = String::from_utf8(told.unwrap_or_default()).unwrap_or_default();
-        let version =
-            told.split(' ').find_map(|word| word.strip_prefix("v=")?.split('.').next()?.parse().ok());
-        version.unwrap_or(7)
-    })
-}
-
-fn look_for_redis() -> Result<(), String> {
-    let binary = redis_binary();
-    let shown = binary.display();
-    let hint = "install redis-server, or name one in REDFENCE_REDIS_SERVER";
-    match Command::new(&binary).arg("--version").output() {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(format!("{shown} --version ends with {}: {hint}", output.status)),
-        Err(error) => Err(format!("{shown} cannot be run ({error}): {hint}")),
-    }
-}
-
-/// How a server is set up. The default is what the docs ask of a node: every write on disk before
-/// its answer, nothing evicted, no snapshots.
+/// A server's configuration. By default it fsyncs every write before replying, evicts nothing, and takes no
+/// snapshots.
 #[derive(Clone, Debug)]
 pub struct Options {
     config: BTreeMap<String, String>,
@@ -91,7 +55,7 @@ pub struct Options {
     tls: bool,
     cluster: bool,
     own_clock: bool,
-    place: PathBuf,
+    parent_folder: PathBuf,
 }
 
 impl Default for Options {
@@ -113,7 +77,7 @@ impl Default for Options {
             tls: false,
             cluster: false,
             own_clock: false,
-            place: scratch_folder(),
+            parent_folder: scratch_folder(),
         }
     }
 }
@@ -123,7 +87,8 @@ impl Options {
         Self::default()
     }
 
-    /// A Sentinel that monitors this primary. More settings follow as `sentinel NAME GROUP`.
+    /// Makes the server a Sentinel for `primary`. Add its settings with
+    /// `config("sentinel SETTING GROUP", ..)`.
     pub fn sentinel(mut self, group: &str, primary: SocketAddr, quorum: usize) -> Self {
         self.config.retain(|name, _| name == "bind" || name.starts_with("tls-"));
         self.config(
@@ -190,17 +155,16 @@ impl Options {
         self
     }
 
-    /// Keep the data in a memory file system, even a small one: for tests that write a lot and
-    /// whose faults end processes and not machines. What is written outlives the process all the
-    /// same.
+    /// Keep the data in a memory file system, even a small one, for tests that write a lot. The files still
+    /// survive a restart of the server.
     pub fn in_memory(mut self) -> Self {
-        self.place = memory_folder();
+        self.parent_folder = memory_folder();
         self
     }
 
     /// Keep the data on disk, to measure the cost of persistence.
     pub fn on_disk(mut self) -> Self {
-        self.place = std::env::temp_dir();
+        self.parent_folder = std::env::temp_dir();
         self
     }
 
@@ -209,7 +173,7 @@ impl Options {
     }
 }
 
-/// What a server is doing, as far as the test that handles it knows.
+/// The state that the test has put a server in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
     Running,
@@ -218,12 +182,12 @@ pub enum Condition {
     Down,
 }
 
-/// What a server finds when it comes back.
+/// The data with which a server restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restart {
-    /// The files it left.
+    /// The files that it had written.
     KeepData,
-    /// Nothing, not even its scripts.
+    /// No data and no cached scripts.
     Empty,
     /// The snapshot that [`RedisServer::keep_snapshot`] took, however old it is.
     Snapshot,
@@ -237,8 +201,8 @@ pub struct RedisServer {
     ports: Ports,
     folder: TempDir,
     certificates: Option<Certificates>,
-    clock: Option<OwnClock>,
-    state: Mutex<State>,
+    clock: Option<ShiftedClock>,
+    state: Mutex<ProcessState>,
 }
 
 #[derive(Debug)]
@@ -249,7 +213,7 @@ struct Ports {
 }
 
 #[derive(Debug)]
-struct State {
+struct ProcessState {
     process: Option<KillOnDrop>,
     condition: Condition,
 }
@@ -265,12 +229,11 @@ impl RedisServer {
         Self::with(Options::default())
     }
 
-    /// Panics with the server's own log if it does not come up: nothing sensible can follow in a
-    /// test.
+    /// Starts a server. Panics with its log if that fails.
     pub fn with(options: Options) -> Self {
         let tries = 10;
         for _ in 0..tries {
-            let server = Self::prepared(options.clone());
+            let server = Self::unstarted(options.clone());
             match server.launch() {
                 Ok(()) => return server,
                 Err(StartError::PortTaken) => {}
@@ -280,8 +243,8 @@ impl RedisServer {
         panic!("{tries} reserved ports in a row were taken by others before redis-server could bind them");
     }
 
-    fn prepared(options: Options) -> Self {
-        let folder = tempfile::Builder::new().prefix("redfence-redis-").tempdir_in(&options.place);
+    fn unstarted(options: Options) -> Self {
+        let folder = tempfile::Builder::new().prefix("redfence-redis-").tempdir_in(&options.parent_folder);
         let folder = folder.expect("a temporary folder");
         reaper::remove_at_the_end(folder.path());
         std::fs::create_dir(folder.path().join("data")).expect("a folder for the data");
@@ -291,8 +254,8 @@ impl RedisServer {
             cluster_bus: options.cluster.then(Port::reserve),
         };
         let certificates = options.tls.then(|| Certificates::create(folder.path()));
-        let clock = options.own_clock.then(|| OwnClock::create(folder.path()));
-        let state = Mutex::new(State { process: None, condition: Condition::Down });
+        let clock = options.own_clock.then(|| ShiftedClock::create(folder.path()));
+        let state = Mutex::new(ProcessState { process: None, condition: Condition::Down });
         let server = Self { options, ports, folder, certificates, clock, state };
         server.write_config();
         server
@@ -306,7 +269,7 @@ impl RedisServer {
         }
     }
 
-    /// The same for another user.
+    /// The server's URL with the credentials of another user.
     pub fn url_as(&self, user: &str, password: &str) -> String {
         format!("redis://{user}:{password}@{}", self.addr())
     }
@@ -329,7 +292,7 @@ impl RedisServer {
         self.ports.plain.addr()
     }
 
-    /// Where the shards of a Redis Cluster talk to each other.
+    /// The port of the Redis Cluster bus.
     pub fn bus_port(&self) -> u16 {
         self.ports.cluster_bus.as_ref().expect("started with Options::cluster").number()
     }
@@ -352,25 +315,24 @@ impl RedisServer {
         self.folder.path().join("data")
     }
 
-    /// Bytes in the end of the append-only file: what was written since the last rewrite.
+    /// The size of the incremental append-only file, which holds the writes since the last rewrite.
     pub fn append_only_length(&self) -> u64 {
-        std::fs::metadata(self.append_only_end()).expect("the append-only file").len()
+        std::fs::metadata(self.incremental_aof()).expect("the append-only file").len()
     }
 
-    /// Cuts the append-only file to this length, as a power loss does that loses the last writes.
-    /// The server must be down.
+    /// Truncates the incremental append-only file, to simulate a power loss. The server must be down.
     pub fn cut_append_only(&self, length: u64) {
         assert_eq!(self.condition(), Condition::Down, "a running server would write on");
-        let file = std::fs::OpenOptions::new().write(true).open(self.append_only_end());
+        let file = std::fs::OpenOptions::new().write(true).open(self.incremental_aof());
         file.and_then(|file| file.set_len(length)).expect("the append-only file can be cut");
     }
 
-    fn append_only_end(&self) -> PathBuf {
+    fn incremental_aof(&self) -> PathBuf {
         let folder = self.data_folder().join("appendonlydir");
         let mut files =
             std::fs::read_dir(&folder).expect("a folder").map(|entry| entry.expect("an entry").path());
-        let end = files.find(|path| path.to_string_lossy().ends_with(".incr.aof"));
-        end.expect("a server with an append-only file")
+        let incremental = files.find(|path| path.to_string_lossy().ends_with(".incr.aof"));
+        incremental.expect("a server with an append-only file")
     }
 
     /// Freezes the process (SIGSTOP): a node that hangs, with its connections open.
@@ -380,50 +342,49 @@ impl RedisServer {
         state.condition = Condition::Stopped;
     }
 
-    /// Lets a frozen process run on (SIGCONT).
+    /// Resumes a frozen process (SIGCONT).
     pub fn cont(&self) {
         let mut state = self.state();
         state.process.as_ref().expect("a process to thaw: it is down").thaw();
         state.condition = Condition::Running;
     }
 
-    /// Sets the wall clock of the server to `ms` ahead of this machine's, behind it if negative: a
-    /// jump.
+    /// Steps the server's wall clock to `ms` ahead of this machine's, or behind it if negative.
     pub fn shift_clock(&self, ms: i64) {
         self.clock.as_ref().expect("started with Options::own_clock").set(ms);
     }
 
-    /// Ends the process at once (SIGKILL): a crash. What was not on disk is lost.
+    /// Crashes the server (SIGKILL). Data that it has not written to a file is lost.
     pub fn kill(&self) {
         let mut state = self.state();
         state.process = None;
         state.condition = Condition::Down;
     }
 
-    /// Ends the process in its own time (SHUTDOWN, without a snapshot).
+    /// Shuts the server down cleanly, without a snapshot (`SHUTDOWN NOSAVE`).
     pub fn shutdown(&self) {
         let _ = redis::cmd("SHUTDOWN").arg("NOSAVE").query::<()>(&mut self.connection());
-        wait_until(START_LIMIT, || self.state().process.as_mut().is_none_or(KillOnDrop::has_ended));
+        wait_until(DEADLINE, || self.state().process.as_mut().is_none_or(KillOnDrop::has_ended));
         self.kill();
     }
 
     /// Kills the process if it runs, and starts it again on the same port.
-    pub fn restart(&self, found: Restart) {
+    pub fn restart(&self, restart: Restart) {
         self.kill();
         let data = self.data_folder();
-        if found != Restart::KeepData {
+        if restart != Restart::KeepData {
             std::fs::remove_dir_all(&data)
                 .and_then(|()| std::fs::create_dir(&data))
                 .expect("the data can be wiped");
         }
-        if found == Restart::Snapshot {
-            std::fs::copy(self.kept_snapshot(), data.join("dump.rdb")).expect("a snapshot was kept");
+        if restart == Restart::Snapshot {
+            std::fs::copy(self.snapshot_path(), data.join("dump.rdb")).expect("a snapshot was kept");
         }
-        let watch = Stopwatch::start();
+        let deadline = Deadline::after(DEADLINE);
         loop {
             match self.launch() {
                 Ok(()) => return,
-                Err(StartError::PortTaken) if watch.elapsed() < START_LIMIT => {}
+                Err(StartError::PortTaken) if !deadline.has_passed() => {}
                 Err(StartError::PortTaken) => panic!("{} is taken by another process", self.addr()),
                 Err(StartError::Other(reason)) => panic!("{reason}"),
             }
@@ -434,34 +395,33 @@ impl RedisServer {
     /// Redis reads no snapshot.
     pub fn keep_snapshot(&self) {
         // SAVE is refused during a background save.
-        wait_until(ANSWER_LIMIT, || self.try_ask::<()>(&["SAVE"]).is_ok());
-        std::fs::copy(self.data_folder().join("dump.rdb"), self.kept_snapshot()).expect("a snapshot");
+        wait_until(DEADLINE, || self.try_ask::<()>(&["SAVE"]).is_ok());
+        std::fs::copy(self.data_folder().join("dump.rdb"), self.snapshot_path()).expect("a snapshot");
     }
 
-    fn kept_snapshot(&self) -> PathBuf {
+    fn snapshot_path(&self) -> PathBuf {
         self.folder.path().join("kept.rdb")
     }
 
-    /// A blocking connection of the default user for the test's own looks. Panics if the node does
-    /// not answer.
+    /// Opens a blocking connection as the default user. Panics if the server does not reply.
     pub fn connection(&self) -> redis::Connection {
         self.try_connection().unwrap_or_else(|error| panic!("{} does not answer: {error}", self.addr()))
     }
 
     fn try_connection(&self) -> redis::RedisResult<redis::Connection> {
-        let connection = redis::Client::open(self.url())?.get_connection_with_timeout(ANSWER_LIMIT)?;
-        connection.set_read_timeout(Some(ANSWER_LIMIT))?;
-        connection.set_write_timeout(Some(ANSWER_LIMIT))?;
+        let connection = redis::Client::open(self.url())?.get_connection_with_timeout(DEADLINE)?;
+        connection.set_read_timeout(Some(DEADLINE))?;
+        connection.set_write_timeout(Some(DEADLINE))?;
         Ok(connection)
     }
 
-    /// One command, as words. Panics on an error answer.
-    pub fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> T {
-        self.try_ask(words).unwrap_or_else(|error| panic!("{words:?} at {}: {error}", self.addr()))
+    /// Runs a command, given as its name and arguments. Panics on an error reply.
+    pub fn ask<T: redis::FromRedisValue>(&self, command: &[&str]) -> T {
+        self.try_ask(command).unwrap_or_else(|error| panic!("{command:?} at {}: {error}", self.addr()))
     }
 
-    pub fn try_ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> redis::RedisResult<T> {
-        let (name, arguments) = words.split_first().expect("a command");
+    pub fn try_ask<T: redis::FromRedisValue>(&self, command: &[&str]) -> redis::RedisResult<T> {
+        let (name, arguments) = command.split_first().expect("a command");
         redis::cmd(name).arg(arguments).query(&mut self.try_connection()?)
     }
 
@@ -469,7 +429,7 @@ impl RedisServer {
         self.ask(&["GET", key])
     }
 
-    /// In ms; -1 without TTL, -2 without the key.
+    /// The remaining TTL in milliseconds: -1 if the key has no TTL, and -2 if it does not exist.
     pub fn pttl(&self, key: &str) -> i64 {
         self.ask(&["PTTL", key])
     }
@@ -498,15 +458,16 @@ impl RedisServer {
         self.keys("*").into_iter().map(|key| (key.clone(), value(&key))).collect()
     }
 
-    /// Whether it votes for fenced locks: it has an epoch, and has had it for as long as it runs.
+    /// Whether the node votes: its record has an epoch, and either trusts restarts or names no other
+    /// incarnation than the current one.
     pub fn votes(&self) -> bool {
         let record = ["HMGET", "redfence:node", "vote", "incarnation", "restarts"];
-        let (epoch, life, restarts): (Option<u64>, Option<String>, Option<String>) = self.ask(&record);
+        let (epoch, incarnation, restarts): (Option<u64>, Option<String>, Option<String>) = self.ask(&record);
         let info = self.ask::<String>(&["INFO", "server"]) + &self.ask::<String>(&["INFO", "replication"]);
         let line = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-        let now = format!("{}.{}", line("run_id:"), line("master_replid:"));
+        let current = format!("{}.{}", line("run_id:"), line("master_replid:"));
         let trusted = restarts.is_some_and(|restarts| restarts == "trusted");
-        epoch.is_some() && (trusted || life.is_none_or(|life| life == now))
+        epoch.is_some() && (trusted || incarnation.is_none_or(|incarnation| incarnation == current))
     }
 
     /// How often a command has run since the start, inside scripts as well.
@@ -520,7 +481,7 @@ impl RedisServer {
     }
 
     fn launch(&self) -> Result<(), StartError> {
-        let written = self.log().len();
+        let log_offset = self.log().len();
         let process = KillOnDrop::spawn(
             Command::new(redis_binary())
                 .arg(self.config_path())
@@ -531,22 +492,22 @@ impl RedisServer {
                         .any(|name| name.starts_with("sentinel "))
                         .then_some("--sentinel"),
                 )
-                .envs(self.clock.iter().flat_map(OwnClock::environment))
+                .envs(self.clock.iter().flat_map(ShiftedClock::environment))
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::null()),
         )
         .map_err(|error| StartError::Other(format!("{}: {error}", redis_binary().display())))?;
-        *self.state() = State { process: Some(process), condition: Condition::Running };
-        let watch = Stopwatch::start();
-        while !self.answers() {
+        *self.state() = ProcessState { process: Some(process), condition: Condition::Running };
+        let deadline = Deadline::after(DEADLINE);
+        while !self.is_ready() {
             let ended = self.state().process.as_mut().is_none_or(KillOnDrop::has_ended);
-            if !ended && watch.elapsed() < START_LIMIT {
+            if !ended && !deadline.has_passed() {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             }
             self.kill();
-            let log = self.log().split_off(written);
+            let log = self.log().split_off(log_offset);
             if log.contains("Address already in use") {
                 return Err(StartError::PortTaken);
             }
@@ -558,8 +519,8 @@ impl RedisServer {
         Ok(())
     }
 
-    /// Our own server, not a stranger on the same port: its pid is compared.
-    fn answers(&self) -> bool {
+    /// Whether this server is ready. The process ID rules out another server on the same port.
+    fn is_ready(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
         let info: Result<String, _> = self.try_ask(&["INFO", "server"]);
         let pong: Result<String, _> = self.try_ask(&["PING"]);
@@ -567,14 +528,14 @@ impl RedisServer {
             && pong.is_ok_and(|pong| pong == "PONG")
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ProcessState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write_config(&self) {
         let mut text = String::new();
         let mut line = |name: &str, value: &str| {
-            if SINCE_7.contains(&name) && major_version() < 7 {
+            if REDIS_7_SETTINGS.contains(&name) && major_version() < 7 {
                 return;
             }
             writeln!(text, "{name} {value}").expect("a string takes what is written");
@@ -629,7 +590,7 @@ impl RedisServer {
 }
 
 impl Drop for RedisServer {
-    /// Before the folder goes: the process may still write there.
+    /// Kills the process before its folder is removed, because it may still be writing there.
     fn drop(&mut self) {
         self.kill();
     }

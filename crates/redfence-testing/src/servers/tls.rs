@@ -9,20 +9,20 @@ use rcgen::{
 /// PEM files, in the folder of the server that uses them.
 #[derive(Clone, Debug)]
 pub struct Certificates {
-    /// What a client has to trust.
+    /// The CA certificate that a client must trust.
     pub authority: PathBuf,
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
 
 impl Certificates {
-    /// For `localhost` and `127.0.0.1`.
+    /// Creates an authority, and a certificate for `localhost` and `127.0.0.1`.
     pub fn create(folder: &Path) -> Self {
         let authority = Issued::authority("redfence test authority", &[]);
         Self::write(folder, &authority, &authority.sign("server", &["localhost", "127.0.0.1"]))
     }
 
-    /// A self-signed certificate is its own authority.
+    /// Writes the PEM files. For a self-signed certificate, pass it as both `authority` and `server`.
     pub fn write(folder: &Path, authority: &Issued, server: &Issued) -> Self {
         let file = |name: &str, pem: String| {
             let path = folder.join(name);
@@ -36,7 +36,7 @@ impl Certificates {
         }
     }
 
-    /// For `redis::Client::build_with_tls`.
+    /// The client's settings for `redis::Client::build_with_tls`.
     pub fn for_client(&self) -> redis::TlsCertificates {
         let root = std::fs::read(&self.authority).expect("the authority can be read");
         redis::TlsCertificates { client_tls: None, root_cert: Some(root) }
@@ -53,8 +53,8 @@ pub struct Issued {
 
 impl Issued {
     /// Self-signed and marked `CA:TRUE`, as `openssl req -x509` makes it.
-    pub fn authority(name: &str, alternatives: &[&str]) -> Self {
-        Self::new(name, alternatives, None, |_| {})
+    pub fn authority(name: &str, alt_names: &[&str]) -> Self {
+        Self::new(name, alt_names, None, |_| {})
     }
 
     /// An authority that may sign only for this domain.
@@ -70,8 +70,8 @@ impl Issued {
     }
 
     /// A certificate for a server or a client.
-    pub fn sign(&self, name: &str, alternatives: &[&str]) -> Self {
-        Self::new(name, alternatives, Some(self), |_| {})
+    pub fn sign(&self, name: &str, alt_names: &[&str]) -> Self {
+        Self::new(name, alt_names, Some(self), |_| {})
     }
 
     /// The private key in PKCS #8.
@@ -81,19 +81,20 @@ impl Issued {
 
     fn new(
         name: &str,
-        alternatives: &[&str],
-        by: Option<&Self>,
+        alt_names: &[&str],
+        signer: Option<&Self>,
         adjust: impl FnOnce(&mut CertificateParams),
     ) -> Self {
-        let alternatives: Vec<_> = alternatives.iter().map(ToString::to_string).collect();
-        let mut params = CertificateParams::new(alternatives).expect("valid names");
+        let alt_names: Vec<_> = alt_names.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(alt_names).expect("valid names");
         params.distinguished_name.push(DnType::CommonName, name);
-        if by.is_none() {
+        if signer.is_none() {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
         adjust(&mut params);
         let key = KeyPair::generate().expect("a key");
-        let signed = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, &by.issuer));
+        let signed =
+            signer.map_or_else(|| params.self_signed(&key), |signer| params.signed_by(&key, &signer.issuer));
         let signed = signed.expect("a certificate");
         Self { der: signed.der().to_vec(), pem: signed.pem(), issuer: Issuer::new(params, key) }
     }

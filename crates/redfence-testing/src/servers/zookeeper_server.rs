@@ -9,26 +9,26 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::member::{self, Member, talk};
+use super::member::{self, Member, tcp_request};
 use super::{Members, Port, Traffic};
+use crate::waiting::DEADLINE;
 
-const START_LIMIT: Duration = Duration::from_secs(120);
 const NO_FSYNC: &str = "-Dzookeeper.forceSync=no";
 
-/// Where Debian's package `zookeeper` has it.
+/// The server's JAR file in Debian's package `zookeeper`.
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 
 /// The longest session that the servers grant. The shortest is 2 s, and an ensemble notices a silent
 /// server after 4 s.
 pub const MAX_SESSION: Duration = Duration::from_secs(60);
 
-/// Whether ZooKeeper can be started here; else the reason.
+/// Checks that ZooKeeper can be started on this machine.
 pub fn require_zookeeper() -> Result<(), String> {
     static FOUND: OnceLock<Result<(), String>> = OnceLock::new();
-    FOUND.get_or_init(look_for_zookeeper).clone()
+    FOUND.get_or_init(find_zookeeper).clone()
 }
 
-fn look_for_zookeeper() -> Result<(), String> {
+fn find_zookeeper() -> Result<(), String> {
     let hint = "install zookeeper (Debian), which brings Java";
     if !Path::new(JAR).exists() {
         return Err(format!("{JAR} is not there: {hint}"));
@@ -40,17 +40,17 @@ fn look_for_zookeeper() -> Result<(), String> {
 #[derive(Debug)]
 pub struct ZooKeeperEnsemble {
     servers: Members,
-    _others: Vec<Port>,
+    _peer_ports: Vec<Port>,
     _folder: TempDir,
 }
 
 impl ZooKeeperEnsemble {
-    /// Servers that do not wait for the disk. Panics with the log of one that does not come up.
+    /// Starts servers that do not fsync. Panics with a server's log if it fails to start.
     pub fn start(size: usize) -> Self {
         Self::with(size, &[NO_FSYNC])
     }
 
-    /// Servers that have every write on disk before they answer, as in production.
+    /// Starts servers that fsync every write before they reply, as in production.
     pub fn durable(size: usize) -> Self {
         Self::with(size, &["-Dzookeeper.forceSync=yes"])
     }
@@ -68,17 +68,17 @@ impl ZooKeeperEnsemble {
     fn with(size: usize, properties: &[&str]) -> Self {
         let folder = member::folder("redfence-zookeeper-", !properties.contains(&NO_FSYNC));
         let clients: Vec<_> = (0..size).map(|_| Port::reserve()).collect();
-        let others: Vec<_> = (0..2 * size).map(|_| Port::reserve()).collect();
+        let peer_ports: Vec<_> = (0..2 * size).map(|_| Port::reserve()).collect();
         let mut ensemble = String::new();
         if size > 1 {
-            for (i, ports) in others.chunks(2).enumerate() {
+            for (i, ports) in peer_ports.chunks(2).enumerate() {
                 let [quorum, election] = [ports[0].number(), ports[1].number()];
                 writeln!(ensemble, "server.{}=127.0.0.1:{quorum}:{election}", i + 1).expect("a string");
             }
         }
         let server = |(i, client): (usize, Port)| {
-            let place = folder.path().join(format!("s{i}"));
-            let data = place.join("data");
+            let server_folder = folder.path().join(format!("s{i}"));
+            let data = server_folder.join("data");
             std::fs::create_dir_all(&data).expect("a folder");
             std::fs::write(data.join("myid"), (i + 1).to_string()).expect("a file");
             let config = format!(
@@ -89,20 +89,20 @@ impl ZooKeeperEnsemble {
                 data.display(),
                 client.number()
             );
-            let file = place.join("zoo.cfg");
+            let file = server_folder.join("zoo.cfg");
             std::fs::write(&file, config).expect("a file");
-            let machine = ["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+            let jvm_options = ["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
             let server = ["-Dzookeeper.admin.enableServer=false", "-cp", JAR];
             let main = ["org.apache.zookeeper.server.quorum.QuorumPeerMain"];
-            let arguments = [&machine[..], properties, &server, &main].concat();
+            let arguments = [&jvm_options[..], properties, &server, &main].concat();
             let mut arguments: Vec<_> = arguments.into_iter().map(str::to_owned).collect();
-            arguments.push(member::text(&file));
-            (Member::new("java", arguments, place.join("log")), client)
+            arguments.push(member::path_string(&file));
+            (Member::new("java", arguments, server_folder.join("log")), client)
         };
         let servers = clients.into_iter().enumerate().map(server).collect();
-        let serves = |addr| mode(addr).is_some();
-        let servers = Members::start("ZooKeeper server", servers, serves, START_LIMIT);
-        Self { servers, _others: others, _folder: folder }
+        let is_serving = |addr| mode(addr).is_some();
+        let servers = Members::start("ZooKeeper server", servers, is_serving, DEADLINE * 2);
+        Self { servers, _peer_ports: peer_ports, _folder: folder }
     }
 
     /// `host:port,host:port`
@@ -111,13 +111,13 @@ impl ZooKeeperEnsemble {
         all.join(",")
     }
 
-    /// What a server has received from clients since its start, as it counts itself.
+    /// A server's client traffic since it started, according to its own statistics.
     pub fn traffic(&self, server: usize) -> Option<Traffic> {
-        let requests = line_of(self.servers.running(server)?, "Received: ")?.parse().ok()?;
+        let requests = status_field(self.servers.running(server)?, "Received: ")?.parse().ok()?;
         Some(Traffic { requests, bytes_sent: None })
     }
 
-    /// The server that leads; the only one of an ensemble of one.
+    /// The index of the leader. A standalone server counts as the leader.
     pub fn leader(&self) -> Option<usize> {
         let leads = |addr| matches!(mode(addr).as_deref(), Some("leader" | "standalone"));
         (0..self.len()).find(|&server| self.servers.running(server).is_some_and(leads))
@@ -132,13 +132,13 @@ impl Deref for ZooKeeperEnsemble {
     }
 }
 
-/// The mode that a server reports; nothing before it serves.
+/// The mode that a server reports, or `None` if it is not serving yet.
 fn mode(addr: SocketAddr) -> Option<String> {
-    line_of(addr, "Mode: ")
+    status_field(addr, "Mode: ")
 }
 
-/// What a server says of itself in the line that begins so.
-fn line_of(addr: SocketAddr, name: &str) -> Option<String> {
-    let answer = talk(addr, "srvr")?;
-    answer.lines().find_map(|line| line.strip_prefix(name).map(str::to_owned))
+/// Reads the value after `prefix` in the output of the `srvr` command.
+fn status_field(addr: SocketAddr, prefix: &str) -> Option<String> {
+    let response = tcp_request(addr, "srvr")?;
+    response.lines().find_map(|line| line.strip_prefix(prefix).map(str::to_owned))
 }

@@ -25,7 +25,7 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    pub(super) fn before(peers: &[Port]) -> Self {
+    pub(super) fn start(peers: &[Port]) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_io().build();
         let (runtime, isolated) = (runtime.expect("a runtime"), watch::Sender::new(None));
         let ports: Vec<_> = peers.iter().map(|_| Port::reserve()).collect();

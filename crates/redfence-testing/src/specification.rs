@@ -1,10 +1,11 @@
-//! The reference of one node, as it ships.
+//! The executable specification of one node, with production constants.
 
 use redfence_proto::message::Record;
 use redfence_proto::node::{NodeState, Obstacle, Store};
 use redfence_proto::{Owner, Ttl};
 
-/// [`NodeState`] with the lead that real nodes have, so that answers can be compared word for word.
+/// The executable specification of a node. Unlike [`NodeState`], it uses the production value of
+/// [`Store::HIGH_LEAD`], so that its replies equal those of a real node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReferenceNode(pub NodeState);
 
@@ -33,8 +34,8 @@ impl Store for ReferenceNode {
         self.0.number()
     }
 
-    fn set_number(&mut self, number: u64) {
-        self.0.set_number(number);
+    fn set_number(&mut self, counter: u64) {
+        self.0.set_number(counter);
     }
 
     fn is_locked(&self) -> bool {
