@@ -6,9 +6,9 @@ use redfence_testing::{
 };
 use serde_json::json;
 
-use crate::Request;
+use crate::request::Request;
 
-/// Says which server is not installed.
+/// Checks that the servers of this back end are installed.
 pub(crate) fn require(kind: &str) -> Result<(), String> {
     match kind {
         "postgres" => require_postgres(),
@@ -24,62 +24,65 @@ pub(crate) fn serve(kind: &str) {
             let nodes = Cluster::start(3);
             let proxies: Vec<_> = nodes.iter().map(Proxy::unwatched).collect();
             let locks = proxies.iter().map(Proxy::url).collect::<Vec<_>>().join(",");
-            with_redis_store(&locks, proxies, |node| nodes[node].restart(Restart::Empty));
+            serve_with_redis_store(&locks, proxies, |node| nodes[node].restart(Restart::Empty));
         }
         "one-redis" => {
             let server = RedisServer::start();
-            stoppable(&server.url(), std::slice::from_ref(&server));
+            serve_without_proxies(&server.url(), std::slice::from_ref(&server));
         }
         "sentinel" => {
             let group = SentinelGroup::start(1, 3);
-            stoppable(&group.url(), &group.servers);
+            serve_without_proxies(&group.url(), &group.servers);
         }
         "cluster" => {
             let cluster = RedisCluster::start(&Options::new());
-            stoppable(&cluster.url(), &cluster.servers);
+            serve_without_proxies(&cluster.url(), &cluster.servers);
         }
         "postgres" => {
             let database = PostgresServer::start();
             let proxy = Proxy::to(database.addr());
             let url = PostgresServer::url_at(proxy.addr(), "postgres");
-            answer(&url, &url, &[proxy], |_| database.crash_and_restart());
+            serve_with_proxies(&url, &url, &[proxy], |_| database.crash_and_restart());
         }
         "etcd" => {
             let cluster = EtcdCluster::start(1);
             let proxies: Vec<_> = cluster.addresses().map(Proxy::to).collect();
-            with_redis_store(&format!("etcd://{}", proxies[0].addr()), proxies, |node| cluster.restart(node));
+            serve_with_redis_store(&format!("etcd://{}", proxies[0].addr()), proxies, |node| {
+                cluster.restart(node)
+            });
         }
         "zookeeper" => {
             let ensemble = ZooKeeperEnsemble::start(1);
             let proxies: Vec<_> = ensemble.addresses().map(Proxy::to).collect();
             let locks = format!("zookeeper://{}", proxies[0].addr());
-            with_redis_store(&locks, proxies, |node| ensemble.restart(node));
+            serve_with_redis_store(&locks, proxies, |node| ensemble.restart(node));
         }
         _ => panic!("unknown back end {kind}"),
     }
 }
 
-/// One deployment for the locks and the store, without proxies: clients learn the addresses from its servers.
-fn stoppable(url: &str, servers: &[RedisServer]) {
+/// Serves requests for one deployment that holds both the locks and the store. It has no proxies, because
+/// clients discover the servers' real addresses.
+fn serve_without_proxies(url: &str, servers: &[RedisServer]) {
     for request in Request::all() {
         match request.text("op") {
             "connect" => {}
             "cut" => servers.iter().for_each(RedisServer::kill),
             op => panic!("unknown operation {op}"),
         }
-        request.answer(json!([url, url]));
+        request.reply(json!([url, url]));
     }
 }
 
-fn with_redis_store(locks: &str, mut proxies: Vec<Proxy>, restart: impl Fn(usize)) {
+fn serve_with_redis_store(locks: &str, mut proxies: Vec<Proxy>, restart: impl Fn(usize)) {
     let server = RedisServer::start();
     let proxy = Proxy::unwatched(&server);
     let store = proxy.url();
     proxies.push(proxy);
-    answer(locks, &store, &proxies, restart);
+    serve_with_proxies(locks, &store, &proxies, restart);
 }
 
-fn answer(locks: &str, store: &str, proxies: &[Proxy], restart: impl Fn(usize)) {
+fn serve_with_proxies(locks: &str, store: &str, proxies: &[Proxy], restart: impl Fn(usize)) {
     for request in Request::all() {
         match request.text("op") {
             "connect" => proxies.iter().for_each(Proxy::pass),
@@ -88,6 +91,6 @@ fn answer(locks: &str, store: &str, proxies: &[Proxy], restart: impl Fn(usize)) 
             "restart" => restart(request.number("node") as usize),
             op => panic!("unknown operation {op}"),
         }
-        request.answer(json!([locks, store]));
+        request.reply(json!([locks, store]));
     }
 }

@@ -1,4 +1,4 @@
-//! Holds leases through the library, as `adapters/rust.py` asks.
+//! Holds leases through the library, on behalf of `adapters/rust.py`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use redfence::{AcquireError, BackendId, ConfigError, DistributedLock, FencingTok
 use serde_json::json;
 use tokio::sync::Notify;
 
-use crate::Request;
+use crate::request::Request;
 
 pub(crate) fn serve(locks: &str, store: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -22,17 +22,17 @@ pub(crate) fn serve(locks: &str, store: &str) {
     let mut holders = BTreeMap::new();
     for request in Request::all() {
         let holder = Arc::clone(holders.entry(request.number("holder")).or_insert_with(|| {
-            let access = Mutex::new(Access { store: Arc::clone(&store), fence: None, barrier: None });
+            let access = Mutex::new(StoreAccess { store: Arc::clone(&store), fence: None, barrier: None });
             Arc::new(Holder { locks: locks.clone(), access, finish: Notify::new(), cancel: Notify::new() })
         }));
-        runtime.spawn(async move { request.answer(holder.handle(&request).await) });
+        runtime.spawn(async move { request.reply(holder.handle(&request).await) });
     }
 }
 
 struct Holder {
     locks: DistributedLock,
-    /// Outlives the lease, so that a call can come too late.
-    access: Mutex<Access>,
+    /// Outlives the lease, so that a test can use the store with a stale token.
+    access: Mutex<StoreAccess>,
     finish: Notify,
     cancel: Notify,
 }
@@ -45,12 +45,12 @@ impl Holder {
                 outcome = self.hold(request, access.store) => return outcome,
                 () = self.cancel.notified() => return "cancelled".into(),
             },
-            "read" => return access.read(request.text("key")).await.unwrap_or_else(failure),
-            "write" => return access.write(request).await.unwrap_or_else(failure),
+            "read" => return access.read(request.text("key")).await.unwrap_or_else(error_outcome),
+            "write" => return access.write(request).await.unwrap_or_else(error_outcome),
             "watch" => {
                 return self.watch(request.text("name")).await.unwrap_or_else(|error| error.to_string());
             }
-            "adopt" => self.adopt(request),
+            "adopt" => self.adopt_tokens(request),
             "finish" => self.finish.notify_one(),
             "cancel" => self.cancel.notify_one(),
             op => panic!("unknown operation {op}"),
@@ -137,7 +137,7 @@ impl Holder {
     async fn work(&self, request: &Request, lease: Lease) -> &'static str {
         self.access.lock().expect("no panic").fence = lease.fence();
         request.report(json!({ "token": lease.fencing_token().get(), "resource": lease.resource() }));
-        let _working = Working(request);
+        let _report_end = ReportEndOnDrop(request);
         self.finish.notified().await;
         "finished"
     }
@@ -152,7 +152,7 @@ impl Holder {
     }
 
     /// Takes the tokens from the environment of a command under `redfence run`.
-    fn adopt(&self, request: &Request) {
+    fn adopt_tokens(&self, request: &Request) {
         let fence = |variable: &str, lock| {
             let token = FencingToken::from_wire(request.0[variable].as_str()?.parse().expect("a token"));
             Some(Fence::new(BackendId::new(request.text("REDFENCE_BACKEND_ID")), token).for_lock(lock))
@@ -164,23 +164,23 @@ impl Holder {
 }
 
 /// Reports the end of the work, also if the library drops it.
-struct Working<'a>(&'a Request);
+struct ReportEndOnDrop<'a>(&'a Request);
 
-impl Drop for Working<'_> {
+impl Drop for ReportEndOnDrop<'_> {
     fn drop(&mut self) {
         self.0.report(json!(null));
     }
 }
 
-/// The store, as one holder uses it.
+/// A store, and the tokens with which one holder accesses it.
 #[derive(Clone)]
-struct Access {
+struct StoreAccess {
     store: Arc<dyn Store>,
     fence: Option<Fence>,
     barrier: Option<Fence>,
 }
 
-impl Access {
+impl StoreAccess {
     async fn read(&self, key: &str) -> Result<String, StoreError> {
         Ok(match self.store.read(key, self.barrier.as_ref().or(self.fence.as_ref())).await? {
             Read::Value { value, .. } => String::from_utf8_lossy(&value).into(),
@@ -199,7 +199,7 @@ impl Access {
     }
 }
 
-fn failure(error: StoreError) -> String {
+fn error_outcome(error: StoreError) -> String {
     match error {
         StoreError::StaleClaim { .. } => "lost".into(),
         StoreError::Unavailable { .. } | StoreError::Unknown { .. } => "unavailable".into(),
