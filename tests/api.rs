@@ -33,16 +33,20 @@ fn a_url_builds_the_back_end_of_its_scheme() {
 
 #[test]
 fn connection_infos_are_checked_like_urls_and_their_passwords_are_not_shown() {
-    let with = |last| DistributedLock::builder().node_infos([info("redis://a"), info("redis://b"), last]);
+    let with_third_node =
+        |last| DistributedLock::builder().node_infos([info("redis://a"), info("redis://b"), last]);
     let login = info("redis://c").set_redis_settings(RedisConnectionInfo::default().set_password("se,cret/"));
-    assert!(!format!("{:?}", with(login.clone())).contains("cret"));
-    assert_eq!(with(login).build().expect("a client").addresses(), ["a:6379", "b:6379", "c:6379"]);
-    assert!(matches!(with(info("redis://a/1")).build(), Err(ConfigError::DuplicateNode { second: 3, .. })));
+    assert!(!format!("{:?}", with_third_node(login.clone())).contains("cret"));
+    assert_eq!(with_third_node(login).build().expect("a client").addresses(), ["a:6379", "b:6379", "c:6379"]);
+    assert!(matches!(
+        with_third_node(info("redis://a/1")).build(),
+        Err(ConfigError::DuplicateNode { second: 3, .. })
+    ));
 
     let certificates = TlsCertificates { client_tls: None, root_cert: None };
     let client = redis::Client::build_with_tls("rediss://c", certificates).expect("a client");
     for tls in [info("rediss://c/#insecure"), client.get_connection_info().clone()] {
-        assert!(matches!(with(tls).build(), Err(ConfigError::BadNode { place: 3, .. })));
+        assert!(matches!(with_third_node(tls).build(), Err(ConfigError::BadNode { place: 3, .. })));
     }
 }
 
@@ -78,7 +82,7 @@ async fn the_operators_methods_work_behind_admin_and_under_their_old_names() {
 }
 
 #[test]
-fn a_client_is_debugged_in_one_line_without_its_password() {
+fn a_clients_debug_output_is_short_and_hides_its_password() {
     let locks = DistributedLock::builder().url("redis://u:secret@a redis://b redis://c").build();
     let text = format!("{:?}", locks.expect("a client"));
     assert!(text.len() < 1_000 && text.contains("a:6379") && !text.contains("secret"), "{text}");

@@ -1,7 +1,7 @@
-//! `docker-compose.yml`: a compose implementation accepts it, it says what safety rests on, and the
-//! nodes that it describes, started from the Debian package with those very settings, keep a lock.
+//! Checks that `docker-compose.yml` is valid, has the settings that safety depends on, and describes nodes on
+//! which a lock works.
 //!
-//! No container is started: that needs a Docker engine.
+//! Containers would need a Docker engine, so the nodes run as local processes with the file's settings.
 
 use redfence_testing as support;
 
@@ -13,35 +13,34 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redis::Commands;
 use serde_json::Value;
-use support::{KillOnDrop, Live, Port, redis_binary, require_redis, wait_until};
+use support::{KillOnDrop, Live, Port, SHORT_DEADLINE, redis_binary, require_redis, wait_until};
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker-compose.yml");
-const SOON: Duration = Duration::from_secs(20);
+const COMPOSE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker-compose.yml");
 
 pub(crate) fn tests() -> Vec<Live> {
-    let nothing = || Ok(());
+    let no_server = || Ok(());
     let mut tests = vec![
         Live::sync("a_compose_implementation_accepts_the_file", a_compose_implementation_accepts_the_file)
             .needing(require_compose),
         Live::sync(
-            "what_safety_rests_on_is_said_for_every_node",
-            what_safety_rests_on_is_said_for_every_node,
+            "every_node_has_the_settings_that_safety_depends_on",
+            every_node_has_the_settings_that_safety_depends_on,
         )
-        .needing(nothing),
+        .needing(no_server),
         Live::sync(
-            "agents_wait_for_all_nodes_and_know_the_same_ones",
-            agents_wait_for_all_nodes_and_know_the_same_ones,
+            "agents_depend_on_all_nodes_and_share_one_node_list",
+            agents_depend_on_all_nodes_and_share_one_node_list,
         )
-        .needing(nothing),
+        .needing(no_server),
     ];
     tests.push(Live::multi_thread(
-        "nodes_with_these_settings_keep_a_lock",
-        nodes_with_these_settings_keep_a_lock,
+        "a_lock_works_on_nodes_with_these_settings",
+        a_lock_works_on_nodes_with_these_settings,
     ));
     tests
 }
 
-/// Whether there is a compose implementation; it needs no engine to read a file.
+/// Checks that `docker-compose` is installed. It needs no engine to validate a file.
 fn require_compose() -> Result<(), String> {
     match Command::new("docker-compose").arg("version").output() {
         Ok(output) if output.status.success() => Ok(()),
@@ -58,20 +57,21 @@ fn a_compose_implementation_accepts_the_file() {
             Command::new("docker-compose").args(["-f", file, "config", "-q"]).output().expect("it runs");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    let (accepted, said) = check(FILE);
-    assert!(accepted, "{said}");
-    // The check is one: a misspelt word is found.
-    let text = std::fs::read_to_string(FILE).expect("the file").replace("healthcheck:", "healthchek:");
+    let (accepted, stderr) = check(COMPOSE_FILE);
+    assert!(accepted, "{stderr}");
+    // Negative control: a misspelt key is rejected.
+    let text =
+        std::fs::read_to_string(COMPOSE_FILE).expect("the file").replace("healthcheck:", "healthchek:");
     let folder = tempfile::tempdir().expect("a folder");
     let wrong = folder.path().join("docker-compose.yml");
     std::fs::write(&wrong, text).expect("a file");
-    let (accepted, said) = check(wrong.to_str().expect("UTF-8"));
-    assert!(!accepted && said.contains("healthchek"), "{said}");
+    let (accepted, stderr) = check(wrong.to_str().expect("UTF-8"));
+    assert!(!accepted && stderr.contains("healthchek"), "{stderr}");
 }
 
-/// The services, anchors and merges followed.
+/// The file's services, with YAML anchors and merge keys resolved.
 fn services() -> serde_json::Map<String, Value> {
-    let text = std::fs::read_to_string(FILE).expect("the file");
+    let text = std::fs::read_to_string(COMPOSE_FILE).expect("the file");
     let file: Value = serde_saphyr::from_str(&text).expect("YAML");
     file["services"].as_object().expect("services").clone()
 }
@@ -83,25 +83,34 @@ fn nodes() -> Vec<(String, Value)> {
     services().into_iter().filter(|(_, service)| is_node(service)).collect()
 }
 
-/// The words of a service's command.
+/// A service's program and arguments.
 fn command(service: &Value) -> Vec<String> {
-    let words = service["command"].as_array().expect("a list");
-    words.iter().map(|word| word.as_str().unwrap_or_else(|| panic!("{word} is no text")).to_owned()).collect()
+    let arguments = service["command"].as_array().expect("a list");
+    arguments
+        .iter()
+        .map(|argument| argument.as_str().unwrap_or_else(|| panic!("{argument} is no text")).to_owned())
+        .collect()
 }
 
-fn what_safety_rests_on_is_said_for_every_node() {
+fn every_node_has_the_settings_that_safety_depends_on() {
     let nodes = nodes();
     assert_eq!(nodes.len(), 5);
     let (mut ports, mut volumes) = (BTreeSet::new(), BTreeSet::new());
     for (name, node) in &nodes {
         let command = command(node);
-        let says = |option: &str, value: &str| command.windows(2).any(|pair| pair == [option, value]);
-        assert!(says("--appendonly", "yes") && says("--appendfsync", "always"), "{name}: {command:?}");
+        let has_option = |option: &str, value: &str| command.windows(2).any(|pair| pair == [option, value]);
         assert!(
-            says("--maxmemory-policy", "noeviction") && says("--no-appendfsync-on-rewrite", "no"),
+            has_option("--appendonly", "yes") && has_option("--appendfsync", "always"),
+            "{name}: {command:?}"
+        );
+        assert!(
+            has_option("--maxmemory-policy", "noeviction") && has_option("--no-appendfsync-on-rewrite", "no"),
             "{name}"
         );
-        assert!(!command.iter().any(|word| word.contains("replicaof") || word.contains("cluster")), "{name}");
+        assert!(
+            !command.iter().any(|argument| argument.contains("replicaof") || argument.contains("cluster")),
+            "{name}"
+        );
         let test = node["healthcheck"]["test"][1].as_str().unwrap_or_default();
         assert!(test.contains("PONG"), "{name}: a node that loads answers too, but not PONG: {test:?}");
         ports.insert(node["ports"][0].as_str().expect("a port").to_owned());
@@ -113,30 +122,30 @@ fn what_safety_rests_on_is_said_for_every_node() {
             assert!(port.as_str().is_some_and(|port| port.starts_with("127.0.0.1:")), "{name}: {port}");
         }
         for volume in service["volumes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            let ours = volume.strip_prefix("./").and_then(|path| path.split(':').next());
-            let exists = |path| std::path::Path::new(FILE).with_file_name(path).exists();
-            assert!(ours.is_none_or(exists), "{name}: {volume}");
+            let local_path = volume.strip_prefix("./").and_then(|path| path.split(':').next());
+            let exists = |path| std::path::Path::new(COMPOSE_FILE).with_file_name(path).exists();
+            assert!(local_path.is_none_or(exists), "{name}: {volume}");
         }
         let image = service["image"].as_str().expect("an image");
         let (_, tag) = image.rsplit_once(':').unwrap_or_else(|| panic!("{name}: {image} has no tag"));
         assert!(
-            tag == "local" || tag.starts_with(|sign: char| sign.is_ascii_digit() || sign == 'v'),
+            tag == "local" || tag.starts_with(|first: char| first.is_ascii_digit() || first == 'v'),
             "{image}"
         );
     }
 }
 
-fn agents_wait_for_all_nodes_and_know_the_same_ones() {
+fn agents_depend_on_all_nodes_and_share_one_node_list() {
     let (services, nodes) = (services(), nodes());
     let expected: Vec<_> = nodes.iter().map(|(name, _)| format!("redis://{name}:6379")).collect();
     let is_agent = |service: &Value| {
-        service["command"].as_array().is_some_and(|words| words.contains(&Value::from("work")))
+        service["command"].as_array().is_some_and(|arguments| arguments.contains(&Value::from("work")))
     };
     let agents: Vec<_> = services.iter().filter(|(_, service)| is_agent(service)).collect();
     assert_eq!(agents.len(), 3);
     for (name, agent) in agents {
-        let told = agent["environment"]["REDFENCE_NODES"].as_str().expect("nodes");
-        assert_eq!(told.split(',').collect::<Vec<_>>(), expected, "{name}");
+        let node_list = agent["environment"]["REDFENCE_NODES"].as_str().expect("nodes");
+        assert_eq!(node_list.split(',').collect::<Vec<_>>(), expected, "{name}");
         for (node, _) in &nodes {
             assert_eq!(agent["depends_on"][node]["condition"], "service_healthy", "{name} and {node}");
         }
@@ -154,17 +163,23 @@ struct Node {
 
 impl Node {
     fn start(service: &Value) -> Self {
-        let words = command(service);
-        assert_eq!(words[0], "redis-server");
+        let arguments = command(service);
+        assert_eq!(arguments[0], "redis-server");
         let data = tempfile::Builder::new().prefix("redfence-compose-").tempdir().expect("a folder");
         support::remove_at_the_end(data.path());
         let port = Port::reserve();
         let mut server = Command::new(redis_binary());
-        server.args(&words[1..]).args(["--bind", "127.0.0.1", "--port", &port.number().to_string(), "--dir"]);
+        server.args(&arguments[1..]).args([
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            &port.number().to_string(),
+            "--dir",
+        ]);
         server.arg(data.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = KillOnDrop::spawn(&mut server).expect("redis-server starts");
         let node = Self { _process: process, _data: data, port };
-        wait_until(SOON, || node.ask::<String>(&["PING"]).is_some_and(|said| said == "PONG"));
+        wait_until(SHORT_DEADLINE, || node.query::<String>(&["PING"]).is_some_and(|reply| reply == "PONG"));
         node
     }
 
@@ -172,18 +187,18 @@ impl Node {
         format!("redis://{}", self.port.addr())
     }
 
-    fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> Option<T> {
+    fn query<T: redis::FromRedisValue>(&self, arguments: &[&str]) -> Option<T> {
         let mut connection = redis::Client::open(self.url()).ok()?.get_connection().ok()?;
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut connection).ok()
+        redis::cmd(arguments[0]).arg(&arguments[1..]).query(&mut connection).ok()
     }
 
     fn setting(&self, name: &str) -> String {
-        let pair: Vec<String> = self.ask(&["CONFIG", "GET", name]).expect("an answer");
+        let pair: Vec<String> = self.query(&["CONFIG", "GET", name]).expect("an answer");
         pair[1].clone()
     }
 }
 
-async fn nodes_with_these_settings_keep_a_lock() {
+async fn a_lock_works_on_nodes_with_these_settings() {
     require_redis().expect("it was asked for");
     let servers: Vec<_> = nodes().iter().map(|(_, service)| Node::start(service)).collect();
     for server in &servers {
@@ -195,23 +210,23 @@ async fn nodes_with_these_settings_keep_a_lock() {
     }
     let locks = DistributedLock::builder()
         .nodes(servers.iter().map(Node::url))
-        .ttl(SOON * 3)
-        .node_timeout(SOON)
+        .ttl(Duration::from_secs(60))
+        .node_timeout(SHORT_DEADLINE)
         .build()
         .expect("a lock");
-    let guard = locks.acquire_timeout("compose", SOON).await.expect("it is free");
+    let guard = locks.acquire_timeout("compose", SHORT_DEADLINE).await.expect("it is free");
     let token = guard.token().expect("a token");
     let refused = locks.try_acquire("compose").await;
     assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{refused:?}");
     guard.release().await;
-    let next = locks.acquire_timeout("compose", SOON).await.expect("it was given back");
+    let next = locks.acquire_timeout("compose", SHORT_DEADLINE).await.expect("it was given back");
     assert!(next.token().expect("a token") > token);
     next.release().await;
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     for server in &servers {
         let mut connection =
             redis::Client::open(server.url()).and_then(|client| client.get_connection()).expect("it answers");
-        let left: bool = connection.exists("compose").expect("an answer");
-        assert!(!left, "the lock's key is gone at every node");
+        let key_exists: bool = connection.exists("compose").expect("an answer");
+        assert!(!key_exists, "the lock's key is gone at every node");
     }
 }

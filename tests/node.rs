@@ -16,37 +16,40 @@ use redfence_proto::lua::{INDEX, Script, TOMBSTONE_PREFIX};
 use redfence_proto::message::MAX_NUMBER;
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::{Drift, FencingToken};
+use redfence_testing::SHORT_DEADLINE;
 use redis::aio::MultiplexedConnection;
 use redis::{
     AsyncCommands, AsyncConnectionConfig, Client, IntoConnectionInfo, ProtocolVersion, PushKind, Value,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-
-async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.expect("an end in time")
+async fn within_deadline<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(SHORT_DEADLINE, future).await.expect("an end in time")
 }
 
-async fn listening() -> NodeHandle {
+async fn start_node() -> NodeHandle {
     EmbeddedNode::default().listen("127.0.0.1:0").await.expect("a free port")
 }
 
-/// The default timeouts of the client, a second and less, are too short for a busy machine.
-fn patient() -> AsyncConnectionConfig {
-    AsyncConnectionConfig::new().set_connection_timeout(Some(TIMEOUT)).set_response_timeout(Some(TIMEOUT))
+/// The client's default timeouts of a second or less are too short for a busy machine.
+fn long_timeouts() -> AsyncConnectionConfig {
+    AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(SHORT_DEADLINE))
+        .set_response_timeout(Some(SHORT_DEADLINE))
 }
 
 async fn client(node: &NodeHandle) -> MultiplexedConnection {
     let client = Client::open(node.url()).expect("a URL");
-    within(client.get_multiplexed_async_connection_with_config(&patient())).await.expect("a connection")
+    within_deadline(client.get_multiplexed_async_connection_with_config(&long_timeouts()))
+        .await
+        .expect("a connection")
 }
 
-/// A connection over no network at all.
+/// Connects through an in-memory stream.
 async fn over_duplex(node: &EmbeddedNode, protocol: ProtocolVersion) -> MultiplexedConnection {
-    let (mine, theirs) = tokio::io::duplex(1024);
+    let (client_end, server_end) = tokio::io::duplex(1024);
     let node = node.clone();
-    tokio::spawn(async move { node.serve(theirs).await });
+    tokio::spawn(async move { node.serve(server_end).await });
     let info = "redis://embedded"
         .into_connection_info()
         .expect("a URL")
@@ -54,13 +57,15 @@ async fn over_duplex(node: &EmbeddedNode, protocol: ProtocolVersion) -> Multiple
         .clone()
         .set_protocol(protocol);
     let (connection, driver) =
-        within(MultiplexedConnection::new_with_config(&info, mine, patient())).await.expect("a greeting");
+        within_deadline(MultiplexedConnection::new_with_config(&info, client_end, long_timeouts()))
+            .await
+            .expect("a handshake");
     tokio::spawn(driver);
     connection
 }
 
 #[tokio::test]
-async fn the_client_works_over_any_stream_in_both_versions() {
+async fn the_client_works_over_any_stream_in_resp2_and_resp3() {
     for protocol in [ProtocolVersion::RESP2, ProtocolVersion::RESP3] {
         let node = EmbeddedNode::default();
         let mut one = over_duplex(&node, protocol).await;
@@ -78,7 +83,7 @@ async fn the_client_works_over_any_stream_in_both_versions() {
 
 #[tokio::test]
 async fn a_script_is_sent_once_and_then_called_by_its_digest() {
-    let node = listening().await;
+    let node = start_node().await;
     let mut connection = client(&node).await;
     let script = redis::Script::new("return redis.call('HINCRBY', KEYS[1], 'n', ARGV[1])");
     let (first, second): (i64, i64) = (
@@ -93,7 +98,7 @@ async fn a_script_is_sent_once_and_then_called_by_its_digest() {
 
 #[tokio::test]
 async fn our_scripts_lock_and_release_through_the_client() {
-    let node = listening().await;
+    let node = start_node().await;
     let mut connection = client(&node).await;
     let keys = Keys::new("", "res");
     let owner = format!("{:032x}", 7);
@@ -101,8 +106,8 @@ async fn our_scripts_lock_and_release_through_the_client() {
     let mut call = acquire.prepare_invoke();
     let slot = keys.slot.to_string();
     call.key(&keys.lock).key(NODE_RECORD).arg(&owner).arg(60_000).arg(slot).arg(0);
-    let empty: Vec<i64> = call.invoke_async(&mut connection).await.unwrap();
-    assert_eq!(empty, [-1], "an empty node does not vote");
+    let non_voting: Vec<i64> = call.invoke_async(&mut connection).await.unwrap();
+    assert_eq!(non_voting, [-1], "an empty node does not vote");
     let join = redis::Script::new(Script::Join.text());
     for step in ["claim 1", "admit 1 41 9 3 50 checked "] {
         let mut call = join.prepare_invoke();
@@ -110,11 +115,11 @@ async fn our_scripts_lock_and_release_through_the_client() {
         for word in step.split(' ') {
             call.arg(word);
         }
-        let told: Vec<Option<String>> = call.invoke_async(&mut connection).await.unwrap();
-        assert!(told.len() == 14 && told[7].is_some(), "{step}: {told:?}");
+        let reply: Vec<Option<String>> = call.invoke_async(&mut connection).await.unwrap();
+        assert!(reply.len() == 14 && reply[7].is_some(), "{step}: {reply:?}");
     }
-    let mine: String = call.invoke_async(&mut connection).await.unwrap();
-    assert_eq!(mine, "42 1");
+    let vote: String = call.invoke_async(&mut connection).await.unwrap();
+    assert_eq!(vote, "42 1");
     let taken: Vec<i64> = call.invoke_async(&mut connection).await.unwrap();
     assert!(taken[..2] == [0, 42] && (1..=60_000).contains(&taken[2]) && taken[3] == 1, "{taken:?}");
     let release = redis::Script::new(Script::Release.text());
@@ -124,26 +129,26 @@ async fn our_scripts_lock_and_release_through_the_client() {
 }
 
 #[tokio::test]
-async fn messages_reach_subscribers_in_both_versions() {
-    let node = listening().await;
+async fn messages_reach_subscribers_in_resp2_and_resp3() {
+    let node = start_node().await;
     let url = Client::open(node.url()).unwrap();
     let mut by_stream = url.get_async_pubsub().await.unwrap();
     by_stream.subscribe("news").await.unwrap();
 
     let (sender, mut pushes) = tokio::sync::mpsc::unbounded_channel();
-    let config = patient().set_push_sender(sender);
+    let config = long_timeouts().set_push_sender(sender);
     let resp3 = Client::open(format!("{}?protocol=resp3", node.url())).unwrap();
     let mut by_push = resp3.get_multiplexed_async_connection_with_config(&config).await.unwrap();
     by_push.subscribe("news").await.unwrap();
 
     let mut publisher = client(&node).await;
-    let heard: usize = publisher.publish("news", "hello").await.unwrap();
-    assert_eq!(heard, 2);
+    let receivers: usize = publisher.publish("news", "hello").await.unwrap();
+    assert_eq!(receivers, 2);
     let mut messages = by_stream.on_message();
-    let message = within(messages.next()).await.unwrap();
+    let message = within_deadline(messages.next()).await.unwrap();
     let payload: String = message.get_payload().unwrap();
     assert_eq!((message.get_channel_name(), payload.as_str()), ("news", "hello"));
-    let message = within(async {
+    let message = within_deadline(async {
         loop {
             let push = pushes.recv().await.unwrap();
             if push.kind == PushKind::Message {
@@ -153,19 +158,19 @@ async fn messages_reach_subscribers_in_both_versions() {
     });
     let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
     assert_eq!(message.await, [bulk("news"), bulk("hello")]);
-    // A subscriber in RESP3 goes on asking.
+    // In RESP3, a subscribed connection can still run commands.
     let answer: String = redis::cmd("PING").query_async(&mut by_push).await.unwrap();
     assert_eq!(answer, "PONG");
 }
 
 #[tokio::test]
 async fn a_dropped_subscriber_is_forgotten() {
-    let node = listening().await;
+    let node = start_node().await;
     let mut publisher = client(&node).await;
-    let mut ear = Client::open(node.url()).unwrap().get_async_pubsub().await.unwrap();
-    ear.subscribe("news").await.unwrap();
-    drop(ear);
-    within(async {
+    let mut subscriber = Client::open(node.url()).unwrap().get_async_pubsub().await.unwrap();
+    subscriber.subscribe("news").await.unwrap();
+    drop(subscriber);
+    within_deadline(async {
         while publisher.publish::<_, _, usize>("news", "hello").await.unwrap() > 0 {
             tokio::task::yield_now().await;
         }
@@ -176,9 +181,9 @@ async fn a_dropped_subscriber_is_forgotten() {
 #[tokio::test]
 async fn pipelines_larger_than_every_buffer_are_answered_in_order() {
     let node = EmbeddedNode::default();
-    let (mine, theirs) = tokio::io::duplex(512);
-    tokio::spawn(async move { node.serve(theirs).await });
-    let (mut reader, mut writer) = tokio::io::split(mine);
+    let (client_end, server_end) = tokio::io::duplex(512);
+    tokio::spawn(async move { node.serve(server_end).await });
+    let (mut reader, mut writer) = tokio::io::split(client_end);
     let count = 20_000;
     let sending = async move {
         for number in 0..count {
@@ -190,19 +195,19 @@ async fn pipelines_larger_than_every_buffer_are_answered_in_order() {
         writer
     };
     let receiving = async move {
-        let mut told = String::new();
-        reader.read_to_string(&mut told).await.unwrap();
-        told
+        let mut reply = String::new();
+        reader.read_to_string(&mut reply).await.unwrap();
+        reply
     };
-    let (_, told) = within(async { tokio::join!(sending, receiving) }).await;
+    let (_, reply) = within_deadline(async { tokio::join!(sending, receiving) }).await;
     let expected: String =
         (0..count).map(|n: u32| n.to_string()).map(|n| format!("${}\r\n{n}\r\n", n.len())).collect();
-    assert!(told == expected + "+OK\r\n", "20 000 answers, in order, and then the end");
+    assert!(reply == expected + "+OK\r\n", "20 000 answers, in order, and then the end");
 }
 
 #[tokio::test]
 async fn commands_of_one_script_are_seen_together_or_not_at_all() {
-    let node = listening().await;
+    let node = start_node().await;
     let script = "redis.call('HINCRBY', 'h', 'a', 1); for i = 1, 2000 do redis.call('HGET', 'h', 'a') end; redis.call('HINCRBY', 'h', 'b', 1)";
     let mut writer = client(&node).await;
     let writing = tokio::spawn(async move {
@@ -220,10 +225,10 @@ async fn commands_of_one_script_are_seen_together_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_script_leaves_nothing_for_the_next() {
-    let node = listening().await;
+async fn a_script_leaves_no_state_for_the_next() {
+    let node = start_node().await;
     let mut connection = client(&node).await;
-    for (leave, look) in [
+    for (tamper, probe) in [
         ("rawset(_G, 'left', 1)", "return left"),
         ("rawset(string, 'left', 1)", "return string.left"),
         ("table.insert(table, 1)", "return table[1]"),
@@ -234,27 +239,30 @@ async fn a_script_leaves_nothing_for_the_next() {
         ("math.floor = nil", "return type(math.floor) == 'function'"),
     ] {
         let run = |text: &str| redis::cmd("EVAL").arg(text).arg(0).clone();
-        let fresh: Result<Value, _> = run(look).query_async(&mut connection).await;
-        let _: Result<Value, _> = run(leave).query_async(&mut connection).await;
-        let after: Result<Value, _> = run(look).query_async(&mut connection).await;
-        assert_eq!(fresh, after, "{leave}");
+        let fresh: Result<Value, _> = run(probe).query_async(&mut connection).await;
+        let _: Result<Value, _> = run(tamper).query_async(&mut connection).await;
+        let after: Result<Value, _> = run(probe).query_async(&mut connection).await;
+        assert_eq!(fresh, after, "{tamper}");
         let clean = matches!(&after, Err(_) | Ok(Value::Nil)) || after == Ok(Value::Int(1));
-        assert!(clean, "{look}: {after:?}");
+        assert!(clean, "{probe}: {after:?}");
     }
 }
 
 #[tokio::test]
-async fn a_node_lives_by_the_clock_it_is_given() {
+async fn keys_expire_by_the_injected_clock() {
     let time = Arc::new(AtomicU64::new(1_000_000));
-    let hand = Arc::clone(&time);
-    let node = EmbeddedNode::new(&NodeOptions::new().clock(move || hand.load(Ordering::SeqCst))).unwrap();
+    let clock_time = Arc::clone(&time);
+    let node =
+        EmbeddedNode::new(&NodeOptions::new().clock(move || clock_time.load(Ordering::SeqCst))).unwrap();
     let mut connection = over_duplex(&node, ProtocolVersion::RESP2).await;
     let (): () =
         redis::cmd("SET").arg(&["key", "x", "PX", "500"]).query_async(&mut connection).await.unwrap();
-    for (now, left) in [(1_000_000, 500), (1_000_499, 1), (1_000_500, 0), (1_000_501, -2), (1_000_000, -2)] {
+    for (now, remaining_ms) in
+        [(1_000_000, 500), (1_000_499, 1), (1_000_500, 0), (1_000_501, -2), (1_000_000, -2)]
+    {
         time.store(now, Ordering::SeqCst);
-        let told: i64 = redis::cmd("PTTL").arg("key").query_async(&mut connection).await.unwrap();
-        assert_eq!(told, left, "at {now}");
+        let reply: i64 = redis::cmd("PTTL").arg("key").query_async(&mut connection).await.unwrap();
+        assert_eq!(reply, remaining_ms, "at {now}");
     }
 }
 
@@ -265,7 +273,7 @@ async fn shutting_down_closes_connections_and_keeps_the_data() {
     let mut connection = client(&node).await;
     let (): () = connection.set("key", "value").await.unwrap();
     let (embedded, address) = (node.node().clone(), node.address());
-    within(node.shutdown()).await;
+    within_deadline(node.shutdown()).await;
     assert!(connection.get::<_, String>("key").await.is_err(), "the connection is closed");
     assert!(tokio::net::TcpStream::connect(address).await.is_err(), "nobody listens");
     let again = embedded.listen(address).await.unwrap();
@@ -274,8 +282,8 @@ async fn shutting_down_closes_connections_and_keeps_the_data() {
 }
 
 #[tokio::test]
-async fn a_wiped_node_is_an_empty_node() {
-    let node = listening().await;
+async fn a_wiped_node_has_no_keys_and_a_new_run_id() {
+    let node = start_node().await;
     let mut connection = client(&node).await;
     let (): () = connection.set("key", "value").await.unwrap();
     let run_id = |info: String| info.lines().find(|line| line.starts_with("run_id:")).unwrap().to_owned();
@@ -303,19 +311,19 @@ async fn a_growing_log_is_compacted_without_losing_data() {
     }
     assert!(std::fs::metadata(&path).unwrap().len() < 4 << 20);
     EmbeddedNode::new(&options).expect_err("the new file is locked too");
-    within(node.shutdown()).await;
+    within_deadline(node.shutdown()).await;
 
     let node = EmbeddedNode::new(&options).unwrap().listen("127.0.0.1:0").await.unwrap();
     let mut connection = client(&node).await;
     let mut read = redis::pipe();
     read.hget("record", "high").pttl("lock").get("large");
-    let (high, left, large): (u64, i64, Vec<u8>) = read.query_async(&mut connection).await.unwrap();
+    let (high, remaining_ms, large): (u64, i64, Vec<u8>) = read.query_async(&mut connection).await.unwrap();
     assert_eq!((high, large[0], large.len()), (7, 17, 1 << 20));
-    assert!((1..=600_000).contains(&left), "{left}");
+    assert!((1..=600_000).contains(&remaining_ms), "{remaining_ms}");
 }
 
 #[tokio::test]
-async fn what_was_answered_is_in_the_log() {
+async fn acknowledged_writes_are_in_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let options = NodeOptions::new().aof(folder.path().join("log"));
     for start in 0..3 {
@@ -326,9 +334,9 @@ async fn what_was_answered_is_in_the_log() {
         }
         let found: Vec<String> = connections[0].keys("*").await.unwrap();
         assert_eq!(found.len(), start * 80);
-        let writers = connections.into_iter().enumerate().map(|(at, mut connection)| async move {
+        let writers = connections.into_iter().enumerate().map(|(index, mut connection)| async move {
             for number in 0..20 {
-                let key = format!("{start} {at} {number}");
+                let key = format!("{start} {index} {number}");
                 let (): () = connection
                     .set_options(
                         key,
@@ -339,11 +347,11 @@ async fn what_was_answered_is_in_the_log() {
                     .unwrap();
             }
         });
-        within(futures_util::future::join_all(writers)).await;
-        // Not shut down: dropped, as a crash would leave it. What was answered must be there.
-        let left: i64 = client(&node).await.pttl(format!("{start} 0 0")).await.unwrap();
-        assert!((500_000..=600_000).contains(&left), "{left}");
-        within(node.shutdown()).await;
+        within_deadline(futures_util::future::join_all(writers)).await;
+        // The keys written in this run have their TTL.
+        let remaining_ms: i64 = client(&node).await.pttl(format!("{start} 0 0")).await.unwrap();
+        assert!((500_000..=600_000).contains(&remaining_ms), "{remaining_ms}");
+        within_deadline(node.shutdown()).await;
     }
 }
 
@@ -354,17 +362,17 @@ async fn the_log_keeps_the_index_of_leases_and_tombstones() {
     let node = EmbeddedNode::new(&options).unwrap().listen("127.0.0.1:0").await.unwrap();
     let mut connection = client(&node).await;
     let (a, b) = (format!("{:032x}", 0xA), format!("{:032x}", 0xB));
-    for (script, words) in [
+    for (script, arguments) in [
         (Script::Join, format!("1 {NODE_RECORD} upgrade claim 1")),
         (Script::Join, format!("1 {NODE_RECORD} upgrade admit 1 41 9 3 50 checked ")),
         (Script::Acquire, format!("2 held {NODE_RECORD} {a} 600000 n1 0")),
         (Script::Acquire, format!("2 ended {NODE_RECORD} {b} 600000 n1 0")),
         (Script::End, format!("2 ended {NODE_RECORD} {b} channel 7 600000 broken always")),
     ] {
-        let words: Vec<_> = words.split(' ').collect();
-        redis::cmd("EVAL").arg(script.text()).arg(words).exec_async(&mut connection).await.unwrap();
+        let arguments: Vec<_> = arguments.split(' ').collect();
+        redis::cmd("EVAL").arg(script.text()).arg(arguments).exec_async(&mut connection).await.unwrap();
     }
-    within(node.shutdown()).await;
+    within_deadline(node.shutdown()).await;
 
     let node = EmbeddedNode::new(&options).unwrap().listen("127.0.0.1:0").await.unwrap();
     let (mut connection, tombstone) = (client(&node).await, format!("{TOMBSTONE_PREFIX}{b}"));
@@ -376,97 +384,101 @@ async fn the_log_keeps_the_index_of_leases_and_tombstones() {
 
 #[tokio::test]
 async fn several_nodes_live_in_one_process() {
-    let nodes = [listening().await, listening().await, listening().await];
-    for (at, node) in nodes.iter().enumerate() {
-        let (): () = client(node).await.set("who", at).await.unwrap();
+    let nodes = [start_node().await, start_node().await, start_node().await];
+    for (index, node) in nodes.iter().enumerate() {
+        let (): () = client(node).await.set("who", index).await.unwrap();
     }
-    for (at, node) in nodes.iter().enumerate() {
-        let who: usize = client(node).await.get("who").await.unwrap();
-        assert_eq!(who, at);
+    for (index, node) in nodes.iter().enumerate() {
+        let stored: usize = client(node).await.get("who").await.unwrap();
+        assert_eq!(stored, index);
     }
 }
 
-/// Streams to embedded nodes without any network, as a simulation hands them over:
-/// `redis://node-0:1` is the first.
+/// Connects to embedded nodes through in-memory streams, as a simulation does. The first node's URL is
+/// `redis://node-0:1`.
 #[derive(Debug)]
-struct InProcess(Vec<EmbeddedNode>);
+struct InProcessConnector(Vec<EmbeddedNode>);
 
-impl InProcess {
+impl InProcessConnector {
     fn start(nodes: usize) -> Arc<Self> {
         Arc::new(Self((0..nodes).map(|_| EmbeddedNode::default()).collect()))
     }
 
     fn builder(self: &Arc<Self>) -> LockBuilder {
-        let urls = (0..self.0.len()).map(|place| format!("redis://node-{place}:1"));
-        DistributedLock::builder().nodes(urls).connector(self.clone()).node_timeout(TIMEOUT)
+        let urls = (0..self.0.len()).map(|index| format!("redis://node-{index}:1"));
+        DistributedLock::builder().nodes(urls).connector(self.clone()).node_timeout(SHORT_DEADLINE)
     }
 }
 
-impl Connector for InProcess {
+impl Connector for InProcessConnector {
     fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
         Box::pin(async move {
-            let place: usize = address["node-".len()..].trim_end_matches(":1").parse().expect("a place");
-            let (mine, theirs) = tokio::io::duplex(1024);
-            let node = self.0[place].clone();
-            tokio::spawn(async move { node.serve(theirs).await });
-            Ok(Box::new(mine) as Box<dyn ByteStream>)
+            let index: usize = address["node-".len()..].trim_end_matches(":1").parse().expect("an index");
+            let (client_end, server_end) = tokio::io::duplex(1024);
+            let node = self.0[index].clone();
+            tokio::spawn(async move { node.serve(server_end).await });
+            Ok(Box::new(client_end) as Box<dyn ByteStream>)
         })
     }
 }
 
 #[tokio::test]
 async fn the_lock_runs_over_any_streams_and_outlives_the_loss_of_all_data() {
-    let nodes = InProcess::start(3);
+    let nodes = InProcessConnector::start(3);
     let locks = nodes.builder().max_rejoin_wait(Duration::from_secs(2)).build().unwrap();
-    let guard = within(locks.acquire_timeout("job", TIMEOUT)).await.unwrap();
-    let shown = format!("{guard:?}");
-    assert!(shown.contains("job") && !shown.contains(&guard.owner().to_string()), "{shown}");
+    let guard = within_deadline(locks.acquire_timeout("job", SHORT_DEADLINE)).await.unwrap();
+    let debug_output = format!("{guard:?}");
+    assert!(
+        debug_output.contains("job") && !debug_output.contains(&guard.owner().to_string()),
+        "{debug_output}"
+    );
     let other = locks.clone();
-    let waiting = tokio::spawn(async move { other.acquire_timeout("job", TIMEOUT).await });
-    within(guard.extend(TIMEOUT)).await.unwrap();
+    let waiting = tokio::spawn(async move { other.acquire_timeout("job", SHORT_DEADLINE).await });
+    within_deadline(guard.extend(Duration::from_secs(20))).await.unwrap();
     let first = guard.token();
-    assert_eq!(within(guard.release()).await.outcome, ReleaseOutcome::Released);
-    let guard = within(waiting).await.unwrap().unwrap();
+    assert_eq!(within_deadline(guard.release()).await.outcome, ReleaseOutcome::Released);
+    let guard = within_deadline(waiting).await.unwrap().unwrap();
     let second = guard.token();
     assert!(second > first);
-    within(guard.release()).await;
-    assert!(locks.drain(TIMEOUT).await);
-    // All of them empty at once: after the wait they start anew, above the clock.
+    within_deadline(guard.release()).await;
+    assert!(locks.drain(SHORT_DEADLINE).await);
+    // All nodes lose their data at once. After the quarantine, tokens continue from the clock.
     nodes.0.iter().for_each(|node| node.wipe().unwrap());
-    let third = within(locks.acquire_timeout("job", TIMEOUT)).await.unwrap();
+    let third = within_deadline(locks.acquire_timeout("job", SHORT_DEADLINE)).await.unwrap();
     assert!(third.token() > second, "{third:?} after {second:?}");
 }
 
 #[tokio::test]
-async fn nodes_wait_for_their_operator_where_clients_do_not_join_them() {
-    let nodes = InProcess::start(3);
+async fn without_auto_join_nodes_vote_only_after_init() {
+    let nodes = InProcessConnector::start(3);
     let drift = Drift { rate_ppm: 0, fixed: Duration::from_secs(4) };
-    let locks = nodes.builder().auto_join(false).drift(drift).max_hold(TIMEOUT).build().unwrap();
-    let error = within(locks.run_timeout("job", Duration::ZERO, async |_| ())).await.unwrap_err();
-    let empty = error.report().unwrap().count(|answer| *answer == NodeAnswer::Empty);
-    assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum { .. })) && empty >= 2, "{error}");
+    let locks =
+        nodes.builder().auto_join(false).drift(drift).max_hold(Duration::from_secs(20)).build().unwrap();
+    let error = within_deadline(locks.run_timeout("job", Duration::ZERO, async |_| ())).await.unwrap_err();
+    let non_voting = error.report().unwrap().count(|answer| *answer == NodeAnswer::Empty);
+    assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum { .. })) && non_voting >= 2, "{error}");
     let first = |floor| FirstStart { floor, trust_restarts: false };
     assert!(matches!(locks.init(first(MAX_NUMBER)).await, Err(ConfigError::Floor { .. })));
-    let started = within(locks.init(first(500))).await.unwrap();
+    let started = within_deadline(locks.init(first(500))).await.unwrap();
     assert_eq!(started.outcome, JoinOutcome::Started { floor: 501 });
-    let guard = within(locks.try_acquire("job")).await.unwrap();
+    let guard = within_deadline(locks.try_acquire("job")).await.unwrap();
     assert_eq!(guard.token(), Some(FencingToken::from_wire(502)));
     assert!(guard.remaining() <= Duration::from_secs(6), "{guard:?}");
 }
 
 #[tokio::test]
-async fn channels_of_names_that_nobody_waits_for_any_more_are_given_up() {
+async fn channels_without_waiters_are_unsubscribed() {
     const NAMES: usize = 300;
-    let nodes = InProcess::start(3);
+    let nodes = InProcessConnector::start(3);
     let (holder, waiter) = (nodes.builder().build().unwrap(), nodes.builder().build().unwrap());
     for i in 0..NAMES {
         let name = format!("job/{i}");
-        let guard = within(holder.try_acquire(&name)).await.unwrap();
-        within(waiter.acquire_timeout(&name, Duration::from_millis(1))).await.unwrap_err();
-        within(guard.release()).await;
+        let guard = within_deadline(holder.try_acquire(&name)).await.unwrap();
+        within_deadline(waiter.acquire_timeout(&name, Duration::from_millis(1))).await.unwrap_err();
+        within_deadline(guard.release()).await;
     }
-    assert!(waiter.drain(TIMEOUT).await);
-    let mut looker = over_duplex(&nodes.0[0], ProtocolVersion::RESP2).await;
-    let channels: Vec<String> = redis::cmd("PUBSUB").arg("CHANNELS").query_async(&mut looker).await.unwrap();
+    assert!(waiter.drain(SHORT_DEADLINE).await);
+    let mut admin = over_duplex(&nodes.0[0], ProtocolVersion::RESP2).await;
+    let channels: Vec<String> = redis::cmd("PUBSUB").arg("CHANNELS").query_async(&mut admin).await.unwrap();
     assert!(channels.len() < NAMES / 2, "{} channels are still heard", channels.len());
 }

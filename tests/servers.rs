@@ -14,9 +14,9 @@ mod replay;
 mod upgrade;
 
 fn main() {
-    live::play();
+    live::run_if_child();
     #[cfg(all(feature = "etcd", feature = "zookeeper"))]
-    backends::play();
+    backends::run_if_child();
 
     let suites = [
         #[cfg(all(feature = "etcd", feature = "zookeeper"))]

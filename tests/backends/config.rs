@@ -1,4 +1,4 @@
-//! What cannot work is told before anything is asked.
+//! Invalid settings are rejected before any request is sent.
 
 use std::time::Duration;
 
@@ -6,30 +6,32 @@ use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::{FirstStart, LockBuilder, Mode};
 
-use crate::backends::service::{Kind, NAME, ms};
+use crate::backends::service::{NAME, ServiceKind, ms};
 use crate::backends::support::{Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let anywhere = live_tests![
+    let serverless = live_tests![
         current_thread:
             one_lock_has_one_back_end,
             a_back_end_that_is_not_in_the_build_is_named_with_its_feature;
     ];
-    let anywhere = anywhere.into_iter().map(|test| test.needing(|| Ok(())));
-    anywhere.chain(crate::backends::service::on_each![bad_settings_are_typed_errors_and_ask_nobody]).collect()
+    let serverless = serverless.into_iter().map(|test| test.needing(|| Ok(())));
+    serverless
+        .chain(crate::backends::service::on_all_backends![bad_settings_are_typed_errors_and_send_no_request])
+        .collect()
 }
 
-fn refused(builder: LockBuilder) -> ConfigError {
+fn build_error(builder: LockBuilder) -> ConfigError {
     builder.build().map(|_| ()).expect_err("a mistake")
 }
 
 async fn one_lock_has_one_back_end() {
     let builder = DistributedLock::builder;
-    assert_eq!(refused(builder()), ConfigError::NoNodes);
+    assert_eq!(build_error(builder()), ConfigError::NoNodes);
     let nodes = ["redis://a:1", "redis://b:1", "redis://c:1"];
-    let both = refused(builder().nodes(nodes).etcd(["http://a:1"]));
+    let both = build_error(builder().nodes(nodes).etcd(["http://a:1"]));
     assert!(matches!(both, ConfigError::SeveralBackends { .. }), "{both}");
-    let both = refused(builder().etcd(["http://a:1"]).zookeeper("a:1"));
+    let both = build_error(builder().etcd(["http://a:1"]).zookeeper("a:1"));
     assert_eq!(both.to_string(), "one lock has one back end, but etcd and ZooKeeper are given");
     let redlock = builder().nodes(nodes).build().expect("a lock");
     assert_eq!(redlock.backend_name(), "redlock");
@@ -40,36 +42,36 @@ async fn one_lock_has_one_back_end() {
 
 async fn a_back_end_that_is_not_in_the_build_is_named_with_its_feature() {
     let builder = DistributedLock::builder;
-    let given = [
+    let cases = [
         (cfg!(feature = "etcd"), "etcd", builder().etcd(["http://127.0.0.1:1"])),
         (cfg!(feature = "zookeeper"), "zookeeper", builder().zookeeper("127.0.0.1:1")),
         (cfg!(feature = "postgres"), "postgres", builder().postgres("postgres://127.0.0.1:1/d")),
     ];
-    for (is_in, name, builder) in given {
+    for (is_compiled, name, builder) in cases {
         match builder.build() {
-            Ok(locks) => assert!(is_in && locks.backend_name() == name, "{name}"),
+            Ok(locks) => assert!(is_compiled && locks.backend_name() == name, "{name}"),
             Err(error) => {
-                assert!(!is_in && matches!(error, ConfigError::NotCompiled { .. }), "{error}");
+                assert!(!is_compiled && matches!(error, ConfigError::NotCompiled { .. }), "{error}");
                 assert!(error.to_string().contains(&format!("cargo feature {name:?}")), "{error}");
             }
         }
     }
 }
 
-async fn bad_settings_are_typed_errors_and_ask_nobody(kind: Kind) {
-    // Nobody listens there, and nobody is asked.
-    let here = || kind.builder(&["127.0.0.1:1".to_owned()]);
-    let at = |address: &str| match kind {
-        Kind::Etcd => DistributedLock::builder().etcd([address]),
-        Kind::ZooKeeper => DistributedLock::builder().zookeeper(address),
-        Kind::Postgres | Kind::PgBouncer => DistributedLock::builder().postgres(address),
+async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
+    // Nothing listens at this address, and no request should be sent.
+    let valid = || kind.builder(&["127.0.0.1:1".to_owned()]);
+    let builder_for = |address: &str| match kind {
+        ServiceKind::Etcd => DistributedLock::builder().etcd([address]),
+        ServiceKind::ZooKeeper => DistributedLock::builder().zookeeper(address),
+        ServiceKind::Postgres | ServiceKind::PgBouncer => DistributedLock::builder().postgres(address),
     };
-    let wrong: &[&str] = match kind {
-        Kind::Etcd => {
+    let bad_addresses: &[&str] = match kind {
+        ServiceKind::Etcd => {
             &["", "a:1", "redis://a:1", "http://", "http://a", "http://a:x", "http://u@a:1", "http://a:1/x"]
         }
-        Kind::ZooKeeper => &["", ",", "a:x", "a:0", "a:1//x", "a:1/.."],
-        Kind::Postgres | Kind::PgBouncer => &[
+        ServiceKind::ZooKeeper => &["", ",", "a:x", "a:0", "a:1//x", "a:1/.."],
+        ServiceKind::Postgres | ServiceKind::PgBouncer => &[
             "",
             "a:1",
             "redis://a:1",
@@ -79,32 +81,32 @@ async fn bad_settings_are_typed_errors_and_ask_nobody(kind: Kind) {
             "postgres://a:1/d?pool_size=0",
         ],
     };
-    for address in wrong {
-        let error = refused(at(address));
+    for address in bad_addresses {
+        let error = build_error(builder_for(address));
         assert!(matches!(error, ConfigError::BadEndpoint { .. }), "{address:?}: {error}");
     }
-    assert!(matches!(refused(here().mode(Mode::Classic)), ConfigError::Unsupported { .. }));
+    assert!(matches!(build_error(valid().mode(Mode::Classic)), ConfigError::Unsupported { .. }));
     for extreme in [Duration::ZERO, Duration::from_nanos(1), Duration::MAX] {
-        assert!(matches!(refused(here().ttl(extreme)), ConfigError::Ttl(_)), "{extreme:?}");
-        let ranged = [
-            here().node_timeout(extreme),
-            here().backoff(extreme, ms(10)),
-            here().backoff(ms(10), extreme),
-            here().max_hold(extreme),
-            here().extend_interval(extreme),
+        assert!(matches!(build_error(valid().ttl(extreme)), ConfigError::Ttl(_)), "{extreme:?}");
+        let out_of_range = [
+            valid().node_timeout(extreme),
+            valid().backoff(extreme, ms(10)),
+            valid().backoff(ms(10), extreme),
+            valid().max_hold(extreme),
+            valid().extend_interval(extreme),
         ];
-        for builder in ranged {
-            assert!(matches!(refused(builder), ConfigError::OutOfRange { .. }), "{extreme:?}");
+        for builder in out_of_range {
+            assert!(matches!(build_error(builder), ConfigError::OutOfRange { .. }), "{extreme:?}");
         }
     }
-    if kind == Kind::Etcd {
-        let error = refused(at("http://root:secret@a"));
+    if kind == ServiceKind::Etcd {
+        let error = build_error(builder_for("http://root:secret@a"));
         assert!(!error.to_string().contains("secret"), "{error}");
-        let plain = at("http://a:1").tls_authority("x");
-        assert!(matches!(refused(plain), ConfigError::BadEndpoint { .. }));
+        let plain = builder_for("http://a:1").tls_authority("x");
+        assert!(matches!(build_error(plain), ConfigError::BadEndpoint { .. }));
     }
 
-    let locks = here().build().expect("a lock");
+    let locks = valid().build().expect("a lock");
     let empty = locks.try_acquire("").await.expect_err("a mistake");
     assert_eq!(empty, AcquireError::Config(ConfigError::EmptyResource));
     let zero = locks.lock(NAME).ttl(Duration::ZERO).try_acquire().await.expect_err("a mistake");

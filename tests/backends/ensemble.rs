@@ -1,23 +1,25 @@
-//! What ZooKeeper's sessions add to the table in `tests/connections`: a random choice of member, and locks that
-//! stay on a session which new calls have left.
+//! ZooKeeper's cases beyond `tests/connections`: the client picks a member at random, and a held lock stays
+//! on its session when new calls move to another session.
 
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 use redfence::{DistributedLock, LockGuard};
 
-use crate::backends::service::{Kind, NAME, Proxied, SOON, Service, acquire, ms, on, release, soon};
-use crate::backends::support::{Live, Proxy, eventually};
+use crate::backends::service::{
+    NAME, ProxiedService, Service, ServiceKind, TTL, acquire, ms, on_backends, release, within_deadline,
+};
+use crate::backends::support::{Live, Proxy, SHORT_DEADLINE, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on![ZooKeeper =>
+    on_backends![ZooKeeper =>
         holders_and_new_calls_avoid_a_silent_member,
         the_first_call_on_a_dead_connection_succeeds,
         an_extension_and_a_release_are_repeated_after_a_reset,
     ]
 }
 
-/// Three proxies of one server stand for the members.
-async fn holders_and_new_calls_avoid_a_silent_member(kind: Kind) {
+/// Three proxies to one server simulate three members.
+async fn holders_and_new_calls_avoid_a_silent_member(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let members = [(); 3].map(|()| Proxy::to(service.addresses()[0].parse().expect("an address")));
     let builder = || kind.builder(&members.each_ref().map(|member| member.addr().to_string()));
@@ -38,58 +40,58 @@ async fn holders_and_new_calls_avoid_a_silent_member(kind: Kind) {
             async move { release(locks.try_acquire(&format!("new{index}")).await.expect("free")).await },
         );
     }
-    until_extended(&guards).await;
+    wait_for_extensions(&guards).await;
     calls.join_all().await;
 }
 
-async fn the_first_call_on_a_dead_connection_succeeds(kind: Kind) {
-    let proxied = Proxied::start(kind);
-    let locks = proxied.builder().node_timeout(SOON / 5).build().expect("a lock");
+async fn the_first_call_on_a_dead_connection_succeeds(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let locks = proxied.builder().node_timeout(SHORT_DEADLINE / 5).build().expect("a lock");
     let state = async || Overview::of(&locks.inspect(NAME).await.expect("a name"), locks.quorum()).state;
-    // Replacing its session for new calls must not end this lock.
+    // This lock must survive when the client opens another session for new calls.
     let guard = acquire(&locks).await;
     assert_eq!(state().await, LockState::Held);
-    for death in [Death::Closed, Death::ResetOnUse, Death::Dropped] {
+    for fault in [ConnectionFault::Closed, ConnectionFault::ResetOnUse, ConnectionFault::Dropped] {
         let proxy = &proxied.proxy;
-        release(death.before(proxy, locks.try_acquire("free")).await.expect("free")).await;
-        assert_eq!(death.before(proxy, state()).await, LockState::Held, "{death:?}");
-        let refused = death.before(proxy, locks.try_acquire(NAME)).await;
-        assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{death:?}: {refused:?}");
+        release(fault.inject_before(proxy, locks.try_acquire("free")).await.expect("free")).await;
+        assert_eq!(fault.inject_before(proxy, state()).await, LockState::Held, "{fault:?}");
+        let refused = fault.inject_before(proxy, locks.try_acquire(NAME)).await;
+        assert!(matches!(refused, Err(AcquireError::Contended { .. })), "{fault:?}: {refused:?}");
     }
     assert!(guard.is_held());
-    assert_eq!(proxied.service.places("free").await, []);
+    assert_eq!(proxied.service.entries("free").await, []);
 }
 
-async fn an_extension_and_a_release_are_repeated_after_a_reset(kind: Kind) {
-    let proxied = Proxied::start(kind);
-    let guard = acquire(&proxied.builder().node_timeout(SOON).build().expect("a lock")).await;
-    Death::ResetOnUse.before(&proxied.proxy, guard.extend(SOON)).await.expect("extended");
-    Death::ResetOnUse.before(&proxied.proxy, release(guard)).await;
+async fn an_extension_and_a_release_are_repeated_after_a_reset(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let guard = acquire(&proxied.builder().node_timeout(SHORT_DEADLINE).build().expect("a lock")).await;
+    ConnectionFault::ResetOnUse.inject_before(&proxied.proxy, guard.extend(TTL / 3)).await.expect("extended");
+    ConnectionFault::ResetOnUse.inject_before(&proxied.proxy, release(guard)).await;
 }
 
 /// How an idle connection ends.
 #[derive(Clone, Copy, Debug)]
-enum Death {
+enum ConnectionFault {
     Closed,
     ResetOnUse,
     Dropped,
 }
 
-impl Death {
-    async fn before<T>(self, proxy: &Proxy, call: impl Future<Output = T>) -> T {
+impl ConnectionFault {
+    async fn inject_before<T>(self, proxy: &Proxy, call: impl Future<Output = T>) -> T {
         let mut call = std::pin::pin!(call);
         match self {
             Self::Closed => proxy.reset(),
             Self::Dropped => proxy.abandon(),
             Self::ResetOnUse => {
                 proxy.hold_requests();
-                let carried = proxy.carried();
+                let chunks_before = proxy.carried();
                 tokio::select! {
                     outcome = &mut call => {
                         proxy.pass();
                         return outcome;
                     }
-                    () = eventually(SOON, || proxy.carried() > carried) => {}
+                    () = eventually(SHORT_DEADLINE, || proxy.carried() > chunks_before) => {}
                 }
                 proxy.reset();
                 proxy.pass();
@@ -100,17 +102,17 @@ impl Death {
 }
 
 async fn hold(locks: &DistributedLock, name: &str) -> LockGuard {
-    locks.lock(name).timeout(SOON).auto_extend(true).acquire().await.expect("free")
+    locks.lock(name).timeout(SHORT_DEADLINE).auto_extend(true).acquire().await.expect("free")
 }
 
 /// Waits for the next extension of each lock.
-async fn until_extended(guards: &[LockGuard]) {
+async fn wait_for_extensions(guards: &[LockGuard]) {
     let leases: Vec<_> = guards.iter().map(|guard| (guard.lease(), guard.lease().valid_until())).collect();
-    for (lease, known) in leases {
+    for (lease, valid_until) in leases {
         tokio::select! {
             biased;
             reason = lease.lost() => panic!("{} was lost: {reason}", lease.resource()),
-            _ = soon(lease.extended(known)) => {}
+            _ = within_deadline(lease.extended(valid_until)) => {}
         }
     }
 }

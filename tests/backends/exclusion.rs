@@ -1,19 +1,23 @@
-//! Never two holders, and tokens that grow with every holder.
+//! A lock never has two holders, and each holder's token is larger than the previous one.
 
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::backends::service::{
-    Kind, NAME, SOON, Service, acquire, measured, ms, on, on_both, on_each, release, token,
+    NAME, Service, ServiceKind, acquire, ms, on_all_backends, on_backends, on_etcd_and_zookeeper,
+    print_measurement, release, token,
 };
-use crate::backends::support::{Live, Stopwatch};
+use crate::backends::support::{DEADLINE, Live, SHORT_DEADLINE, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [
-        on_each![eight_tasks_lose_no_increment_and_tokens_rise, b92_names_that_look_alike_are_independent,],
-        on_both![tokens_rise_over_a_leader_that_is_killed,],
-        on![PgBouncer =>
+        on_all_backends![
+            eight_tasks_lose_no_increment_and_tokens_rise,
+            b92_names_that_look_alike_are_independent,
+        ],
+        on_etcd_and_zookeeper![tokens_rise_when_the_leader_is_killed,],
+        on_backends![PgBouncer =>
             eight_tasks_lose_no_increment_and_tokens_rise,
         ],
     ]
@@ -22,19 +26,19 @@ pub(crate) fn tests() -> Vec<Live> {
     .collect()
 }
 
-async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: Kind) {
+async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: ServiceKind) {
     const TASKS: u64 = 8;
-    const EACH: u64 = 25;
+    const HOLDS_PER_TASK: u64 = 25;
     let service = Service::start(kind, 3);
     let (counter, tokens) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..TASKS {
         let (locks, counter, tokens) = (service.locks(), Arc::clone(&counter), Arc::clone(&tokens));
         tasks.spawn(async move {
-            for round in 0..EACH {
-                let guard = locks.lock(NAME).timeout(SOON * 4).acquire().await.expect("its turn comes");
-                // As a read and a write of something shared that nothing else protects.
+            for round in 0..HOLDS_PER_TASK {
+                let guard = locks.lock(NAME).timeout(DEADLINE * 2).acquire().await.expect("its turn comes");
+                // A read-modify-write that only the lock protects.
                 let read = counter.load(Ordering::Relaxed);
                 tokio::time::sleep(ms(round % 3)).await;
                 counter.store(read + 1, Ordering::Relaxed);
@@ -42,39 +46,39 @@ async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: Kind) {
                 assert!(guard.is_held());
                 guard.release().await;
             }
-            assert!(locks.drain(SOON).await);
+            assert!(locks.drain(SHORT_DEADLINE).await);
         });
     }
     tasks.join_all().await;
-    measured("exclusion", kind, "200 holds by 8 tasks in", watch.elapsed());
-    assert_eq!(counter.load(Ordering::Relaxed), TASKS * EACH, "updates were lost");
+    print_measurement("exclusion", kind, "200 holds by 8 tasks in", stopwatch.elapsed());
+    assert_eq!(counter.load(Ordering::Relaxed), TASKS * HOLDS_PER_TASK, "updates were lost");
     let tokens = std::mem::take(&mut *tokens.lock().expect("no panic"));
     assert!(tokens.is_sorted_by(|a, b| a < b), "not in the order of the holders: {tokens:?}");
-    service.until_places(NAME, 0).await;
+    service.wait_for_entries(NAME, 0).await;
 }
 
-async fn tokens_rise_over_a_leader_that_is_killed(kind: Kind) {
+async fn tokens_rise_when_the_leader_is_killed(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let locks = service.locks();
-    let mut last = 0;
+    let mut last_token = 0;
     for _ in 0..2 {
         let guard = acquire(&locks).await;
-        assert!(token(&guard) > last, "{} after {last}", token(&guard));
-        last = token(&guard);
+        assert!(token(&guard) > last_token, "{} after {last_token}", token(&guard));
+        last_token = token(&guard);
         release(guard).await;
         let leader = service.leader();
         service.kill(leader);
-        let watch = Stopwatch::start();
-        let guard = locks.acquire_timeout(NAME, SOON * 2).await.expect("two of three are enough");
-        measured("leader killed", kind, "next acquisition after", watch.elapsed());
-        assert!(token(&guard) > last, "{} after {last}", token(&guard));
-        last = token(&guard);
+        let stopwatch = Stopwatch::start();
+        let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE * 2).await.expect("two of three are enough");
+        print_measurement("leader killed", kind, "next acquisition after", stopwatch.elapsed());
+        assert!(token(&guard) > last_token, "{} after {last_token}", token(&guard));
+        last_token = token(&guard);
         release(guard).await;
         service.restart(leader);
     }
 }
 
-async fn b92_names_that_look_alike_are_independent(kind: Kind) {
+async fn b92_names_that_look_alike_are_independent(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
     let mut guards = Vec::new();

@@ -8,57 +8,62 @@ use redfence::memory::{InProcessStore, SharedMemory, Strategy};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, measured, ms, on, release, token};
-use crate::backends::support::{EtcdCluster, Live, Stopwatch, eventually};
+use crate::backends::service::{
+    NAME, Service, ServiceKind, TTL, acquire, ms, on_backends, print_measurement, release, token,
+};
+use crate::backends::support::{DEADLINE, EtcdCluster, Live, SHORT_DEADLINE, Stopwatch, eventually};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = on![Etcd, ZooKeeper => a_holder_and_its_waiters_outlive_the_leader, a_fenced_counter_outlives_the_leader];
-    tests.extend(on![Etcd => a_holder_on_an_isolated_member_learns_that_its_key_is_gone]);
+    let mut tests = on_backends![Etcd, ZooKeeper =>
+        a_holder_and_its_waiters_outlive_the_leader,
+        a_fenced_counter_outlives_the_leader,
+    ];
+    tests.extend(on_backends![Etcd => a_holder_on_an_isolated_member_learns_that_its_key_is_gone]);
     tests
 }
 
-async fn a_holder_and_its_waiters_outlive_the_leader(kind: Kind) {
+async fn a_holder_and_its_waiters_outlive_the_leader(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let (leader, addresses) = (service.leader(), service.addresses());
     // Two waiters know one follower each. The other clients know all members, and on etcd ask the leader.
-    let others = (0..3).filter(|member| *member != leader).map(|member| vec![addresses[member].clone()]);
+    let followers = (0..3).filter(|member| *member != leader).map(|member| vec![addresses[member].clone()]);
     let mut leader_first = addresses.clone();
     leader_first.rotate_left(leader);
     let holder = kind.builder(&leader_first).build().expect("a lock");
-    let guard = holder.lock(NAME).timeout(SOON).auto_extend(true).acquire().await.expect("free");
+    let guard = holder.lock(NAME).timeout(SHORT_DEADLINE).auto_extend(true).acquire().await.expect("free");
     let mut waiters = Vec::new();
-    for members in [leader_first.clone()].into_iter().chain(others) {
+    for members in [leader_first.clone()].into_iter().chain(followers) {
         let locks = kind.builder(&members).build().expect("a lock");
-        waiters.push(tokio::spawn(async move { locks.acquire_timeout(NAME, SOON * 6).await }));
-        service.until_places(NAME, waiters.len() + 1).await;
+        waiters.push(tokio::spawn(async move { locks.acquire_timeout(NAME, DEADLINE * 2).await }));
+        service.wait_for_entries(NAME, waiters.len() + 1).await;
     }
 
     service.kill(leader);
-    let watch = Stopwatch::start();
-    eventually(SOON * 2, || service.leader() != leader).await;
+    let stopwatch = Stopwatch::start();
+    eventually(SHORT_DEADLINE * 2, || service.leader() != leader).await;
     while let Err(error) = guard.extend(TTL).await {
         assert!(matches!(error, ExtendError::NoQuorum { .. }), "{error}");
         tokio::time::sleep(ms(50)).await;
     }
-    measured("leader killed", kind, "extended after", watch.elapsed());
+    print_measurement("leader killed", kind, "extended after", stopwatch.elapsed());
     assert!(!waiters.iter().any(|waiter| waiter.is_finished()), "a waiter entered or gave up");
 
     let mut previous = guard;
     for waiter in waiters {
-        let last = token(&previous);
+        let last_token = token(&previous);
         release(previous).await;
         previous = waiter.await.expect("no panic").expect("its turn");
-        assert!(token(&previous) > last, "{} after {last}", token(&previous));
+        assert!(token(&previous) > last_token, "{} after {last_token}", token(&previous));
     }
     release(previous).await;
 }
 
-async fn a_fenced_counter_outlives_the_leader(kind: Kind) {
+async fn a_fenced_counter_outlives_the_leader(kind: ServiceKind) {
     const WORKERS: u64 = 3;
-    const EACH: u64 = 200;
+    const UPDATES_PER_WORKER: u64 = 200;
     let service = Service::start(kind, 3);
     let (memory, leader) = (SharedMemory::new(InProcessStore::default()), service.leader());
-    let number = |value: Option<Vec<u8>>| {
+    let decode_counter = |value: Option<Vec<u8>>| {
         value.map_or(0, |bytes| u64::from_be_bytes(bytes.try_into().expect("a number")))
     };
     let (progress, mut reached) = watch::channel(0);
@@ -66,10 +71,10 @@ async fn a_fenced_counter_outlives_the_leader(kind: Kind) {
     for _ in 0..WORKERS {
         let (memory, progress) = (memory.clone().with_locks(service.locks()), progress.clone());
         workers.spawn(async move {
-            for _ in 0..EACH {
+            for _ in 0..UPDATES_PER_WORKER {
                 let add = |value| async move {
                     tokio::task::yield_now().await;
-                    Ok::<_, Infallible>((number(value) + 1).to_be_bytes().to_vec())
+                    Ok::<_, Infallible>((decode_counter(value) + 1).to_be_bytes().to_vec())
                 };
                 let updated = memory.update(NAME, Strategy::Locked, add).await.expect("an update");
                 // The store's version check would hide a second holder.
@@ -79,15 +84,18 @@ async fn a_fenced_counter_outlives_the_leader(kind: Kind) {
         });
     }
     drop(progress);
-    reached.wait_for(|done| *done >= EACH / 2).await.map(drop).expect("the workers run");
+    reached.wait_for(|done| *done >= UPDATES_PER_WORKER / 2).await.map(drop).expect("the workers run");
     service.kill(leader);
-    assert!(*reached.borrow() < WORKERS * EACH, "the workers finished before the leader was killed");
+    assert!(
+        *reached.borrow() < WORKERS * UPDATES_PER_WORKER,
+        "the workers finished before the leader was killed"
+    );
     workers.join_all().await;
-    assert_eq!(number(memory.get(NAME).await.expect("a value")), WORKERS * EACH);
+    assert_eq!(decode_counter(memory.get(NAME).await.expect("a value")), WORKERS * UPDATES_PER_WORKER);
 }
 
 /// The holder's watch stays open and silent, and its lease can still be renewed.
-async fn a_holder_on_an_isolated_member_learns_that_its_key_is_gone(kind: Kind) {
+async fn a_holder_on_an_isolated_member_learns_that_its_key_is_gone(kind: ServiceKind) {
     let service = Service::Etcd(EtcdCluster::partitionable(3));
     let Service::Etcd(etcd) = &service else { unreachable!() };
     let (leader, mut addresses) = (service.leader(), service.addresses());
@@ -96,14 +104,22 @@ async fn a_holder_on_an_isolated_member_learns_that_its_key_is_gone(kind: Kind) 
     addresses.rotate_left(follower);
     let locks = kind.builder(&addresses).node_timeout(ms(3_000)).build().expect("a lock");
     let before = etcd.watchers(follower).expect("metrics");
-    let guard = locks.lock(NAME).ttl(SOON).timeout(SOON).auto_extend(true).acquire().await.expect("free");
-    eventually(SOON, || etcd.watchers(follower) > Some(before)).await;
+    let guard = locks
+        .lock(NAME)
+        .ttl(ms(20_000))
+        .timeout(SHORT_DEADLINE)
+        .auto_extend(true)
+        .acquire()
+        .await
+        .expect("free");
+    eventually(SHORT_DEADLINE, || etcd.watchers(follower) > Some(before)).await;
 
     etcd.isolate(follower);
     let prefix = etcd_client::DeleteOptions::new().with_prefix();
     assert_eq!(admin.delete("redfence/", Some(prefix)).await.expect("a quorum").deleted(), 1);
-    let reason = tokio::time::timeout(SOON * 2, guard.lost()).await.expect("the holder keeps renewing");
+    let reason =
+        tokio::time::timeout(SHORT_DEADLINE * 2, guard.lost()).await.expect("the holder keeps renewing");
     assert_eq!(reason, LostReason::QuorumGone);
-    eventually(SOON, || etcd.is_leaderless(follower)).await;
+    eventually(SHORT_DEADLINE, || etcd.is_leaderless(follower)).await;
     release(acquire(&locks).await).await;
 }

@@ -1,22 +1,26 @@
-//! Keys and znodes that somebody else creates or deletes under the lock's path.
+//! Keys and znodes that other programs create or delete under the lock's path.
 
 use etcd_client::{DeleteOptions, PutOptions, Txn, TxnOp};
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockState, LostReason, Overview};
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, on, release};
-use crate::backends::support::Live;
+use crate::backends::service::{NAME, Service, ServiceKind, TTL, acquire, on_backends, release};
+use crate::backends::support::{Live, SHORT_DEADLINE};
 
 pub(crate) fn tests() -> Vec<Live> {
-    let mut tests =
-        on![Etcd, ZooKeeper => an_entry_that_never_expires_is_named, another_clients_entry_is_waited_for];
-    tests.extend(on![Etcd => an_extension_fails_if_the_key_was_deleted, a_list_may_exceed_one_response]);
+    let mut tests = on_backends![Etcd, ZooKeeper =>
+        an_entry_that_never_expires_is_named_in_the_error,
+        another_clients_entry_is_waited_for,
+    ];
+    tests.extend(
+        on_backends![Etcd => an_extension_fails_if_the_key_was_deleted, a_list_may_exceed_one_response],
+    );
     tests
 }
 
 /// A foreign entry, and the client that created it.
-enum Entry {
+enum ForeignEntry {
     Key(Box<etcd_client::Client>),
     Znode(zookeeper_client::Client),
 }
@@ -25,10 +29,10 @@ async fn etcd(service: &Service) -> etcd_client::Client {
     etcd_client::Client::connect(service.addresses(), None).await.expect("a client")
 }
 
-impl Entry {
+impl ForeignEntry {
     /// Appends an entry to the queue, and returns its path.
     async fn create(service: &Service, expires: bool) -> (Self, String) {
-        if service.kind() == Kind::Etcd {
+        if service.kind() == ServiceKind::Etcd {
             let (mut client, path) = (etcd(service).await, format!("redfence/{NAME}/other"));
             let lease = if expires { client.lease_grant(600, None).await.expect("a lease").id() } else { 0 };
             client.put(path.as_str(), "", Some(PutOptions::new().with_lease(lease))).await.expect("a key");
@@ -54,46 +58,47 @@ impl Entry {
     }
 }
 
-async fn an_entry_that_never_expires_is_named(kind: Kind) {
+async fn an_entry_that_never_expires_is_named_in_the_error(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, locks) = (service.locks(), service.locks());
     let guard = acquire(&holder).await;
-    let (entry, path) = Entry::create(&service, false).await;
-    let is_named =
+    let (entry, path) = ForeignEntry::create(&service, false).await;
+    let assert_names_entry =
         |error: AcquireError| assert!(!error.is_retryable() && error.to_string().contains(&path), "{error}");
-    // Behind a holder it is not yet what blocks the lock, but a waiter would never get its turn.
+    // While the lock is held, a single attempt sees only contention. A waiter would be stuck behind the
+    // foreign entry forever, so it gets the permanent error.
     assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
-    is_named(locks.acquire_timeout(NAME, SOON).await.map(drop).expect_err("blocked"));
+    assert_names_entry(locks.acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop).expect_err("blocked"));
     release(guard).await;
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
 
-    is_named(locks.try_acquire(NAME).await.map(drop).expect_err("blocked"));
-    is_named(locks.acquire_timeout(NAME, SOON).await.map(drop).expect_err("blocked"));
+    assert_names_entry(locks.try_acquire(NAME).await.map(drop).expect_err("blocked"));
+    assert_names_entry(locks.acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop).expect_err("blocked"));
     assert_eq!(locks.list().await.locks[NAME].holder.as_ref(), Some(&path));
     let broken = locks.break_lock(NAME, "stuck").await.expect("a name");
     assert_eq!((broken.former.holder.as_ref(), broken.token), (Some(&path), None));
-    is_named(broken.next.expect("it was not freed"));
+    assert_names_entry(broken.next.expect("it was not freed"));
 
     entry.delete(&path).await;
     release(acquire(&locks).await).await;
 }
 
-async fn another_clients_entry_is_waited_for(kind: Kind) {
+async fn another_clients_entry_is_waited_for(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
-    let (entry, path) = Entry::create(&service, true).await;
-    let seen = Overview::of(&locks.inspect(NAME).await.expect("a name"), locks.quorum());
-    assert_eq!((seen.state, seen.holder.as_ref()), (LockState::Held, Some(&path)));
+    let (entry, path) = ForeignEntry::create(&service, true).await;
+    let overview = Overview::of(&locks.inspect(NAME).await.expect("a name"), locks.quorum());
+    assert_eq!((overview.state, overview.holder.as_ref()), (LockState::Held, Some(&path)));
     assert!(matches!(locks.try_acquire(NAME).await, Err(AcquireError::Contended { .. })));
     let delete = async {
-        service.until_places(NAME, 2).await;
+        service.wait_for_entries(NAME, 2).await;
         entry.delete(&path).await;
     };
     release(tokio::join!(acquire(&locks), delete).0).await;
 }
 
-/// The watch begins 100 ms after the acquisition, so it is normally the extension that finds out.
-async fn an_extension_fails_if_the_key_was_deleted(kind: Kind) {
+/// The watch starts 100 ms after the acquisition, so the extension normally detects the deletion first.
+async fn an_extension_fails_if_the_key_was_deleted(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (locks, mut admin) = (service.locks(), etcd(&service).await);
     for _ in 0..5 {
@@ -104,7 +109,7 @@ async fn an_extension_fails_if_the_key_was_deleted(kind: Kind) {
     }
 }
 
-async fn a_list_may_exceed_one_response(kind: Kind) {
+async fn a_list_may_exceed_one_response(kind: ServiceKind) {
     // Two entries each, 6 MB in all. A gRPC response may have 4 MiB.
     const LOCKS: usize = 3_000;
     let service = Service::start(kind, 1);

@@ -6,30 +6,28 @@ use redfence::lock::recorder::{QueueStep, Recorder, Step};
 use redfence::{DistributedLock, LockBuilder};
 use redfence_proto::Owner;
 use redfence_proto::queue::Input;
-
-use crate::backends::service::SOON;
-use crate::backends::support::eventually;
+use redfence_testing::{SHORT_DEADLINE, eventually};
 
 /// The inputs of one client's state machines.
 #[derive(Debug, Default)]
-pub(crate) struct Inputs(Mutex<Vec<Input>>);
+pub(crate) struct InputRecorder(Mutex<Vec<Input>>);
 
-impl Inputs {
-    pub(crate) fn of(builder: LockBuilder) -> (DistributedLock, Arc<Self>) {
+impl InputRecorder {
+    pub(crate) fn build_client(builder: LockBuilder) -> (DistributedLock, Arc<Self>) {
         let inputs = Arc::<Self>::default();
         (builder.recorder(Arc::clone(&inputs) as _).build().expect("a lock"), inputs)
     }
 
-    pub(crate) async fn until_queued(&self) {
-        self.until(|input| matches!(input, Input::Entered(Ok(Some(_))))).await;
+    pub(crate) async fn wait_until_queued(&self) {
+        self.wait_for(|input| matches!(input, Input::Entered(Ok(Some(_))))).await;
     }
 
-    pub(crate) async fn until(&self, wanted: fn(&Input) -> bool) {
-        eventually(SOON, || self.0.lock().expect("no panic").iter().any(wanted)).await;
+    pub(crate) async fn wait_for(&self, is_expected: fn(&Input) -> bool) {
+        eventually(SHORT_DEADLINE, || self.0.lock().expect("no panic").iter().any(is_expected)).await;
     }
 }
 
-impl Recorder for Inputs {
+impl Recorder for InputRecorder {
     fn record(&self, _: Owner, _: Step<'_>) {}
 
     fn record_queue(&self, _: Owner, step: QueueStep<'_>) {

@@ -1,33 +1,33 @@
-//! What is measured of a service with a queue.
+//! The metrics of the back ends with a queue.
 
 use std::collections::BTreeSet;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-use crate::backends::inputs::Inputs;
-use crate::backends::service::{Kind, NAME, Service, acquire, ms, release};
-use crate::backends::support::{Live, eventually};
+use crate::backends::inputs::InputRecorder;
+use crate::backends::service::{NAME, Service, ServiceKind, acquire, ms, release};
+use crate::backends::support::{Live, SHORT_DEADLINE, eventually};
 
-/// On one thread: its recorder sees nothing of other tests.
+/// Each test runs on one thread, so that its thread-local recorder sees no other test's metrics.
 pub(crate) fn tests() -> Vec<Live> {
-    let test = |kind: Kind| {
+    let test = |kind: ServiceKind| {
         let name = format!("{}::metrics::a_hand_over_and_a_loss_are_measured", kind.name());
         Live::current_thread(&name, move || a_hand_over_and_a_loss_are_measured(kind))
             .needing(kind.requirement())
     };
-    [Kind::Etcd, Kind::ZooKeeper, Kind::Postgres].into_iter().map(test).collect()
+    [ServiceKind::Etcd, ServiceKind::ZooKeeper, ServiceKind::Postgres].into_iter().map(test).collect()
 }
 
-async fn a_hand_over_and_a_loss_are_measured(kind: Kind) {
+async fn a_hand_over_and_a_loss_are_measured(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let recorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
     let handle = recorder.handle();
-    let _here = ::metrics::set_default_local_recorder(recorder);
-    let (locks, (other, inputs)) = (service.locks(), Inputs::of(service.builder()));
+    let _recorder_guard = ::metrics::set_default_local_recorder(recorder);
+    let (locks, (other, inputs)) = (service.locks(), InputRecorder::build_client(service.builder()));
     let guard = acquire(&locks).await;
     assert!(other.try_acquire(NAME).await.is_err());
     let waiting = tokio::spawn(async move { acquire(&other).await });
-    inputs.until_queued().await;
+    inputs.wait_until_queued().await;
     release(guard).await;
     release(waiting.await.expect("no panic")).await;
     let lost = locks.lock(NAME).ttl(ms(2_000)).acquire().await.expect("free");
@@ -48,7 +48,7 @@ async fn a_hand_over_and_a_loss_are_measured(kind: Kind) {
         "redfence_locks_lost_total{,reason=\"expired\"} 1",
         "redfence_locks_held{} 0",
     ];
-    eventually(ms(20_000), || expected.iter().all(|line| counts().contains(*line))).await;
+    eventually(SHORT_DEADLINE, || expected.iter().all(|line| counts().contains(*line))).await;
     let counts = counts();
     assert!(
         counts

@@ -1,4 +1,4 @@
-//! The locks on real etcd and ZooKeeper: one suite of cases, run against both.
+//! One suite of cases for the back ends with a queue, run on real etcd, ZooKeeper and PostgreSQL servers.
 
 use redfence_testing as support;
 
@@ -14,7 +14,7 @@ mod foreign;
 mod frozen;
 mod holding;
 mod inputs;
-mod looking;
+mod inspection;
 mod metrics;
 mod passwords;
 mod primitives;
@@ -25,10 +25,10 @@ mod semaphore;
 mod service;
 mod sessions;
 
-pub(crate) use child::play;
+pub(crate) use child::run_if_child;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [
+    let modules = [
         config::tests(),
         access::tests(),
         passwords::tests(),
@@ -38,7 +38,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         holding::tests(),
         semaphore::tests(),
         primitives::tests(),
-        looking::tests(),
+        inspection::tests(),
         metrics::tests(),
         frozen::tests(),
         connections::tests(),
@@ -49,7 +49,7 @@ pub(crate) fn tests() -> Vec<support::Live> {
         recorded::tests(),
         reference::tests(),
     ];
-    subjects.into_iter().flatten().map(|test| if is_long(test.name()) { test.long() } else { test }).collect()
+    modules.into_iter().flatten().map(|test| if is_long(test.name()) { test.long() } else { test }).collect()
 }
 
 /// These cases start, stop or load several members.

@@ -6,33 +6,38 @@ use redfence::DistributedLock;
 use redfence::credentials::{Credentials, CredentialsFile};
 use redfence::lock::error::AcquireError;
 
-use crate::backends::service::{Kind, NAME, SOON, TTL, acquire, on, release};
-use crate::backends::support::{EtcdCluster, Live};
+use crate::backends::service::{NAME, ServiceKind, TTL, acquire, on_backends, release};
+use crate::backends::support::{EtcdCluster, Live, SHORT_DEADLINE};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on![Etcd => a_password_outside_the_url_is_not_decoded]
+    on_backends![Etcd => a_password_outside_the_url_is_not_decoded]
 }
 
-async fn a_password_outside_the_url_is_not_decoded(_: Kind) {
+async fn a_password_outside_the_url_is_not_decoded(_: ServiceKind) {
     let etcd = EtcdCluster::start(1);
     let url = etcd.urls().remove(0);
     let mut admin = etcd_client::Client::connect([&url], None).await.expect("a client");
     admin.user_add("root", "p%41ss", None).await.expect("a user");
     admin.user_grant_role("root", "root").await.expect("a role");
     admin.auth_enable().await.expect("authentication is on");
-    let with = |password: &str| {
+    let with_password = |password: &str| {
         let url = url.replace("://", &format!("://root:{password}@"));
-        DistributedLock::builder().etcd([url]).ttl(TTL).node_timeout(SOON)
+        DistributedLock::builder().etcd([url]).ttl(TTL).node_timeout(SHORT_DEADLINE)
     };
 
-    let decoded = with("p%41ss").build().expect("a lock").acquire_timeout(NAME, SOON).await.map(drop);
+    let decoded = with_password("p%41ss")
+        .build()
+        .expect("a lock")
+        .acquire_timeout(NAME, SHORT_DEADLINE)
+        .await
+        .map(drop);
     assert!(matches!(decoded, Err(AcquireError::Unusable { .. })), "{decoded:?}");
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, "p%41ss\n").expect("written");
     for builder in [
-        with("p%2541ss"),
-        with("p%41ss").credentials(Arc::new(Credentials::new("p%41ss"))),
-        with("p%41ss").credentials(Arc::new(CredentialsFile::open(file.path()).expect("valid"))),
+        with_password("p%2541ss"),
+        with_password("p%41ss").credentials(Arc::new(Credentials::new("p%41ss"))),
+        with_password("p%41ss").credentials(Arc::new(CredentialsFile::open(file.path()).expect("valid"))),
     ] {
         let locks = builder.build().expect("a lock");
         release(acquire(&locks).await).await;

@@ -2,23 +2,23 @@
 
 use redfence::lock::error::AcquireError;
 
-use crate::backends::service::{Kind, NAME, SOON, Service, on_each};
-use crate::backends::support::Live;
+use crate::backends::service::{NAME, Service, ServiceKind, on_all_backends};
+use crate::backends::support::{Live, SHORT_DEADLINE};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_each![a_writer_waits_for_readers_and_holds_back_later_ones, several_locks_are_all_or_none,]
+    on_all_backends![a_writer_waits_for_readers_and_holds_back_later_ones, several_locks_are_all_or_none,]
 }
 
-async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: Kind) {
+async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (readers, writers) = (service.locks(), service.locks());
-    let read = || readers.read(NAME).timeout(SOON);
+    let read = || readers.read(NAME).timeout(SHORT_DEADLINE);
     let early = [read().await.expect("free"), read().await.expect("shared")];
     assert!(matches!(writers.write(NAME).try_acquire().await, Err(AcquireError::Contended { .. })));
-    let writing = tokio::spawn(writers.write(NAME).timeout(SOON).acquire());
-    service.until_places(&early[0].resource().replace('/', "%2F"), 2).await;
+    let writing = tokio::spawn(writers.write(NAME).timeout(SHORT_DEADLINE).acquire());
+    service.wait_for_entries(&early[0].resource().replace('/', "%2F"), 2).await;
     let reading = tokio::spawn(read().acquire());
-    service.until_places(NAME, 2).await;
+    service.wait_for_entries(NAME, 2).await;
     assert!(!writing.is_finished());
     drop(early);
     let writer = writing.await.expect("no panic").expect("its turn");
@@ -29,15 +29,15 @@ async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: Kind) {
     assert!(downgraded.is_held() && late.barrier().map(|fence| fence.token) > token);
 }
 
-async fn several_locks_are_all_or_none(kind: Kind) {
+async fn several_locks_are_all_or_none(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
-    let last = locks.acquire_timeout("b", SOON).await.expect("free");
+    let last = locks.acquire_timeout("b", SHORT_DEADLINE).await.expect("free");
     let error = locks.lock_all(["b", "a"]).try_acquire().await.expect_err("held");
     assert!(matches!(&error, AcquireError::Contended { resource, .. } if resource == "b"), "{error}");
-    service.until_places("a", 0).await;
-    let waiting = tokio::spawn(service.locks().lock_all(["b", "a", "b"]).timeout(SOON).acquire());
-    service.until_places("b", 2).await;
+    service.wait_for_entries("a", 0).await;
+    let waiting = tokio::spawn(service.locks().lock_all(["b", "a", "b"]).timeout(SHORT_DEADLINE).acquire());
+    service.wait_for_entries("b", 2).await;
     let token = last.token();
     drop(last);
     let guard = waiting.await.expect("no panic").expect("its turn");

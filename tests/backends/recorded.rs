@@ -1,22 +1,22 @@
-//! What was recorded of acquisitions on real services, run again: the machine says the same, so the
-//! lock that ran is the one that was checked.
+//! Replaying the recorded inputs of real acquisitions reproduces their outputs. This shows that the driver
+//! runs the state machine that the model checks.
 
 use std::sync::Arc;
 
 use redfence::lock::recorder::{QueueStep, Recorder, Step};
 use redfence_proto::Owner;
 
-use crate::backends::service::{Kind, NAME, Proxied, SOON, measured, ms, on_each};
-use crate::backends::support::{CampaignReplay, Live};
+use crate::backends::service::{NAME, ProxiedService, ServiceKind, ms, on_all_backends, print_measurement};
+use crate::backends::support::{CampaignReplay, DEADLINE, Live, SHORT_DEADLINE};
 
 pub(crate) fn tests() -> Vec<Live> {
-    on_each![acquisitions_say_the_same_when_run_again,]
+    on_all_backends![replayed_acquisitions_produce_the_recorded_outputs,]
 }
 
 #[derive(Debug, Default)]
-struct Again(CampaignReplay);
+struct ReplayRecorder(CampaignReplay);
 
-impl Recorder for Again {
+impl Recorder for ReplayRecorder {
     fn record(&self, _: Owner, step: Step<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
@@ -30,29 +30,29 @@ impl Recorder for Again {
     }
 }
 
-async fn acquisitions_say_the_same_when_run_again(kind: Kind) {
+async fn replayed_acquisitions_produce_the_recorded_outputs(kind: ServiceKind) {
     const WORKERS: usize = 3;
-    const EACH: usize = 5;
-    let proxied = Proxied::start(kind);
-    let again = Arc::new(Again::default());
+    const HOLDS_PER_WORKER: usize = 5;
+    let proxied = ProxiedService::start(kind);
+    let replay = Arc::new(ReplayRecorder::default());
     let ttl = ms(2_000);
     let work = |_| {
-        let recorder: Arc<dyn Recorder> = Arc::clone(&again) as _;
+        let recorder: Arc<dyn Recorder> = Arc::clone(&replay) as _;
         let locks = proxied.builder().recorder(recorder).build().expect("a lock");
         async move {
             let mut done = 0;
-            while done < EACH {
-                // A place may be lost while the connection is cut.
-                let wanted = locks.lock(NAME).ttl(ttl).timeout(SOON).auto_extend(true);
-                let Ok(guard) = wanted.acquire().await else { continue };
+            while done < HOLDS_PER_WORKER {
+                // A queue entry may be lost during a partition.
+                let request = locks.lock(NAME).ttl(ttl).timeout(SHORT_DEADLINE).auto_extend(true);
+                let Ok(guard) = request.acquire().await else { continue };
                 guard.extend(ttl).await.ok();
                 guard.release().await;
                 done += 1;
             }
-            locks.drain(SOON).await
+            locks.drain(SHORT_DEADLINE).await
         }
     };
-    let workers: Vec<_> = (0..WORKERS).map(|who| tokio::spawn(work(who))).collect();
+    let workers: Vec<_> = (0..WORKERS).map(|index| tokio::spawn(work(index))).collect();
     for _ in 0..3 {
         proxied.proxy.cut();
         tokio::time::sleep(ms(100)).await;
@@ -60,9 +60,12 @@ async fn acquisitions_say_the_same_when_run_again(kind: Kind) {
         tokio::time::sleep(ms(100)).await;
     }
     for worker in workers {
-        assert!(tokio::time::timeout(SOON * 3, worker).await.expect("in time").expect("no panic"));
+        assert!(tokio::time::timeout(DEADLINE, worker).await.expect("in time").expect("no panic"));
     }
-    let (campaigns, inputs) = again.0.conclude();
-    measured("recorded", kind, "campaigns and inputs run again", (campaigns, inputs));
-    assert!(campaigns >= WORKERS * EACH && inputs > campaigns * 2, "{campaigns} {inputs}");
+    let (acquisitions, inputs) = replay.0.conclude();
+    print_measurement("recorded", kind, "campaigns and inputs run again", (acquisitions, inputs));
+    assert!(
+        acquisitions >= WORKERS * HOLDS_PER_WORKER && inputs > acquisitions * 2,
+        "{acquisitions} {inputs}"
+    );
 }

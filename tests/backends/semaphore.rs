@@ -3,13 +3,13 @@
 use redfence::lock::error::AcquireError;
 use redfence_proto::semaphore::{permit_name, queue_name};
 
-use crate::backends::service::{Kind, NAME, SOON, Service, on, on_each, release, token};
-use crate::backends::support::Live;
+use crate::backends::service::{NAME, Service, ServiceKind, on_all_backends, on_backends, release, token};
+use crate::backends::support::{Live, SHORT_DEADLINE};
 
 pub(crate) fn tests() -> Vec<Live> {
     [
-        on_each![a_semaphore_admits_its_size_and_serves_waiters_in_order,],
-        on![PgBouncer =>
+        on_all_backends![a_semaphore_admits_its_size_and_serves_waiters_in_order,],
+        on_backends![PgBouncer =>
             a_semaphore_admits_its_size_and_serves_waiters_in_order,
         ],
     ]
@@ -18,9 +18,9 @@ pub(crate) fn tests() -> Vec<Live> {
     .collect()
 }
 
-async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: Kind) {
+async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: ServiceKind) {
     let service = Service::start(kind, 1);
-    let request = |permits| service.locks().semaphore(NAME, permits).timeout(SOON * 2);
+    let request = |permits| service.locks().semaphore(NAME, permits).timeout(SHORT_DEADLINE * 2);
     let kept = request(2).acquire().await.expect("a permit");
     let guard = request(2).acquire().await.expect("a permit");
     assert_eq!([kept.permit(), guard.permit()], [Some(0), Some(1)]);
@@ -28,9 +28,9 @@ async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: Kind) {
     assert!(matches!(request(3).acquire().await, Err(AcquireError::PermitsMismatch { theirs: 2, .. })));
     let encoded = |name: String| name.replace('/', "%2F");
     let mut waiters = Vec::new();
-    for places in 1..=3 {
+    for entries in 1..=3 {
         waiters.push(tokio::spawn(request(2).acquire()));
-        service.until_places(&encoded(queue_name(NAME)), places).await;
+        service.wait_for_entries(&encoded(queue_name(NAME)), entries).await;
     }
     let mut last = token(&guard);
     release(guard).await;
@@ -40,6 +40,6 @@ async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: Kind) {
         last = token(&guard);
         release(guard).await;
     }
-    service.until_places(&encoded(permit_name(NAME, 0)), 1).await;
-    service.until_places(&encoded(queue_name(NAME)), 0).await;
+    service.wait_for_entries(&encoded(permit_name(NAME, 0)), 1).await;
+    service.wait_for_entries(&encoded(queue_name(NAME)), 0).await;
 }

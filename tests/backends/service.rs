@@ -7,32 +7,29 @@ use redfence::lock::ReleaseReport;
 use redfence::{DistributedLock, LockBuilder, LockGuard};
 
 use crate::backends::support::{
-    EtcdCluster, PgBouncer, PostgresServer, Proxy, Stopwatch, Traffic, ZooKeeperEnsemble, require_etcd,
-    require_pgbouncer, require_postgres, require_zookeeper, wait_until,
+    Deadline, EtcdCluster, PgBouncer, PostgresServer, Proxy, SHORT_DEADLINE, Stopwatch, Traffic,
+    ZooKeeperEnsemble, require_etcd, require_pgbouncer, require_postgres, require_zookeeper, wait_until,
 };
-pub(crate) use crate::live::setup::{NEVER, soon};
+pub(crate) use crate::live::setup::{FOREVER, within_deadline};
 
-/// The resource of a test: every test has a service of its own. Nothing in it needs encoding.
+/// The lock name. Tests can share it, because each has its own service. It needs no percent-encoding.
 pub(crate) const NAME: &str = "invoices";
 
-/// The bound on everything that should happen at once. Generous: the machine may be busy.
-pub(crate) const SOON: Duration = Duration::from_secs(20);
-
-/// The default TTL. It exceeds [`SOON`], so expiry cannot stand in for a release.
+/// The default TTL. It exceeds [`SHORT_DEADLINE`], so an expiry cannot be mistaken for a release.
 pub(crate) const TTL: Duration = Duration::from_secs(60);
 
 /// For a lease that must stay alive at first and expire later.
 pub(crate) const SHORT_TTL: Duration = Duration::from_secs(4);
 
-/// Runs `scenario` until it ends once within 4 s. The first poll comes after 5 s, so only a watch can do
-/// that. A stall costs a repetition.
-pub(crate) async fn by_a_watch(scenario: impl AsyncFn()) {
+/// Checks that a watch, and not polling, detects a change. `scenario` must end within 4 s, because the first
+/// poll comes after 5 s. It gets ten tries, in case the machine stalls.
+pub(crate) async fn assert_detected_by_watch(scenario: impl AsyncFn()) {
     let mut times = Vec::new();
-    while times.last().is_none_or(|took| *took >= Duration::from_secs(4)) {
+    while times.last().is_none_or(|elapsed| *elapsed >= Duration::from_secs(4)) {
         assert!(times.len() < 10, "only polling found out: {times:?}");
-        let watch = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
         scenario().await;
-        times.push(watch.elapsed());
+        times.push(stopwatch.elapsed());
     }
 }
 
@@ -40,13 +37,13 @@ pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A figure worth seeing beside the verdict of a test.
-pub(crate) fn measured(row: &str, kind: Kind, what: &str, figure: impl std::fmt::Debug) {
-    eprintln!("measured {row}, {}: {what} {figure:?}", kind.name());
+/// Prints a measurement for information.
+pub(crate) fn print_measurement(test: &str, kind: ServiceKind, label: &str, value: impl std::fmt::Debug) {
+    eprintln!("measured {test}, {}: {label} {value:?}", kind.name());
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum ServiceKind {
     Etcd,
     ZooKeeper,
     Postgres,
@@ -54,7 +51,7 @@ pub(crate) enum Kind {
     PgBouncer,
 }
 
-impl Kind {
+impl ServiceKind {
     pub(crate) const ALL: [Self; 4] = [Self::Etcd, Self::ZooKeeper, Self::Postgres, Self::PgBouncer];
 
     pub(crate) fn name(self) -> &'static str {
@@ -66,15 +63,15 @@ impl Kind {
         }
     }
 
-    /// What a test on this service needs.
+    /// The check that this service is installed and compiled in.
     pub(crate) fn requirement(self) -> fn() -> Result<(), String> {
         match self {
             Self::Etcd => || {
-                built(cfg!(feature = "etcd"), "etcd")?;
+                require_feature(cfg!(feature = "etcd"), "etcd")?;
                 require_etcd()
             },
             Self::ZooKeeper => || {
-                built(cfg!(feature = "zookeeper"), "zookeeper")?;
+                require_feature(cfg!(feature = "zookeeper"), "zookeeper")?;
                 require_zookeeper()
             },
             Self::Postgres => require_postgres,
@@ -82,10 +79,10 @@ impl Kind {
         }
     }
 
-    /// A lock at these addresses; `host:port` each.
+    /// A builder for the service at these `host:port` addresses.
     pub(crate) fn builder(self, addresses: &[String]) -> LockBuilder {
-        // Patient: a busy machine must not decide what a test says.
-        let builder = DistributedLock::builder().ttl(TTL).node_timeout(SOON / 2);
+        // A long node timeout, so that a busy machine does not fail the test.
+        let builder = DistributedLock::builder().ttl(TTL).node_timeout(SHORT_DEADLINE / 2);
         match self {
             Self::Etcd => builder.etcd(addresses.iter().map(|address| format!("http://{address}"))),
             Self::ZooKeeper => builder.zookeeper(addresses.join(",")),
@@ -94,46 +91,46 @@ impl Kind {
     }
 }
 
-fn built(is_in: bool, feature: &str) -> Result<(), String> {
-    is_in.then_some(()).ok_or_else(|| format!("this build is without the cargo feature {feature}"))
+fn require_feature(is_compiled: bool, feature: &str) -> Result<(), String> {
+    is_compiled.then_some(()).ok_or_else(|| format!("this build is without the cargo feature {feature}"))
 }
 
-/// A place in a queue, as the service tells.
+/// A queue entry, as read directly from the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct QueueEntry {
     pub(crate) owner: String,
-    /// The lease, the path or the owner: what to remove it by.
-    handle: String,
+    /// Identifies the entry for removal: an etcd lease ID, a znode's path, or a row's owner.
+    id: String,
 }
 
 #[derive(Debug)]
 pub(crate) enum Service {
     Etcd(EtcdCluster),
     ZooKeeper(ZooKeeperEnsemble),
-    /// Always one member.
+    /// A single server, optionally behind a pooler.
     Postgres(Box<PostgresServer>, Option<PgBouncer>),
 }
 
 impl Service {
-    pub(crate) fn start(kind: Kind, members: usize) -> Self {
+    pub(crate) fn start(kind: ServiceKind, members: usize) -> Self {
         match kind {
-            Kind::Etcd => Self::Etcd(EtcdCluster::start(members)),
-            Kind::ZooKeeper => Self::ZooKeeper(ZooKeeperEnsemble::start(members)),
-            Kind::Postgres | Kind::PgBouncer => {
+            ServiceKind::Etcd => Self::Etcd(EtcdCluster::start(members)),
+            ServiceKind::ZooKeeper => Self::ZooKeeper(ZooKeeperEnsemble::start(members)),
+            ServiceKind::Postgres | ServiceKind::PgBouncer => {
                 let server = PostgresServer::start();
-                let pooler =
-                    (kind == Kind::PgBouncer).then(|| PgBouncer::start(server.addr(), "transaction", 4));
+                let pooler = (kind == ServiceKind::PgBouncer)
+                    .then(|| PgBouncer::start(server.addr(), "transaction", 4));
                 Self::Postgres(Box::new(server), pooler)
             }
         }
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> ServiceKind {
         match self {
-            Self::Etcd(_) => Kind::Etcd,
-            Self::ZooKeeper(_) => Kind::ZooKeeper,
-            Self::Postgres(_, None) => Kind::Postgres,
-            Self::Postgres(_, Some(_)) => Kind::PgBouncer,
+            Self::Etcd(_) => ServiceKind::Etcd,
+            Self::ZooKeeper(_) => ServiceKind::ZooKeeper,
+            Self::Postgres(_, None) => ServiceKind::Postgres,
+            Self::Postgres(_, Some(_)) => ServiceKind::PgBouncer,
         }
     }
 
@@ -157,7 +154,7 @@ impl Service {
     }
 
     /// A client for tests that wait for its requests to time out.
-    pub(crate) fn impatient(&self, node_timeout: Duration) -> DistributedLock {
+    pub(crate) fn client_with_node_timeout(&self, node_timeout: Duration) -> DistributedLock {
         self.builder().ttl(ms(3_000)).node_timeout(node_timeout).build().expect("a lock")
     }
 
@@ -201,8 +198,9 @@ impl Service {
         }
     }
 
+    /// Waits for a leader. There is none during an election, and a member may miss a status request.
     pub(crate) fn leader(&self) -> usize {
-        until_some(|| match self {
+        wait_until(SHORT_DEADLINE, || match self {
             Self::Etcd(etcd) => etcd.leader(),
             Self::ZooKeeper(zookeeper) => zookeeper.leader(),
             Self::Postgres(..) => Some(0),
@@ -217,74 +215,63 @@ impl Service {
         }
     }
 
-    /// What the only member has exchanged with its clients.
+    /// The client traffic of a service with one member.
     pub(crate) fn traffic(&self) -> Traffic {
-        until_some(|| match self {
+        wait_until(SHORT_DEADLINE, || match self {
             Self::Etcd(etcd) => etcd.traffic(0),
             Self::ZooKeeper(zookeeper) => zookeeper.traffic(0),
             Self::Postgres(..) => panic!("PostgreSQL does not count requests"),
         })
     }
 
-    /// The places in a queue, the first first. `name` is a resource whose name needs no encoding.
-    pub(crate) async fn places(&self, name: &str) -> Vec<Seen> {
+    /// The entries of a lock's queue, in order. `name` must already be percent-encoded.
+    pub(crate) async fn entries(&self, name: &str) -> Vec<QueueEntry> {
         match self.kind() {
-            Kind::Etcd => etcd_places(&self.addresses(), name).await,
-            Kind::ZooKeeper => zookeeper_places(&self.addresses(), name).await,
-            Kind::Postgres | Kind::PgBouncer => postgres_places(&self.addresses(), name).await,
+            ServiceKind::Etcd => etcd_entries(&self.addresses(), name).await,
+            ServiceKind::ZooKeeper => zookeeper_entries(&self.addresses(), name).await,
+            ServiceKind::Postgres | ServiceKind::PgBouncer => postgres_entries(&self.addresses(), name).await,
         }
     }
 
-    /// Removes a place, as an operator would: revokes its lease, deletes its znode or its row.
-    pub(crate) async fn remove(&self, place: &Seen) {
+    /// Removes an entry as an operator would: revokes its lease, or deletes its znode or row.
+    pub(crate) async fn remove(&self, entry: &QueueEntry) {
         match self.kind() {
-            Kind::Etcd => revoke(&self.addresses(), &place.handle).await,
-            Kind::ZooKeeper => delete(&self.addresses(), &place.handle).await,
-            Kind::Postgres | Kind::PgBouncer => {
-                let statement = format!("DELETE FROM redfence_lock.entry WHERE owner = '{}'", place.handle);
+            ServiceKind::Etcd => revoke(&self.addresses(), &entry.id).await,
+            ServiceKind::ZooKeeper => delete(&self.addresses(), &entry.id).await,
+            ServiceKind::Postgres | ServiceKind::PgBouncer => {
+                let statement = format!("DELETE FROM redfence_lock.entry WHERE owner = '{}'", entry.id);
                 postgres(&self.addresses()).await.batch_execute(&statement).await.expect("deleted");
             }
         }
     }
 
-    /// Waits until so many are in a queue. Fails after [`SOON`] without progress.
-    pub(crate) async fn until_places(&self, name: &str, count: usize) {
-        let (mut watch, mut closest) = (Stopwatch::start(), usize::MAX);
+    /// Waits until a queue has `count` entries. Fails after [`SHORT_DEADLINE`] without progress.
+    pub(crate) async fn wait_for_entries(&self, name: &str, count: usize) {
+        let (mut deadline, mut min_distance) = (Deadline::after(SHORT_DEADLINE), usize::MAX);
         loop {
-            let places = self.places(name).await;
-            if places.len() == count {
+            let entries = self.entries(name).await;
+            if entries.len() == count {
                 return;
             }
-            let (seen, some) = (places.len(), &places[..places.len().min(5)]);
-            if seen.abs_diff(count) < closest {
-                (watch, closest) = (Stopwatch::start(), seen.abs_diff(count));
+            let (length, head) = (entries.len(), &entries[..entries.len().min(5)]);
+            if length.abs_diff(count) < min_distance {
+                (deadline, min_distance) = (Deadline::after(SHORT_DEADLINE), length.abs_diff(count));
             }
-            assert!(watch.elapsed() < SOON, "{count} places expected, {seen} seen after {SOON:?}: {some:?}");
+            deadline.check(format_args!("{length} entries instead of {count}: {head:?}"));
             // Listing a long queue is costly for the service.
-            tokio::time::sleep(ms(20 + seen as u64 / 5)).await;
+            tokio::time::sleep(ms(20 + length as u64 / 5)).await;
         }
     }
 }
 
-/// A member may miss a status request, and there is no leader during an election.
-#[track_caller]
-fn until_some<T>(ask: impl Fn() -> Option<T>) -> T {
-    let mut answer = None;
-    wait_until(SOON, || {
-        answer = ask();
-        answer.is_some()
-    });
-    answer.expect("waited for")
-}
-
-/// The service behind a proxy before its only member.
-pub(crate) struct Proxied {
+/// A service with one member, behind a proxy.
+pub(crate) struct ProxiedService {
     pub(crate) service: Service,
     pub(crate) proxy: Proxy,
 }
 
-impl Proxied {
-    pub(crate) fn start(kind: Kind) -> Self {
+impl ProxiedService {
+    pub(crate) fn start(kind: ServiceKind) -> Self {
         let service = Service::start(kind, 1);
         let target: SocketAddr = service.addresses()[0].parse().expect("an address");
         Self { service, proxy: Proxy::to(target) }
@@ -299,15 +286,15 @@ impl Proxied {
     }
 }
 
-/// Acquires what should be free or become so.
+/// Acquires [`NAME`], which must be free or about to become free.
 pub(crate) async fn acquire(locks: &DistributedLock) -> LockGuard {
-    locks.acquire_timeout(NAME, SOON).await.expect("the lock")
+    locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the lock")
 }
 
-/// Opens the connection of a client whose node timeout is too short to count on one release request.
+/// Connects a client. The release may outlast a short node timeout, so its outcome is not checked.
 pub(crate) async fn warm_up(locks: &DistributedLock) {
     acquire(locks).await.release().await;
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
 }
 
 pub(crate) async fn release(guard: LockGuard) {
@@ -325,25 +312,25 @@ async fn etcd(addresses: &[String]) -> etcd_client::Client {
 }
 
 #[cfg(feature = "etcd")]
-async fn etcd_places(addresses: &[String], name: &str) -> Vec<Seen> {
+async fn etcd_entries(addresses: &[String], name: &str) -> Vec<QueueEntry> {
     use etcd_client::{GetOptions, SortOrder, SortTarget};
     let options = GetOptions::new().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend);
     let listed = etcd(addresses).await.get(format!("redfence/{name}/"), Some(options)).await.expect("a list");
-    let seen = |key: &etcd_client::KeyValue| Seen {
+    let to_entry = |key: &etcd_client::KeyValue| QueueEntry {
         owner: key.value_str().expect("text").to_owned(),
-        handle: key.lease().to_string(),
+        id: key.lease().to_string(),
     };
-    listed.kvs().iter().map(seen).collect()
+    listed.kvs().iter().map(to_entry).collect()
 }
 
 #[cfg(feature = "etcd")]
-async fn revoke(addresses: &[String], handle: &str) {
-    let lease = handle.parse().expect("a lease");
+async fn revoke(addresses: &[String], id: &str) {
+    let lease = id.parse().expect("a lease");
     etcd(addresses).await.lease_revoke(lease).await.expect("revoked");
 }
 
 #[cfg(not(feature = "etcd"))]
-async fn etcd_places(_: &[String], _: &str) -> Vec<Seen> {
+async fn etcd_entries(_: &[String], _: &str) -> Vec<QueueEntry> {
     unreachable!("such tests are ignored")
 }
 
@@ -362,31 +349,31 @@ async fn zookeeper(addresses: &[String]) -> zookeeper_client::Client {
 }
 
 #[cfg(feature = "zookeeper")]
-async fn zookeeper_places(addresses: &[String], name: &str) -> Vec<Seen> {
+async fn zookeeper_entries(addresses: &[String], name: &str) -> Vec<QueueEntry> {
     let client = zookeeper(addresses).await;
     let folder = format!("/redfence/{name}");
-    // What another server has confirmed may not have arrived at this one.
+    // This server may lag behind the one that confirmed the latest write.
     let _ = client.sync(&folder).await;
     let mut names = match client.list_children(&folder).await {
         Err(zookeeper_client::Error::NoNode) => Vec::new(),
         names => names.expect("a list"),
     };
-    let number = |name: &String| name.split_once('-').expect("a sequence number").1.to_owned();
-    names.sort_by_key(number);
-    let seen = |name: String| Seen {
+    let sequence = |name: &String| name.split_once('-').expect("a sequence number").1.to_owned();
+    names.sort_by_key(sequence);
+    let to_entry = |name: String| QueueEntry {
         owner: name.split_once('-').expect("an owner").0.to_owned(),
-        handle: format!("{folder}/{name}"),
+        id: format!("{folder}/{name}"),
     };
-    names.into_iter().map(seen).collect()
+    names.into_iter().map(to_entry).collect()
 }
 
 #[cfg(feature = "zookeeper")]
-async fn delete(addresses: &[String], handle: &str) {
-    zookeeper(addresses).await.delete(handle, None).await.expect("deleted");
+async fn delete(addresses: &[String], id: &str) {
+    zookeeper(addresses).await.delete(id, None).await.expect("deleted");
 }
 
 #[cfg(not(feature = "zookeeper"))]
-async fn zookeeper_places(_: &[String], _: &str) -> Vec<Seen> {
+async fn zookeeper_entries(_: &[String], _: &str) -> Vec<QueueEntry> {
     unreachable!("such tests are ignored")
 }
 
@@ -406,23 +393,25 @@ async fn postgres(addresses: &[String]) -> tokio_postgres::Client {
     client
 }
 
-async fn postgres_places(addresses: &[String], name: &str) -> Vec<Seen> {
+async fn postgres_entries(addresses: &[String], name: &str) -> Vec<QueueEntry> {
     use tokio_postgres::{error::SqlState, types::Type};
-    let live = "SELECT owner FROM redfence_lock.entry WHERE name = $1 AND expires > now() ORDER BY token";
-    match postgres(addresses).await.query_typed(live, &[(&name, Type::TEXT)]).await {
+    let live_entries =
+        "SELECT owner FROM redfence_lock.entry WHERE name = $1 AND expires > now() ORDER BY token";
+    match postgres(addresses).await.query_typed(live_entries, &[(&name, Type::TEXT)]).await {
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Vec::new(),
         rows => {
-            rows.expect("a list").iter().map(|row| Seen { owner: row.get(0), handle: row.get(0) }).collect()
+            rows.expect("a list").iter().map(|row| QueueEntry { owner: row.get(0), id: row.get(0) }).collect()
         }
     }
 }
 
-/// Lists cases, each a function of the kind, once for each given kind: `on![Etcd, Postgres => one, two]`.
-macro_rules! on {
+/// Lists cases, each a function of the kind, once for each given kind:
+/// `on_backends![Etcd, Postgres => one, two]`.
+macro_rules! on_backends {
     ($($kind:ident),+ => $($case:ident),+ $(,)?) => {{
-        use $crate::backends::service::Kind;
+        use $crate::backends::service::ServiceKind;
         use $crate::backends::support::{Live, test_name};
-        [$(Kind::$kind),+]
+        [$(ServiceKind::$kind),+]
             .into_iter()
             .flat_map(|kind| {
                 [$({
@@ -433,16 +422,20 @@ macro_rules! on {
             .collect::<Vec<Live>>()
     }};
 }
-pub(crate) use on;
+pub(crate) use on_backends;
 
-/// On the services that have members: etcd and ZooKeeper.
-macro_rules! on_both {
-    ($($case:ident),+ $(,)?) => { $crate::backends::service::on![Etcd, ZooKeeper => $($case),+] };
+/// Lists cases once for etcd and once for ZooKeeper, the services with several members.
+macro_rules! on_etcd_and_zookeeper {
+    ($($case:ident),+ $(,)?) => {
+        $crate::backends::service::on_backends![Etcd, ZooKeeper => $($case),+]
+    };
 }
-pub(crate) use on_both;
+pub(crate) use on_etcd_and_zookeeper;
 
-/// On each back end with a queue.
-macro_rules! on_each {
-    ($($case:ident),+ $(,)?) => { $crate::backends::service::on![Etcd, ZooKeeper, Postgres => $($case),+] };
+/// Lists cases once for each back end with a queue.
+macro_rules! on_all_backends {
+    ($($case:ident),+ $(,)?) => {
+        $crate::backends::service::on_backends![Etcd, ZooKeeper, Postgres => $($case),+]
+    };
 }
-pub(crate) use on_each;
+pub(crate) use on_all_backends;

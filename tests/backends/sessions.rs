@@ -4,24 +4,25 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::backends::service::{Kind, NAME, SOON, Service, TTL, acquire, ms, on, release};
-use crate::backends::support::{EtcdCluster, Live, MAX_SESSION, ZooKeeperEnsemble};
+use crate::backends::service::{NAME, Service, ServiceKind, TTL, acquire, ms, on_backends, release};
+use crate::backends::support::{EtcdCluster, Live, MAX_SESSION, SHORT_DEADLINE, ZooKeeperEnsemble};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests =
-        on![ZooKeeper => many_ttls_share_few_sessions, a_chroot_is_created_only_if_a_lock_needs_it];
-    tests.extend(on![Etcd => one_encoded_password_serves_all_members]);
+        on_backends![ZooKeeper => many_ttls_share_few_sessions, a_chroot_is_created_only_if_a_lock_needs_it];
+    tests.extend(on_backends![Etcd => one_encoded_password_serves_all_members]);
     tests
 }
 
-async fn many_ttls_share_few_sessions(kind: Kind) {
+async fn many_ttls_share_few_sessions(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
-    // Classes of 40 s and 60 s. The server shortens all others to 60 s.
+    // These TTLs round up to session timeouts of 40 s, 60 s and more. The server caps the last kind at 60 s.
     let ttls = (1..=70).map(|step| ms(30_000 + step)).chain((1..=30).map(|step| MAX_SESSION * step));
     let mut guards = Vec::new();
     for (index, ttl) in ttls.enumerate() {
-        let guard = locks.lock(&format!("n{index}")).ttl(ttl).timeout(SOON).acquire().await.expect("free");
+        let guard =
+            locks.lock(&format!("n{index}")).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
         let granted = ttl.min(MAX_SESSION);
         assert!(guard.remaining() <= granted * 2 / 3, "{:?} of {ttl:?}", guard.remaining());
         guard.extend(granted).await.expect("the TTL was granted");
@@ -42,11 +43,12 @@ async fn admin(connect: &str) -> Client {
     Client::connector().with_session_timeout(TTL).connect(connect).await.expect("a client")
 }
 
-async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: Kind) {
+async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: ServiceKind) {
     let server = ZooKeeperEnsemble::start(1);
     let admin = admin(&server.connect_string()).await;
-    let under = |chroot: &str| kind.builder(&[server.connect_string() + chroot]).build().expect("a lock");
-    let locks = under("/new/nested");
+    let client_under =
+        |chroot: &str| kind.builder(&[server.connect_string() + chroot]).build().expect("a lock");
+    let locks = client_under("/new/nested");
     assert!(locks.list().await.failed.is_empty() && locks.inspect(NAME).await.expect("a name").is_ready());
     assert_eq!(admin.check_stat("/new").await, Ok(None));
     let guard = locks.try_acquire(NAME).await.expect("free");
@@ -55,30 +57,31 @@ async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: Kind) {
 
     admin.mkdir("/team", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.expect("a znode");
     admin.set_acl("/", &Acls::anyone_read(), None).await.expect("a read-only root");
-    release(acquire(&under("/team")).await).await;
-    let denied = under("/missing").acquire_timeout(NAME, SOON).await.map(drop).expect_err("no right");
+    release(acquire(&client_under("/team")).await).await;
+    let denied =
+        client_under("/missing").acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop).expect_err("no right");
     assert!(
         matches!(denied, AcquireError::Unusable { .. }) && denied.to_string().contains("/missing"),
         "{denied}"
     );
 }
 
-async fn one_encoded_password_serves_all_members(_: Kind) {
-    let (etcd, down) = (EtcdCluster::start(1), crate::backends::support::Port::reserve());
+async fn one_encoded_password_serves_all_members(_: ServiceKind) {
+    let (etcd, unused_port) = (EtcdCluster::start(1), crate::backends::support::Port::reserve());
     let mut admin = etcd_client::Client::connect(etcd.urls(), None).await.expect("a client");
     admin.user_add("root", "a,b@c%", None).await.expect("a user");
     admin.user_grant_role("root", "root").await.expect("a role");
     admin.auth_enable().await.expect("enabled");
-    let after = |scheme: &str| {
-        let first = format!("{scheme}://root:a%2Cb%40c%25@{}", down.addr());
+    let client_with_first_scheme = |scheme: &str| {
+        let first = format!("{scheme}://root:a%2Cb%40c%25@{}", unused_port.addr());
         DistributedLock::builder()
             .etcd([first, etcd.urls().remove(0)])
-            .node_timeout(SOON)
+            .node_timeout(SHORT_DEADLINE)
             .build()
             .expect("a lock")
     };
-    release(acquire(&after("http")).await).await;
-    // A password for TLS is not sent in the clear.
-    let refused = after("https").try_acquire(NAME).await.map(drop).expect_err("no user");
+    release(acquire(&client_with_first_scheme("http")).await).await;
+    // A password given for a TLS member is not sent to a plaintext member.
+    let refused = client_with_first_scheme("https").try_acquire(NAME).await.map(drop).expect_err("no user");
     assert!(refused.to_string().contains("user name is empty"), "{refused}");
 }

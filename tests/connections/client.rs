@@ -1,4 +1,4 @@
-//! A lock client or a store, behind the calls that the cases need.
+//! A common interface to lock clients and stores, so that each case runs on both.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,9 @@ use redfence::credentials::CredentialsProvider;
 use redfence::memory::{Change, Store, StoreOptions, StoreUrl};
 use redfence::proto::memory::{Read, Written};
 use redfence::{DistributedLock, LockGuard};
+use redfence_testing::DEADLINE;
 
-use super::deployment::{Deployment, Kind, SOON};
+use super::deployment::{BackendKind, Deployment};
 
 /// Longer than the default, for a busy machine.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,12 +27,12 @@ pub(crate) struct Settings {
 }
 
 impl Client {
-    /// One that has connected, to servers that are ready.
-    pub(crate) async fn warm(deployment: &Deployment) -> Self {
+    /// Opens a client, and waits until it is connected and the servers are ready.
+    pub(crate) async fn connected(deployment: &Deployment) -> Self {
         let client = Self::open(deployment, Settings::default()).await.expect("a client");
         if let Self::Locks(locks) = &client {
-            locks.acquire_timeout("warm", SOON).await.expect("free").release().await;
-            assert!(locks.drain(SOON).await);
+            locks.acquire_timeout("warm", DEADLINE * 2).await.expect("free").release().await;
+            assert!(locks.drain(DEADLINE * 2).await);
         }
         client
     }
@@ -53,20 +54,20 @@ impl Client {
         }
         let url = deployment.url();
         let locks = match deployment.kind {
-            Kind::RedisStore | Kind::PostgresStore => {
+            BackendKind::RedisStore | BackendKind::PostgresStore => {
                 let opened = url.parse::<StoreUrl>().expect("a URL").open_with("memory:", &store).await;
                 return opened.map(Self::Store).map_err(|error| error.with_causes());
             }
-            Kind::Redis | Kind::Sentinel | Kind::Cluster => locks.nodes(url.split(',')),
-            Kind::Postgres => locks.postgres(url),
-            Kind::Etcd => locks.etcd(url.split(',')),
-            Kind::ZooKeeper => locks.zookeeper(url),
+            BackendKind::Redis | BackendKind::Sentinel | BackendKind::Cluster => locks.nodes(url.split(',')),
+            BackendKind::Postgres => locks.postgres(url),
+            BackendKind::Etcd => locks.etcd(url.split(',')),
+            BackendKind::ZooKeeper => locks.zookeeper(url),
         };
         Ok(Self::Locks(locks.build().expect("a lock")))
     }
 
     /// One attempt to acquire a free lock, or to write a new key exactly once.
-    pub(crate) async fn take(&self, name: &str) -> Result<Option<LockGuard>, String> {
+    pub(crate) async fn try_take(&self, name: &str) -> Result<Option<LockGuard>, String> {
         match self {
             Self::Locks(locks) => locks
                 .lock(name)
@@ -88,10 +89,11 @@ impl Client {
     pub(crate) async fn is_taken(&self, name: &str) -> Result<bool, String> {
         match self {
             Self::Locks(locks) => {
-                let (seen, quorum) = (locks.inspect(name).await.expect("a name"), locks.quorum());
-                let held = seen.count(|answer| answer.as_ref().is_ok_and(|seen| seen.holder.is_some()));
-                let is_known = quorum.is_reached_by(seen.count(Result::is_ok));
-                is_known.then(|| quorum.is_reached_by(held)).ok_or_else(|| format!("{seen:?}"))
+                let (inspection, quorum) = (locks.inspect(name).await.expect("a name"), locks.quorum());
+                let held = inspection
+                    .count(|answer| answer.as_ref().is_ok_and(|inspection| inspection.holder.is_some()));
+                let is_known = quorum.is_reached_by(inspection.count(Result::is_ok));
+                is_known.then(|| quorum.is_reached_by(held)).ok_or_else(|| format!("{inspection:?}"))
             }
             Self::Store(store) => {
                 let read = store.read(name, None).await.map_err(|error| error.with_causes())?;

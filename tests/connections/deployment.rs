@@ -1,21 +1,18 @@
-//! The servers of one column of the table, each behind a proxy that has a host name.
+//! The servers of one back end or store, each behind a proxy that has a host name.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use redfence_testing::{
-    Certificates, EtcdCluster, Members, Options, PostgresServer, Proxy, RedisCluster, RedisServer, Restart,
-    ZooKeeperEnsemble, wait_until,
+    Certificates, DEADLINE, EtcdCluster, Members, Options, PostgresServer, Proxy, RedisCluster, RedisServer,
+    Restart, ZooKeeperEnsemble, wait_until,
 };
 use tempfile::TempDir;
 
 use super::resolver;
 
-/// The bound on everything that should happen soon. The machine may be busy.
-pub(crate) const SOON: Duration = Duration::from_secs(90);
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum BackendKind {
     Redis,
     Sentinel,
     Cluster,
@@ -27,15 +24,15 @@ pub(crate) enum Kind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Topology {
     Smallest,
     Encrypted,
-    /// Three nodes, Sentinels, members or hosts. Those of the Redis store are Sentinels.
+    /// Three nodes, Sentinels, cluster members or hosts. The Redis store gets three Sentinels.
     ThreeMembers,
 }
 
 enum Servers {
-    /// The members come first.
+    /// The servers that the URL names come first.
     Redis(Vec<RedisServer>),
     Postgres(PostgresServer),
     Etcd(EtcdCluster),
@@ -43,10 +40,10 @@ enum Servers {
 }
 
 pub(crate) struct Deployment {
-    pub(crate) kind: Kind,
-    shape: Shape,
+    pub(crate) kind: BackendKind,
+    topology: Topology,
     servers: Servers,
-    /// Those in the URL.
+    /// The proxies that the URL names.
     pub(crate) members: Vec<Proxy>,
     /// The primary that Sentinels report.
     primary: Option<Proxy>,
@@ -55,8 +52,9 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    pub(crate) fn start(kind: Kind, shape: Shape) -> Self {
-        let (tls, size) = (shape == Shape::Encrypted, if shape == Shape::ThreeMembers { 3 } else { 1 });
+    pub(crate) fn start(kind: BackendKind, topology: Topology) -> Self {
+        let (tls, size) =
+            (topology == Topology::Encrypted, if topology == Topology::ThreeMembers { 3 } else { 1 });
         let options = || if tls { Options::new().tls() } else { Options::new() };
         let address = |server: &RedisServer| match tls {
             true => server.tls_url().trim_start_matches("rediss://").parse().expect("an address"),
@@ -64,41 +62,43 @@ impl Deployment {
         };
         let (mut primary, mut identity) = (None, None);
         let servers = match (kind, size) {
-            (Kind::Redis, _) => Servers::Redis((0..3).map(|_| options().start()).collect()),
-            (Kind::RedisStore, 1) => Servers::Redis(vec![options().start()]),
-            (Kind::Sentinel | Kind::RedisStore, _) => {
+            (BackendKind::Redis, _) => Servers::Redis((0..3).map(|_| options().start()).collect()),
+            (BackendKind::RedisStore, 1) => Servers::Redis(vec![options().start()]),
+            (BackendKind::Sentinel | BackendKind::RedisStore, _) => {
                 let server = options().start();
                 let sentinel =
                     options().sentinel("main", primary.insert(Proxy::to(address(&server))).addr(), 2);
                 let sentinel = sentinel.config("sentinel down-after-milliseconds main", "600000");
                 Servers::Redis((0..size).map(|_| sentinel.clone().start()).chain([server]).collect())
             }
-            (Kind::Cluster, 1) => Servers::Redis(vec![
+            (BackendKind::Cluster, 1) => Servers::Redis(vec![
                 options().cluster().config("tls-cluster", if tls { "yes" } else { "no" }).start(),
             ]),
-            (Kind::Cluster, _) => {
-                // The shard with the locks stays available while the others are away.
+            (BackendKind::Cluster, _) => {
+                // The shard with the locks stays available while the others are down.
                 let mut servers =
                     RedisCluster::start(&options().config("cluster-require-full-coverage", "no")).servers;
                 servers.rotate_left(1);
                 Servers::Redis(servers)
             }
-            (Kind::Postgres | Kind::PostgresStore, _) if tls => {
+            (BackendKind::Postgres | BackendKind::PostgresStore, _) if tls => {
                 Servers::Postgres(PostgresServer::start_with_tls())
             }
-            (Kind::Postgres | Kind::PostgresStore, _) => Servers::Postgres(PostgresServer::start()),
-            (Kind::Etcd, _) if tls => {
+            (BackendKind::Postgres | BackendKind::PostgresStore, _) => {
+                Servers::Postgres(PostgresServer::start())
+            }
+            (BackendKind::Etcd, _) if tls => {
                 let folder = tempfile::tempdir().expect("a folder");
                 Servers::Etcd(EtcdCluster::encrypted(
                     &identity.insert((Certificates::create(folder.path()), folder)).0,
                 ))
             }
-            (Kind::Etcd, _) => Servers::Etcd(EtcdCluster::start(size)),
-            (Kind::ZooKeeper, _) => Servers::ZooKeeper(ZooKeeperEnsemble::start(size)),
+            (BackendKind::Etcd, _) => Servers::Etcd(EtcdCluster::start(size)),
+            (BackendKind::ZooKeeper, _) => Servers::ZooKeeper(ZooKeeperEnsemble::start(size)),
         };
         let addresses: Vec<SocketAddr> = match &servers {
             Servers::Redis(all) => {
-                all.iter().take(if kind == Kind::Redis { 3 } else { size }).map(address).collect()
+                all.iter().take(if kind == BackendKind::Redis { 3 } else { size }).map(address).collect()
             }
             Servers::Postgres(server) => vec![server.addr(); size],
             Servers::Etcd(cluster) => cluster.addresses().collect(),
@@ -113,9 +113,9 @@ impl Deployment {
         };
         let authorities = files.iter().flat_map(|file| std::fs::read(file).expect("a file")).collect();
         let members = addresses.into_iter().map(Proxy::to).collect();
-        let deployment = Self { kind, shape, servers, members, primary, authorities, identity };
+        let deployment = Self { kind, topology, servers, members, primary, authorities, identity };
         deployment.resolve_after(Duration::ZERO);
-        if (kind, size) == (Kind::Cluster, 1) {
+        if (kind, size) == (BackendKind::Cluster, 1) {
             deployment.announce(&deployment.members[0]);
             let server = &deployment.redis()[0];
             let slots: Vec<u16> = (0..16_384).collect();
@@ -124,12 +124,15 @@ impl Deployment {
                 .arg(slots)
                 .exec(&mut server.connection())
                 .expect("free slots");
-            wait_until(SOON, || server.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok"));
+            wait_until(DEADLINE * 2, || {
+                server.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok")
+            });
         }
         deployment
     }
 
-    /// A cluster of one server reports this port and no host, so that clients keep the name in their URL.
+    /// Makes a one-server cluster announce the proxy's port and no host, so that clients keep using the host
+    /// name in their URL.
     pub(crate) fn announce(&self, proxy: &Proxy) {
         for setting in ["cluster-announce-port", "cluster-announce-tls-port"] {
             self.redis()[0].ask::<()>(&["CONFIG", "SET", setting, &proxy.addr().port().to_string()]);
@@ -144,29 +147,33 @@ impl Deployment {
         self.members.iter().chain(&self.primary)
     }
 
-    /// Points every name to its own member.
+    /// Makes each host name resolve to its own member, after `delay`.
     pub(crate) fn resolve_after(&self, delay: Duration) {
         self.members.iter().for_each(|proxy| point_to(proxy, delay));
     }
 
     pub(crate) fn fail_lookups(&self) {
-        self.members.iter().for_each(|proxy| resolver::fail(&name(proxy)));
+        self.members.iter().for_each(|proxy| resolver::fail(&host_name(proxy)));
     }
 
     pub(crate) fn url(&self) -> String {
-        let tls = self.shape == Shape::Encrypted;
-        // The certificates are for the address.
+        let tls = self.topology == Topology::Encrypted;
+        // The certificates are valid for the IP address, and not for these host names.
         let host = |proxy: &Proxy| {
-            if tls { proxy.addr().to_string() } else { format!("{}:{}", name(proxy), proxy.addr().port()) }
+            if tls {
+                proxy.addr().to_string()
+            } else {
+                format!("{}:{}", host_name(proxy), proxy.addr().port())
+            }
         };
         let list = |prefix: &str| {
             self.members.iter().map(|proxy| format!("{prefix}{}", host(proxy))).collect::<Vec<_>>().join(",")
         };
-        let (s, hosts) = (if tls { "s" } else { "" }, list(""));
+        let (tls_suffix, hosts) = (if tls { "s" } else { "" }, list(""));
         match &self.servers {
-            _ if self.primary.is_some() => format!("redis{s}+sentinel://{hosts}/main"),
-            _ if self.kind == Kind::Cluster => format!("redis{s}+cluster://{hosts}"),
-            Servers::Redis(_) => list(&format!("redis{s}://")),
+            _ if self.primary.is_some() => format!("redis{tls_suffix}+sentinel://{hosts}/main"),
+            _ if self.kind == BackendKind::Cluster => format!("redis{tls_suffix}+cluster://{hosts}"),
+            Servers::Redis(_) => list(&format!("redis{tls_suffix}://")),
             Servers::Postgres(server) => {
                 let url = PostgresServer::url_at(server.addr(), "postgres")
                     .replace(&server.addr().to_string(), &hosts);
@@ -176,7 +183,7 @@ impl Deployment {
                     if tls { "verify-full" } else { "disable" }
                 )
             }
-            Servers::Etcd(_) => list(&format!("http{s}://")),
+            Servers::Etcd(_) => list(&format!("http{tls_suffix}://")),
             Servers::ZooKeeper(_) => hosts,
         }
     }
@@ -192,11 +199,11 @@ impl Deployment {
     }
 }
 
-/// Points the name that a proxy shares with its twin to it.
+/// Makes the proxy's host name resolve to it. A [`Proxy::twin`] has the same name and another address.
 pub(crate) fn point_to(proxy: &Proxy, delay: Duration) {
-    resolver::point(&name(proxy), proxy.addr().ip(), delay);
+    resolver::point(&host_name(proxy), proxy.addr().ip(), delay);
 }
 
-fn name(proxy: &Proxy) -> String {
+fn host_name(proxy: &Proxy) -> String {
     format!("member-{}.test", proxy.addr().port())
 }

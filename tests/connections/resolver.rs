@@ -1,5 +1,5 @@
-//! Host names that a test controls. This replaces `getaddrinfo` in the test program, so that it also applies to
-//! the lookups of client libraries.
+//! Host names that a test controls. This replaces `getaddrinfo` in the test program, so that it also applies
+//! to the lookups of client libraries.
 
 #![expect(unsafe_code, reason = "a C function is replaced")]
 
@@ -47,7 +47,7 @@ unsafe extern "C" fn getaddrinfo(
     }
     let ip = entry.and_then(|(ip, delay)| {
         std::thread::sleep(delay);
-        // As when the first name server is silent, the answer is that of the lookup's end.
+        // Return the address as of the end of the delay, as happens when the first name server is silent.
         let ip = current().map(|(new, _)| new).filter(|new| !new.is_unspecified()).unwrap_or(ip);
         CString::new(ip.to_string()).ok()
     });

@@ -1,9 +1,9 @@
-//! ZooKeeper's client library looks names up itself, so slow names need cases beyond the table.
+//! ZooKeeper's client library resolves host names itself, so slow lookups need additional cases.
 
 use std::time::Duration;
 
 use redfence::DistributedLock;
-use redfence_testing::{Live, Proxy, ZooKeeperEnsemble, require_zookeeper};
+use redfence_testing::{DEADLINE, Live, Proxy, ZooKeeperEnsemble, require_zookeeper};
 
 use super::resolver;
 
@@ -13,31 +13,31 @@ const NODE_TIMEOUT: Duration = Duration::from_millis(1_200);
 pub(crate) fn tests() -> Vec<Live> {
     // The library receives the name in the first case, and its address in the second.
     let cases = [("slow", 1_300), ("very_slow", 3_000)].map(|(speed, millis)| {
-        let name = format!("a_dead_session_with_a_{speed}_name_costs_no_call::zookeeper");
-        Live::current_thread(&name, move || costs_no_call(Duration::from_millis(millis)))
+        let name = format!("a_dead_session_with_a_{speed}_name_fails_no_call::zookeeper");
+        Live::current_thread(&name, move || assert_calls_succeed(Duration::from_millis(millis)))
     });
     cases.into_iter().map(|case| case.needing(require_zookeeper).long()).collect()
 }
 
-async fn costs_no_call(lookup: Duration) {
+async fn assert_calls_succeed(lookup_delay: Duration) {
     let ensemble = ZooKeeperEnsemble::start(1);
     let server = ensemble.addresses().next().expect("a member");
     let proxy = Proxy::to(server);
-    let (twin, port) = (proxy.twin(server), proxy.addr().port());
+    let (alternate, port) = (proxy.twin(server), proxy.addr().port());
     let name = format!("member-{port}.test");
-    resolver::point(&name, proxy.addr().ip(), lookup);
+    resolver::point(&name, proxy.addr().ip(), lookup_delay);
     let builder = DistributedLock::builder().node_timeout(NODE_TIMEOUT);
     let locks = builder.zookeeper(format!("{name}:{port}")).build().expect("a lock");
-    locks.acquire_timeout("warm", Duration::from_secs(90)).await.expect("free").release().await;
+    locks.acquire_timeout("warm", DEADLINE * 2).await.expect("free").release().await;
 
     proxy.abandon();
     locks.try_acquire("silent").await.expect("a call on a silent connection").release().await;
 
-    resolver::point(&name, twin.addr().ip(), lookup);
+    resolver::point(&name, alternate.addr().ip(), lookup_delay);
     proxy.abandon();
     // The old address closes new connections.
-    let gone = Proxy::to(server);
-    gone.cut();
-    proxy.retarget(gone.addr());
+    let dead_proxy = Proxy::to(server);
+    dead_proxy.cut();
+    proxy.retarget(dead_proxy.addr());
     locks.try_acquire("moved").await.expect("a call after a move").release().await;
 }

@@ -8,9 +8,12 @@ use tokio::runtime::Handle;
 
 use crate::deployments::counter;
 use crate::deployments::setup::{
-    SOON, assert_confined, blocking, builder, namespace_user, refusal, store_refusal, use_everything,
+    assert_confined, blocking, builder, namespace_user, permanent_error, permanent_store_error,
+    use_every_feature,
 };
-use crate::deployments::support::{Cluster, Live, Options, RedisCluster, live_tests};
+use crate::deployments::support::{
+    Cluster, DEADLINE, Live, Options, RedisCluster, eventually_async, live_tests,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:
@@ -37,7 +40,7 @@ async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
     let cluster = RedisCluster::start(&Options::new());
     let [holder, rival] =
         [(); 2].map(|()| builder(&cluster.url()).namespace("{app}:").build().expect("a lock"));
-    let guard = holder.acquire_timeout("x", SOON).await.expect("free");
+    let guard = holder.acquire_timeout("x", DEADLINE).await.expect("free");
     let store = RedisStore::open_within(&cluster.url(), "{app}:memory:", Duration::from_millis(600)).await;
     let store = store.expect("a store");
     store.write("k", Change::set(b"before")).await.expect("written");
@@ -50,12 +53,10 @@ async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
     };
     blocking(|| cluster.migrate("{app}", || Handle::current().block_on(attempts())));
 
-    assert!(rival.acquire_timeout("other", SOON).await.expect("free").token() > guard.token());
+    assert!(rival.acquire_timeout("other", DEADLINE).await.expect("free").token() > guard.token());
     assert!(matches!(rival.try_acquire("x").await, Err(AcquireError::Contended { .. })));
-    let longer = Duration::from_secs(3000);
-    tokio::time::timeout(SOON, async { while guard.extend(longer).await.is_err() {} })
-        .await
-        .expect("extended");
+    let longer_ttl = Duration::from_secs(3000);
+    eventually_async(DEADLINE, || guard.extend(longer_ttl)).await;
     let store = RedisStore::open(&cluster.url(), "{app}:memory:").await.expect("a store");
     let value = redfence::memory::Read::Value { value: b"before".to_vec(), version: 1 };
     assert_eq!(store.read("k", None).await.expect("read"), value);
@@ -64,19 +65,19 @@ async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
 async fn a_confined_user_can_use_a_cluster_alone_or_in_a_quorum() {
     let cluster = RedisCluster::start(&Options::new().user(&namespace_user()));
     let url = format!("redis+cluster://app:secret@{}", cluster.address());
-    use_everything(builder(&url).namespace("app:"), &url).await;
+    use_every_feature(builder(&url).namespace("app:"), &url).await;
     cluster.servers.iter().for_each(assert_confined);
 
     let others = Cluster::start(2);
     let list = format!("{},{}", cluster.url(), others.urls().join(","));
     let locks = builder(&list).build().expect("three nodes");
-    locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+    locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
     others[0].kill();
-    let _guard = locks.acquire_timeout("x", SOON).await.expect("the cluster votes");
+    let _guard = locks.acquire_timeout("x", DEADLINE).await.expect("the cluster votes");
 
     let shard = cluster.servers[0].url();
-    assert!(refusal(builder(&shard)).await.contains("write redis+cluster://"));
-    assert!(store_refusal(&shard).await.contains("write redis+cluster://"));
+    assert!(permanent_error(builder(&shard)).await.contains("write redis+cluster://"));
+    assert!(permanent_store_error(&shard).await.contains("write redis+cluster://"));
     let workaround = builder(&cluster.url()).prefix("{redfence:node}").build();
     assert!(matches!(workaround, Err(ConfigError::Namespace { .. })));
 }

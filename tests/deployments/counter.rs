@@ -7,23 +7,21 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::memory::{Idempotency, RedisStore, SharedMemory, Strategy, UpdateError};
+use redfence_testing::{DEADLINE, eventually};
 use tokio::sync::Semaphore;
 
 use crate::deployments::setup::blocking;
-use crate::deployments::support::eventually;
-
-const LIMIT: Duration = Duration::from_secs(240);
 
 /// Each fault begins while the clients work, and each client has increments left when the last one ends.
 pub(crate) async fn ends_at_3000(url: &str, faults: &[&dyn Fn()]) {
-    let (done, last_stretch) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
+    let (done, faults_done) = (Arc::new(AtomicU64::new(0)), Arc::new(Semaphore::new(0)));
     let mut clients = Vec::new();
     for client in 0..3 {
-        let (memory, done, last_stretch) = (open(url).await, Arc::clone(&done), Arc::clone(&last_stretch));
+        let (memory, done, faults_done) = (open(url).await, Arc::clone(&done), Arc::clone(&faults_done));
         clients.push(tokio::spawn(async move {
             for step in 0..1000 {
                 if step == 900 {
-                    last_stretch.acquire().await.expect("open").forget();
+                    faults_done.acquire().await.expect("open").forget();
                 }
                 increment(&memory, Idempotency::new(format!("{client}/{step}"), "increment")).await;
                 done.fetch_add(1, Ordering::Relaxed);
@@ -31,12 +29,14 @@ pub(crate) async fn ends_at_3000(url: &str, faults: &[&dyn Fn()]) {
         }));
     }
     for fault in faults {
-        let from = (done.load(Ordering::Relaxed) + 300).min(2700);
-        eventually(LIMIT, || done.load(Ordering::Relaxed) >= from || clients.iter().any(|c| c.is_finished()))
-            .await;
+        let fault_at = (done.load(Ordering::Relaxed) + 300).min(2700);
+        eventually(DEADLINE * 4, || {
+            done.load(Ordering::Relaxed) >= fault_at || clients.iter().any(|c| c.is_finished())
+        })
+        .await;
         blocking(fault);
     }
-    last_stretch.add_permits(3);
+    faults_done.add_permits(3);
     for client in clients {
         client.await.expect("every increment succeeds");
     }

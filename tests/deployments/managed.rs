@@ -1,4 +1,4 @@
-//! One address that follows a failover, as a managed service has it.
+//! A single address that follows a failover, as managed Redis services provide.
 
 use std::io;
 use std::pin::Pin;
@@ -12,12 +12,12 @@ use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 
-use crate::deployments::setup::{SOON, builder};
-use crate::deployments::support::{Live, Options, Proxy, RedisServer, live_tests, wait_until};
+use crate::deployments::setup::builder;
+use crate::deployments::support::{DEADLINE, Live, Options, Proxy, RedisServer, live_tests, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:
-        a_check_does_not_count_a_life_that_no_replica_has,
+        verification_ignores_an_extension_that_no_replica_has,
         a_failover_is_seen_where_only_scripts_may_not_call_info,
         tokens_grow_by_the_clock_where_nobody_may_call_info,
         a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1,
@@ -28,18 +28,18 @@ pub(crate) fn tests() -> Vec<Live> {
 #[derive(Debug)]
 struct NoInfoInScripts;
 
-struct Rewriting(OwnedWriteHalf);
+struct RewritingWriter(OwnedWriteHalf);
 
 impl Connector for NoInfoInScripts {
     fn connect<'a>(&'a self, address: &'a str) -> ConnectFuture<'a> {
         Box::pin(async move {
             let (read, write) = TcpStream::connect(address).await?.into_split();
-            Ok(Box::new(tokio::io::join(read, Rewriting(write))) as Box<dyn ByteStream>)
+            Ok(Box::new(tokio::io::join(read, RewritingWriter(write))) as Box<dyn ByteStream>)
         })
     }
 }
 
-impl AsyncWrite for Rewriting {
+impl AsyncWrite for RewritingWriter {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -58,13 +58,13 @@ impl AsyncWrite for Rewriting {
     }
 }
 
-struct Service {
+struct ManagedRedis {
     primary: RedisServer,
     replica: RedisServer,
     address: Proxy,
 }
 
-impl Service {
+impl ManagedRedis {
     fn start() -> Self {
         let options = Options::new().user("blind on >secret ~* &* +@all -info");
         let primary = options.clone().start();
@@ -75,9 +75,9 @@ impl Service {
         builder(&format!("redis://{login}{}{query}", self.address.addr())).allow_weak_quorum(true)
     }
 
-    /// From now on the replica misses every write.
+    /// Promotes the replica, which then misses every write to the old primary.
     fn promote(&self) {
-        wait_until(SOON, || self.primary.replicas() == 1);
+        wait_until(DEADLINE, || self.primary.replicas() == 1);
         self.replica.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
     }
 
@@ -85,21 +85,21 @@ impl Service {
     /// before and after.
     async fn lose_a_grant(&self, client: LockBuilder, expected: Incarnation) -> [u64; 2] {
         let [first, second] = [(); 2].map(|()| client.clone().build().expect("a lock"));
-        first.acquire_timeout("x", SOON).await.expect("free").release().await;
-        let seen = first.inspect("x").await.expect("a name").into_iter().next().expect("a node");
-        assert_eq!(seen.answer.expect("an answer").server.expect("a Redis server").incarnation, expected);
+        first.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
+        let report = first.inspect("x").await.expect("a name").into_iter().next().expect("a node");
+        assert_eq!(report.answer.expect("an answer").server.expect("a Redis server").incarnation, expected);
         self.promote();
         let epoch = || self.replica.ask::<u64>(&["HGET", "redfence:node", "vote"]);
-        let (lost, before) = (first.acquire_timeout("x", SOON).await.expect("free"), epoch());
+        let (lost, before) = (first.acquire_timeout("x", DEADLINE).await.expect("free"), epoch());
         self.primary.kill();
         self.address.redirect(&self.replica);
-        assert!(second.acquire_timeout("x", SOON).await.expect("free").token() > lost.token());
+        assert!(second.acquire_timeout("x", DEADLINE).await.expect("free").token() > lost.token());
         [before, epoch()]
     }
 }
 
 async fn a_failover_is_seen_where_only_scripts_may_not_call_info() {
-    let service = Service::start();
+    let service = ManagedRedis::start();
     let client = service.client("", "").connector(Arc::new(NoInfoInScripts));
     let [before, after] = service.lose_a_grant(client, Incarnation::ReadByClient).await;
     assert_ne!(before, after, "the new primary has rejoined");
@@ -107,16 +107,16 @@ async fn a_failover_is_seen_where_only_scripts_may_not_call_info() {
 }
 
 async fn tokens_grow_by_the_clock_where_nobody_may_call_info() {
-    let service = Service::start();
+    let service = ManagedRedis::start();
     let [before, after] =
         service.lose_a_grant(service.client("blind:secret@", ""), Incarnation::Hidden).await;
     assert_eq!(before, after, "the failover went unnoticed");
 }
 
 async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
-    let service = Service::start();
+    let service = ManagedRedis::start();
     let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");
-    let guard = locks.acquire_timeout("held", SOON).await.expect("free");
+    let guard = locks.acquire_timeout("held", DEADLINE).await.expect("free");
     assert!(service.replica.exists("held"));
     service.promote();
     assert!(guard.extend(Duration::from_secs(3000)).await.is_err());
@@ -125,10 +125,10 @@ async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
     assert!(error.is_retryable(), "{error}");
 }
 
-async fn a_check_does_not_count_a_life_that_no_replica_has() {
-    let service = Service::start();
+async fn verification_ignores_an_extension_that_no_replica_has() {
+    let service = ManagedRedis::start();
     let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");
-    let lease = locks.lock("held").timeout(SOON).acquire_portable().await.expect("free");
+    let lease = locks.lock("held").timeout(DEADLINE).acquire_portable().await.expect("free");
     lease.verify().await.expect("the replica has the key");
     service.promote();
     assert!(lease.extend(Duration::from_secs(3000)).await.is_err());

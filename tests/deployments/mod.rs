@@ -1,4 +1,4 @@
-//! The lock and the store on Redis as people run it: under Sentinel, as a cluster, in a namespace, and managed.
+//! The lock and the store on common Redis deployments: Sentinel, Cluster, namespaces and managed services.
 
 use redfence_testing as support;
 
@@ -12,7 +12,7 @@ mod setup;
 mod tls;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [
+    let modules = [
         sentinel::tests(),
         cluster::tests(),
         namespace::tests(),
@@ -20,5 +20,5 @@ pub(crate) fn tests() -> Vec<support::Live> {
         tls::tests(),
         primitives::tests(),
     ];
-    subjects.into_iter().flatten().collect()
+    modules.into_iter().flatten().collect()
 }

@@ -2,8 +2,8 @@
 
 use redfence::lock::error::AcquireError;
 
-use crate::deployments::setup::{SOON, builder};
-use crate::deployments::support::{Live, Options, RedisCluster, live_tests};
+use crate::deployments::setup::builder;
+use crate::deployments::support::{DEADLINE, Live, Options, RedisCluster, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread: names_of_different_hash_slots_are_locked_together,]
@@ -13,13 +13,13 @@ async fn names_of_different_hash_slots_are_locked_together() {
     let cluster = RedisCluster::start(&Options::new());
     let [holder, rival] = [(); 2].map(|()| builder(&cluster.url()).build().expect("a lock"));
     let names = ["{a}", "{b}", "c"];
-    let guard = holder.lock_all(names).timeout(SOON).await.expect("free");
-    let reader = rival.read("doc").timeout(SOON).await.expect("free");
+    let guard = holder.lock_all(names).timeout(DEADLINE).await.expect("free");
+    let reader = rival.read("doc").timeout(DEADLINE).await.expect("free");
     for name in names {
         assert_eq!(guard.fence(name).expect("a token").lock(), Some(name));
         assert!(matches!(rival.try_acquire(name).await, Err(AcquireError::Contended { .. })));
     }
     assert!(matches!(holder.write("doc").try_acquire().await, Err(AcquireError::Contended { .. })));
     drop(reader);
-    holder.write("doc").timeout(SOON).await.expect("no reader").release().await;
+    holder.write("doc").timeout(DEADLINE).await.expect("no reader").release().await;
 }

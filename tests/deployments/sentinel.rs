@@ -7,20 +7,23 @@ use redfence::memory::{Change, Read, RedisStore, Store, StoreError};
 
 use crate::deployments::counter;
 use crate::deployments::setup::{
-    SOON, assert_confined, blocking, builder, namespace_user, refusal, store_refusal, use_everything,
+    assert_confined, blocking, builder, namespace_user, permanent_error, permanent_store_error,
+    use_every_feature,
 };
-use crate::deployments::support::{Live, Options, RedisServer, SentinelGroup, live_tests, wait_until};
+use crate::deployments::support::{
+    DEADLINE, Live, Options, RedisServer, SentinelGroup, eventually_async, live_tests, wait_until,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![multi_thread:
         the_counter_ends_at_3000_through_a_planned_failover_and_a_crash,
         a_replaced_primary_that_accepts_writes_grants_and_stores_nothing,
         a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced,
-        a_silent_replica_is_left_behind_unless_a_number_is_required,
+        a_silent_replica_is_ignored_unless_the_url_sets_wait,
         a_confined_user_finds_the_primary_through_the_sentinels_that_answer,
         sentinels_and_primary_are_reached_over_tls,
-        a_primary_and_a_sentinel_are_one_server_under_two_addresses,
-        mistakes_are_refused_by_name,
+        a_primary_or_sentinel_with_two_addresses_counts_as_one_server,
+        configuration_errors_name_their_cause,
     ]
 }
 
@@ -28,7 +31,7 @@ async fn the_counter_ends_at_3000_through_a_planned_failover_and_a_crash() {
     let group = SentinelGroup::start(2, 3);
     let planned = || {
         let primary = group.fail_over();
-        wait_until(SOON, || primary.replicas() >= 1);
+        wait_until(DEADLINE, || primary.replicas() >= 1);
     };
     counter::ends_at_3000(&group.url(), &[&planned, &|| _ = group.crash()]).await;
 }
@@ -37,26 +40,24 @@ async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
     let group = SentinelGroup::start(1, 1);
     let [holder, bystander] = [(); 2].map(|()| builder(&group.url()).build().expect("a lock"));
     let store = RedisStore::open(&group.url(), "memory:").await.expect("a store");
-    let guard = holder.acquire_timeout("held", SOON).await.expect("free");
-    let before = bystander.acquire_timeout("free", SOON).await.expect("free");
+    let guard = holder.acquire_timeout("held", DEADLINE).await.expect("free");
+    let before = bystander.acquire_timeout("free", DEADLINE).await.expect("free");
     let token = before.token();
     before.release().await;
-    // A release is not waited for. This write, which follows it, is.
+    // A release does not wait for the replica. This write does, so the release is replicated too.
     store.write("k", Change::set(b"before")).await.expect("written");
 
-    // Sentinel would demote it within seconds.
+    // Keep Sentinel from demoting the old primary, which it would do within seconds.
     let old = group.primary();
     old.ask::<()>(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"]);
     let new = blocking(|| group.fail_over());
     assert!(old.is_primary());
 
-    // All three still have their connections to the old primary.
-    let after = bystander.acquire_timeout("free", SOON).await.expect("free");
+    // Both clients and the store are still connected to the old primary.
+    let after = bystander.acquire_timeout("free", DEADLINE).await.expect("free");
     assert!(new.exists("free") && after.token() > token);
-    let longer = Duration::from_secs(3000);
-    tokio::time::timeout(SOON, async { while guard.extend(longer).await.is_err() {} })
-        .await
-        .expect("extended");
+    let longer_ttl = Duration::from_secs(3000);
+    eventually_async(DEADLINE, || guard.extend(longer_ttl)).await;
     assert!(new.pttl("held") > 2_000_000, "the extension counted only at the new primary");
     assert!(matches!(bystander.try_acquire("held").await, Err(AcquireError::Contended { .. })));
 
@@ -74,33 +75,33 @@ async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
 async fn a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced() {
     let group = SentinelGroup::start(1, 1);
     let (old, locks) = (group.primary(), builder(&group.url()).build().expect("a lock"));
-    locks.acquire_timeout("first", SOON).await.expect("free").release().await;
+    locks.acquire_timeout("first", DEADLINE).await.expect("free").release().await;
     old.ask::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync", "-slaveof", "-replicaof"]);
     old.ask::<()>(&["CLIENT", "KILL", "TYPE", "replica"]);
-    locks.acquire_timeout("x", SOON).await.expect("the Sentinel confirms it").release().await;
+    locks.acquire_timeout("x", DEADLINE).await.expect("the Sentinel confirms it").release().await;
 
     let new = blocking(|| group.fail_over());
     let moved = async {
         loop {
-            let guard = locks.acquire_timeout("x", SOON).await.expect("free");
+            let guard = locks.acquire_timeout("x", DEADLINE).await.expect("free");
             if new.exists("x") {
                 return;
             }
             guard.release().await;
         }
     };
-    tokio::time::timeout(SOON, moved).await.expect("a grant at the new primary");
+    tokio::time::timeout(DEADLINE, moved).await.expect("a grant at the new primary");
     assert!(old.is_primary());
 }
 
-async fn a_silent_replica_is_left_behind_unless_a_number_is_required() {
+async fn a_silent_replica_is_ignored_unless_the_url_sets_wait() {
     let group = SentinelGroup::start(1, 1);
-    let (patient, strict) = (group.url(), format!("{}?wait=1", group.url()));
-    let quick = |url| builder(url).node_timeout(Duration::from_secs(1)).build().expect("a lock");
-    let (patient_locks, strict_locks) = (quick(&patient), quick(&strict));
+    let (lenient, strict) = (group.url(), format!("{}?wait=1", group.url()));
+    let connect = |url| builder(url).node_timeout(Duration::from_secs(1)).build().expect("a lock");
+    let (lenient_locks, strict_locks) = (connect(&lenient), connect(&strict));
     let open = async |url| RedisStore::open(url, "memory:").await.expect("a store");
-    let (patient_store, strict_store) = (open(&patient).await, open(&strict).await);
-    strict_locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+    let (lenient_store, strict_store) = (open(&lenient).await, open(&strict).await);
+    strict_locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
 
     group.servers[1].stop();
     let error =
@@ -111,22 +112,22 @@ async fn a_silent_replica_is_left_behind_unless_a_number_is_required() {
         matches!(error, StoreError::Unknown { .. }) && error.with_causes().contains("0 of 1 replicas"),
         "{error:?}"
     );
-    patient_locks.acquire_timeout("x", SOON).await.expect("free").release().await;
-    patient_store.write("k", Change::set(b"")).await.expect("written");
+    lenient_locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
+    lenient_store.write("k", Change::set(b"")).await.expect("written");
 
-    let waits = group.primary().calls("wait");
+    let wait_calls = group.primary().calls("wait");
     group.servers[1].cont();
     let waited_for_again = async {
-        while group.primary().calls("wait") == waits {
-            patient_store.write("k", Change::set(b"")).await.expect("written");
+        while group.primary().calls("wait") == wait_calls {
+            lenient_store.write("k", Change::set(b"")).await.expect("written");
         }
     };
-    tokio::time::timeout(SOON, waited_for_again).await.expect("the replica counts again");
+    tokio::time::timeout(DEADLINE, waited_for_again).await.expect("the replica counts again");
 
     // Without the Sentinels, a missing replica cannot be told from a promoted one.
     group.sentinels[0].kill();
     group.servers[1].kill();
-    assert!(patient_store.write("k", Change::set(b"")).await.is_err());
+    assert!(lenient_store.write("k", Change::set(b"")).await.is_err());
 }
 
 async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
@@ -140,11 +141,11 @@ async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
         "redis+sentinel://app:secret@{}?sentinel_username=finder&sentinel_password=other",
         group.address()
     );
-    use_everything(builder(&url).namespace("app:"), &url).await;
+    use_every_feature(builder(&url).namespace("app:"), &url).await;
     assert_confined(primary);
 }
 
-/// Also: a Sentinel that wants a password is given the primary's.
+/// Also checks that the client sends the primary's password to a Sentinel that requires one.
 async fn sentinels_and_primary_are_reached_over_tls() {
     let primary = Options::new().tls().password("secret").start();
     let address = primary.tls_url().trim_start_matches("rediss://").parse().expect("an address");
@@ -159,42 +160,44 @@ async fn sentinels_and_primary_are_reached_over_tls() {
     let read = |server: &RedisServer| std::fs::read(&server.certificates().authority).expect("a certificate");
     let locks =
         builder(&url).tls_authority([read(&primary), read(&sentinel)].concat()).build().expect("a lock");
-    let _guard = locks.acquire_timeout("x", SOON).await.expect("free");
+    let _guard = locks.acquire_timeout("x", DEADLINE).await.expect("free");
     assert!(primary.exists("x"));
-    assert!(refusal(builder(&url).tls_authority(read(&primary))).await.contains("TLS failed"));
+    assert!(permanent_error(builder(&url).tls_authority(read(&primary))).await.contains("TLS failed"));
 }
 
-async fn a_primary_and_a_sentinel_are_one_server_under_two_addresses() {
+async fn a_primary_or_sentinel_with_two_addresses_counts_as_one_server() {
     let group = SentinelGroup::with(0, 3, &Options::new(), |sentinel| sentinel);
-    let (odd, port) = (&group.sentinels[2], group.primary().addr().port().to_string());
+    let (by_hostname, port) = (&group.sentinels[2], group.primary().addr().port().to_string());
     for setting in ["resolve-hostnames", "announce-hostnames"] {
-        odd.ask::<()>(&["SENTINEL", "CONFIG", "SET", setting, "yes"]);
+        by_hostname.ask::<()>(&["SENTINEL", "CONFIG", "SET", setting, "yes"]);
     }
-    odd.ask::<()>(&["SENTINEL", "REMOVE", "main"]);
-    odd.ask::<()>(&["SENTINEL", "MONITOR", "main", "localhost", &port, "2"]);
-    let entry = || odd.ask::<std::collections::HashMap<String, String>>(&["SENTINEL", "MASTER", "main"]);
-    blocking(|| wait_until(SOON, || !entry()["runid"].is_empty()));
-    assert_eq!(entry()["ip"], "localhost");
+    by_hostname.ask::<()>(&["SENTINEL", "REMOVE", "main"]);
+    by_hostname.ask::<()>(&["SENTINEL", "MONITOR", "main", "localhost", &port, "2"]);
+    let primary_info =
+        || by_hostname.ask::<std::collections::HashMap<String, String>>(&["SENTINEL", "MASTER", "main"]);
+    blocking(|| wait_until(DEADLINE, || !primary_info()["runid"].is_empty()));
+    assert_eq!(primary_info()["ip"], "localhost");
 
-    // With two in the URL, a majority needs both spellings.
+    // With two Sentinels in the URL, a majority needs both spellings of the primary's address.
     let (first, second) = (group.sentinels[0].addr(), group.sentinels[1].addr());
-    for url in [group.url(), format!("redis+sentinel://{first},{}/main", odd.addr())] {
+    for url in [group.url(), format!("redis+sentinel://{first},{}/main", by_hostname.addr())] {
         let locks = builder(&url).build().expect("a lock");
-        locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+        locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
         let store = RedisStore::open(&url, "memory:").await.expect("a store");
         store.write("k", Change::set(b"")).await.expect("written");
     }
 
     group.sentinels[1].kill();
-    let twice = format!("redis+sentinel://{first},localhost:{},{second}/main", first.port());
-    let error = builder(&twice).build().expect("a lock").try_acquire("y").await.expect_err("one of two");
+    let duplicate_url = format!("redis+sentinel://{first},localhost:{},{second}/main", first.port());
+    let error =
+        builder(&duplicate_url).build().expect("a lock").try_acquire("y").await.expect_err("one of two");
     assert!(error.to_string().contains("no majority of the Sentinels"), "{error}");
 }
 
-async fn mistakes_are_refused_by_name() {
+async fn configuration_errors_name_their_cause() {
     let group = SentinelGroup::with(0, 1, &Options::new(), |sentinel| sentinel);
     let (sentinel, primary) = (group.sentinels[0].addr(), group.servers[0].addr());
-    for (url, part) in [
+    for (url, expected) in [
         (format!("redis+sentinel://{sentinel}/other"), "monitors no primary named \"other\""),
         (format!("redis+sentinel://{primary}/main"), "is not a Sentinel"),
         (format!("redis://{sentinel}"), "write redis+sentinel://"),
@@ -205,8 +208,8 @@ async fn mistakes_are_refused_by_name() {
             "the Sentinel",
         ),
     ] {
-        for error in [refusal(builder(&url)).await, store_refusal(&url).await] {
-            assert!(error.contains(part) && !error.contains("hunter2"), "{url}: {error}");
+        for error in [permanent_error(builder(&url)).await, permanent_store_error(&url).await] {
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{url}: {error}");
         }
     }
 }

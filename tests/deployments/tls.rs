@@ -2,9 +2,9 @@
 
 use redfence::memory::{Change, StoreError, StoreOptions, StoreUrl};
 
-use crate::deployments::setup::{SOON, blocking, builder, refusal};
+use crate::deployments::setup::{blocking, builder, permanent_error};
 use crate::deployments::support::{
-    Certificates, Issued, Live, Options, RedisServer, Restart, live_tests, wait_until,
+    Certificates, DEADLINE, Issued, Live, Options, RedisServer, Restart, live_tests, wait_until,
 };
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -16,9 +16,9 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// Restarts the server with this certificate and more configuration.
-fn present(server: &RedisServer, authority: &Issued, own: &Issued, config: &str) {
+fn restart_with_certificate(server: &RedisServer, authority: &Issued, certificate: &Issued, config: &str) {
     server.kill();
-    Certificates::write(server.certificates().authority.parent().expect("a folder"), authority, own);
+    Certificates::write(server.certificates().authority.parent().expect("a folder"), authority, certificate);
     server.append_config(config);
     server.restart(Restart::KeepData);
 }
@@ -29,13 +29,13 @@ async fn write(url: &str, options: &StoreOptions) -> Result<(), StoreError> {
 }
 
 async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store() {
-    let (server, own) = (Options::new().tls().start(), Issued::authority("localhost", &[]));
-    present(&server, &own, &own, "tls-auth-clients yes");
+    let (server, certificate) = (Options::new().tls().start(), Issued::authority("localhost", &[]));
+    restart_with_certificate(&server, &certificate, &certificate, "tls-auth-clients yes");
     let (url, files) = (server.tls_url().replace("127.0.0.1", "localhost"), server.certificates());
 
     let locks = builder(&url).allow_weak_quorum(true).tls_authority_file(&files.authority);
     let locks = locks.tls_identity_files(&files.certificate, &files.key).build().expect("a lock");
-    locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+    locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
 
     let trusting = StoreOptions::default().tls_authority_file(&files.authority);
     let complete = trusting.clone().tls_identity_files(&files.certificate, &files.key);
@@ -46,13 +46,13 @@ async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store
         assert!(matches!(error, StoreError::Tls { .. }), "{error:?}");
     }
     let unreadable = StoreOptions::default().tls_authority("no certificate");
-    for (url, options, part) in [
+    for (url, options, expected) in [
         (server.url(), &complete, "must begin with rediss"),
         (format!("{url}/#insecure"), &complete, "remove #insecure"),
         (url, &unreadable, "holds no certificate"),
     ] {
         let error = write(&url, options).await.expect_err("refused");
-        assert!(matches!(&error, StoreError::Address { problem } if problem.contains(part)), "{error:?}");
+        assert!(matches!(&error, StoreError::Address { problem } if problem.contains(expected)), "{error:?}");
     }
 }
 
@@ -63,27 +63,35 @@ async fn a_store_reads_its_certificates_again_when_it_reconnects() {
     let store = url.open_with("memory:", &options).await.expect("a store");
 
     let successor = Issued::authority("successor", &[]);
-    blocking(|| present(&server, &successor, &successor.sign("server", &["127.0.0.1"]), ""));
-    // The first request can still meet the old connection.
+    blocking(|| restart_with_certificate(&server, &successor, &successor.sign("server", &["127.0.0.1"]), ""));
+    // The first request may still use the dead connection, and fail.
     let _ = store.ready().await;
     store.write("k", Change::set(b"v")).await.expect("written");
 }
 
 async fn members_that_report_addresses_are_verified_by_the_name_in_the_url() {
     let authority = Issued::authority("authority", &[]);
-    let [named, stranger] = ["localhost", "other.example"].map(|name| authority.sign("server", &[name]));
+    let [right_name, wrong_name] =
+        ["localhost", "other.example"].map(|name| authority.sign("server", &[name]));
 
     let shard = Options::new().tls().cluster().start();
-    present(&shard, &authority, &named, "tls-cluster yes\ncluster-announce-ip 127.0.0.1");
+    restart_with_certificate(
+        &shard,
+        &authority,
+        &right_name,
+        "tls-cluster yes\ncluster-announce-ip 127.0.0.1",
+    );
     let slots: Vec<u16> = (0..16_384).collect();
     redis::cmd("CLUSTER").arg("ADDSLOTS").arg(slots).exec(&mut shard.connection()).expect("free slots");
 
     let primary = Options::new().tls().start();
-    present(&primary, &authority, &named, "");
+    restart_with_certificate(&primary, &authority, &right_name, "");
     let address = primary.tls_url().trim_start_matches("rediss://").parse().expect("an address");
     let sentinel = Options::new().sentinel("main", address, 1).tls().start();
-    present(&sentinel, &authority, &named, "tls-replication yes");
-    blocking(|| wait_until(SOON, || shard.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok")));
+    restart_with_certificate(&sentinel, &authority, &right_name, "tls-replication yes");
+    blocking(|| {
+        wait_until(DEADLINE, || shard.ask::<String>(&["CLUSTER", "INFO"]).contains("cluster_state:ok"))
+    });
 
     let trusted = &primary.certificates().authority;
     let options = StoreOptions::default().tls_authority_file(trusted);
@@ -94,13 +102,13 @@ async fn members_that_report_addresses_are_verified_by_the_name_in_the_url() {
     let by_name = by_address.clone().map(|url| url.replace("127.0.0.1", "localhost"));
     for url in &by_name {
         let locks = builder(url).tls_authority_file(trusted).build().expect("a lock");
-        locks.acquire_timeout("x", SOON).await.expect("free").release().await;
+        locks.acquire_timeout("x", DEADLINE).await.expect("free").release().await;
         write(url, &options).await.expect("written");
     }
 
-    present(&primary, &authority, &stranger, "");
+    restart_with_certificate(&primary, &authority, &wrong_name, "");
     for url in by_address.iter().chain(&by_name[1..]) {
-        let error = refusal(builder(url).tls_authority_file(trusted)).await;
+        let error = permanent_error(builder(url).tls_authority_file(trusted)).await;
         assert!(error.contains("not valid for name"), "{url}: {error}");
         assert!(matches!(write(url, &options).await, Err(StoreError::Tls { .. })), "{url}");
     }

@@ -1,4 +1,4 @@
-//! Other Redlock clients, each as a process that says in JSON lines what it did.
+//! Other Redlock clients, each run as a process that reports in JSON lines.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -8,10 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::interop::support::{Cluster, KillOnDrop, require_redis};
-
-/// A Python or Node process starts slowly on a busy machine.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+use crate::interop::support::{Cluster, DEADLINE, KillOnDrop, require_redis};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Client {
@@ -21,56 +18,65 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// The client and a Redis server to use it on; else what is missing.
+    /// Checks that this client and a Redis server are installed.
     pub(crate) fn require(self) -> Result<(), String> {
         require_redis()?;
-        let (what, marker) = match self {
-            Self::RedlockPy => ("redlock-py", installed("venv/bin/python")),
-            Self::NodeRedlock4 => ("node-redlock 4", installed("node/node_modules/redlock-4")),
-            Self::NodeRedlock5 => ("node-redlock 5", installed("node/node_modules/redlock")),
+        let (name, marker) = match self {
+            Self::RedlockPy => ("redlock-py", install_path("venv/bin/python")),
+            Self::NodeRedlock4 => ("node-redlock 4", install_path("node/node_modules/redlock-4")),
+            Self::NodeRedlock5 => ("node-redlock 5", install_path("node/node_modules/redlock")),
         };
         if marker.exists() {
             return Ok(());
         }
-        Err(format!("{what} is not installed ({} is missing): run scripts/test once", marker.display()))
+        Err(format!("{name} is not installed ({} is missing): run scripts/test once", marker.display()))
     }
 
     pub(crate) fn require_all() -> Result<(), String> {
         [Self::RedlockPy, Self::NodeRedlock4, Self::NodeRedlock5].into_iter().try_for_each(Self::require)
     }
 
-    /// Tries once. The process that got the lock keeps it until told otherwise.
-    pub(crate) fn try_acquire(self, nodes: &Cluster, resource: &str, ttl: Duration) -> Option<Held> {
-        self.try_acquire_at(&nodes.urls(), resource, ttl)
+    /// Makes one attempt. On success, the process holds the lock until [`ForeignLock::release`].
+    pub(crate) fn try_acquire(self, nodes: &Cluster, lock_name: &str, ttl: Duration) -> Option<ForeignLock> {
+        self.try_acquire_at(&nodes.urls(), lock_name, ttl)
     }
 
-    /// The same on nodes of any kind.
-    pub(crate) fn try_acquire_at(self, urls: &[String], resource: &str, ttl: Duration) -> Option<Held> {
+    /// Like [`Self::try_acquire`], on the nodes at `urls`.
+    pub(crate) fn try_acquire_at(
+        self,
+        urls: &[String],
+        lock_name: &str,
+        ttl: Duration,
+    ) -> Option<ForeignLock> {
         let ttl = ttl.as_millis().to_string();
-        Held::by(&mut self.command(urls, &["acquire", "--resource", resource, "--ttl", &ttl]))
+        ForeignLock::try_acquire(
+            &mut self.command(urls, &["acquire", "--resource", lock_name, "--ttl", &ttl]),
+        )
     }
 
-    /// Asks a fresh process to release what `value` holds, as a foreign client could by mistake.
-    pub(crate) fn release(self, nodes: &Cluster, resource: &str, value: &str) -> Value {
-        let words = ["release", "--resource", resource, "--value", value];
-        Process::start(&mut self.command(&nodes.urls(), &words)).answer()
+    /// Makes a new process release the lock with the owner value `value`, and returns its reply.
+    pub(crate) fn release(self, nodes: &Cluster, lock_name: &str, value: &str) -> Value {
+        let arguments = ["release", "--resource", lock_name, "--value", value];
+        ClientProcess::start(&mut self.command(&nodes.urls(), &arguments)).read_reply()
     }
 
-    fn command(self, urls: &[String], words: &[&str]) -> Command {
+    fn command(self, urls: &[String], arguments: &[&str]) -> Command {
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop");
         let mut command = match self {
             Self::RedlockPy => {
-                let mut command = Command::new(installed("venv/bin/python"));
+                let mut command = Command::new(install_path("venv/bin/python"));
                 command.arg(scripts.join("redlock_py.py"));
                 command
             }
             Self::NodeRedlock4 | Self::NodeRedlock5 => {
                 let mut command = Command::new("node");
-                command.arg(scripts.join("node_redlock.mjs")).env("REDFENCE_INTEROP_NODE", installed("node"));
+                command
+                    .arg(scripts.join("node_redlock.mjs"))
+                    .env("REDFENCE_INTEROP_NODE", install_path("node"));
                 command
             }
         };
-        command.args(words).args(["--nodes", &urls.join(",")]);
+        command.args(arguments).args(["--nodes", &urls.join(",")]);
         if let Some(version) = self.version() {
             command.args(["--version", version]);
         }
@@ -86,65 +92,66 @@ impl Client {
     }
 }
 
-/// A lock in the hands of another client. Dropping it ends that client without a release.
-pub(crate) struct Held {
-    process: Process,
+/// A lock that another client holds. Dropping it kills that client without a release.
+pub(crate) struct ForeignLock {
+    process: ClientProcess,
     pub(crate) value: String,
 }
 
-impl Held {
-    /// Runs a client that tries once.
-    pub(super) fn by(command: &mut Command) -> Option<Self> {
-        let mut process = Process::start(command);
-        let answer = process.answer();
-        match answer["event"].as_str() {
+impl ForeignLock {
+    /// Runs a client that makes one attempt.
+    pub(super) fn try_acquire(command: &mut Command) -> Option<Self> {
+        let mut process = ClientProcess::start(command);
+        let reply = process.read_reply();
+        match reply["event"].as_str() {
             Some("acquired") => {
-                let value = answer["value"].as_str().expect("a value").to_owned();
+                let value = reply["value"].as_str().expect("a value").to_owned();
                 Some(Self { process, value })
             }
             Some("refused") => None,
-            _ => panic!("{command:?} says {answer}"),
+            _ => panic!("{command:?} says {reply}"),
         }
     }
 
     pub(crate) fn release(mut self) {
-        self.process.order("release");
-        let answer = self.process.answer();
-        assert_eq!(answer["event"], "released", "{answer}");
+        self.process.send_command("release");
+        let reply = self.process.read_reply();
+        assert_eq!(reply["event"], "released", "{reply}");
     }
 }
 
-struct Process {
+struct ClientProcess {
     process: KillOnDrop,
-    orders: ChildStdin,
+    stdin: ChildStdin,
     lines: Receiver<String>,
 }
 
-impl Process {
+impl ClientProcess {
     fn start(command: &mut Command) -> Self {
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = KillOnDrop::spawn(command).unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        let orders = process.child().stdin.take().expect("stdin is piped");
+        let stdin = process.child().stdin.take().expect("stdin is piped");
         let output = BufReader::new(process.child().stdout.take().expect("stdout is piped"));
-        let (send, lines) = channel();
-        // Ends with the output of the process. A pipe cannot be read with a time limit; a channel
-        // can.
-        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
-        Self { process, orders, lines }
+        let (sender, lines) = channel();
+        // A pipe cannot be read with a timeout, but a channel can. The thread ends at EOF.
+        std::thread::spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { process, stdin, lines }
     }
 
-    fn order(&mut self, line: &str) {
-        writeln!(self.orders, "{line}").expect("the client reads its orders");
+    fn send_command(&mut self, line: &str) {
+        writeln!(self.stdin, "{line}").expect("the client reads its orders");
     }
 
-    fn answer(&mut self) -> Value {
-        let line = self.lines.recv_timeout(ANSWER_LIMIT);
+    fn read_reply(&mut self) -> Value {
+        let line = self.lines.recv_timeout(DEADLINE);
         let line = line.unwrap_or_else(|error| panic!("process {}: {error}", self.process.id()));
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 }
 
 /// Where `scripts/test` puts the other clients.
-pub(super) fn installed(path: &str) -> PathBuf {
+pub(super) fn install_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/interop").join(path)
 }

@@ -1,4 +1,4 @@
-//! kazoo's lock and this one on the same ZooKeeper path.
+//! kazoo's lock and redfence on the same ZooKeeper path.
 
 use std::process::Command;
 
@@ -6,9 +6,9 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 
-use super::clients::{Held, installed};
-use super::support::{Live, ZooKeeperEnsemble, require_zookeeper};
-use super::{SOON, TTL};
+use super::TTL;
+use super::clients::{ForeignLock, install_path};
+use super::support::{Live, SHORT_DEADLINE, ZooKeeperEnsemble, require_zookeeper};
 
 pub(super) fn test() -> Live {
     Live::multi_thread("kazoo::exclusion_is_mutual_with_a_pattern", exclusion_is_mutual_with_a_pattern)
@@ -24,20 +24,26 @@ fn require() -> Result<(), String> {
 }
 
 fn python() -> Command {
-    Command::new(installed("venv/bin/python"))
+    Command::new(install_path("venv/bin/python"))
 }
 
 async fn exclusion_is_mutual_with_a_pattern() {
     let server = ZooKeeperEnsemble::start(1);
     let hosts = server.connect_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/kazoo_lock.py");
-    let kazoo = |patterns: &[&str]| Held::by(python().args([script, &hosts, "/redfence/job"]).args(patterns));
-    let locks =
-        DistributedLock::builder().zookeeper(&hosts).ttl(TTL).node_timeout(SOON).build().expect("a lock");
+    let kazoo = |patterns: &[&str]| {
+        ForeignLock::try_acquire(python().args([script, &hosts, "/redfence/job"]).args(patterns))
+    };
+    let locks = DistributedLock::builder()
+        .zookeeper(&hosts)
+        .ttl(TTL)
+        .node_timeout(SHORT_DEADLINE)
+        .build()
+        .expect("a lock");
 
     let theirs = kazoo(&[]).expect("a free lock");
-    let seen = Overview::of(&locks.inspect("job").await.expect("a name"), locks.quorum());
-    assert_eq!((seen.state, seen.holder.as_ref()), (LockState::Held, Some(&theirs.value)));
+    let overview = Overview::of(&locks.inspect("job").await.expect("a name"), locks.quorum());
+    assert_eq!((overview.state, overview.holder.as_ref()), (LockState::Held, Some(&theirs.value)));
     assert!(matches!(locks.try_acquire("job").await, Err(AcquireError::Contended { .. })));
     theirs.release();
 

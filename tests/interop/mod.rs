@@ -1,4 +1,4 @@
-//! Other lock clients on the same servers: each locks, and each and this lock exclude one another.
+//! Mutual exclusion between redfence and other lock clients on the same servers.
 
 use redfence_testing as support;
 
@@ -11,36 +11,42 @@ use std::time::Duration;
 
 use clients::Client;
 use redfence::node::{EmbeddedNode, NodeOptions};
-use support::{Cluster, Live, wait_until};
+use support::{Cluster, Live, SHORT_DEADLINE, wait_until};
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests = tests_of(Client::RedlockPy, "redlock_py", || Client::RedlockPy.require());
     tests.extend(tests_of(Client::NodeRedlock4, "node_redlock_4", || Client::NodeRedlock4.require()));
     tests.extend(tests_of(Client::NodeRedlock5, "node_redlock_5", || Client::NodeRedlock5.require()));
     tests.push(
-        Live::multi_thread("all::never_two_inside", exclusion::never_two_inside).needing(Client::require_all),
+        Live::multi_thread("all::never_two_holders", exclusion::never_two_holders)
+            .needing(Client::require_all),
     );
     #[cfg(feature = "zookeeper")]
     tests.push(kazoo::test());
     tests
 }
 
-fn tests_of(client: Client, name: &str, needs: fn() -> Result<(), String>) -> Vec<Live> {
-    let test = |what: &str| format!("{name}::{what}");
+fn tests_of(client: Client, name: &str, requirement: fn() -> Result<(), String>) -> Vec<Live> {
+    let test = |case: &str| format!("{name}::{case}");
     let tests = [
         Live::sync(&test("locks_and_releases"), move || locks_and_releases(client)),
         Live::sync(&test("leaves_its_keys_to_the_ttl"), move || leaves_its_keys_to_the_ttl(client)),
         Live::multi_thread(&test("locks_embedded_nodes"), move || locks_embedded_nodes(client)),
-        Live::multi_thread(&test("keeps_us_out"), move || exclusion::keeps_us_out(client)),
-        Live::multi_thread(&test("is_kept_out_by_us"), move || exclusion::is_kept_out_by_us(client)),
-        Live::multi_thread(&test("cannot_release_ours"), move || exclusion::cannot_release_ours(client)),
-        Live::multi_thread(&test("takes_turns_with_us"), move || exclusion::takes_turns_with_us(client)),
+        Live::multi_thread(&test("excludes_redfence"), move || exclusion::excludes_redfence(client)),
+        Live::multi_thread(&test("is_excluded_by_redfence"), move || {
+            exclusion::is_excluded_by_redfence(client)
+        }),
+        Live::multi_thread(&test("cannot_release_a_redfence_lock"), move || {
+            exclusion::cannot_release_a_redfence_lock(client)
+        }),
+        Live::multi_thread(&test("alternates_with_redfence"), move || {
+            exclusion::alternates_with_redfence(client)
+        }),
     ];
-    tests.into_iter().map(|test| test.needing(needs)).collect()
+    tests.into_iter().map(|test| test.needing(requirement)).collect()
 }
 
 const TTL: Duration = Duration::from_secs(60);
-const SOON: Duration = Duration::from_secs(20);
 
 fn locks_and_releases(client: Client) {
     let nodes = Cluster::start(3);
@@ -52,15 +58,15 @@ fn locks_and_releases(client: Client) {
     assert!(!nodes.exists_anywhere("resource"));
 }
 
-/// A client that ends without a release: what our own waiting has to outlast.
+/// A client that exits without a release leaves keys that expire with their TTL.
 fn leaves_its_keys_to_the_ttl(client: Client) {
     let nodes = Cluster::start(3);
     let held = client.try_acquire(&nodes, "resource", Duration::from_secs(3)).expect("a free lock");
     drop(held);
-    wait_until(SOON, || !nodes.exists_anywhere("resource"));
+    wait_until(SHORT_DEADLINE, || !nodes.exists_anywhere("resource"));
 }
 
-/// The embedded node knows every command that these clients cannot do without, a password included.
+/// The embedded node supports every command that these clients need, including authentication.
 async fn locks_embedded_nodes(client: Client) -> Result<(), std::io::Error> {
     let options = NodeOptions::new().password("secret");
     let mut nodes = Vec::new();

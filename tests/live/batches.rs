@@ -1,13 +1,13 @@
-//! Requests that begin together leave as one script call, and each keeps its own outcome.
+//! Simultaneous requests are sent as one script call, and each keeps its own outcome.
 
 use futures_util::future::join_all;
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::AcquireError;
 use redfence::{DistributedLock, LockGuard};
 
-use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, diskless, locks, reach_all, warm};
-use crate::live::support::{Cluster, Live, Options, RedisServer, live_tests};
-use crate::live::user::{ADDED_IN_0_3_0, RIGHTS_0_2_0};
+use crate::live::acl::{ADDED_IN_0_3_0, RIGHTS_0_2_0};
+use crate::live::setup::{LONG_TTL, NAME, bootstrap, builder, diskless, locks, wait_for_all_nodes, warm_up};
+use crate::live::support::{Cluster, Live, Options, RedisServer, SHORT_DEADLINE, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -15,12 +15,12 @@ pub(crate) fn tests() -> Vec<Live> {
             sixty_four_locks_share_a_few_script_calls,
             a_bad_key_does_not_fail_its_neighbours,
             a_batch_that_stops_halfway_grants_nothing_and_names_the_cause,
-            the_users_of_earlier_releases_take_many_locks_at_once
+            the_acls_of_earlier_releases_allow_many_locks_at_once
     ]
 }
 
 fn names(count: usize) -> Vec<String> {
-    (0..count).map(|number| format!("job/{number}")).collect()
+    (0..count).map(|index| format!("job/{index}")).collect()
 }
 
 async fn acquire_all(locks: &DistributedLock, names: &[String]) -> Vec<Result<LockGuard, AcquireError>> {
@@ -32,11 +32,15 @@ async fn acquire_all(locks: &DistributedLock, names: &[String]) -> Vec<Result<Lo
 }
 
 /// Extends all guards at once, checks their keys, and releases them at once. Returns their tokens.
-async fn finish(locks: &DistributedLock, nodes: &Cluster, guards: Vec<LockGuard>) -> Vec<u64> {
-    for extended in join_all(guards.iter().map(|guard| guard.extend(LONG * 2))).await {
-        assert!(extended.expect("still held") > LONG);
+async fn extend_and_release_all(
+    locks: &DistributedLock,
+    nodes: &Cluster,
+    guards: Vec<LockGuard>,
+) -> Vec<u64> {
+    for extended in join_all(guards.iter().map(|guard| guard.extend(LONG_TTL * 2))).await {
+        assert!(extended.expect("still held") > LONG_TTL);
     }
-    reach_all(locks).await;
+    wait_for_all_nodes(locks).await;
     for (guard, node) in guards.iter().flat_map(|guard| nodes.iter().map(move |node| (guard, node))) {
         assert_eq!(node.get(guard.resource()), Some(guard.owner().to_string()));
     }
@@ -45,7 +49,7 @@ async fn finish(locks: &DistributedLock, nodes: &Cluster, guards: Vec<LockGuard>
     for released in join_all(guards.into_iter().map(LockGuard::release)).await {
         assert_eq!(released.outcome, ReleaseOutcome::Released);
     }
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     assert!(nodes.iter().all(|node| !names.iter().any(|name| node.exists(name))));
     tokens
 }
@@ -54,19 +58,19 @@ async fn sixty_four_locks_share_a_few_script_calls() {
     let (nodes, names) = (diskless(3), names(64));
     bootstrap(&nodes).await;
     let (locks, mut earlier) = (locks(&nodes), vec![0; names.len()]);
-    warm(&locks).await;
+    warm_up(&locks).await;
     let calls = |node: &RedisServer| node.calls("evalsha");
     // The first round loads the scripts, and the last finds them flushed.
     for (is_loaded, flushes) in [(false, false), (true, true), (false, false)] {
         let before = calls(&nodes[0]);
         let guards =
             acquire_all(&locks, &names).await.into_iter().map(|guard| guard.expect("free")).collect();
-        let tokens = finish(&locks, &nodes, guards).await;
+        let tokens = extend_and_release_all(&locks, &nodes, guards).await;
         assert!(tokens.iter().zip(&earlier).all(|(token, earlier)| token > earlier), "{tokens:?}");
         earlier = tokens;
         // Sent singly, they take 192 calls. A slow node can split a flush.
-        let made = calls(&nodes[0]) - before;
-        assert!(!is_loaded || (6..=16).contains(&made), "{made} calls");
+        let call_count = calls(&nodes[0]) - before;
+        assert!(!is_loaded || (6..=16).contains(&call_count), "{call_count} calls");
         if flushes {
             nodes.iter().for_each(|node| node.ask::<()>(&["SCRIPT", "FLUSH"]));
         }
@@ -79,7 +83,7 @@ async fn a_bad_key_does_not_fail_its_neighbours() {
     let nodes = Cluster::with(3, &Options::new().append_only(false).user(&user));
     bootstrap(&nodes).await;
     let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
-    warm(&locks).await;
+    warm_up(&locks).await;
     for node in nodes.iter() {
         node.ask::<()>(&["RPUSH", "job/1", "a list"]);
         node.ask::<()>(&["SET", "job/2", "no TTL"]);
@@ -99,7 +103,7 @@ async fn a_bad_key_does_not_fail_its_neighbours() {
         }
         let expected = ["job/1: no lock", "job/2: no lock", "job/3: held", "denied: unusable"];
         assert_eq!(errors, expected[..names.len() - 3]);
-        assert_eq!(finish(&locks, &nodes, guards).await.len(), 3);
+        assert_eq!(extend_and_release_all(&locks, &nodes, guards).await.len(), 3);
     }
     assert_eq!(nodes[0].get("job/2").as_deref(), Some("no TTL"));
 }
@@ -110,24 +114,24 @@ async fn a_batch_that_stops_halfway_grants_nothing_and_names_the_cause() {
     bootstrap(&nodes).await;
     let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
     let guards = acquire_all(&locks, &names(4)).await.into_iter().map(|guard| guard.expect("free"));
-    finish(&locks, &nodes, guards.collect()).await;
-    // The script sets the keys, and then fails to raise their numbers.
+    extend_and_release_all(&locks, &nodes, guards.collect()).await;
+    // The script sets the keys, and then fails to raise their counters.
     nodes.iter().for_each(|node| node.ask::<()>(&["ACL", "SETUSER", "app", "-hset"]));
     for acquired in acquire_all(&locks, &names(4)).await {
         let error = acquired.expect_err("no number was raised");
         assert!(!format!("{error:?}").contains("SameServer"), "{error}");
     }
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     assert!(nodes.iter().all(|node| !names(4).iter().any(|name| node.exists(name))));
 }
 
-async fn the_users_of_earlier_releases_take_many_locks_at_once() {
+async fn the_acls_of_earlier_releases_allow_many_locks_at_once() {
     for rights in [RIGHTS_0_2_0.to_owned(), format!("{RIGHTS_0_2_0} {ADDED_IN_0_3_0}")] {
         let nodes =
             Cluster::with(3, &Options::new().append_only(false).user(&format!("app on >secret {rights}")));
         bootstrap(&nodes).await;
         let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
         let guards = acquire_all(&locks, &names(40)).await.into_iter().map(|guard| guard.expect("free"));
-        assert_eq!(finish(&locks, &nodes, guards.collect()).await.len(), 40);
+        assert_eq!(extend_and_release_all(&locks, &nodes, guards.collect()).await.len(), 40);
     }
 }

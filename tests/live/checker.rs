@@ -1,5 +1,4 @@
-//! What live histories are checked for: holds that must not overlap, requests that must not go out,
-//! code that must not panic.
+//! Checks for live tests: overlapping holds, remaining TTLs, request counts and panics in the library.
 
 use std::collections::BTreeSet;
 use std::panic::PanicHookInfo;
@@ -16,41 +15,41 @@ use redfence_proto::{FencingToken, Owner, Timestamp};
 pub(crate) use crate::live::support::soak;
 use crate::live::support::{Cluster, Proxy, Seen, Stopwatch};
 
-/// Who believed to hold the lock, and when, on one clock.
+/// The intervals in which clients considered the lock theirs, measured on one clock.
 #[derive(Debug)]
-pub(crate) struct Holds {
-    watch: Stopwatch,
+pub(crate) struct HoldHistory {
+    stopwatch: Stopwatch,
     ended: Mutex<Vec<Hold>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Hold {
-    who: usize,
+    client: usize,
     token: FencingToken,
     from: Duration,
     until: Duration,
 }
 
-/// A hold that goes on.
-pub(crate) struct Begun {
+/// A hold that has not ended yet.
+pub(crate) struct OpenHold {
     hold: Hold,
 }
 
-impl Holds {
+impl HoldHistory {
     pub(crate) fn new() -> Self {
-        Self { watch: Stopwatch::start(), ended: Mutex::default() }
+        Self { stopwatch: Stopwatch::start(), ended: Mutex::default() }
     }
 
-    /// To be called when `who` has the lock.
-    pub(crate) fn begin(&self, who: usize, guard: &LockGuard) -> Begun {
-        let from = self.watch.elapsed();
+    /// Call this right after the client has acquired the lock.
+    pub(crate) fn begin(&self, client: usize, guard: &LockGuard) -> OpenHold {
+        let from = self.stopwatch.elapsed();
         let token = guard.token().expect("fenced");
-        Begun { hold: Hold { who, token, from, until: from + guard.remaining() } }
+        OpenHold { hold: Hold { client, token, from, until: from + guard.remaining() } }
     }
 
-    /// To be called before the release. A lease that ended earlier has ended the hold.
-    pub(crate) fn end(&self, Begun { mut hold }: Begun) {
-        hold.until = hold.until.min(self.watch.elapsed());
+    /// Call this before the release. If the lease has expired already, the hold ends at its expiry.
+    pub(crate) fn end(&self, OpenHold { mut hold }: OpenHold) {
+        hold.until = hold.until.min(self.stopwatch.elapsed());
         self.ended.lock().expect("no panic").push(hold);
     }
 
@@ -58,114 +57,118 @@ impl Holds {
         self.ended.lock().expect("no panic").iter().filter(|hold| hold.from < hold.until).count()
     }
 
-    /// No two holds overlap, and tokens rise from each to the next, as the model checks it. Answers
-    /// how many there were.
+    /// Checks the model's invariants: no two holds overlap, and their tokens increase. Returns the number of
+    /// holds.
     pub(crate) fn check(self) -> usize {
         let mut holds = self.ended.into_inner().expect("no panic");
         let tokens: BTreeSet<_> = holds.iter().map(|hold| hold.token.get()).collect();
         assert_eq!(tokens.len(), holds.len(), "a token is repeated in {holds:?}");
         // If a lease expired before its holder ran, `from` says nothing about the order of tokens.
         holds.retain(|hold| hold.from < hold.until);
-        let at = |time: Duration| Timestamp::from_micros(time.as_micros() as u64);
+        let timestamp = |time: Duration| Timestamp::from_micros(time.as_micros() as u64);
         let acquisition = |hold: &Hold| Acquisition {
-            owner: Owner::from_bits(hold.who as u128),
-            begun: at(hold.from),
-            won: at(hold.from),
+            owner: Owner::from_bits(hold.client as u128),
+            begun: timestamp(hold.from),
+            won: timestamp(hold.from),
             token: Some(hold.token),
-            until: at(hold.until),
+            until: timestamp(hold.until),
         };
         let history = History { acquisitions: holds.iter().map(acquisition).collect(), writes: Vec::new() };
-        let wrong = judge(&history);
-        assert!(wrong.is_empty(), "{wrong:?} in {holds:?}");
+        let violations = judge(&history);
+        assert!(violations.is_empty(), "{violations:?} in {holds:?}");
         holds.len()
     }
 }
 
-/// Bounds on how long a key lives still: `ttl` was given to it at some moment after the watch was
-/// started.
+/// Bounds the remaining TTL of a key that was given `ttl` at some time after the stopwatch started.
 #[derive(Clone, Copy)]
-pub(crate) struct Life {
-    watch: Stopwatch,
+pub(crate) struct TtlBounds {
+    stopwatch: Stopwatch,
     ttl: Duration,
 }
 
-impl Life {
-    /// To be made just before `ttl` is asked for.
-    pub(crate) fn of(ttl: Duration) -> Self {
-        Self { watch: Stopwatch::start(), ttl }
+impl TtlBounds {
+    /// Call this just before the request that sets `ttl`.
+    pub(crate) fn start(ttl: Duration) -> Self {
+        Self { stopwatch: Stopwatch::start(), ttl }
     }
 
     /// Whether the TTL is over, give or take a clock tick.
-    pub(crate) fn is_over(self) -> bool {
-        self.watch.elapsed() + Duration::from_millis(2) >= self.ttl
+    pub(crate) fn has_expired(self) -> bool {
+        self.stopwatch.elapsed() + Duration::from_millis(2) >= self.ttl
     }
 
-    /// Every node that has the key lets it live for what is left of the TTL: not longer, and not
-    /// shorter than the time that has passed since explains. Answers how many nodes have it.
+    /// Checks that the key's remaining TTL is between `ttl` minus the elapsed time and `ttl`, on every node
+    /// that has the key. Returns the number of those nodes.
     #[track_caller]
     pub(crate) fn check(self, nodes: &Cluster, key: &str) -> usize {
-        let left: Vec<_> = nodes.pttl(key).into_iter().flatten().filter(|&left| left != -2).collect();
-        let passed = self.watch.elapsed() + Duration::from_millis(2);
-        let most = i64::try_from(self.ttl.as_millis()).expect("a TTL");
-        let least = i64::try_from(self.ttl.saturating_sub(passed).as_millis()).expect("a TTL");
-        let right = left.iter().all(|left| (least..=most).contains(left));
-        assert!(right, "keys live for {left:?} ms, and should for {least} to {most}");
-        left.len()
+        let remaining_ms: Vec<_> =
+            nodes.pttl(key).into_iter().flatten().filter(|&remaining_ms| remaining_ms != -2).collect();
+        let passed = self.stopwatch.elapsed() + Duration::from_millis(2);
+        let max_ms = i64::try_from(self.ttl.as_millis()).expect("a TTL");
+        let min_ms = i64::try_from(self.ttl.saturating_sub(passed).as_millis()).expect("a TTL");
+        let in_bounds = remaining_ms.iter().all(|remaining_ms| (min_ms..=max_ms).contains(remaining_ms));
+        assert!(in_bounds, "keys live for {remaining_ms:?} ms, and should for {min_ms} to {max_ms}");
+        remaining_ms.len()
     }
 }
 
-/// How many nodes have the key with this guard's signature.
-pub(crate) fn signed(nodes: &Cluster, guard: &LockGuard) -> usize {
+/// Counts the nodes whose lock key holds this guard's owner value.
+pub(crate) fn nodes_holding(nodes: &Cluster, guard: &LockGuard) -> usize {
     nodes.count_with(guard.resource(), &guard.owner().to_string())
 }
 
-/// Attempts to acquire that came by this proxy.
-pub(crate) fn acquires(proxy: &Proxy) -> usize {
-    count(
+/// Counts the grant requests that this proxy received.
+pub(crate) fn count_grants(proxy: &Proxy) -> usize {
+    count_script_calls(
         proxy,
-        |words| matches!(words, [_, "2", _, _, _owner, _ttl, slot, _hint, ..] if slot.starts_with('n')),
+        |args| matches!(args, [_, "2", _, _, _owner, _ttl, slot, _hint, ..] if slot.starts_with('n')),
     )
 }
 
-/// Extensions that came by this proxy.
-pub(crate) fn extends(proxy: &Proxy) -> usize {
-    count(
+/// Counts the extensions that this proxy received.
+pub(crate) fn count_extensions(proxy: &Proxy) -> usize {
+    count_script_calls(
         proxy,
-        |words| matches!(words, [_, "1", _, _owner, ttl] | [_, "2", _, _, _owner, ttl] if ttl.parse::<u64>().is_ok()),
+        |args| matches!(args, [_, "1", _, _owner, ttl] | [_, "2", _, _, _owner, ttl] if ttl.parse::<u64>().is_ok()),
     )
 }
 
-/// Releases, with or without a tombstone, that came by this proxy.
-pub(crate) fn releases(proxy: &Proxy) -> usize {
-    count(proxy, |words| matches!(words, [_, "1", _, _, _, _] | [.., "released", _]))
+/// Counts the releases, with or without a tombstone, that this proxy received.
+pub(crate) fn count_releases(proxy: &Proxy) -> usize {
+    count_script_calls(proxy, |args| matches!(args, [_, "1", _, _, _, _] | [.., "released", _]))
 }
 
-/// Script calls, told apart by their keys and arguments.
-fn count(proxy: &Proxy, is_one: impl Fn(&[&str]) -> bool) -> usize {
-    let is_call = |seen: &Seen| {
-        let words: Vec<_> = seen.arguments.iter().map(String::as_str).collect();
-        seen.name == "EVALSHA" && is_one(&words)
+/// Counts the script calls whose keys and arguments match.
+fn count_script_calls(proxy: &Proxy, is_match: impl Fn(&[&str]) -> bool) -> usize {
+    let is_call = |command: &Seen| {
+        let arguments: Vec<_> = command.arguments.iter().map(String::as_str).collect();
+        command.name == "EVALSHA" && is_match(&arguments)
     };
-    proxy.seen().iter().filter(|seen| is_call(seen)).count()
+    proxy.seen().iter().filter(|command| is_call(command)).count()
 }
 
-/// Which nodes said so, by their places.
-pub(crate) fn places(error: &AcquireError, said: impl Fn(&NodeAnswer) -> bool) -> Vec<usize> {
+/// The indices of the nodes whose reply in the error's report matches.
+pub(crate) fn nodes_replying(error: &AcquireError, is_match: impl Fn(&NodeAnswer) -> bool) -> Vec<usize> {
     let report = error.report().expect("nodes were asked");
-    report.iter().filter(|line| said(&line.answer)).map(|line| line.node.index()).collect()
+    report
+        .iter()
+        .filter(|node_report| is_match(&node_report.answer))
+        .map(|node_report| node_report.node.index())
+        .collect()
 }
 
-/// Panics in the library's own code so far, in any thread. A panic in a background task would be
-/// lost otherwise.
+/// Counts the panics in library code on any thread since the first call. A panic in a background task would
+/// otherwise go unnoticed.
 pub(crate) fn library_panics() -> usize {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic: &PanicHookInfo<'_>| {
-            let ours = panic.location().is_some_and(|place| place.file().starts_with("src/"));
-            PANICS.fetch_add(usize::from(ours), Ordering::Relaxed);
-            before(panic);
+            let in_library = panic.location().is_some_and(|location| location.file().starts_with("src/"));
+            PANICS.fetch_add(usize::from(in_library), Ordering::Relaxed);
+            previous_hook(panic);
         }));
     });
     PANICS.load(Ordering::Relaxed)

@@ -1,18 +1,18 @@
-//! What this binary does as another process, which a test kills or freezes.
+//! The roles of this binary as a child process, which a test kills or freezes.
 
 use std::time::Duration;
 
 use redfence::DistributedLock;
 
-use crate::live::support::ChildProcess;
+use crate::live::support::{ChildProcess, SHORT_DEADLINE};
 
-const ROLE: &str = "REDFENCE_LIVE_CHILD";
-const NODES: &str = "REDFENCE_LIVE_NODES";
+const ROLE_VAR: &str = "REDFENCE_LIVE_CHILD";
+const NODES_VAR: &str = "REDFENCE_LIVE_NODES";
 
-/// Plays the role in the environment, if there is one, and does not return then.
-pub(crate) fn play() {
-    let Ok(role) = std::env::var(ROLE) else { return };
-    let nodes = std::env::var(NODES).expect("the test names the nodes");
+/// If the environment names a role, runs it and exits the process.
+pub(crate) fn run_if_child() {
+    let Ok(role) = std::env::var(ROLE_VAR) else { return };
+    let nodes = std::env::var(NODES_VAR).expect("the test names the nodes");
     let locks = DistributedLock::builder().nodes(nodes.split(',')).node_timeout(Duration::from_secs(5));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -26,7 +26,7 @@ pub(crate) fn play() {
     std::process::exit(0);
 }
 
-/// Acquires and releases, as fast as it goes.
+/// Acquires and releases locks in a tight loop.
 async fn lock_for_ever(locks: &DistributedLock) {
     println!("starts");
     for i in 0_u64.. {
@@ -39,27 +39,33 @@ async fn lock_for_ever(locks: &DistributedLock) {
     }
 }
 
-/// Holds a lock that extends itself, and says at each line whether it does.
+/// Holds a lock with automatic extension, and reports for each line of stdin whether it is still held.
 async fn hold(locks: &DistributedLock) {
     let ttl = Duration::from_secs(1);
-    let guard =
-        locks.lock("held").ttl(ttl).timeout(ttl * 20).auto_extend(true).acquire().await.expect("the lock");
+    let guard = locks
+        .lock("held")
+        .ttl(ttl)
+        .timeout(SHORT_DEADLINE)
+        .auto_extend(true)
+        .acquire()
+        .await
+        .expect("the lock");
     println!("holds");
     ChildProcess::answer_for(&guard);
 }
 
-/// A client that acquires and releases without end.
+/// Starts a child that acquires and releases locks until it is killed.
 pub(crate) fn locker(nodes: &[String]) -> ChildProcess {
     start("locker", nodes, "starts")
 }
 
-/// A client that holds the lock `held` for a second at a time, and extends it.
+/// Starts a child that holds the lock `held` with a TTL of one second, and extends it.
 pub(crate) fn holder(nodes: &[String]) -> ChildProcess {
     start("holder", nodes, "holds")
 }
 
-fn start(role: &str, nodes: &[String], says: &str) -> ChildProcess {
-    let mut child = ChildProcess::start(&[(ROLE, role), (NODES, &nodes.join(","))]);
-    assert_eq!(child.next_line(), says);
+fn start(role: &str, nodes: &[String], first_line: &str) -> ChildProcess {
+    let mut child = ChildProcess::start(&[(ROLE_VAR, role), (NODES_VAR, &nodes.join(","))]);
+    assert_eq!(child.next_line(), first_line);
     child
 }

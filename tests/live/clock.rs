@@ -5,25 +5,24 @@ use std::time::Duration;
 
 use redfence::lock::clock::{Clock, SleepFuture, SystemClock};
 use redfence_proto::Timestamp;
+use redfence_testing::{SHORT_DEADLINE, Stopwatch};
 use tokio::sync::watch;
-
-use crate::live::support::Stopwatch;
 
 /// Runs in real time unless it is paused or skipped forward. The servers' clocks are unaffected.
 #[derive(Debug)]
 pub(crate) struct TestClock {
-    time: watch::Sender<Time>,
+    time: watch::Sender<ClockState>,
     sleeps: Mutex<Vec<Duration>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Time {
+struct ClockState {
     base: Timestamp,
     /// `None` while paused.
     running: Option<Stopwatch>,
 }
 
-impl Time {
+impl ClockState {
     fn now(self) -> Timestamp {
         self.base + self.running.map_or(Duration::ZERO, Stopwatch::elapsed)
     }
@@ -31,22 +30,22 @@ impl Time {
 
 impl TestClock {
     pub(crate) fn start() -> Arc<Self> {
-        let time = Time { base: SystemClock::default().now(), running: Some(Stopwatch::start()) };
+        let time = ClockState { base: SystemClock::default().now(), running: Some(Stopwatch::start()) };
         Arc::new(Self { time: watch::Sender::new(time), sleeps: Mutex::default() })
     }
 
     /// Use it on a current-thread runtime only: a task on another thread could be between reading
     /// the time and starting its timer, and would miss the skip.
-    pub(crate) fn skip(&self, span: Duration) {
-        self.time.send_modify(|time| time.base = time.base + span);
+    pub(crate) fn skip(&self, duration: Duration) {
+        self.time.send_modify(|time| time.base = time.base + duration);
     }
 
     /// Runs `work` with the clock paused: no round times out, and none is retried.
     pub(crate) async fn paused<T>(&self, work: impl Future<Output = T>) -> T {
-        self.time.send_modify(|time| *time = Time { base: time.now(), running: None });
-        let done = tokio::time::timeout(crate::live::setup::SOON, work).await.expect("it needs no timer");
+        self.time.send_modify(|time| *time = ClockState { base: time.now(), running: None });
+        let output = tokio::time::timeout(SHORT_DEADLINE, work).await.expect("it needs no timer");
         self.time.send_modify(|time| time.running = Some(Stopwatch::start()));
-        done
+        output
     }
 
     /// The durations of the timers started since the previous call.
@@ -64,14 +63,14 @@ impl Clock for TestClock {
         SystemClock::default().unix_micros()
     }
 
-    fn sleep(&self, span: Duration) -> SleepFuture {
-        self.sleeps.lock().expect("no panic").push(span);
-        let (until, time) = (self.now() + span, self.time.clone());
+    fn sleep(&self, duration: Duration) -> SleepFuture {
+        self.sleeps.lock().expect("no panic").push(duration);
+        let (until, time) = (self.now() + duration, self.time.clone());
         Box::pin(async move {
             let mut changes = time.subscribe();
             loop {
-                let left = until.since(changes.borrow_and_update().now());
-                let _ = tokio::time::timeout(left, changes.changed()).await;
+                let remaining = until.since(changes.borrow_and_update().now());
+                let _ = tokio::time::timeout(remaining, changes.changed()).await;
                 if changes.borrow().now() >= until {
                     return;
                 }

@@ -1,5 +1,5 @@
-//! Bad input: a typed error that shows the numbers and the next step, and nothing else on the nodes
-//! is touched. Rules R14 of `docs/safety.md`.
+//! Bad input gives a typed error with the offending values and a remedy, and changes nothing on the nodes.
+//! Rule R14 of `docs/safety.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,54 +10,56 @@ use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::live::setup::{LONG, NAME, SOON, builder, field, locks, ms, warm};
-use crate::live::support::{Cluster, Live, Options, Port, RedisServer, eventually, live_tests};
+use crate::live::setup::{LONG_TTL, NAME, builder, counter_field, locks, ms, warm_up};
+use crate::live::support::{
+    Cluster, DEADLINE, Live, Options, Port, RedisServer, SHORT_DEADLINE, eventually, live_tests,
+};
 use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
     let mut tests = live_tests![
         sync:
-            node_lists_that_cannot_work_are_refused_before_any_node_is_asked,
+            invalid_node_lists_are_refused_before_any_request,
             an_acquisition_outside_a_runtime_is_refused;
         current_thread:
-            arguments_that_cannot_work_are_refused_before_any_node_is_asked,
+            invalid_arguments_are_refused_before_any_request,
             unreachable_nodes_are_named_with_the_reason,
             a_key_that_holds_something_else_is_an_error_and_stays_as_it_is,
             a_damaged_record_is_an_error_and_stays_as_it_is,
-            b76_a_user_who_may_run_no_scripts_is_told_the_command,
-            b76_a_user_who_may_not_run_a_command_inside_a_script_is_told_so,
+            b76_a_denied_script_call_is_reported_with_its_command,
+            b76_a_command_denied_inside_a_script_is_reported,
             a_replica_is_refused,
-            a_wrong_password_is_told_and_not_shown
+            a_wrong_password_is_reported_but_not_printed
     ];
-    // Needs cluster-port.
+    // Redis 6 lacks the setting `cluster-port`.
     tests.extend(since_redis_7(live_tests![current_thread: shards_of_a_redis_cluster_are_refused]));
     tests
 }
 
-fn build<const N: usize>(urls: [&str; N]) -> ConfigError {
+fn build_error<const N: usize>(urls: [&str; N]) -> ConfigError {
     DistributedLock::builder().nodes(urls).build().expect_err("it cannot work")
 }
 
-fn node_lists_that_cannot_work_are_refused_before_any_node_is_asked() {
+fn invalid_node_lists_are_refused_before_any_request() {
     let [a, b] = ["redis://127.0.0.1:1", "redis://127.0.0.1:2"];
-    assert_eq!(build([]), ConfigError::NoNodes);
-    assert!(matches!(build([a]), ConfigError::WeakQuorum { nodes: 1, spare: 0 }));
-    assert!(matches!(build([a, b]), ConfigError::WeakQuorum { nodes: 2, spare: 0 }));
+    assert_eq!(build_error([]), ConfigError::NoNodes);
+    assert!(matches!(build_error([a]), ConfigError::WeakQuorum { nodes: 1, spare: 0 }));
+    assert!(matches!(build_error([a, b]), ConfigError::WeakQuorum { nodes: 2, spare: 0 }));
     let many: Vec<_> = (1..=33).map(|port| format!("redis://127.0.0.1:{port}")).collect();
     let error = DistributedLock::builder().nodes(many).build().expect_err("too many");
     assert!(matches!(error, ConfigError::TooManyNodes { given: 33, .. }), "{error}");
 
-    for again in [a, "redis://user:secret@127.0.0.1:1", "redis://127.0.0.1:1/3"] {
-        let error = build([a, b, again]);
+    for duplicate in [a, "redis://user:secret@127.0.0.1:1", "redis://127.0.0.1:1/3"] {
+        let error = build_error([a, b, duplicate]);
         let expected = ConfigError::DuplicateNode { address: "127.0.0.1:1".into(), first: 1, second: 3 };
         assert_eq!(error, expected);
     }
     for bad in ["", "127.0.0.1:6379", "http://127.0.0.1:1", "redis://", "redis://127.0.0.1:port"] {
-        let error = build([a, b, bad]);
+        let error = build_error([a, b, bad]);
         assert!(matches!(error, ConfigError::BadNode { .. }), "{bad:?}: {error}");
         assert!(error.to_string().contains("redis://[user:password@]host:port"), "{error}");
     }
-    let error = build([a, b, "redis//user:secret@host:1"]);
+    let error = build_error([a, b, "redis//user:secret@host:1"]);
     assert!(!format!("{error} {error:?}").contains("secret"), "{error:?}");
 
     let error =
@@ -65,7 +67,7 @@ fn node_lists_that_cannot_work_are_refused_before_any_node_is_asked() {
     assert!(matches!(error.expect_err("no node timeout"), ConfigError::OutOfRange { .. }));
 }
 
-async fn arguments_that_cannot_work_are_refused_before_any_node_is_asked() {
+async fn invalid_arguments_are_refused_before_any_request() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
     let refused = async |name: &str, ttl: Duration| match locks.lock(name).ttl(ttl).try_acquire().await {
@@ -79,23 +81,26 @@ async fn arguments_that_cannot_work_are_refused_before_any_node_is_asked() {
     for ttl in [1, 2].map(ms) {
         let error = refused(NAME, ttl).await;
         let ConfigError::NoValidity { min, .. } = error else { panic!("{error}") };
-        // The next step is a step: with it the lock can be built.
+        // The minimum TTL that the error suggests is accepted.
         builder(nodes.urls()).ttl(min).build().expect("the smallest that would do");
         assert!(error.to_string().contains(&format!("{ttl:?}")), "{error}");
     }
-    assert_eq!(refused("", LONG).await, ConfigError::EmptyResource);
+    assert_eq!(refused("", LONG_TTL).await, ConfigError::EmptyResource);
     let long = "x".repeat(MAX_RESOURCE_BYTES + 1);
-    assert!(matches!(refused(&long, LONG).await, ConfigError::LongResource { bytes: 1025, max: 1024 }));
-    for own in ["redfence:node", "redfence:counter:x", "redfence:"] {
-        assert!(matches!(refused(own, LONG).await, ConfigError::ReservedResource { .. }), "{own}");
+    assert!(matches!(refused(&long, LONG_TTL).await, ConfigError::LongResource { bytes: 1025, max: 1024 }));
+    for reserved in ["redfence:node", "redfence:counter:x", "redfence:"] {
+        assert!(
+            matches!(refused(reserved, LONG_TTL).await, ConfigError::ReservedResource { .. }),
+            "{reserved}"
+        );
     }
-    let often = locks.lock(NAME).auto_extend(true);
-    often.try_acquire().await.expect("a third of the TTL is early enough").release().await;
-    let rare = builder(nodes.urls()).ttl(ms(100)).extend_interval(ms(90)).build().expect("a lock");
-    let error = rare.lock(NAME).auto_extend(true).try_acquire().await.expect_err("too rare");
+    let default_interval = locks.lock(NAME).auto_extend(true);
+    default_interval.try_acquire().await.expect("a third of the TTL is early enough").release().await;
+    let long_interval = builder(nodes.urls()).ttl(ms(100)).extend_interval(ms(90)).build().expect("a lock");
+    let error = long_interval.lock(NAME).auto_extend(true).try_acquire().await.expect_err("too rare");
     assert!(matches!(error, AcquireError::Config(ConfigError::ExtendTooRare { .. })), "{error}");
 
-    let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
+    let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free");
     let error = guard.extend(Duration::ZERO).await.expect_err("no TTL");
     assert_eq!(error, ExtendError::Config(ConfigError::Ttl(Duration::ZERO)));
     assert!(guard.is_held(), "a bad argument costs nothing");
@@ -111,30 +116,30 @@ fn an_acquisition_outside_a_runtime_is_refused() {
 }
 
 async fn unreachable_nodes_are_named_with_the_reason() {
-    let (nodes, nobody) = (Cluster::start(3), Port::reserve());
+    let (nodes, unused_port) = (Cluster::start(3), Port::reserve());
     let locks = builder([nodes[0].url(), nodes[1].url(), nodes[2].url()]).build().expect("a lock");
-    warm(&locks).await;
-    let gone = format!("redis://{}", nobody.addr());
-    let one = builder([nodes[0].url(), nodes[1].url(), gone.clone()]).build().expect("a lock");
-    one.try_acquire(NAME).await.expect("one of three may be away").release().await;
+    warm_up(&locks).await;
+    let dead_url = format!("redis://{}", unused_port.addr());
+    let one_down = builder([nodes[0].url(), nodes[1].url(), dead_url.clone()]).build().expect("a lock");
+    one_down.try_acquire(NAME).await.expect("one of three may be away").release().await;
 
     // DNS cannot encode a label of 64 bytes, so the lookup fails without waiting for a name server.
     let unknown = format!("{}.invalid:6379", "x".repeat(64));
-    let two = builder([nodes[0].url(), gone, format!("redis://{unknown}")]).build().expect("a lock");
-    let error = two.try_acquire(NAME).await.expect_err("two of three are away");
+    let two_down = builder([nodes[0].url(), dead_url, format!("redis://{unknown}")]).build().expect("a lock");
+    let error = two_down.try_acquire(NAME).await.expect_err("two of three are away");
     let AcquireError::NoQuorum { needed: 2, nodes: 3, report, .. } = &error else { panic!("{error}") };
     let unreachable = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_))));
     assert_eq!(unreachable, 2, "{error}");
-    for part in [nobody.addr().to_string().as_str(), "refused", &unknown, "2 of 3"] {
+    for part in [unused_port.addr().to_string().as_str(), "refused", &unknown, "2 of 3"] {
         assert!(error.to_string().contains(part), "{part:?} is not in: {error}");
     }
     assert!(error.is_retryable());
-    assert!(two.drain(LONG).await);
+    assert!(two_down.drain(DEADLINE).await);
     assert!(!nodes.exists_anywhere(NAME));
 }
 
-/// Everything but what is ours by name.
-fn strangers(nodes: &Cluster) -> Vec<Option<BTreeMap<String, Vec<u8>>>> {
+/// A snapshot of each node's keys, except for those that start with `redfence:`.
+fn application_data(nodes: &Cluster) -> Vec<Option<BTreeMap<String, Vec<u8>>>> {
     nodes.each(|node| {
         let mut all = node.snapshot();
         all.retain(|key, _| !key.starts_with("redfence:"));
@@ -145,32 +150,34 @@ fn strangers(nodes: &Cluster) -> Vec<Option<BTreeMap<String, Vec<u8>>>> {
 async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
-    warm(&locks).await;
-    for words in [
+    warm_up(&locks).await;
+    for command in [
         &["RPUSH", NAME, "a", "b"][..],
         &["HSET", NAME, "field", "value"],
         &["SADD", NAME, "a"],
         &["SET", NAME, "a string without TTL"],
     ] {
-        nodes.each(|node| node.ask::<()>(words));
-        let before = strangers(&nodes);
-        // Waiting cannot cure it: no part of the minute is spent.
-        let error = tokio::time::timeout(SOON, locks.acquire_timeout(NAME, LONG)).await.expect("it waits");
+        nodes.each(|node| node.ask::<()>(command));
+        let before = application_data(&nodes);
+        // The error is permanent, so it is returned long before the timeout.
+        let error = tokio::time::timeout(SHORT_DEADLINE, locks.acquire_timeout(NAME, DEADLINE))
+            .await
+            .expect("it waits");
         let error = error.expect_err("it is not a lock");
-        assert!(matches!(error, AcquireError::NotALock { .. }), "{words:?}: {error}");
+        assert!(matches!(error, AcquireError::NotALock { .. }), "{command:?}: {error}");
         assert!(error.to_string().contains("another resource name"), "{error}");
         assert!(!error.is_retryable());
-        assert!(locks.drain(SOON).await);
-        assert_eq!(strangers(&nodes), before, "{words:?}");
+        assert!(locks.drain(SHORT_DEADLINE).await);
+        assert_eq!(application_data(&nodes), before, "{command:?}");
 
-        // On one node of three it is that node's failure alone.
+        // If only one node of three has such a key, the lock works.
         nodes[0].ask::<()>(&["DEL", NAME]);
         nodes[1].ask::<()>(&["DEL", NAME]);
-        let guard = locks.acquire_timeout(NAME, SOON).await.expect("two of three will do");
-        guard.extend(LONG).await.expect("held");
+        let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("two of three will do");
+        guard.extend(LONG_TTL).await.expect("held");
         guard.release().await;
-        assert!(locks.drain(SOON).await);
-        assert_eq!(strangers(&nodes)[2], before[2], "{words:?}");
+        assert!(locks.drain(SHORT_DEADLINE).await);
+        assert_eq!(application_data(&nodes)[2], before[2], "{command:?}");
         nodes[2].ask::<()>(&["DEL", NAME]);
     }
 }
@@ -178,26 +185,26 @@ async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
 async fn a_damaged_record_is_an_error_and_stays_as_it_is() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
-    warm(&locks).await;
-    let field = field();
-    for words in [
-        &["HSET", NODE_RECORD, &field, "many"][..],
-        &["HSET", NODE_RECORD, &field, "1", "high", "much"],
+    warm_up(&locks).await;
+    let counter_field = counter_field();
+    for command in [
+        &["HSET", NODE_RECORD, &counter_field, "many"][..],
+        &["HSET", NODE_RECORD, &counter_field, "1", "high", "much"],
         &["SET", NODE_RECORD, "a string"],
     ] {
-        nodes.each(|node| node.ask::<()>(words));
+        nodes.each(|node| node.ask::<()>(command));
         let before = nodes.each(RedisServer::snapshot);
         let error = locks.try_acquire(NAME).await.expect_err("the numbers cannot be trusted");
-        let AcquireError::Unusable { report, .. } = &error else { panic!("{words:?}: {error}") };
+        let AcquireError::Unusable { report, .. } = &error else { panic!("{command:?}: {error}") };
         let damaged = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Damaged(_))));
-        assert!(damaged >= 2, "{words:?}: {error}");
-        assert!(locks.drain(SOON).await);
-        assert_eq!(nodes.each(RedisServer::snapshot), before, "{words:?}");
+        assert!(damaged >= 2, "{command:?}: {error}");
+        assert!(locks.drain(SHORT_DEADLINE).await);
+        assert_eq!(nodes.each(RedisServer::snapshot), before, "{command:?}");
     }
 }
 
-/// Locks of a user with these rights.
-fn locks_as(nodes: &Cluster) -> DistributedLock {
+/// A client that logs in as the user `app`.
+fn app_client(nodes: &Cluster) -> DistributedLock {
     builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock")
 }
 
@@ -206,66 +213,67 @@ fn nodes_with_user(rights: &str) -> Cluster {
 }
 
 /// The error of a user who lacks a right, after the default user has used the nodes.
-async fn denied(rights: &str) -> AcquireError {
+async fn denied_error(rights: &str) -> AcquireError {
     let nodes = nodes_with_user(rights);
     let allowed = locks(&nodes);
-    warm(&allowed).await;
+    warm_up(&allowed).await;
     nodes.each(|node| node.ask::<()>(&["SET", "data", "value"]));
     nodes.each(|node| node.ask::<()>(&["SCRIPT", "FLUSH"]));
     let before = nodes.each(RedisServer::snapshot);
-    let locks = locks_as(&nodes);
-    let error =
-        tokio::time::timeout(SOON, locks.acquire_timeout(NAME, LONG)).await.expect("waiting cannot cure it");
+    let locks = app_client(&nodes);
+    let error = tokio::time::timeout(SHORT_DEADLINE, locks.acquire_timeout(NAME, DEADLINE))
+        .await
+        .expect("the error is permanent");
     let error = error.expect_err("the user lacks a right");
     let AcquireError::Unusable { report, .. } = &error else { panic!("{rights}: {error}") };
     let denied = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Denied(_))));
     assert!(denied >= 2, "{rights}: {error}");
     assert!(error.to_string().contains("grant it to this user"), "{error}");
-    assert!(locks.drain(LONG).await);
+    assert!(locks.drain(DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before, "{rights}");
     error
 }
 
-async fn b76_a_user_who_may_run_no_scripts_is_told_the_command() {
-    let error = denied("~* &* +@all -@scripting").await;
+async fn b76_a_denied_script_call_is_reported_with_its_command() {
+    let error = denied_error("~* &* +@all -@scripting").await;
     assert!(error.to_string().contains("'eval' command"), "{error}");
-    let error = denied("~* &* +@all -eval").await;
+    let error = denied_error("~* &* +@all -eval").await;
     assert!(error.to_string().contains("'eval' command"), "{error}");
-    let error = denied("~* &* +@all -evalsha").await;
+    let error = denied_error("~* &* +@all -evalsha").await;
     assert!(error.to_string().contains("'evalsha' command"), "{error}");
 }
 
-async fn b76_a_user_who_may_not_run_a_command_inside_a_script_is_told_so() {
+async fn b76_a_command_denied_inside_a_script_is_reported() {
     for rights in ["~* &* +@all -set", "~* &* +@all -hmget", "~data &* +@all"] {
-        denied(rights).await;
+        denied_error(rights).await;
     }
-    // Without the right to extend, the lock is still had and given back.
+    // Without the right to extend, acquiring and releasing still work.
     let nodes = nodes_with_user("~* &* +@all -pexpire");
-    let locks = locks_as(&nodes);
-    let guard = locks.acquire_timeout(NAME, SOON).await.expect("all that is needed so far");
-    let error = guard.extend(LONG * 2).await.expect_err("no right to extend");
+    let locks = app_client(&nodes);
+    let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("all that is needed so far");
+    let error = guard.extend(LONG_TTL * 2).await.expect_err("no right to extend");
     let ExtendError::NoQuorum { report, .. } = &error else { panic!("{error}") };
     let denied = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Denied(_))));
     assert!(denied >= 2, "{error}");
     assert!(guard.is_held());
     guard.release().await;
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
 async fn shards_of_a_redis_cluster_are_refused() {
     let shards = Cluster::shards(3);
     let locks = locks(&shards);
     for name in [NAME, "another", "{tag}"] {
-        let error = tokio::time::timeout(SOON, locks.acquire_timeout(name, LONG))
+        let error = tokio::time::timeout(SHORT_DEADLINE, locks.acquire_timeout(name, DEADLINE))
             .await
-            .expect("waiting cannot cure it");
+            .expect("the error is permanent");
         let error = error.expect_err("these are not independent nodes");
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let shard = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::ClusterShard(_))));
         assert!(shard >= 2, "{error}");
         assert!(error.to_string().contains("write redis+cluster://"), "{error}");
     }
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     assert_eq!(shards.keys("*"), vec![Some(Vec::<String>::new()); 3]);
 }
 
@@ -273,10 +281,10 @@ async fn a_replica_is_refused() {
     let nodes = Cluster::with(4, &Options::new().config("repl-diskless-sync-delay", "0"));
     for used_before in [false, true] {
         if used_before {
-            // Masters are three of the others, so that the replicas get a record with an epoch.
-            let masters = builder((0..3).map(|i| nodes[i].url())).build().expect("a lock");
+            // Bootstrap the first three servers, so that the replicas inherit a record with an epoch.
+            let primaries = builder((0..3).map(|i| nodes[i].url())).build().expect("a lock");
             nodes.each(|node| node.ask::<()>(&["REPLICAOF", "NO", "ONE"]));
-            warm(&masters).await;
+            warm_up(&primaries).await;
         }
         let (host, port) = (nodes[0].addr().ip().to_string(), nodes[0].addr().port().to_string());
         nodes[0].ask::<()>(&["SET", "data", "value"]);
@@ -286,20 +294,20 @@ async fn a_replica_is_refused() {
         // A replica rejects GET while it loads the dump.
         let synced =
             |i: usize| nodes[i].ask::<String>(&["INFO", "replication"]).contains("master_link_status:up");
-        eventually(LONG, || (1..4).all(|i| synced(i) && nodes[i].get("data").is_some())).await;
+        eventually(DEADLINE, || (1..4).all(|i| synced(i) && nodes[i].get("data").is_some())).await;
         let locks = builder((1..4).map(|i| nodes[i].url())).build().expect("a lock");
-        let error = tokio::time::timeout(SOON, locks.acquire_timeout(NAME, LONG)).await;
-        let error = error.expect("waiting cannot cure it").expect_err("replicas take no writes");
+        let error = tokio::time::timeout(SHORT_DEADLINE, locks.acquire_timeout(NAME, DEADLINE)).await;
+        let error = error.expect("the error is permanent").expect_err("replicas take no writes");
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let replicas = report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Replica(_))));
         assert!(replicas >= 2, "{error}");
         assert!(error.to_string().contains("give the primary"), "{error}");
-        assert!(locks.drain(SOON).await);
+        assert!(locks.drain(SHORT_DEADLINE).await);
         assert!(!nodes.exists_anywhere(NAME));
     }
 }
 
-async fn a_wrong_password_is_told_and_not_shown() {
+async fn a_wrong_password_is_reported_but_not_printed() {
     let nodes = Cluster::with(3, &Options::new().password("right").user("app on >secret ~* &* +@all"));
     let urls = |user: &str, password: &str| nodes.iter().map(|node| node.url_as(user, password)).collect();
     let anonymous = nodes.iter().map(|node| format!("redis://{}", node.addr())).collect();
@@ -307,21 +315,21 @@ async fn a_wrong_password_is_told_and_not_shown() {
         [urls("app", "tr0ub4dor"), urls("nobody", "tr0ub4dor"), urls("default", "tr0ub4dor"), anonymous];
     for urls in attempts {
         let builder = builder(urls);
-        let shown = format!("{builder:?}");
+        let debug_output = format!("{builder:?}");
         let locks = builder.build().expect("a lock");
-        let error = tokio::time::timeout(SOON, locks.acquire_timeout(NAME, LONG)).await;
-        let error = error.expect("waiting cannot cure it").expect_err("the password is wrong");
-        // Also at once again, while no new connection is tried.
+        let error = tokio::time::timeout(SHORT_DEADLINE, locks.acquire_timeout(NAME, DEADLINE)).await;
+        let error = error.expect("the error is permanent").expect_err("the password is wrong");
+        // An immediate retry, during the pause before reconnecting, reports the same error.
         let again = locks.try_acquire(NAME).await.expect_err("the password is wrong");
         assert!(matches!(again, AcquireError::Unusable { .. }), "{again}");
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
         let refused =
             report.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Authentication(_))));
         assert!(refused >= 2, "{error}");
-        for text in [error.to_string(), format!("{error:?}"), format!("{locks:?}"), shown] {
+        for text in [error.to_string(), format!("{error:?}"), format!("{locks:?}"), debug_output] {
             assert!(!text.contains("tr0ub4dor"), "the password is shown: {text}");
         }
     }
     let right = builder(urls("app", "secret")).build().expect("a lock");
-    right.acquire_timeout(NAME, SOON).await.expect("the right password").release().await;
+    right.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the right password").release().await;
 }

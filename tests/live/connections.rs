@@ -5,8 +5,10 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{DistributedLock, LockBuilder};
 
-use crate::live::setup::{LONG, NAME, SOON, builder};
-use crate::live::support::{Cluster, Live, Options, RedisServer, eventually, live_tests};
+use crate::live::setup::{LONG_TTL, NAME, builder};
+use crate::live::support::{
+    Cluster, DEADLINE, Live, Options, RedisServer, SHORT_DEADLINE, eventually, live_tests,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -18,38 +20,41 @@ pub(crate) fn tests() -> Vec<Live> {
     ]
 }
 
-/// Acquires, extends, wakes a waiter, releases: all that a connection carries.
-async fn works(locks: &DistributedLock, nodes: &Cluster) {
-    let guard = locks.acquire_timeout(NAME, SOON).await.expect("free");
+/// Acquires, extends, wakes a waiter and releases, which covers each kind of traffic on a connection.
+async fn assert_lock_works(locks: &DistributedLock, nodes: &Cluster) {
+    let guard = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free");
     let owner = guard.owner().to_string();
-    eventually(SOON, || nodes.count_with(NAME, &owner) == nodes.len()).await;
-    guard.extend(LONG).await.expect("held");
+    eventually(SHORT_DEADLINE, || nodes.count_with(NAME, &owner) == nodes.len()).await;
+    guard.extend(LONG_TTL).await.expect("held");
     let waiter = locks.clone();
-    let waiting = tokio::spawn(async move { waiter.acquire_timeout(NAME, LONG).await });
+    let waiting = tokio::spawn(async move { waiter.acquire_timeout(NAME, DEADLINE).await });
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
     waiting.await.expect("no panic").expect("free now").release().await;
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     assert!(!nodes.exists_anywhere(NAME));
 }
 
 async fn unix_sockets_reach_the_nodes() {
     let nodes = Cluster::with(3, &Options::new().unix_socket());
     let urls: Vec<_> = nodes.iter().map(RedisServer::unix_url).collect();
-    works(&builder(urls.clone()).build().expect("a lock"), &nodes).await;
+    assert_lock_works(&builder(urls.clone()).build().expect("a lock"), &nodes).await;
     let short = urls.iter().map(|url| url.replace("redis+unix://", "unix://"));
-    works(&builder(short).build().expect("a lock"), &nodes).await;
-    let twice = builder([urls[0].clone(), urls[1].clone(), urls[0].clone()]).build();
-    assert!(matches!(twice, Err(ConfigError::DuplicateNode { first: 1, second: 3, .. })), "{twice:?}");
+    assert_lock_works(&builder(short).build().expect("a lock"), &nodes).await;
+    let duplicate = builder([urls[0].clone(), urls[1].clone(), urls[0].clone()]).build();
+    assert!(
+        matches!(duplicate, Err(ConfigError::DuplicateNode { first: 1, second: 3, .. })),
+        "{duplicate:?}"
+    );
 }
 
 async fn users_with_passwords_reach_the_nodes() {
-    // As little as the lock needs, and characters that a URL must write in another way.
+    // Minimal rights, and a password that needs percent-encoding in a URL.
     let rights = "+hello +client +evalsha +eval +get +set +del +pttl +pexpire +exists +type +hmget +hset +hdel +info +subscribe +unsubscribe +publish";
     let rules = format!("app on >p@ss:w/rd ~{NAME} ~redfence:* resetchannels &redfence:released:* {rights}");
     let nodes = Cluster::with(3, &Options::new().password("the-default-user").user(&rules));
     let locks =
         builder(nodes.iter().map(|node| node.url_as("app", "p%40ss%3Aw%2Frd"))).build().expect("a lock");
-    works(&locks, &nodes).await;
+    assert_lock_works(&locks, &nodes).await;
     assert!(locks.addresses().iter().all(|address| !address.contains("p@ss")));
 }
 
@@ -64,16 +69,17 @@ fn tls(nodes: &Cluster) -> LockBuilder {
 
 async fn tls_reaches_nodes_whose_authority_is_trusted() {
     let nodes = Cluster::with(3, &Options::new().tls());
-    works(&tls(&nodes).tls_authority(authorities(&nodes)).build().expect("a lock"), &nodes).await;
+    assert_lock_works(&tls(&nodes).tls_authority(authorities(&nodes)).build().expect("a lock"), &nodes).await;
 
-    let stranger = std::fs::read(&nodes[0].certificates().authority).expect("a file");
-    for distrusting in [tls(&nodes), tls(&nodes).tls_authority(stranger)] {
+    let one_authority = std::fs::read(&nodes[0].certificates().authority).expect("a file");
+    for distrusting in [tls(&nodes), tls(&nodes).tls_authority(one_authority)] {
         let locks = distrusting.build().expect("a lock");
         let error = locks.try_acquire(NAME).await.expect_err("an unknown authority");
         let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
-        let refused = report.count(
-            |answer| matches!(answer, NodeAnswer::Failed(NodeError::Tls(why)) if why.contains("certificate")),
-        );
+        let refused = report.count(|answer| match answer {
+            NodeAnswer::Failed(NodeError::Tls(reason)) => reason.contains("certificate"),
+            _ => false,
+        });
         assert!(refused >= 2, "{error}");
     }
     let bad = tls(&nodes).tls_authority("-----BEGIN CERTIFICATE-----\nnot base64\n").build();
@@ -97,7 +103,7 @@ async fn tls_shows_a_certificate_to_nodes_that_ask_for_one() {
     let (certificate, key) = (read(&certificates.certificate), read(&certificates.key));
     let builder = trusting().tls_identity(certificate, key.clone());
     assert!(!format!("{builder:?}").contains("PRIVATE KEY"));
-    works(&builder.build().expect("a lock"), &nodes).await;
+    assert_lock_works(&builder.build().expect("a lock"), &nodes).await;
     let bad = trusting().tls_identity("nothing", "nothing").build();
     assert!(matches!(bad, Err(ConfigError::BadNode { .. })), "{bad:?}");
 }

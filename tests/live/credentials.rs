@@ -7,8 +7,10 @@ use std::{fs, io};
 use redfence::credentials::{Credentials, CredentialsFile, CredentialsFuture, CredentialsProvider};
 use redfence::{AcquireError, DistributedLock, LockBuilder, Mode};
 
-use crate::live::setup::{LONG, NAME, builder, ms};
-use crate::live::support::{Certificates, Live, Options, Port, RedisServer, Stopwatch, live_tests, log};
+use crate::live::setup::{LONG_TTL, NAME, builder, ms};
+use crate::live::support::{
+    Certificates, DEADLINE, Deadline, Live, Options, Port, RedisServer, eventually_async, live_tests, log,
+};
 use crate::live::version::since_redis_7;
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -26,18 +28,18 @@ pub(crate) fn tests() -> Vec<Live> {
     tests
 }
 
-fn single(url: String) -> LockBuilder {
+fn single_node_builder(url: String) -> LockBuilder {
     builder([url]).allow_weak_quorum(true)
 }
 
 /// Makes the client open a new connection, and waits until it works.
 async fn reconnect(node: &RedisServer, locks: &DistributedLock) {
     assert!(node.ask::<u64>(&["CLIENT", "KILL", "USER", "app"]) > 0);
-    let watch = Stopwatch::start();
-    while locks.inspect(NAME).await.expect("a name").count(Result::is_ok) == 0 {
-        assert!(watch.elapsed() < LONG, "{:?}", locks.inspect(NAME).await);
-        tokio::time::sleep(ms(10)).await;
-    }
+    eventually_async(DEADLINE, async || {
+        let report = locks.inspect(NAME).await.expect("a name");
+        if report.count(Result::is_ok) > 0 { Ok(()) } else { Err(report) }
+    })
+    .await;
 }
 
 async fn a_lease_survives_the_rotation_of_password_ca_and_client_certificate() {
@@ -64,45 +66,45 @@ async fn a_lease_survives_the_rotation_of_password_ca_and_client_certificate() {
     };
     let files = rotate("first");
     node.ask::<()>(&["CONFIG", "SET", "tls-auth-clients", "yes"]);
-    let locks = single(node.tls_url())
+    let locks = single_node_builder(node.tls_url())
         .credentials(Arc::new(CredentialsFile::open(&password).expect("valid")))
         .tls_authority_file(&files.authority)
         .tls_identity_files(&files.certificate, &files.key)
         .build()
         .expect("a lock");
-    let guard = locks.acquire_timeout(NAME, LONG).await.expect("free");
+    let guard = locks.acquire_timeout(NAME, DEADLINE).await.expect("free");
     let old_key = fs::read(&files.key).expect("a key");
 
     rotate("second,@%41");
     reconnect(&node, &locks).await;
-    guard.extend(LONG).await.expect("held after the rotation");
+    guard.extend(LONG_TTL).await.expect("held after the rotation");
 
-    let (lines, _listening) = log::listen();
+    let (lines, _log_guard) = log::listen();
     fs::write(&files.key, old_key).expect("written");
     fs::write(&password, "").expect("written");
     reconnect(&node, &locks).await;
-    guard.extend(LONG).await.expect("held despite invalid files");
+    guard.extend(LONG_TTL).await.expect("held despite invalid files");
     assert!(lines.of("previous TLS certificates") > 0 && lines.of("previous credentials") > 0, "{lines:?}");
 }
 
 async fn a_corrected_password_works_on_the_next_attempt() {
     let node = Options::new().user("app on >first ~* &* +@all").start();
-    let (lines, _listening) = log::listen();
-    let locks = single(node.url_as("app", "second")).build().expect("a lock");
+    let (lines, _log_guard) = log::listen();
+    let locks = single_node_builder(node.url_as("app", "second")).build().expect("a lock");
     for _ in 0..3 {
-        let error = locks.acquire_timeout(NAME, LONG).await.expect_err("a wrong password");
+        let error = locks.acquire_timeout(NAME, DEADLINE).await.expect_err("a wrong password");
         assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
     }
     node.ask::<()>(&["ACL", "SETUSER", "app", ">second"]);
-    drop(locks.acquire_timeout(NAME, LONG).await.expect("the password is right now"));
+    drop(locks.acquire_timeout(NAME, DEADLINE).await.expect("the password is right now"));
     assert!(lines.of("cannot connect") == 1 && lines.of("WRONGPASS") > 0, "{lines:?}");
 }
 
-/// Has a password for one address, once that is set.
+/// A provider that has a password only for the stored address.
 #[derive(Debug, Default)]
-struct Vault(Mutex<String>);
+struct OneAddressProvider(Mutex<String>);
 
-impl CredentialsProvider for Vault {
+impl CredentialsProvider for OneAddressProvider {
     fn credentials<'a>(&'a self, address: &'a str) -> CredentialsFuture<'a> {
         let known = *self.0.lock().expect("not poisoned") == address;
         Box::pin(
@@ -113,17 +115,20 @@ impl CredentialsProvider for Vault {
 
 async fn a_failing_provider_is_reported_and_asked_again() {
     let node = Options::new().password("other").user("app on >right ~* &* +@all").start();
-    let vault = Arc::new(Vault::default());
-    let locks = single(node.url_as("app", "overridden")).credentials(vault.clone()).build().expect("a lock");
+    let provider = Arc::new(OneAddressProvider::default());
+    let locks = single_node_builder(node.url_as("app", "overridden"))
+        .credentials(provider.clone())
+        .build()
+        .expect("a lock");
     let error = locks.try_acquire(NAME).await.expect_err("no credentials");
     assert!(error.is_retryable() && error.to_string().contains("cannot get credentials: sealed"), "{error}");
-    *vault.0.lock().expect("not poisoned") = node.addr().to_string();
-    drop(locks.acquire_timeout(NAME, LONG).await.expect("free"));
+    *provider.0.lock().expect("not poisoned") = node.addr().to_string();
+    drop(locks.acquire_timeout(NAME, DEADLINE).await.expect("free"));
 }
 
 async fn a_server_without_hello_does_not_reveal_the_password() {
     let node = Options::new().config("rename-command", "HELLO HIDDEN").start();
-    let locks = single(node.url_as("app", "hunter2")).build().expect("a lock");
+    let locks = single_node_builder(node.url_as("app", "hunter2")).build().expect("a lock");
     let error = format!("{:?}", locks.try_acquire(NAME).await.expect_err("no RESP3"));
     assert!(error.contains("HELLO") && !error.contains("hunter2"), "{error}");
 }
@@ -131,27 +136,28 @@ async fn a_server_without_hello_does_not_reveal_the_password() {
 async fn a_connection_to_a_demoted_primary_is_replaced() {
     for mode in [Mode::Classic, Mode::Fenced] {
         let [old, new] = [(); 2].map(|()| Options::new().unix_socket().start());
-        let (folder, nobody) = (tempfile::tempdir().expect("a folder"), Port::reserve());
-        // Like a DNS name, a link can change without closing connections.
+        let (folder, unused_port) = (tempfile::tempdir().expect("a folder"), Port::reserve());
+        // Like a DNS name, a symlink can change without closing connections.
         let address = folder.path().join("primary");
         let point_to = |server: &RedisServer| {
             let _ = fs::remove_file(&address);
             symlink(server.unix_url().trim_start_matches("redis+unix://"), &address).expect("a link");
         };
         point_to(&old);
-        let locks = single(format!("unix://{}", address.display())).mode(mode).build().expect("a lock");
+        let locks =
+            single_node_builder(format!("unix://{}", address.display())).mode(mode).build().expect("a lock");
         assert_eq!(locks.inspect(NAME).await.expect("a name").count(Result::is_ok), 1);
         if mode == Mode::Fenced {
-            let other = single(old.url()).build().expect("a lock");
-            other.acquire_timeout("bootstrap", LONG).await.expect("free").release().await;
+            let other = single_node_builder(old.url()).build().expect("a lock");
+            other.acquire_timeout("bootstrap", DEADLINE).await.expect("free").release().await;
         }
-        old.ask::<()>(&["REPLICAOF", "127.0.0.1", &nobody.number().to_string()]);
+        old.ask::<()>(&["REPLICAOF", "127.0.0.1", &unused_port.number().to_string()]);
         point_to(&new);
         assert_eq!(new.calls("hello"), 0);
-        let watch = Stopwatch::start();
+        let deadline = Deadline::after(DEADLINE);
         while new.calls("hello") == 0 {
             let attempt = locks.try_acquire(NAME).await;
-            assert!(watch.elapsed() < LONG, "{attempt:?}");
+            deadline.check(&attempt);
             tokio::time::sleep(ms(50)).await;
         }
     }

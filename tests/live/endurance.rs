@@ -1,5 +1,5 @@
-//! Many workers on many resources for a long time, while nodes and links fail: no update is lost, and
-//! memory and tasks stay as they are. `REDFENCE_SOAK=1` runs it for an hour.
+//! Many workers use many locks while nodes and connections fail. No update may be lost, and neither memory
+//! nor tasks may leak. `REDFENCE_SOAK=1` runs this for an hour.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,26 +9,28 @@ use redfence::{DistributedLock, FencingToken};
 use tokio::task::JoinSet;
 
 use crate::live::checker::soak;
-use crate::live::crowds::{require_procfs, resident};
-use crate::live::setup::{SOON, bootstrap, builder, measured, ms, warm};
-use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, live_tests};
+use crate::live::many_waiters::{require_procfs, resident_bytes};
+use crate::live::setup::{bootstrap, builder, ms, print_measurement, warm_up};
+use crate::live::support::{
+    Cluster, DEADLINE, Deadline, Live, Proxy, Restart, SHORT_DEADLINE, Stopwatch, live_tests,
+};
 
 const WORKERS: usize = 200;
-const RESOURCES: usize = 50;
+const LOCKS: usize = 50;
 const TTL: Duration = ms(2_000);
 
 pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![multi_thread: workers_of_an_hour_leave_nothing_behind];
+    let tests = live_tests![multi_thread: a_long_run_with_faults_loses_no_update_and_leaks_nothing];
     let limit = soak(ms(180_000), ms(3_900_000));
     tests.into_iter().map(|test| test.within(limit).where_possible(require_procfs)).collect()
 }
 
-/// A counter that knows the largest token it has seen.
+/// A counter that rejects tokens below the largest that it has seen.
 #[derive(Default)]
-struct Counter(Mutex<(Option<FencingToken>, u64)>);
+struct FencedCounter(Mutex<(Option<FencingToken>, u64)>);
 
-impl Counter {
-    /// The value, unless a newer holder was here.
+impl FencedCounter {
+    /// Returns the value, unless a larger token has been seen.
     fn read(&self, token: FencingToken) -> Option<u64> {
         let mut state = self.0.lock().expect("no panic");
         if state.0 > Some(token) {
@@ -49,40 +51,46 @@ impl Counter {
 }
 
 #[derive(Default)]
-struct Work {
-    over: AtomicBool,
-    counters: Vec<Counter>,
+struct Workload {
+    should_stop: AtomicBool,
+    counters: Vec<FencedCounter>,
     done: AtomicU64,
     rejected: AtomicU64,
     unavailable: AtomicU64,
-    longest_wait: AtomicU64,
+    max_wait_ms: AtomicU64,
 }
 
-async fn worker(locks: DistributedLock, work: Arc<Work>, mut rng: fastrand::Rng) {
-    while !work.over.load(Ordering::Relaxed) {
-        let place = rng.usize(..RESOURCES);
-        let watch = Stopwatch::start();
-        let request = locks.lock(&format!("resource/{place}")).auto_extend(true).timeout(SOON);
+async fn worker(locks: DistributedLock, workload: Arc<Workload>, mut rng: fastrand::Rng) {
+    while !workload.should_stop.load(Ordering::Relaxed) {
+        let index = rng.usize(..LOCKS);
+        let stopwatch = Stopwatch::start();
+        let request = locks.lock(&format!("resource/{index}")).auto_extend(true).timeout(SHORT_DEADLINE);
         let Ok(guard) = request.acquire().await else {
-            work.unavailable.fetch_add(1, Ordering::Relaxed);
+            workload.unavailable.fetch_add(1, Ordering::Relaxed);
             continue;
         };
-        work.longest_wait.fetch_max(watch.elapsed().as_millis() as u64, Ordering::Relaxed);
-        let (counter, token) = (&work.counters[place], guard.token().expect("fenced"));
+        workload.max_wait_ms.fetch_max(stopwatch.elapsed().as_millis() as u64, Ordering::Relaxed);
+        let (counter, token) = (&workload.counters[index], guard.token().expect("fenced"));
         let read = counter.read(token);
         tokio::time::sleep(ms(rng.u64(5..50))).await;
         let accepted = read.is_some_and(|value| counter.write(token, value + 1));
-        let what = if accepted { &work.done } else { &work.rejected };
-        what.fetch_add(1, Ordering::Relaxed);
+        let tally = if accepted { &workload.done } else { &workload.rejected };
+        tally.fetch_add(1, Ordering::Relaxed);
         drop(guard);
         tokio::time::sleep(ms(rng.u64(50..soak(400, 2_000)))).await;
     }
 }
 
-/// One fault at a time, of one node, until it serves again.
-async fn strike(nodes: &Cluster, proxies: &[Proxy], work: &Work, kind: u32, rng: &mut fastrand::Rng) {
-    let place = rng.usize(..nodes.len());
-    let (node, proxy) = (&nodes[place], &proxies[place]);
+/// Injects a fault at a random node, and waits until that node votes again.
+async fn inject_fault(
+    nodes: &Cluster,
+    proxies: &[Proxy],
+    workload: &Workload,
+    kind: u32,
+    rng: &mut fastrand::Rng,
+) {
+    let index = rng.usize(..nodes.len());
+    let (node, proxy) = (&nodes[index], &proxies[index]);
     match kind {
         0 => {
             node.stop();
@@ -90,8 +98,8 @@ async fn strike(nodes: &Cluster, proxies: &[Proxy], work: &Work, kind: u32, rng:
             node.cont();
         }
         1 => {
-            let found = if rng.bool() { Restart::KeepData } else { Restart::Empty };
-            node.restart(found);
+            let restart = if rng.bool() { Restart::KeepData } else { Restart::Empty };
+            node.restart(restart);
         }
         2 => proxy.reset(),
         3 => {
@@ -106,34 +114,34 @@ async fn strike(nodes: &Cluster, proxies: &[Proxy], work: &Work, kind: u32, rng:
             proxy.pass();
         }
     }
-    let watch = Stopwatch::start();
-    while !node.votes() && !work.over.load(Ordering::Relaxed) {
-        assert!(watch.elapsed() < SOON * 6, "node {place} does not join");
+    let deadline = Deadline::after(DEADLINE * 2);
+    while !node.votes() && !workload.should_stop.load(Ordering::Relaxed) {
+        deadline.check(format_args!("node {index} does not join"));
         tokio::time::sleep(ms(100)).await;
     }
 }
 
-async fn workers_of_an_hour_leave_nothing_behind() {
-    let span = soak(ms(12_000), ms(3_600_000));
+async fn a_long_run_with_faults_loses_no_update_and_leaks_nothing() {
+    let duration = soak(ms(12_000), ms(3_600_000));
     let mut rng = fastrand::Rng::with_seed(1);
     let nodes = Cluster::start(5);
     bootstrap(&nodes).await;
     let proxies: Vec<_> = nodes.iter().map(Proxy::unwatched).collect();
     let urls = || proxies.iter().map(Proxy::url);
-    let handles: Vec<_> =
+    let clients: Vec<_> =
         (0..4).map(|_| builder(urls()).ttl(TTL).node_timeout(ms(500)).build().expect("a lock")).collect();
-    warm(&handles[0]).await;
-    let counters = std::iter::repeat_with(Counter::default).take(RESOURCES).collect();
-    let work = Arc::new(Work { counters, ..Work::default() });
+    warm_up(&clients[0]).await;
+    let counters = std::iter::repeat_with(FencedCounter::default).take(LOCKS).collect();
+    let workload = Arc::new(Workload { counters, ..Workload::default() });
     let mut workers = JoinSet::new();
     for number in 0..WORKERS {
-        workers.spawn(worker(handles[number % handles.len()].clone(), Arc::clone(&work), rng.fork()));
+        workers.spawn(worker(clients[number % clients.len()].clone(), Arc::clone(&workload), rng.fork()));
     }
-    let (watch, metrics) = (Stopwatch::start(), tokio::runtime::Handle::current().metrics());
-    let sample = || [resident(), metrics.num_alive_tasks()];
+    let (stopwatch, metrics) = (Stopwatch::start(), tokio::runtime::Handle::current().metrics());
+    let sample = || [resident_bytes(), metrics.num_alive_tasks()];
     let (mut samples, mut faults) = (Vec::new(), 0);
-    while watch.elapsed() < span {
-        strike(&nodes, &proxies, &work, faults % 5, &mut rng).await;
+    while stopwatch.elapsed() < duration {
+        inject_fault(&nodes, &proxies, &workload, faults % 5, &mut rng).await;
         faults += 1;
         for _ in 0..rng.u32(4..20) {
             tokio::time::sleep(ms(50)).await;
@@ -143,30 +151,31 @@ async fn workers_of_an_hour_leave_nothing_behind() {
     // Compare the minimum of the second quarter with the minimum from the last quarter on. Usage rises
     // for a while after each fault, so sampling continues under load; a leak never subsides.
     let quarter = samples.len() / 4;
-    for (at, (what, spare)) in [("bytes", 8 << 20), ("tasks", 200)].into_iter().enumerate() {
-        let least = |part: &[[usize; 2]]| part.iter().map(|sample| sample[at]).min().unwrap_or(0);
-        let early = least(&samples[quarter..quarter * 2]);
-        let (mut late, watch) = (least(&samples[samples.len() - quarter..]), Stopwatch::start());
-        while late > early + early / 5 + spare {
-            assert!(watch.elapsed() < SOON, "{what} grow from {early} to {late}");
+    for (column, (unit, slack)) in [("bytes", 8 << 20), ("tasks", 200)].into_iter().enumerate() {
+        let minimum = |part: &[[usize; 2]]| part.iter().map(|sample| sample[column]).min().unwrap_or(0);
+        let early = minimum(&samples[quarter..quarter * 2]);
+        let (mut late, deadline) =
+            (minimum(&samples[samples.len() - quarter..]), Deadline::after(SHORT_DEADLINE));
+        while late > early + early / 5 + slack {
+            deadline.check(format_args!("{unit} grow from {early} to {late}"));
             tokio::time::sleep(ms(50)).await;
-            late = sample()[at];
+            late = sample()[column];
         }
-        measured("endurance", &format!("{what}, early and late"), (early, late));
+        print_measurement("endurance", &format!("{unit}, early and late"), (early, late));
     }
-    work.over.store(true, Ordering::Relaxed);
+    workload.should_stop.store(true, Ordering::Relaxed);
     while let Some(ended) = workers.join_next().await {
         ended.expect("no panic");
     }
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
-    let done = load(&work.done);
-    let counted: u64 = work.counters.iter().map(|counter| counter.0.lock().expect("no panic").1).sum();
-    measured(
+    let done = load(&workload.done);
+    let counted: u64 = workload.counters.iter().map(|counter| counter.0.lock().expect("no panic").1).sum();
+    print_measurement(
         "endurance",
         "updates, rejected, not acquired",
-        (done, load(&work.rejected), load(&work.unavailable)),
+        (done, load(&workload.rejected), load(&workload.unavailable)),
     );
-    measured("endurance", "faults, longest wait in ms", (faults, load(&work.longest_wait)));
+    print_measurement("endurance", "faults, longest wait in ms", (faults, load(&workload.max_wait_ms)));
     assert_eq!(counted, done, "updates were lost");
-    assert!(done > span.as_secs() * 10, "{done} updates in {span:?}");
+    assert!(done > duration.as_secs() * 10, "{done} updates in {duration:?}");
 }

@@ -1,5 +1,5 @@
-//! Several contenders on one resource: never two holders at once, judged by when each believed to
-//! hold the lock. Rules R3 of `docs/safety.md`.
+//! Several clients compete for one lock, and the intervals in which they consider it theirs never overlap.
+//! Rule R3 of `docs/safety.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,9 +10,9 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
 
-use crate::live::checker::{Holds, soak};
-use crate::live::setup::{LONG, NAME, SOON, locks, measured, ms, warm};
-use crate::live::support::{Cluster, Live, Stopwatch, live_tests};
+use crate::live::checker::{HoldHistory, soak};
+use crate::live::setup::{NAME, locks, ms, print_measurement, warm_up};
+use crate::live::support::{Cluster, DEADLINE, Deadline, Live, SHORT_DEADLINE, Stopwatch, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     let limit = soak(ms(120_000), ms(600_000));
@@ -25,34 +25,34 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 async fn five_contenders_never_hold_the_lock_at_the_same_time() {
-    const EACH: u64 = 12;
+    const HOLDS_PER_CLIENT: u64 = 12;
     let nodes = Cluster::start(5);
-    warm(&locks(&nodes)).await;
-    let holds = Arc::new(Holds::new());
+    warm_up(&locks(&nodes)).await;
+    let holds = Arc::new(HoldHistory::new());
     let counter = Arc::new(AtomicU64::new(0));
-    let contend = |who: usize| {
+    let contend = |index: usize| {
         let (locks, holds, counter) = (locks(&nodes), Arc::clone(&holds), Arc::clone(&counter));
         async move {
-            for _ in 0..EACH {
-                let guard = locks.acquire_timeout(NAME, LONG).await.expect("its turn comes");
-                let begun = holds.begin(who, &guard);
-                // As a read and a write of something shared that nothing else protects.
+            for _ in 0..HOLDS_PER_CLIENT {
+                let guard = locks.acquire_timeout(NAME, DEADLINE).await.expect("its turn comes");
+                let hold = holds.begin(index, &guard);
+                // A read-modify-write that only the lock protects.
                 let read = counter.load(Ordering::Relaxed);
                 tokio::time::sleep(ms(fastrand::u64(0..6))).await;
                 counter.store(read + 1, Ordering::Relaxed);
-                holds.end(begun);
+                holds.end(hold);
                 guard.release().await;
             }
         }
     };
-    let watch = Stopwatch::start();
-    let tasks: Vec<_> = (0..5).map(|who| tokio::spawn(contend(who))).collect();
+    let stopwatch = Stopwatch::start();
+    let tasks: Vec<_> = (0..5).map(|index| tokio::spawn(contend(index))).collect();
     for task in tasks {
         task.await.expect("no panic");
     }
-    measured("five contenders", "time for 60 holds of 3 ms on average", watch.elapsed());
-    assert_eq!(counter.load(Ordering::Relaxed), 5 * EACH, "updates were lost");
-    assert_eq!(Arc::into_inner(holds).expect("all tasks have ended").check() as u64, 5 * EACH);
+    print_measurement("five contenders", "time for 60 holds of 3 ms on average", stopwatch.elapsed());
+    assert_eq!(counter.load(Ordering::Relaxed), 5 * HOLDS_PER_CLIENT, "updates were lost");
+    assert_eq!(Arc::into_inner(holds).expect("all tasks have ended").check() as u64, 5 * HOLDS_PER_CLIENT);
 }
 
 async fn b14_no_mix_of_wait_and_ttl_lets_two_holders_in() {
@@ -60,30 +60,30 @@ async fn b14_no_mix_of_wait_and_ttl_lets_two_holders_in() {
     // Connection setup must not use up the shortest wait.
     let mut clients: Vec<_> = (0..12).map(|_| locks(&nodes)).collect();
     for client in &clients {
-        warm(client).await;
+        warm_up(client).await;
     }
-    let span = soak(ms(2_500), ms(60_000));
-    let mixes = [200, 1_000].into_iter().flat_map(|ttl| [0, ttl / 2, ttl * 2].map(|wait| (ttl, wait)));
-    let all = mixes.map(|(ttl, wait)| {
+    let duration = soak(ms(2_500), ms(60_000));
+    let combinations = [200, 1_000].into_iter().flat_map(|ttl| [0, ttl / 2, ttl * 2].map(|wait| (ttl, wait)));
+    let all = combinations.map(|(ttl, wait)| {
         let name = format!("{NAME}/{ttl}/{wait}");
-        let holds = Arc::new(Holds::new());
-        let mut contend = |who| {
-            mixed(
-                who,
+        let holds = Arc::new(HoldHistory::new());
+        let mut contend = |index| {
+            hold_repeatedly(
+                index,
                 clients.pop().expect("two for each mix"),
                 name.clone(),
                 (ms(ttl), ms(wait)),
-                span,
+                duration,
                 Arc::clone(&holds),
             )
         };
-        let both: Vec<_> = (0..2).map(|who| tokio::spawn(contend(who))).collect();
+        let both: Vec<_> = (0..2).map(|index| tokio::spawn(contend(index))).collect();
         async move {
             for task in both {
                 task.await.expect("no panic");
             }
             let holds = Arc::into_inner(holds).expect("both tasks have ended").check();
-            measured("B14", &format!("ttl {ttl}ms wait {wait}ms: holds"), holds);
+            print_measurement("B14", &format!("ttl {ttl}ms wait {wait}ms: holds"), holds);
             holds
         }
     });
@@ -91,22 +91,22 @@ async fn b14_no_mix_of_wait_and_ttl_lets_two_holders_in() {
     assert!(holds.iter().all(|&holds| holds >= 2), "some mix hardly ever acquired: {holds:?}");
 }
 
-/// Holds the lock again and again, sometimes for longer than it lives.
-async fn mixed(
-    who: usize,
+/// Acquires the lock repeatedly, and sometimes keeps the guard beyond its TTL.
+async fn hold_repeatedly(
+    index: usize,
     locks: DistributedLock,
     name: String,
     (ttl, wait): (Duration, Duration),
-    span: Duration,
-    holds: Arc<Holds>,
+    duration: Duration,
+    holds: Arc<HoldHistory>,
 ) {
-    let watch = Stopwatch::start();
-    while watch.elapsed() < span || (holds.count() < 2 && watch.elapsed() < SOON) {
+    let (stopwatch, deadline) = (Stopwatch::start(), Deadline::after(SHORT_DEADLINE));
+    while stopwatch.elapsed() < duration || (holds.count() < 2 && !deadline.has_passed()) {
         match locks.lock(&name).ttl(ttl).timeout(wait).acquire().await {
             Ok(guard) => {
-                let begun = holds.begin(who, &guard);
+                let hold = holds.begin(index, &guard);
                 tokio::time::sleep(ttl.mul_f64(fastrand::f64() * 1.2)).await;
-                holds.end(begun);
+                holds.end(hold);
                 guard.release().await;
             }
             Err(error) => {
@@ -114,7 +114,7 @@ async fn mixed(
                 if let AcquireError::NoQuorum { waited, report, .. } = &error {
                     // Legal only if the wait ended before the nodes replied.
                     let failed =
-                        report.count(|said| matches!(said, NodeAnswer::Failed(_) | NodeAnswer::Empty));
+                        report.count(|reply| matches!(reply, NodeAnswer::Failed(_) | NodeAnswer::Empty));
                     assert!(
                         !wait.is_zero() && *waited + ms(1) >= wait && failed == 0,
                         "all nodes are up: {error}"
@@ -124,5 +124,5 @@ async fn mixed(
         }
         tokio::time::sleep(ms(fastrand::u64(1..20))).await;
     }
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
 }

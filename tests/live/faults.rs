@@ -1,5 +1,4 @@
-//! The basics, and nodes that are dead, hung or empty.
-//! Rules R1, R10 of `docs/safety.md`.
+//! Basic locking, also with nodes that are dead, frozen or non-voting. Rules R1, R10 of `docs/safety.md`.
 
 use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
@@ -7,196 +6,202 @@ use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
 
-use crate::live::checker::{Life, places, signed};
-use crate::live::setup::{LONG, NAME, SOON, bootstrap, builder, locks, ms, reach_all, trust_restarts, warm};
-use crate::live::support::{Cluster, Condition, Live, Restart, eventually, live_tests};
+use crate::live::checker::{TtlBounds, nodes_holding, nodes_replying};
+use crate::live::setup::{
+    LONG_TTL, NAME, bootstrap, builder, locks, ms, trust_restarts, wait_for_all_nodes, warm_up,
+};
+use crate::live::support::{Cluster, Condition, Live, Restart, SHORT_DEADLINE, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
             a_lock_is_acquired_and_released,
-            expiry_lets_the_next_one_in,
+            an_expired_lock_can_be_acquired_by_another_client,
             a_foreign_release_is_refused;
         multi_thread:
-            an_extension_lengthens_the_life_of_the_keys,
+            an_extension_raises_the_ttl_of_the_keys,
             one_and_two_of_five_nodes_dead_do_not_stop_the_lock,
             one_and_two_of_five_nodes_hung_do_not_stop_the_lock,
-            one_and_two_of_five_nodes_empty_do_not_vote_and_do_not_stop_the_lock,
-            three_of_five_nodes_empty_are_an_error_that_names_them;
+            one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock,
+            three_of_five_nodes_wiped_are_an_error_that_names_them;
     ]
 }
 
 async fn a_lock_is_acquired_and_released() {
     let nodes = Cluster::start(5);
-    let (ours, theirs) = (locks(&nodes), locks(&nodes));
-    let guard = ours.try_acquire(NAME).await.expect("the lock is free");
-    assert!(guard.is_held() && guard.remaining() < LONG);
-    // The win needs three; the others are asked as well.
-    eventually(SOON, || signed(&nodes, &guard) == 5).await;
+    let (client, rival) = (locks(&nodes), locks(&nodes));
+    let guard = client.try_acquire(NAME).await.expect("the lock is free");
+    assert!(guard.is_held() && guard.remaining() < LONG_TTL);
+    // Three grants suffice, but the request goes to all five nodes.
+    eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 5).await;
 
-    let error = theirs.try_acquire(NAME).await.expect_err("the lock is held");
+    let error = rival.try_acquire(NAME).await.expect_err("the lock is held");
     assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
-    let taken = places(&error, |said| matches!(said, NodeAnswer::Taken { remaining: Some(_) }));
+    let taken = nodes_replying(&error, |reply| matches!(reply, NodeAnswer::Taken { remaining: Some(_) }));
     assert!(taken.len() >= 3, "{error}");
-    assert!(theirs.drain(SOON).await);
-    assert_eq!(signed(&nodes, &guard), 5, "a refused attempt has touched the keys");
+    assert!(rival.drain(SHORT_DEADLINE).await);
+    assert_eq!(nodes_holding(&nodes, &guard), 5, "a refused attempt has touched the keys");
 
     let (first, lease) = (guard.token(), guard.lease().clone());
     let released = guard.release().await;
     assert_eq!(released.outcome, ReleaseOutcome::Released, "{}", released.report);
     assert_eq!(lease.lost_reason(), Some(LostReason::Released));
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
-    let guard = theirs.try_acquire(NAME).await.expect("the lock is free again");
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
+    let guard = rival.try_acquire(NAME).await.expect("the lock is free again");
     assert!(guard.token() > first, "{:?} after {first:?}", guard.token());
 }
 
-async fn expiry_lets_the_next_one_in() {
+async fn an_expired_lock_can_be_acquired_by_another_client() {
     let nodes = Cluster::start(3);
-    let (ours, theirs) = (locks(&nodes), locks(&nodes));
-    warm(&ours).await;
+    let (client, rival) = (locks(&nodes), locks(&nodes));
+    warm_up(&client).await;
     let ttl = ms(1_500);
-    let life = Life::of(ttl);
-    let guard = ours.lock(NAME).ttl(ttl).acquire().await.expect("the lock is free");
-    let next = theirs.acquire_timeout(NAME, SOON).await.expect("the keys end with their TTL");
+    let ttl_bounds = TtlBounds::start(ttl);
+    let guard = client.lock(NAME).ttl(ttl).acquire().await.expect("the lock is free");
+    let next = rival.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the keys end with their TTL");
     assert_eq!(guard.lost_reason(), Some(LostReason::Expired), "both believe to hold the lock");
-    assert!(life.is_over(), "a key ended before its TTL");
+    assert!(ttl_bounds.has_expired(), "a key ended before its TTL");
     assert!(next.token() > guard.token());
-    // The one who is late does no harm.
+    // The expired holder's release does not affect its successor.
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
-    assert!(next.is_held() && signed(&nodes, &next) >= 2);
+    assert!(next.is_held() && nodes_holding(&nodes, &next) >= 2);
 }
 
 async fn a_foreign_release_is_refused() {
     let nodes = Cluster::start(3);
-    let ours = locks(&nodes);
-    let guard = ours.acquire_timeout(NAME, SOON).await.expect("the lock is free");
-    eventually(SOON, || signed(&nodes, &guard) == 3).await;
+    let client = locks(&nodes);
+    let guard = client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the lock is free");
+    eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 3).await;
     let report = locks(&nodes).release_owner(NAME, Owner::from_bits(7)).await.expect("a name");
-    assert_eq!(report.count(|said| *said == NodeAnswer::NotMine), 3, "{report}");
-    assert_eq!(signed(&nodes, &guard), 3);
+    assert_eq!(report.count(|reply| *reply == NodeAnswer::NotMine), 3, "{report}");
+    assert_eq!(nodes_holding(&nodes, &guard), 3);
     let report = locks(&nodes).release_owner(NAME, guard.owner()).await.expect("a name");
-    assert_eq!(report.count(|said| *said == NodeAnswer::Released), 3, "{report}");
+    assert_eq!(report.count(|reply| *reply == NodeAnswer::Released), 3, "{report}");
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
 }
 
-async fn an_extension_lengthens_the_life_of_the_keys() {
+async fn an_extension_raises_the_ttl_of_the_keys() {
     let nodes = Cluster::start(5);
-    let ours = locks(&nodes);
-    warm(&ours).await;
-    let guard = ours.lock(NAME).ttl(ms(20_000)).acquire().await.expect("the lock is free");
+    let client = locks(&nodes);
+    warm_up(&client).await;
+    let guard = client.lock(NAME).ttl(ms(20_000)).acquire().await.expect("the lock is free");
     let (token, before) = (guard.token(), guard.valid_until());
-    eventually(SOON, || signed(&nodes, &guard) == 5).await;
-    let life = Life::of(LONG);
-    let left = guard.extend(LONG).await.expect("all nodes are up");
-    assert!(ms(20_000) < left && left < LONG, "{left:?}");
+    eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 5).await;
+    let ttl_bounds = TtlBounds::start(LONG_TTL);
+    let remaining = guard.extend(LONG_TTL).await.expect("all nodes are up");
+    assert!(ms(20_000) < remaining && remaining < LONG_TTL, "{remaining:?}");
     assert!(guard.valid_until() > before && guard.token() == token);
-    eventually(SOON, || nodes.pttl(NAME).iter().all(|left| *left > Some(20_000))).await;
-    assert_eq!(life.check(&nodes, NAME), 5);
-    // Shorter than what is left: nothing changes.
+    eventually(SHORT_DEADLINE, || nodes.pttl(NAME).iter().all(|remaining| *remaining > Some(20_000))).await;
+    assert_eq!(ttl_bounds.check(&nodes, NAME), 5);
+    // A TTL below the remaining one changes nothing.
     guard.extend(ms(1_000)).await.expect("all nodes are up");
-    assert_eq!(life.check(&nodes, NAME), 5);
+    assert_eq!(ttl_bounds.check(&nodes, NAME), 5);
     guard.release().await;
-    assert!(ours.drain(SOON).await && !nodes.exists_anywhere(NAME));
+    assert!(client.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere(NAME));
 }
 
-/// A client that leaves nodes without a vote as they are.
+/// A client that never starts a join, so non-voting nodes stay non-voting.
 fn without_joins(nodes: &Cluster) -> DistributedLock {
     builder(nodes.urls()).auto_join(false).build().expect("a lock")
 }
 
-/// Everything a holder does, on the nodes that are left.
-async fn works(ours: &DistributedLock, nodes: &Cluster, without: &str) {
-    // Where every node that is left counts, a grant that came late is released first.
-    let acquired = ours.acquire_timeout(NAME, SOON).await;
-    let guard = acquired.unwrap_or_else(|error| panic!("{without}: {error}"));
-    guard.extend(LONG * 2).await.unwrap_or_else(|error| panic!("{without}: {error}"));
-    assert!(guard.remaining() > LONG && signed(nodes, &guard) >= 3, "{without}: {guard:?}");
+/// Acquires, extends, excludes a rival and releases, on the nodes that remain.
+async fn assert_lock_works(client: &DistributedLock, nodes: &Cluster, case: &str) {
+    // Allow retries: every remaining node is needed, and one may still hold a late grant.
+    let acquired = client.acquire_timeout(NAME, SHORT_DEADLINE).await;
+    let guard = acquired.unwrap_or_else(|error| panic!("{case}: {error}"));
+    guard.extend(LONG_TTL * 2).await.unwrap_or_else(|error| panic!("{case}: {error}"));
+    assert!(guard.remaining() > LONG_TTL && nodes_holding(nodes, &guard) >= 3, "{case}: {guard:?}");
     let rival = without_joins(nodes);
     let error = rival.try_acquire(NAME).await.expect_err("it is held");
-    assert!(matches!(error, AcquireError::Contended { .. }), "{without}: {error}");
+    assert!(matches!(error, AcquireError::Contended { .. }), "{case}: {error}");
     // A late request of the rival would be granted after the release. A frozen node blocks a drain.
     if nodes.iter().all(|node| node.condition() != Condition::Stopped) {
-        assert!(rival.drain(SOON).await);
+        assert!(rival.drain(SHORT_DEADLINE).await);
     }
     let released = guard.release().await;
-    assert_eq!(released.outcome, ReleaseOutcome::Released, "{without}: {}", released.report);
+    assert_eq!(released.outcome, ReleaseOutcome::Released, "{case}: {}", released.report);
 }
 
 async fn one_and_two_of_five_nodes_dead_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
     trust_restarts(&nodes).await;
-    let ours = locks(&nodes);
-    warm(&ours).await;
+    let client = locks(&nodes);
+    warm_up(&client).await;
     nodes[0].kill();
-    works(&ours, &nodes, "one dead").await;
+    assert_lock_works(&client, &nodes, "one dead").await;
     nodes[3].kill();
-    works(&ours, &nodes, "two dead").await;
+    assert_lock_works(&client, &nodes, "two dead").await;
     nodes[1].kill();
-    let error = ours.try_acquire(NAME).await.expect_err("two nodes are no quorum");
+    let error = client.try_acquire(NAME).await.expect_err("two nodes are no quorum");
     assert!(matches!(error, AcquireError::NoQuorum { needed: 3, nodes: 5, .. }), "{error}");
-    assert_eq!(places(&error, |said| matches!(said, NodeAnswer::Failed(_))), [0, 1, 3]);
+    assert_eq!(nodes_replying(&error, |reply| matches!(reply, NodeAnswer::Failed(_))), [0, 1, 3]);
     nodes[0].restart(Restart::KeepData);
-    let guard = ours.acquire_timeout(NAME, SOON).await.expect("three nodes are up");
+    let guard = client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("three nodes are up");
     guard.release().await;
 }
 
 async fn one_and_two_of_five_nodes_hung_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
-    let ours = locks(&nodes);
-    warm(&ours).await;
+    let client = locks(&nodes);
+    warm_up(&client).await;
     nodes[0].stop();
-    works(&ours, &nodes, "one hung").await;
+    assert_lock_works(&client, &nodes, "one hung").await;
     nodes[3].stop();
-    works(&ours, &nodes, "two hung").await;
+    assert_lock_works(&client, &nodes, "two hung").await;
     nodes[1].stop();
-    let error = ours.try_acquire(NAME).await.expect_err("two nodes are no quorum");
+    let error = client.try_acquire(NAME).await.expect_err("two nodes are no quorum");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-    assert_eq!(places(&error, |said| !matches!(said, NodeAnswer::Granted { .. })), [0, 1, 3], "{error}");
-    for place in [0, 1, 3] {
-        nodes[place].cont();
+    assert_eq!(
+        nodes_replying(&error, |reply| !matches!(reply, NodeAnswer::Granted { .. })),
+        [0, 1, 3],
+        "{error}"
+    );
+    for index in [0, 1, 3] {
+        nodes[index].cont();
     }
-    let guard = ours.acquire_timeout(NAME, SOON).await.expect("all nodes answer again");
+    let guard = client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("all nodes answer again");
     guard.release().await;
-    assert!(ours.drain(SOON).await);
-    // The other client's request reached a node only when it answered again, and is being cleared up.
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
+    assert!(client.drain(SHORT_DEADLINE).await);
+    // The rival's request reached the frozen nodes only after they resumed, and is still being released.
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
-async fn one_and_two_of_five_nodes_empty_do_not_vote_and_do_not_stop_the_lock() {
+async fn one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
     bootstrap(&nodes).await;
-    let ours = without_joins(&nodes);
-    warm(&ours).await;
-    for (place, without) in [(0, "one empty"), (3, "two empty")] {
-        nodes[place].restart(Restart::Empty);
-        works(&ours, &nodes, without).await;
-        works(&without_joins(&nodes), &nodes, without).await;
-        assert!(!nodes[place].votes(), "{without}: it votes without a rejoin");
+    let client = without_joins(&nodes);
+    warm_up(&client).await;
+    for (index, case) in [(0, "one empty"), (3, "two empty")] {
+        nodes[index].restart(Restart::Empty);
+        assert_lock_works(&client, &nodes, case).await;
+        assert_lock_works(&without_joins(&nodes), &nodes, case).await;
+        assert!(!nodes[index].votes(), "{case}: it votes without a rejoin");
     }
-    reach_all(&ours).await;
-    // A quorum is three of five, and not three of those that vote: one more makes it impossible.
+    wait_for_all_nodes(&client).await;
+    // A quorum is a majority of all five nodes, not of the voters, so one more failure stops the lock.
     nodes[4].kill();
-    let error = ours.try_acquire(NAME).await.expect_err("two votes are no quorum");
+    let error = client.try_acquire(NAME).await.expect_err("two votes are no quorum");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-    assert_eq!(places(&error, |said| *said == NodeAnswer::Empty), [0, 3]);
+    assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [0, 3]);
 }
 
-async fn three_of_five_nodes_empty_are_an_error_that_names_them() {
+async fn three_of_five_nodes_wiped_are_an_error_that_names_them() {
     let nodes = Cluster::start(5);
-    // As an operator has it who wants to decide by himself what follows a loss of numbers.
+    // With this setting, the operator decides what happens after a majority has lost its counters.
     let build = || builder(nodes.urls()).restart_after_total_loss(false).build().expect("a lock");
-    warm(&build()).await;
-    for place in [1, 2, 4] {
-        nodes[place].restart(Restart::Empty);
+    warm_up(&build()).await;
+    for index in [1, 2, 4] {
+        nodes[index].restart(Restart::Empty);
     }
-    for ours in [build(), build()] {
-        let error = ours.try_acquire(NAME).await.expect_err("two votes are no quorum");
+    for client in [build(), build()] {
+        let error = client.try_acquire(NAME).await.expect_err("two votes are no quorum");
         assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-        assert_eq!(places(&error, |said| *said == NodeAnswer::Empty), [1, 2, 4]);
-        for place in [1, 2, 4] {
-            assert!(error.to_string().contains(&nodes[place].addr().to_string()), "{error}");
-            assert!(!nodes[place].exists("redfence:node"), "an empty node is left alone");
+        assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [1, 2, 4]);
+        for index in [1, 2, 4] {
+            assert!(error.to_string().contains(&nodes[index].addr().to_string()), "{error}");
+            assert!(!nodes[index].exists("redfence:node"), "an empty node is left alone");
         }
-        assert!(ours.drain(SOON).await && !nodes.exists_anywhere(NAME));
+        assert!(client.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere(NAME));
     }
 }

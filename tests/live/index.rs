@@ -2,12 +2,12 @@
 
 use redfence_proto::lua::{INDEX, QUARANTINE};
 
-use crate::live::joins::work_until_it_votes;
+use crate::live::joins::lock_until_node_votes;
 use crate::live::setup::{
-    LONG, NAME, SOON, bootstrap, builder, diskless, hold_everywhere, keys_expired, locks, measured, ms,
-    reach_all,
+    LONG_TTL, NAME, bootstrap, builder, diskless, hold_everywhere, locks, ms, print_measurement,
+    wait_for_all_nodes, wait_for_key_expiry,
 };
-use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, live_tests};
+use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -23,13 +23,13 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
     let locks = locks(&nodes);
     let _held = hold_everywhere(&locks, &nodes, "held").await;
     // Nobody releases this lease.
-    locks.lock(NAME).ttl(ms(300)).timeout(SOON).acquire_portable().await.expect("free");
-    keys_expired(&locks, &nodes).await;
+    locks.lock(NAME).ttl(ms(300)).timeout(SHORT_DEADLINE).acquire_portable().await.expect("free");
+    wait_for_key_expiry(&locks, &nodes).await;
     let names = |node: &RedisServer| node.ask::<Vec<String>>(&["ZRANGE", INDEX, "0", "-1"]);
     assert_eq!(names(&nodes[0]), ["held", NAME]);
-    // What more of them leave behind: more than one sweep reads.
-    let more = "for n = 1, 600 do redis.call('ZADD', KEYS[1], 0, 'expired/' .. n) end";
-    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", more, "1", INDEX]));
+    // Add more names of expired leases than one sweep reads.
+    let add_expired = "for n = 1, 600 do redis.call('ZADD', KEYS[1], 0, 'expired/' .. n) end";
+    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", add_expired, "1", INDEX]));
 
     // One grant in 256 is followed by a sweep.
     let mut grants = 0;
@@ -39,15 +39,15 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
             locks.try_acquire(&format!("work/{grants}")).await.expect("free").release().await;
             grants += 1;
         }
-        reach_all(&locks).await;
+        wait_for_all_nodes(&locks).await;
     }
-    measured("index", "grants until 601 names were gone", grants);
+    print_measurement("index", "grants until 601 names were gone", grants);
 }
 
 async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
     let nodes = diskless(3);
     let locks = locks(&nodes);
-    let names: Vec<_> = (0..8).map(|number| format!("held/{number}")).collect();
+    let names: Vec<_> = (0..8).map(|index| format!("held/{index}")).collect();
     let mut held = Vec::new();
     for name in &names {
         held.push(hold_everywhere(&locks, &nodes, name).await);
@@ -57,7 +57,7 @@ async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
         assert!(grants < 10_000, "no sweep has converted the index");
         locks.try_acquire(NAME).await.expect("free").release().await;
         // The grants for a node that lags would form a batch.
-        reach_all(&locks).await;
+        wait_for_all_nodes(&locks).await;
         grants += 1;
     }
     for node in nodes.iter() {
@@ -74,20 +74,20 @@ async fn a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exist
         .prefix("shop:")
         .build()
         .expect("a lock");
-    let billing = builder(nodes.urls()).ttl(LONG * 100).auto_join(false).build().expect("a lock");
-    let (cart, mut last) = (shop.acquire_timeout("cart", SOON).await.expect("free"), 0);
+    let billing = builder(nodes.urls()).ttl(LONG_TTL * 100).auto_join(false).build().expect("a lock");
+    let (cart, mut last_token) = (shop.acquire_timeout("cart", SHORT_DEADLINE).await.expect("free"), 0);
     // An expired lock, and enough other data for several pages.
     let fill =
         "redis.call('ZADD', KEYS[1], 0, 'expired') for n = 1, 3000 do redis.call('SET', 'data' .. n, n) end";
     nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", fill, "1", INDEX]));
 
     nodes[0].restart(Restart::Empty);
-    work_until_it_votes(&shop, &nodes[0], &mut last).await;
+    lock_until_node_votes(&shop, &nodes[0], &mut last_token).await;
     assert_eq!(nodes[0].get("shop:cart"), Some(cart.owner().to_string()));
     assert!(!nodes[0].exists(QUARANTINE));
 
     let _held = hold_everywhere(&billing, &nodes, "held").await;
     nodes[1].restart(Restart::Empty);
-    work_until_it_votes(&shop, &nodes[1], &mut last).await;
+    lock_until_node_votes(&shop, &nodes[1], &mut last_token).await;
     assert!(nodes[1].pttl(QUARANTINE) >= nodes[2].pttl("held"));
 }

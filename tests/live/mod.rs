@@ -1,30 +1,32 @@
-//! The lock on real Redis nodes: killed, frozen, cut off, emptied.
+//! The lock on real Redis nodes, which the tests kill, freeze, partition and wipe.
 
 #![allow(clippy::disallowed_methods, reason = "real servers run on real time, with moments drawn at random")]
 
 use redfence_testing as support;
 
+mod acl;
 mod acquire;
 mod batches;
-mod causes;
 mod checker;
 mod child;
 mod clock;
 mod config;
 mod connections;
 mod credentials;
-mod crowds;
+mod data_loss;
 mod driver;
 mod endurance;
+mod error_reports;
 mod exclusion;
 mod extend;
 mod faults;
-mod forgotten;
 mod index;
+mod inspection;
 mod joins;
-mod links;
-mod lists;
-mod looking;
+mod loss_causes;
+mod many_waiters;
+mod network;
+mod node_lists;
 mod nodes;
 mod nodes_restart;
 mod order;
@@ -39,17 +41,15 @@ mod risks;
 mod semaphore;
 pub(crate) mod setup;
 mod tokens;
-mod told;
 mod ttl;
-mod user;
 mod version;
 mod waiting;
 mod watchdog;
 
-pub(crate) use child::play;
+pub(crate) use child::run_if_child;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [
+    let modules = [
         nodes::tests(),
         faults::tests(),
         exclusion::tests(),
@@ -69,23 +69,23 @@ pub(crate) fn tests() -> Vec<support::Live> {
         waiting::tests(),
         order::tests(),
         semaphore::tests(),
-        crowds::tests(),
+        many_waiters::tests(),
         endurance::tests(),
-        links::tests(),
+        network::tests(),
         nodes_restart::tests(),
         joins::tests(),
-        forgotten::tests(),
-        lists::tests(),
-        looking::tests(),
+        data_loss::tests(),
+        node_lists::tests(),
+        inspection::tests(),
         tokens::tests(),
-        told::tests(),
+        error_reports::tests(),
         risks::tests(),
-        causes::tests(),
+        loss_causes::tests(),
         config::tests(),
-        user::tests(),
+        acl::tests(),
         connections::tests(),
         credentials::tests(),
         recorded::tests(),
     ];
-    subjects.into_iter().flatten().collect()
+    modules.into_iter().flatten().collect()
 }

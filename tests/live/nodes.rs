@@ -1,4 +1,4 @@
-//! The nodes themselves: what all other live tests stand on.
+//! Checks that the test nodes are independent, which all other live tests assume.
 
 use crate::live::support::{Cluster, Live, live_tests};
 
@@ -13,5 +13,10 @@ fn five_independent_nodes_keep_their_own_keys() {
     }
     let owners: Vec<_> = (0..5).map(|i| Some(format!("owner {i}"))).collect();
     assert_eq!(nodes.get("resource"), owners);
-    assert!(nodes.pttl("resource").into_iter().all(|left| left.is_some_and(|ms| 0 < ms && ms <= 60_000)));
+    assert!(
+        nodes
+            .pttl("resource")
+            .into_iter()
+            .all(|remaining_ms| remaining_ms.is_some_and(|ms| 0 < ms && ms <= 60_000))
+    );
 }

@@ -1,5 +1,5 @@
-//! What was recorded of live attempts, run again: the machine says the same, so the lock that ran
-//! is the one that was checked.
+//! Replaying the recorded inputs of real attempts reproduces their outputs. This shows that the driver runs
+//! the state machine that the model checks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,23 +8,23 @@ use redfence::lock::recorder::{Recorder, Step};
 use redfence_proto::session::Config;
 use redfence_proto::{Output, Owner, Session};
 
-use crate::live::setup::{LONG, NAME, Proxied, SOON, bootstrap, measured, ms};
-use crate::live::support::{Live, live_tests};
+use crate::live::setup::{LONG_TTL, NAME, ProxiedNodes, bootstrap, ms, print_measurement};
+use crate::live::support::{DEADLINE, Live, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         multi_thread:
-            attempts_on_real_nodes_say_the_same_when_run_again;
+            replayed_attempts_produce_the_recorded_outputs;
     ]
 }
 
-/// Runs every attempt again while it is recorded.
+/// Replays every attempt while it is being recorded.
 #[derive(Debug, Default)]
-struct Again(Mutex<Attempts>);
+struct ReplayRecorder(Mutex<Attempts>);
 
 #[derive(Debug, Default)]
 struct Attempts {
-    open: BTreeMap<Owner, Attempt>,
+    by_owner: BTreeMap<Owner, Attempt>,
     inputs: usize,
     differences: Vec<String>,
 }
@@ -33,60 +33,60 @@ struct Attempts {
 struct Attempt {
     session: Session,
     config: Config,
-    /// Said to the latest input, until the recorded outputs come.
-    said: Vec<Output>,
+    /// The outputs of the latest step, until they are compared with the recorded ones.
+    outputs: Vec<Output>,
 }
 
-impl Recorder for Again {
+impl Recorder for ReplayRecorder {
     fn record(&self, owner: Owner, step: Step<'_>) {
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Attempts { open, inputs, differences } = &mut *attempts;
-        let mut compare = |said: &[Output], recorded: &[Output]| {
-            if said != recorded {
-                differences.push(format!("{}: {said:?}, recorded {recorded:?}", owner.short()));
+        let Attempts { by_owner, inputs, differences } = &mut *attempts;
+        let mut compare = |outputs: &[Output], recorded: &[Output]| {
+            if outputs != recorded {
+                differences.push(format!("{}: {outputs:?}, recorded {recorded:?}", owner.short()));
             }
         };
         match step {
             Step::Start { config, hint, now, .. } => {
-                let mut said = Vec::new();
-                let session = Session::new(config, owner, hint, now, &mut said);
-                open.insert(owner, Attempt { session, config: *config, said });
+                let mut outputs = Vec::new();
+                let session = Session::new(config, owner, hint, now, &mut outputs);
+                by_owner.insert(owner, Attempt { session, config: *config, outputs });
             }
             Step::Input { now, input } => {
-                let attempt = open.get_mut(&owner).expect("an attempt begins before it is told anything");
-                compare(&attempt.said, &[]);
-                attempt.said.clear();
-                attempt.session.handle(&attempt.config, now, input, &mut attempt.said);
+                let attempt = by_owner.get_mut(&owner).expect("an attempt starts before its first input");
+                compare(&attempt.outputs, &[]);
+                attempt.outputs.clear();
+                attempt.session.handle(&attempt.config, now, input, &mut attempt.outputs);
                 *inputs += 1;
             }
             Step::Outputs(recorded) => {
-                let attempt = open.get_mut(&owner).expect("an attempt begins before it says anything");
-                compare(&attempt.said, recorded);
-                attempt.said.clear();
+                let attempt = by_owner.get_mut(&owner).expect("an attempt starts before its first output");
+                compare(&attempt.outputs, recorded);
+                attempt.outputs.clear();
             }
         }
     }
 }
 
-async fn attempts_on_real_nodes_say_the_same_when_run_again() {
-    const EACH: u32 = 15;
-    let proxied = Proxied::start(5);
+async fn replayed_attempts_produce_the_recorded_outputs() {
+    const HOLDS_PER_WORKER: u32 = 15;
+    let proxied = ProxiedNodes::start(5);
     bootstrap(&proxied.nodes).await;
-    let again = Arc::new(Again::default());
+    let replay = Arc::new(ReplayRecorder::default());
     let work = |_| {
-        let recorder: Arc<dyn Recorder> = Arc::clone(&again) as _;
+        let recorder: Arc<dyn Recorder> = Arc::clone(&replay) as _;
         let locks = proxied.builder().node_timeout(ms(1_000)).recorder(recorder).build().expect("a lock");
         async move {
-            for _ in 0..EACH {
-                let guard = locks.acquire_timeout(NAME, LONG).await.expect("its turn comes");
-                guard.extend(LONG).await.ok();
+            for _ in 0..HOLDS_PER_WORKER {
+                let guard = locks.acquire_timeout(NAME, DEADLINE).await.expect("its turn comes");
+                guard.extend(LONG_TTL).await.ok();
                 guard.release().await;
             }
-            locks.drain(LONG).await
+            locks.drain(DEADLINE).await
         }
     };
-    let workers: Vec<_> = (0..3).map(|who| tokio::spawn(work(who))).collect();
-    // Answers that are held back, and connections that end under requests.
+    let workers: Vec<_> = (0..3).map(|index| tokio::spawn(work(index))).collect();
+    // Delay replies, and reset connections that have requests in flight.
     for round in 0..6 {
         let proxy = &proxied.proxies[round % 5];
         proxy.hold_replies();
@@ -95,12 +95,17 @@ async fn attempts_on_real_nodes_say_the_same_when_run_again() {
         proxy.pass();
     }
     for worker in workers {
-        assert!(tokio::time::timeout(SOON * 6, worker).await.expect("in time").expect("no panic"));
+        assert!(tokio::time::timeout(DEADLINE * 2, worker).await.expect("in time").expect("no panic"));
     }
-    let attempts = again.0.lock().unwrap_or_else(PoisonError::into_inner);
-    measured("recorded attempts", "attempts and inputs run again", (attempts.open.len(), attempts.inputs));
+    let attempts = replay.0.lock().unwrap_or_else(PoisonError::into_inner);
+    print_measurement(
+        "recorded attempts",
+        "attempts and inputs run again",
+        (attempts.by_owner.len(), attempts.inputs),
+    );
     assert_eq!(attempts.differences, Vec::<String>::new());
-    assert!(attempts.open.len() >= 45 && attempts.inputs > 45 * 10, "{}", attempts.inputs);
-    let open: Vec<_> = attempts.open.values().filter(|attempt| !attempt.said.is_empty()).collect();
-    assert!(open.is_empty(), "said and never recorded: {open:?}");
+    assert!(attempts.by_owner.len() >= 45 && attempts.inputs > 45 * 10, "{}", attempts.inputs);
+    let unmatched: Vec<_> =
+        attempts.by_owner.values().filter(|attempt| !attempt.outputs.is_empty()).collect();
+    assert!(unmatched.is_empty(), "outputs that were never recorded: {unmatched:?}");
 }

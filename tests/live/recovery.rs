@@ -12,50 +12,50 @@ use redfence_proto::lua::{INDEX, QUARANTINE};
 use redfence_proto::scripts::NODE_RECORD;
 
 use crate::live::joins::without_persistence;
-use crate::live::nodes_restart::extend;
-use crate::live::setup::{LONG, NAME, SOON, assert_held, builder, epoch, hold_everywhere, warm};
+use crate::live::nodes_restart::extend_with_retries;
+use crate::live::setup::{LONG_TTL, NAME, assert_held, builder, epoch, hold_everywhere, warm_up};
 use crate::live::support::{
-    Cluster, Live, Options, Proxy, RedisServer, Restart, eventually, live_tests, log,
+    Cluster, Live, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests, log,
 };
-use crate::live::tokens::next_token;
+use crate::live::tokens::assert_token_rises;
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
         current_thread:
             day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied,
             a_lock_released_while_a_node_was_down_does_not_come_back,
-            a_release_reaches_a_copy,
+            a_release_removes_a_key_that_a_rejoin_copied,
             held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client,
             granted_ttls_are_recorded_and_refused_ones_are_not,
             a_ttl_is_recorded_again_after_the_records_were_replaced,
-            a_client_that_saw_the_nodes_vote_makes_every_client_wait,
+            a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all,
             a_holder_cannot_undo_a_break_that_missed_a_node,
             inspection_writes_nothing_and_shows_the_wait,
             a_newer_node_record_is_refused_and_left_untouched,
             the_floor_is_raised_under_a_held_lock,
-            counters_ahead_of_the_clocks_skip_what_old_dumps_lack,
-            a_backup_is_named_as_the_cause,
+            counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots,
+            a_backup_is_logged_as_the_cause_of_a_rejoin,
             an_acl_without_other_keys_scan_or_time_still_recovers
     ]
 }
 
 const DAY: Duration = Duration::from_secs(86_400);
-const CAP: Duration = Duration::from_millis(500);
+const MAX_REJOIN_WAIT: Duration = Duration::from_millis(500);
 
-fn capped(nodes: &Cluster) -> LockBuilder {
-    builder(nodes.urls()).ttl(DAY).max_rejoin_wait(CAP)
+fn short_wait_builder(nodes: &Cluster) -> LockBuilder {
+    builder(nodes.urls()).ttl(DAY).max_rejoin_wait(MAX_REJOIN_WAIT)
 }
 
 fn client(nodes: &Cluster) -> DistributedLock {
-    capped(nodes).build().expect("a lock")
+    short_wait_builder(nodes).build().expect("a lock")
 }
 
-fn volatile() -> Cluster {
+fn volatile_nodes() -> Cluster {
     Cluster::with(3, &without_persistence())
 }
 
 async fn hold(locks: &DistributedLock, name: &str) -> LockGuard {
-    locks.acquire_timeout(name, SOON).await.expect("free")
+    locks.acquire_timeout(name, SHORT_DEADLINE).await.expect("free")
 }
 
 async fn rejoin(nodes: &Cluster) {
@@ -68,17 +68,17 @@ fn record(node: &RedisServer) -> BTreeMap<String, String> {
 }
 
 async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied() {
-    let nodes = volatile();
+    let nodes = volatile_nodes();
     let _guard = hold(&client(&nodes), NAME).await;
     // More locks than one page holds.
-    let (many, owner) = (
+    let (fill_script, owner) = (
         "for n = 1, 2500 do
             redis.call('SET', 'many/' .. n, ARGV[1], 'EX', 9000)
             redis.call('ZADD', KEYS[1], 0, 'many/' .. n)
         end",
         SystemEntropy::default().owner(),
     );
-    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", many, "1", INDEX, &owner.to_string()]));
+    nodes.iter().for_each(|node| node.ask::<()>(&["EVAL", fill_script, "1", INDEX, &owner.to_string()]));
     nodes[2].ask::<()>(&["SET", "checksum", &"a".repeat(32)]);
     for node in &nodes {
         node.restart(Restart::Empty);
@@ -90,51 +90,54 @@ async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copi
 }
 
 async fn a_lock_released_while_a_node_was_down_does_not_come_back() {
-    let nodes = volatile();
+    let nodes = volatile_nodes();
     let locks = client(&nodes);
     let guard = hold_everywhere(&locks, &nodes, NAME).await;
     nodes[0].keep_snapshot();
     guard.release().await;
-    assert!(locks.drain(SOON).await);
+    assert!(locks.drain(SHORT_DEADLINE).await);
     nodes[0].restart(Restart::Snapshot);
     assert!(nodes[0].exists(NAME));
     rejoin(&nodes).await;
     assert!(!nodes.exists_anywhere(NAME));
 }
 
-async fn a_release_reaches_a_copy() {
-    let nodes = volatile();
-    warm(&client(&nodes)).await;
+async fn a_release_removes_a_key_that_a_rejoin_copied() {
+    let nodes = volatile_nodes();
+    warm_up(&client(&nodes)).await;
     nodes[0].restart(Restart::Empty);
-    let locks = capped(&nodes).auto_join(false).build().expect("a lock");
+    let locks = short_wait_builder(&nodes).auto_join(false).build().expect("a lock");
     let guard = hold(&locks, NAME).await;
     rejoin(&nodes).await;
     assert!(nodes[0].exists(NAME));
     guard.release().await;
-    assert!(locks.drain(SOON).await && !nodes.exists_anywhere(NAME));
+    assert!(locks.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere(NAME));
 }
 
 async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client() {
     let nodes = Cluster::start(3);
-    let connect = || capped(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
+    let connect = || short_wait_builder(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
     let holder = connect();
     let guard = hold(&holder, "guard").await;
     let portable = holder.lock(NAME).acquire_portable().await.expect("free");
     nodes.iter().for_each(RedisServer::kill);
     nodes.iter().for_each(|node| node.restart(Restart::KeepData));
-    extend(&guard, DAY * 2).await;
+    extend_with_retries(&guard, DAY * 2).await;
     portable.extend(DAY * 2).await.expect("extended during the quarantine");
     assert!(guard.remaining() > DAY && portable.remaining() > DAY);
     let token = portable.token();
     guard.release().await;
-    assert!(holder.drain(SOON).await);
+    assert!(holder.drain(SHORT_DEADLINE).await);
     drop((portable, holder));
 
     let assert_refused = async || {
         let locks = connect();
         let error = locks.try_acquire("guard").await.expect_err("a forgotten lease may be held");
-        let left = error.report().and_then(|report| report.availability());
-        assert!(matches!(left, Some(Availability::Recovering(left)) if left > DAY - LONG * 5), "{error}");
+        let remaining = error.report().and_then(|report| report.availability());
+        assert!(
+            matches!(remaining, Some(Availability::Recovering(remaining)) if remaining > DAY - LONG_TTL * 5),
+            "{error}"
+        );
         locks.finish_rejoin().await;
     };
     assert_refused().await;
@@ -142,105 +145,112 @@ async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_n
     assert_refused().await;
     assert!(nodes[0].votes() && nodes[0].exists(QUARANTINE), "a rejoin copies the quarantine");
 
-    // The rest of the day passes on the nodes alone.
+    // Let the quarantine expire on the nodes while no client is running.
     let epochs = nodes.each(epoch);
     nodes.iter().for_each(|node| assert!(node.ask::<bool>(&["PEXPIRE", QUARANTINE, "50"])));
-    eventually(SOON, || !nodes.exists_anywhere(QUARANTINE)).await;
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(QUARANTINE)).await;
     let next = connect().try_acquire("guard").await.expect("the first attempt after the quarantine");
     assert!(next.token() > token && nodes.each(epoch) == epochs);
     assert_held(&nodes, NAME).await;
 }
 
 async fn granted_ttls_are_recorded_and_refused_ones_are_not() {
-    let nodes = volatile();
+    let nodes = volatile_nodes();
     let locks = builder(nodes.urls()).ttl(DAY).build().expect("a lock");
     let _guard = hold(&locks, NAME).await;
-    let told = || nodes.iter().map(record).all(|record| record["ttl"] == "86400000");
-    eventually(SOON, told).await;
+    let ttl_is_recorded = || nodes.iter().map(record).all(|record| record["ttl"] == "86400000");
+    eventually(SHORT_DEADLINE, ttl_is_recorded).await;
     locks.lock(NAME).ttl(DAY * 20).try_acquire().await.expect_err("held");
     locks.extend_owner("nothing", Owner::from_bits(1), DAY * 20).await.expect("a name");
-    warm(&client(&nodes)).await;
-    assert!(told());
+    warm_up(&client(&nodes)).await;
+    assert!(ttl_is_recorded());
 }
 
 async fn a_ttl_is_recorded_again_after_the_records_were_replaced() {
-    let nodes = volatile();
+    let nodes = volatile_nodes();
     let locks = client(&nodes);
-    warm(&locks).await;
+    warm_up(&locks).await;
     nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
     rejoin(&nodes).await;
     let _guard = hold(&locks, NAME).await;
     assert!(nodes.iter().filter(|node| record(node)["ttl"] == "86400000").count() >= 2);
 }
 
-async fn a_client_that_saw_the_nodes_vote_makes_every_client_wait() {
-    let nodes = volatile();
-    let connect = || capped(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
-    let (veteran, newcomer) = (connect(), connect());
-    warm(&veteran).await;
+async fn a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all() {
+    let nodes = volatile_nodes();
+    let connect = || short_wait_builder(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
+    let (old_client, new_client) = (connect(), connect());
+    warm_up(&old_client).await;
     nodes.iter().for_each(|node| node.ask::<()>(&["FLUSHALL"]));
-    let is_refused = async |locks: &DistributedLock| {
+    let assert_quarantined = async |locks: &DistributedLock| {
         let error = locks.try_acquire(NAME).await.expect_err("a forgotten lease may be held");
         let availability = error.report().and_then(|report| report.availability());
-        assert!(matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY - LONG), "{error}");
+        assert!(
+            matches!(availability, Some(Availability::Recovering(wait)) if wait > DAY - LONG_TTL),
+            "{error}"
+        );
         assert!(error.to_string().contains("the nodes can vote again in"), "{error}");
     };
-    let afterwards = async {
-        eventually(SOON, || nodes.iter().all(|node| node.exists(QUARANTINE) && node.votes())).await;
-        is_refused(&newcomer).await;
+    let check_new_client = async {
+        eventually(SHORT_DEADLINE, || nodes.iter().all(|node| node.exists(QUARANTINE) && node.votes())).await;
+        assert_quarantined(&new_client).await;
     };
-    tokio::join!(is_refused(&veteran), afterwards);
+    tokio::join!(assert_quarantined(&old_client), check_new_client);
 }
 
 async fn a_holder_cannot_undo_a_break_that_missed_a_node() {
-    let nodes = volatile();
-    let (ours, theirs) = (Proxy::before_each(&nodes), Proxy::before_each(&nodes));
-    let [holder, operator] =
-        [&ours, &theirs].map(|links| builder(links.iter().map(Proxy::url)).build().expect("a lock"));
+    let nodes = volatile_nodes();
+    let (holder_proxies, operator_proxies) = (Proxy::before_each(&nodes), Proxy::before_each(&nodes));
+    let [holder, operator] = [&holder_proxies, &operator_proxies]
+        .map(|proxies| builder(proxies.iter().map(Proxy::url)).build().expect("a lock"));
     let guard = hold(&holder, NAME).await;
-    eventually(SOON, || nodes.iter().all(|node| record(node)["ttl"] != "1")).await;
-    ours[0].cut();
-    theirs[2].cut();
+    eventually(SHORT_DEADLINE, || nodes.iter().all(|node| record(node)["ttl"] != "1")).await;
+    holder_proxies[0].cut();
+    operator_proxies[2].cut();
     assert!(operator.break_lock(NAME, "stuck").await.expect("a name").token > guard.token());
     for _ in 0..3 {
-        guard.extend(SOON).await.expect_err("broken");
+        guard.extend(Duration::from_secs(20)).await.expect_err("broken");
     }
     assert!(!nodes[1].exists(NAME));
 }
 
 async fn inspection_writes_nothing_and_shows_the_wait() {
     let nodes = Cluster::start(3);
-    warm(&client(&nodes)).await;
+    warm_up(&client(&nodes)).await;
     nodes[0].restart(Restart::KeepData);
     nodes[1].restart(Restart::Empty);
     let before = nodes.each(RedisServer::snapshot);
     let locks = client(&nodes);
-    let seen = locks.inspect(NAME).await.expect("a name");
+    let report = locks.inspect(NAME).await.expect("a name");
     locks.list().await;
     assert_eq!(nodes.each(RedisServer::snapshot), before);
-    let waits: Vec<_> = seen.iter().map(|node| node.answer.as_ref().expect("it answers").rejoin_in).collect();
-    assert_eq!(waits, [Some(CAP), Some(CAP), None]);
-    assert_eq!((seen.is_ready(), seen.availability()), (false, Some(Availability::Recovering(CAP))));
+    let rejoin_waits: Vec<_> =
+        report.iter().map(|node| node.answer.as_ref().expect("it answers").rejoin_in).collect();
+    assert_eq!(rejoin_waits, [Some(MAX_REJOIN_WAIT), Some(MAX_REJOIN_WAIT), None]);
+    assert_eq!(
+        (report.is_ready(), report.availability()),
+        (false, Some(Availability::Recovering(MAX_REJOIN_WAIT)))
+    );
 }
 
 async fn a_newer_node_record_is_refused_and_left_untouched() {
-    let nodes = volatile();
-    warm(&client(&nodes)).await;
+    let nodes = volatile_nodes();
+    warm_up(&client(&nodes)).await;
     nodes.iter().for_each(|node| node.ask::<()>(&["HSET", NODE_RECORD, "version", "4"]));
     let (before, locks) = (nodes.each(RedisServer::snapshot), client(&nodes));
     for _ in 0..2 {
         let error = locks.try_acquire(NAME).await.expect_err("a newer format");
         assert!(!error.is_retryable() && error.to_string().contains("upgrade this client"), "{error}");
     }
-    let first = FirstStart { floor: 1 << 52, trust_restarts: true };
-    assert!(!locks.init(first).await.expect("Redis nodes").outcome.is_settled());
-    let amended = locks.amend(first).await.expect("Redis nodes");
+    let settings = FirstStart { floor: 1 << 52, trust_restarts: true };
+    assert!(!locks.init(settings).await.expect("Redis nodes").outcome.is_settled());
+    let amended = locks.amend(settings).await.expect("Redis nodes");
     assert_eq!(amended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NewerFormat(_)))), 3);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
 async fn the_floor_is_raised_under_a_held_lock() {
-    let nodes = volatile();
+    let nodes = volatile_nodes();
     let (locks, floor) = (builder(nodes.urls()).ttl(DAY).build().expect("a lock"), 1 << 52);
     let guard = hold(&locks, NAME).await;
     for floor in [floor, 5] {
@@ -254,23 +264,23 @@ async fn the_floor_is_raised_under_a_held_lock() {
     }
 }
 
-async fn counters_ahead_of_the_clocks_skip_what_old_dumps_lack() {
-    let nodes = volatile();
-    let (locks, mut last) = (client(&nodes), 1 << 52);
-    locks.init(FirstStart { floor: last, trust_restarts: false }).await.expect("Redis nodes");
+async fn counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots() {
+    let nodes = volatile_nodes();
+    let (locks, mut last_token) = (client(&nodes), 1 << 52);
+    locks.init(FirstStart { floor: last_token, trust_restarts: false }).await.expect("Redis nodes");
     nodes.iter().for_each(RedisServer::keep_snapshot);
     for _ in 0..5 {
-        next_token(&locks, &mut last).await;
+        assert_token_rises(&locks, &mut last_token).await;
     }
     nodes.iter().for_each(|node| node.restart(Restart::Snapshot));
     let (lines, _guard) = log::listen();
-    next_token(&client(&nodes), &mut last).await;
+    assert_token_rises(&client(&nodes), &mut last_token).await;
     assert!(format!("{lines:?}").contains("ahead of every clock"), "{lines:?}");
 }
 
-async fn a_backup_is_named_as_the_cause() {
+async fn a_backup_is_logged_as_the_cause_of_a_rejoin() {
     let nodes = Cluster::with(3, &without_persistence().config("repl-diskless-sync-delay", "0"));
-    warm(&client(&nodes)).await;
+    warm_up(&client(&nodes)).await;
     let mut backup = std::process::Command::new("redis-cli");
     backup.args(["-u", &nodes[0].url(), "--rdb"]).arg(nodes[0].data_folder().join("backup"));
     assert!(backup.output().expect("redis-cli runs").status.success());
@@ -283,7 +293,7 @@ async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
     for rules in ["~redfence:* ~warm-up +@all", "~* +@all -scan -time"] {
         let nodes = Cluster::with(3, &Options::new().user(&format!("app on >secret &* {rules}")));
         let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
-        warm(&locks).await;
+        warm_up(&locks).await;
         nodes[0].ask::<()>(&["FLUSHALL"]);
         let joined = locks.join(|_| {}).await.expect("Redis nodes");
         assert!(nodes[0].votes(), "{rules}: {joined:?}");

@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, locks, ms, reach_all, warm,
+    LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, diskless, locks, ms, wait_for_all_nodes, warm_up,
 };
-use crate::live::support::{Cluster, Live, Proxy, Restart, eventually, live_tests};
+use crate::live::support::{Cluster, DEADLINE, Live, Proxy, Restart, SHORT_DEADLINE, eventually, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     live_tests![
@@ -25,7 +25,7 @@ pub(crate) fn tests() -> Vec<Live> {
             s4_a_dead_holders_permit_returns_and_a_working_one_stays,
             s5_releasing_a_lost_permit_adds_no_capacity,
             s6_simultaneous_releases_wake_as_many_waiters,
-            s7_another_size_is_an_error_and_an_empty_node_admits_nobody,
+            s7_another_size_is_an_error_and_a_wiped_node_adds_no_permit,
             waiters_are_served_in_order_and_a_holder_that_asks_again_is_last,
             the_last_of_many_permits_takes_one_read_and_one_attempt,
             simultaneous_callers_that_do_not_wait_take_every_permit,
@@ -33,9 +33,9 @@ pub(crate) fn tests() -> Vec<Live> {
     ]
 }
 
-async fn take(locks: &DistributedLock, permits: u32) -> LockGuard {
-    let guard = locks.semaphore(NAME, permits).timeout(SOON).acquire().await.expect("a permit");
-    reach_all(locks).await;
+async fn take_permit(locks: &DistributedLock, permits: u32) -> LockGuard {
+    let guard = locks.semaphore(NAME, permits).timeout(SHORT_DEADLINE).acquire().await.expect("a permit");
+    wait_for_all_nodes(locks).await;
     guard
 }
 
@@ -47,22 +47,22 @@ async fn assert_full(locks: &DistributedLock, permits: u32) {
     );
 }
 
-/// Starts waiters that are woken only by notices, each after the one before has its place.
-async fn waiters(nodes: &Cluster, permits: u32, count: u64) -> Vec<JoinHandle<LockGuard>> {
+/// Starts waiters that only notifications can wake. Each starts after the previous one is queued.
+async fn start_waiters(nodes: &Cluster, permits: u32, count: u64) -> Vec<JoinHandle<LockGuard>> {
     let (queue, mut all) = (queue_name(NAME), Vec::new());
     let list = format!("{LIST_PREFIX}{queue}");
     for ahead in 0..count {
-        let request = locks(nodes).semaphore(NAME, permits).backoff(LONG * 2, LONG * 2);
-        all.push(tokio::spawn(async move { request.timeout(LONG).acquire().await.expect("its turn") }));
-        let placed =
+        let request = locks(nodes).semaphore(NAME, permits).backoff(DEADLINE * 2, DEADLINE * 2);
+        all.push(tokio::spawn(async move { request.timeout(DEADLINE).acquire().await.expect("its turn") }));
+        let is_queued =
             |node: &_| crate::live::support::RedisServer::ask::<u64>(node, &["ZCARD", &list]) == ahead;
-        eventually(SOON, || nodes.iter().all(|node| node.exists(&queue) && placed(node))).await;
+        eventually(SHORT_DEADLINE, || nodes.iter().all(|node| node.exists(&queue) && is_queued(node))).await;
     }
     all
 }
 
-async fn served(waiter: JoinHandle<LockGuard>) -> LockGuard {
-    tokio::time::timeout(SOON, waiter).await.expect("woken").expect("no panic")
+async fn wait_for_permit(waiter: JoinHandle<LockGuard>) -> LockGuard {
+    tokio::time::timeout(SHORT_DEADLINE, waiter).await.expect("woken").expect("no panic")
 }
 
 async fn s1_three_clients_that_each_miss_another_node_share_two_permits() {
@@ -83,34 +83,43 @@ async fn s1_three_clients_that_each_miss_another_node_share_two_permits() {
 async fn s2_a_client_whose_clock_is_ahead_evicts_nobody() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
-    let guards = [take(&holder, 2).await, take(&holder, 2).await];
+    let guards = [take_permit(&holder, 2).await, take_permit(&holder, 2).await];
     let clock = TestClock::start();
-    clock.skip(LONG * 2);
+    clock.skip(LONG_TTL * 2);
     assert_full(&builder(nodes.urls()).clock(clock).build().expect("a lock"), 2).await;
     for guard in guards {
-        guard.extend(LONG).await.expect("still held");
+        guard.extend(LONG_TTL).await.expect("still held");
     }
 }
 
 async fn s3_a_short_ttl_shortens_no_other_permit() {
     let nodes = diskless(3);
     let client = locks(&nodes);
-    let long = take(&client, 2).await;
-    let short =
-        client.semaphore(NAME, 2).ttl(ms(500)).timeout(SOON).acquire().await.expect("a permit").keep();
-    eventually(SOON, || !nodes.exists_anywhere(short.resource())).await;
-    let lives = nodes.pttl(long.resource());
-    assert!(lives.iter().flatten().filter(|left| **left > 30_000).count() >= 2, "{lives:?}");
-    assert_eq!(take(&client, 2).await.permit(), short.permit());
+    let long = take_permit(&client, 2).await;
+    let short = client
+        .semaphore(NAME, 2)
+        .ttl(ms(500))
+        .timeout(SHORT_DEADLINE)
+        .acquire()
+        .await
+        .expect("a permit")
+        .keep();
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(short.resource())).await;
+    let remaining_ttls = nodes.pttl(long.resource());
+    assert!(
+        remaining_ttls.iter().flatten().filter(|remaining_ms| **remaining_ms > 30_000).count() >= 2,
+        "{remaining_ttls:?}"
+    );
+    assert_eq!(take_permit(&client, 2).await.permit(), short.permit());
 }
 
 async fn s4_a_dead_holders_permit_returns_and_a_working_one_stays() {
     let nodes = diskless(3);
     let (client, ttl) = (locks(&nodes), ms(4_000));
-    let request = || client.semaphore(NAME, 2).ttl(ttl).timeout(SOON);
+    let request = || client.semaphore(NAME, 2).ttl(ttl).timeout(SHORT_DEADLINE);
     let working = request().auto_extend(true).acquire().await.expect("a permit");
     let dead = request().acquire().await.expect("a permit").keep();
-    let next = take(&locks(&nodes), 2).await;
+    let next = take_permit(&locks(&nodes), 2).await;
     assert!(next.permit() == dead.permit() && next.token() > dead.token() && !dead.is_held());
     assert!(working.is_held());
     assert_full(&client, 2).await;
@@ -119,10 +128,10 @@ async fn s4_a_dead_holders_permit_returns_and_a_working_one_stays() {
 async fn s5_releasing_a_lost_permit_adds_no_capacity() {
     let nodes = diskless(3);
     let client = locks(&nodes);
-    let (lost, _other) = (take(&client, 2).await, take(&client, 2).await);
+    let (lost, _other) = (take_permit(&client, 2).await, take_permit(&client, 2).await);
     nodes.each(|node| node.ask::<u64>(&["DEL", lost.resource()]));
-    let successor = take(&client, 2).await;
-    assert!(lost.extend(LONG).await.is_err());
+    let successor = take_permit(&client, 2).await;
+    assert!(lost.extend(LONG_TTL).await.is_err());
     assert_eq!(lost.lost().await, LostReason::QuorumGone);
     let owner = lost.owner();
     assert_eq!(lost.release().await.outcome, ReleaseOutcome::NotHeld);
@@ -130,27 +139,27 @@ async fn s5_releasing_a_lost_permit_adds_no_capacity() {
         client.release_owner(&permit_name(NAME, index), owner).await.expect("a name");
     }
     assert_full(&client, 2).await;
-    successor.extend(LONG).await.expect("still held");
+    successor.extend(LONG_TTL).await.expect("still held");
 }
 
 async fn s6_simultaneous_releases_wake_as_many_waiters() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
-    let guards = join_all((0..5).map(|_| take(&holder, 5))).await;
-    let waiting = waiters(&nodes, 5, 5).await;
+    let guards = join_all((0..5).map(|_| take_permit(&holder, 5))).await;
+    let waiting = start_waiters(&nodes, 5, 5).await;
     join_all(guards.into_iter().map(LockGuard::release)).await;
-    let guards = join_all(waiting.into_iter().map(served)).await;
+    let guards = join_all(waiting.into_iter().map(wait_for_permit)).await;
     assert_eq!(
         BTreeSet::from_iter(guards.iter().filter_map(|guard| guard.permit())),
         BTreeSet::from_iter(0..5)
     );
 }
 
-async fn s7_another_size_is_an_error_and_an_empty_node_admits_nobody() {
+async fn s7_another_size_is_an_error_and_a_wiped_node_adds_no_permit() {
     let nodes = diskless(3);
     bootstrap(&nodes).await;
     let client = locks(&nodes);
-    let guards = [take(&client, 2).await, take(&client, 2).await];
+    let guards = [take_permit(&client, 2).await, take_permit(&client, 2).await];
     for ours in [1, 3] {
         let mismatch = AcquireError::PermitsMismatch { resource: NAME.into(), ours, theirs: 2 };
         assert_eq!(client.semaphore(NAME, ours).try_acquire().await.err().as_ref(), Some(&mismatch));
@@ -159,44 +168,48 @@ async fn s7_another_size_is_an_error_and_an_empty_node_admits_nobody() {
     nodes[0].restart(Restart::Empty);
     assert_full(&locks(&nodes), 2).await;
     join_all(guards.map(LockGuard::release)).await;
-    assert_eq!(take(&client, 3).await.permit(), Some(0), "an idle semaphore can be resized");
+    assert_eq!(take_permit(&client, 3).await.permit(), Some(0), "an idle semaphore can be resized");
 }
 
 async fn waiters_are_served_in_order_and_a_holder_that_asks_again_is_last() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
-    let (_kept, guard) = (take(&holder, 2).await, take(&holder, 2).await);
-    let waiting = waiters(&nodes, 2, 4).await;
-    let mut last = guard.token();
-    let again = tokio::spawn(async move {
+    let (_kept, guard) = (take_permit(&holder, 2).await, take_permit(&holder, 2).await);
+    let waiting = start_waiters(&nodes, 2, 4).await;
+    let mut last_token = guard.token();
+    let repeater = tokio::spawn(async move {
         guard.release().await;
-        take(&holder, 2).await
+        take_permit(&holder, 2).await
     });
-    for waiter in waiting.into_iter().chain([again]) {
-        let guard = served(waiter).await;
-        assert!(guard.token() > last);
-        last = guard.token();
+    for waiter in waiting.into_iter().chain([repeater]) {
+        let guard = wait_for_permit(waiter).await;
+        assert!(guard.token() > last_token);
+        last_token = guard.token();
     }
 }
 
 async fn the_last_of_many_permits_takes_one_read_and_one_attempt() {
-    let site = Proxied::start(3);
-    let (holder, client) = (locks(&site.nodes), site.locks());
-    warm(&client).await;
+    let proxied = ProxiedNodes::start(3);
+    let (holder, client) = (locks(&proxied.nodes), proxied.locks());
+    warm_up(&client).await;
     let mut guards = Vec::new();
     for _ in 0..99 {
-        guards.push(take(&holder, 100).await);
+        guards.push(take_permit(&holder, 100).await);
     }
-    site.all(|proxy| proxy.forget());
+    proxied.each_proxy(|proxy| proxy.forget());
     // The commands of the read arrive before any reply has left, so they are one round trip.
-    site.all(|proxy| proxy.hold_replies());
-    let last = tokio::spawn(async move { client.semaphore(NAME, 100).timeout(SOON).acquire().await });
-    eventually(SOON, || site.proxies.iter().all(|proxy| proxy.requests_of("GET") == 102)).await;
-    site.all(|proxy| proxy.pass());
-    let last = last.await.expect("no panic").expect("one is left");
-    assert_eq!(last.permit(), Some(99));
+    proxied.each_proxy(|proxy| proxy.hold_replies());
+    let acquiring =
+        tokio::spawn(async move { client.semaphore(NAME, 100).timeout(SHORT_DEADLINE).acquire().await });
+    eventually(SHORT_DEADLINE, || proxied.proxies.iter().all(|proxy| proxy.requests_of("GET") == 102)).await;
+    proxied.each_proxy(|proxy| proxy.pass());
+    let guard = acquiring.await.expect("no panic").expect("one is left");
+    assert_eq!(guard.permit(), Some(99));
     assert!(
-        site.proxies.iter().all(|proxy| proxy.requests_of("GET") == 102 && proxy.requests_of("EVALSHA") <= 1)
+        proxied
+            .proxies
+            .iter()
+            .all(|proxy| proxy.requests_of("GET") == 102 && proxy.requests_of("EVALSHA") <= 1)
     );
 }
 
@@ -204,7 +217,7 @@ async fn simultaneous_callers_that_do_not_wait_take_every_permit() {
     let nodes = diskless(3);
     let clients: Vec<_> = (0..12).map(|_| locks(&nodes)).collect();
     for client in &clients {
-        warm(client).await;
+        warm_up(client).await;
     }
     for round in 0..10 {
         let name = format!("{NAME}/{round}");

@@ -1,5 +1,5 @@
-//! Extension that nobody asks for: it survives every error, and ends with the hold (field reports,
-//! section C). Rules R7, R11 of `docs/safety.md`.
+//! Automatic extension survives errors, and stops when the hold ends (field reports, section C). Rules R7,
+//! R11 of `docs/safety.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
@@ -11,51 +11,61 @@ use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence::{DistributedLock, Lease, LockGuard};
 use tokio::task::JoinHandle;
 
-use crate::live::checker::{extends, library_panics, signed, soak};
+use crate::live::checker::{count_extensions, library_panics, nodes_holding, soak};
 use crate::live::clock::TestClock;
 use crate::live::setup::{
-    LONG, NAME, Proxied, SOON, bootstrap, builder, diskless, keys_expired, listed, locks, measured, ms,
-    reach_all, soon, warm,
+    LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, diskless, locks, ms, print_measurement,
+    wait_for_all_nodes, wait_for_key_expiry, wait_list_entries, warm_up, within_deadline,
 };
-use crate::live::support::{Cluster, Live, Proxy, Restart, Stopwatch, eventually, live_tests, wait_until};
+use crate::live::support::{
+    Cluster, DEADLINE, Deadline, Live, Proxy, Restart, SHORT_DEADLINE, Stopwatch, eventually, live_tests,
+    wait_until,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     let tests = live_tests![
         sync:
             b41_a_runtime_that_ends_stops_the_extensions,
-            a_lease_tells_the_truth_while_its_runtime_is_blocked;
+            a_lease_expires_while_its_runtime_is_blocked;
         current_thread:
-            b39_the_longest_hold_is_respected,
-            b39_a_deleted_lock_ends_the_work_and_is_not_made_again,
+            b39_max_hold_is_respected,
+            b39_a_deleted_lock_ends_the_work_and_is_not_recreated,
             b41_a_dropped_guard_stops_the_extensions,
             b42_a_task_that_panics_releases_its_lock,
             a_lock_is_not_re_entrant;
         multi_thread:
             b32_extension_survives_killed_connections_a_restart_and_a_pause,
-            b32_an_outage_that_swallows_a_round_costs_no_lease,
+            b32_a_lease_survives_the_loss_of_one_round_of_extensions,
             b33_cancelled_acquires_leave_no_key_and_no_extension,
-            b36_loss_is_told_before_a_second_holder_can_come,
-            b40_a_busy_machine_makes_no_silent_gap,
-            b45_loss_of_all_nodes_is_told_once_and_crashes_nothing,
-            b45c_ten_renewals_a_hold_and_none_after_its_end;
+            b36_a_loss_is_reported_before_a_second_holder_can_acquire,
+            b40_a_busy_machine_never_loses_a_lease_unnoticed,
+            b45_the_loss_of_all_nodes_is_reported_once_without_a_panic,
+            b45c_frequent_renewals_stop_when_the_hold_ends;
     ];
     let limit = soak(ms(180_000), ms(900_000));
     tests.into_iter().map(|test| test.within(limit)).collect()
 }
 
-/// A lock that extends itself.
-async fn held(locks: &DistributedLock, ttl: Duration) -> LockGuard {
-    locks.lock(NAME).ttl(ttl).timeout(SOON).auto_extend(true).acquire().await.expect("the lock is free")
+/// Acquires [`NAME`] with automatic extension.
+async fn hold_with_auto_extend(locks: &DistributedLock, ttl: Duration) -> LockGuard {
+    locks
+        .lock(NAME)
+        .ttl(ttl)
+        .timeout(SHORT_DEADLINE)
+        .auto_extend(true)
+        .acquire()
+        .await
+        .expect("the lock is free")
 }
 
 async fn b32_extension_survives_killed_connections_a_restart_and_a_pause() {
     let nodes = Cluster::start(3);
-    let ours = builder(nodes.urls()).extend_interval(ms(300)).build().expect("a lock");
-    warm(&ours).await;
+    let client = builder(nodes.urls()).extend_interval(ms(300)).build().expect("a lock");
+    warm_up(&client).await;
     for _ in 0..soak(2, 10) {
-        let guard = held(&ours, LONG).await;
+        let guard = hold_with_auto_extend(&client, LONG_TTL).await;
         for _ in 0..5 {
-            // Those of the lock, and of nobody else: SKIPME spares the one that asks.
+            // Kill the client's connections. SKIPME spares the one that sends this command.
             nodes.each(|node| node.ask::<()>(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]));
             nodes.each(|node| node.ask::<()>(&["CLIENT", "KILL", "TYPE", "pubsub"]));
             tokio::time::sleep(ms(200)).await;
@@ -63,57 +73,60 @@ async fn b32_extension_survives_killed_connections_a_restart_and_a_pause() {
         tokio::task::block_in_place(|| nodes[1].restart(Restart::KeepData));
         nodes.each(|node| node.ask::<()>(&["CLIENT", "PAUSE", "800", "ALL"]));
         // This blocks until the pause ends. Of the next extensions, only the first can predate the faults.
-        assert!(signed(&nodes, &guard) >= 2);
+        assert!(nodes_holding(&nodes, &guard) >= 2);
         for _ in 0..3 {
-            let until = guard.valid_until();
-            eventually(SOON, || guard.valid_until() > until).await;
+            let valid_until = guard.valid_until();
+            eventually(SHORT_DEADLINE, || guard.valid_until() > valid_until).await;
             assert!(guard.is_held(), "{guard:?}");
         }
-        assert!(signed(&nodes, &guard) >= 2);
+        assert!(nodes_holding(&nodes, &guard) >= 2);
         assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
     }
 }
 
-/// What `LockBuilder::extend_interval` says in numbers: the connections are given up after max(2 x
-/// node_timeout, 1 s), and the next extension counts.
-async fn b32_an_outage_that_swallows_a_round_costs_no_lease() {
-    let site = Proxied::start(3);
-    bootstrap(&site.nodes).await;
+/// As `LockBuilder::extend_interval` documents, silent connections are replaced after max(2 x node_timeout,
+/// 1 s), and the next extension succeeds.
+async fn b32_a_lease_survives_the_loss_of_one_round_of_extensions() {
+    let proxied = ProxiedNodes::start(3);
+    bootstrap(&proxied.nodes).await;
     let clock = TestClock::start();
-    let (ttl, node_timeout, every) = (LONG, ms(500), ms(1_000));
-    let ours = site
+    let (ttl, node_timeout, interval) = (LONG_TTL, ms(500), ms(1_000));
+    let client = proxied
         .builder()
         .node_timeout(node_timeout)
-        .extend_interval(every)
+        .extend_interval(interval)
         .clock(clock.clone())
         .build()
         .expect("a lock");
-    warm(&ours).await;
-    let guard = held(&ours, ttl).await;
+    warm_up(&client).await;
+    let guard = hold_with_auto_extend(&client, ttl).await;
     let first = guard.valid_until();
-    eventually(SOON, || guard.valid_until() > first).await;
-    site.all(Proxy::forget);
-    site.all(Proxy::drop_replies);
-    eventually(SOON, || site.proxies.iter().filter(|proxy| extends(proxy) > 0).count() >= 2).await;
-    let watch = Stopwatch::start();
+    eventually(SHORT_DEADLINE, || guard.valid_until() > first).await;
+    proxied.each_proxy(Proxy::forget);
+    proxied.each_proxy(Proxy::drop_replies);
+    eventually(SHORT_DEADLINE, || {
+        proxied.proxies.iter().filter(|proxy| count_extensions(proxy) > 0).count() >= 2
+    })
+    .await;
+    let stopwatch = Stopwatch::start();
     tokio::time::sleep(ms(1_200)).await;
-    let swallowed = guard.valid_until();
-    site.all(Proxy::pass);
-    eventually(SOON, || guard.valid_until() > swallowed).await;
-    measured("B32", "from a swallowed extension to the next that counts", watch.elapsed());
+    let stalled_until = guard.valid_until();
+    proxied.each_proxy(Proxy::pass);
+    eventually(SHORT_DEADLINE, || guard.valid_until() > stalled_until).await;
+    print_measurement("B32", "from a swallowed extension to the next that counts", stopwatch.elapsed());
     assert!(guard.is_held(), "{guard:?}");
     assert_eq!(clock.paused(guard.release()).await.outcome, ReleaseOutcome::Released);
 }
 
 async fn b33_cancelled_acquires_leave_no_key_and_no_extension() {
-    let site = Proxied::start(3);
-    let ours = site.builder().extend_interval(ms(20)).build().expect("a lock");
-    warm(&ours).await;
+    let proxied = ProxiedNodes::start(3);
+    let client = proxied.builder().extend_interval(ms(20)).build().expect("a lock");
+    warm_up(&client).await;
     let (mut cancelled, mut won) = (0, 0);
     for round in 0..soak(100, 300) {
         // Some attempts are cancelled however fast the nodes are.
-        site.all(if round % 10 == 0 { Proxy::hold_replies } else { Proxy::pass });
-        let acquiring = ours.lock(NAME).auto_extend(true).timeout(SOON).acquire();
+        proxied.each_proxy(if round % 10 == 0 { Proxy::hold_replies } else { Proxy::pass });
+        let acquiring = client.lock(NAME).auto_extend(true).timeout(SHORT_DEADLINE).acquire();
         match tokio::time::timeout(ms(fastrand::u64(0..20)), acquiring).await {
             Err(_) => cancelled += 1,
             Ok(guard) => {
@@ -122,102 +135,106 @@ async fn b33_cancelled_acquires_leave_no_key_and_no_extension() {
             }
         }
     }
-    measured("B33", "cancelled and won", (cancelled, won));
+    print_measurement("B33", "cancelled and won", (cancelled, won));
     assert!(cancelled > 0);
-    assert!(ours.drain(LONG).await, "something was left to do");
-    reach_all(&ours).await;
-    assert!(!site.nodes.exists_anywhere(NAME), "{:?}", site.nodes.pttl(NAME));
-    no_more_extensions(&site.proxies, ms(500)).await;
-    assert!(!site.nodes.exists_anywhere(NAME));
+    assert!(client.drain(DEADLINE).await, "something was left to do");
+    wait_for_all_nodes(&client).await;
+    assert!(!proxied.nodes.exists_anywhere(NAME), "{:?}", proxied.nodes.pttl(NAME));
+    assert_no_extensions(&proxied.proxies, ms(500)).await;
+    assert!(!proxied.nodes.exists_anywhere(NAME));
 }
 
-async fn no_more_extensions(proxies: &[Proxy], watched: Duration) {
+async fn assert_no_extensions(proxies: &[Proxy], period: Duration) {
     proxies.iter().for_each(Proxy::forget);
-    tokio::time::sleep(watched).await;
-    assert_eq!(proxies.iter().map(extends).sum::<usize>(), 0, "an extension went out after the end");
+    tokio::time::sleep(period).await;
+    assert_eq!(proxies.iter().map(count_extensions).sum::<usize>(), 0, "an extension went out after the end");
 }
 
-async fn b36_loss_is_told_before_a_second_holder_can_come() {
+async fn b36_a_loss_is_reported_before_a_second_holder_can_acquire() {
     let nodes = Cluster::start(3);
-    let (ours, theirs) = (locks(&nodes), locks(&nodes));
-    warm(&ours).await;
-    warm(&theirs).await;
+    let (client, rival) = (locks(&nodes), locks(&nodes));
+    warm_up(&client).await;
+    warm_up(&rival).await;
     let ttl = ms(2_000);
     // Start from a lease that was extended. A stall can end one before that.
-    let setup = Stopwatch::start();
+    let deadline = Deadline::after(SHORT_DEADLINE);
     let guard = loop {
-        let guard = held(&ours, ttl).await;
+        let guard = hold_with_auto_extend(&client, ttl).await;
         let first = guard.valid_until();
-        eventually(SOON, || guard.valid_until() > first || !guard.is_held()).await;
+        eventually(SHORT_DEADLINE, || guard.valid_until() > first || !guard.is_held()).await;
         if guard.is_held() {
             break guard;
         }
-        assert!(setup.elapsed() < SOON, "it is never extended");
+        deadline.check("it is never extended");
     };
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     nodes[0].stop();
     nodes[2].stop();
-    let stopped = watch.elapsed();
+    let stopped = stopwatch.elapsed();
 
-    // The last moment at which the first holder believed.
+    // Record the last moment at which the first holder considered its lease valid.
     let lease = guard.lease().clone();
-    let watched = tokio::spawn(async move {
-        let mut believed = Duration::ZERO;
+    let observer = tokio::spawn(async move {
+        let mut last_valid = Duration::ZERO;
         loop {
-            let now = watch.elapsed();
+            let now = stopwatch.elapsed();
             if !lease.is_held() {
-                return believed;
+                return last_valid;
             }
-            believed = now;
+            last_valid = now;
             tokio::time::sleep(ms(1)).await;
         }
     });
     let second = tokio::spawn(async move {
-        let guard = theirs.acquire_timeout(NAME, LONG).await;
-        (guard, watch.elapsed())
+        let guard = rival.acquire_timeout(NAME, DEADLINE).await;
+        (guard, stopwatch.elapsed())
     });
     let reason = guard.lost().await;
-    let told = watch.elapsed();
+    let reported_at = stopwatch.elapsed();
     assert_eq!(reason, LostReason::Expired);
     nodes[0].cont();
     nodes[2].cont();
-    let believed = watched.await.expect("no panic");
-    let (next, from) = second.await.expect("no panic");
+    let last_valid = observer.await.expect("no panic");
+    let (next, acquired_at) = second.await.expect("no panic");
     let next = next.expect("the nodes answer again");
-    measured("B36", "last belief, told lost, next holder", (believed, told, from));
-    assert!(believed < stopped + ttl, "believed for longer than the TTL: {believed:?}");
-    assert!(believed < from, "two holders: {believed:?} and {from:?}");
+    print_measurement("B36", "last belief, told lost, next holder", (last_valid, reported_at, acquired_at));
+    assert!(last_valid < stopped + ttl, "believed for longer than the TTL: {last_valid:?}");
+    assert!(last_valid < acquired_at, "two holders: {last_valid:?} and {acquired_at:?}");
     assert!(next.is_held() && next.token() > guard.token());
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
-    assert!(signed(&nodes, &next) >= 2);
+    assert!(nodes_holding(&nodes, &next) >= 2);
 }
 
-async fn b39_a_deleted_lock_ends_the_work_and_is_not_made_again() {
+async fn b39_a_deleted_lock_ends_the_work_and_is_not_recreated() {
     let nodes = Cluster::start(3);
-    let every = ms(300);
-    let ours = builder(nodes.urls()).extend_interval(every).build().expect("a lock");
-    warm(&ours).await;
+    let interval = ms(300);
+    let client = builder(nodes.urls()).extend_interval(interval).build().expect("a lock");
+    warm_up(&client).await;
     let stopped = Arc::new(AtomicBool::new(false));
-    let mark = SetWhenDropped(Arc::clone(&stopped));
+    let drop_flag = SetWhenDropped(Arc::clone(&stopped));
     let running = {
-        let ours = ours.clone();
+        let client = client.clone();
         tokio::spawn(async move {
             let work = move |_| async move {
-                let _mark = mark;
+                let _drop_flag = drop_flag;
                 std::future::pending::<()>().await;
             };
-            ours.run_timeout(NAME, SOON, work).await
+            client.run_timeout(NAME, SHORT_DEADLINE, work).await
         })
     };
-    eventually(SOON, || nodes.pttl(NAME).iter().all(|left| *left > Some(0))).await;
-    let watch = Stopwatch::start();
+    eventually(SHORT_DEADLINE, || nodes.pttl(NAME).iter().all(|remaining_ms| *remaining_ms > Some(0))).await;
+    let stopwatch = Stopwatch::start();
     // This blocks the only thread, so no extension can restore a key between the deletions.
     nodes.each(|node| node.ask::<()>(&["DEL", NAME]));
-    let outcome = soon(running).await.expect("no panic");
-    measured("B39", "from the deletion to the end of the work, extending every 300ms", watch.elapsed());
+    let outcome = within_deadline(running).await.expect("no panic");
+    print_measurement(
+        "B39",
+        "from the deletion to the end of the work, extending every 300ms",
+        stopwatch.elapsed(),
+    );
     assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::QuorumGone, .. })), "{outcome:?}");
     assert!(stopped.load(Ordering::Acquire), "the work goes on");
-    while watch.elapsed() < ms(1_500) {
+    while stopwatch.elapsed() < ms(1_500) {
         assert!(!nodes.exists_anywhere(NAME), "the key was made again");
         tokio::time::sleep(ms(50)).await;
     }
@@ -231,33 +248,33 @@ impl Drop for SetWhenDropped {
     }
 }
 
-async fn b39_the_longest_hold_is_respected() {
-    let site = Proxied::start(3);
+async fn b39_max_hold_is_respected() {
+    let proxied = ProxiedNodes::start(3);
     let clock = TestClock::start();
-    let ours = site.builder().clock(clock.clone()).build().expect("a lock");
-    warm(&ours).await;
-    let (clock, begun, max_hold) = (&clock, clock.now(), LONG * 3 / 2);
+    let client = proxied.builder().clock(clock.clone()).build().expect("a lock");
+    warm_up(&client).await;
+    let (clock, started, max_hold) = (&clock, clock.now(), LONG_TTL * 3 / 2);
     let work = |lease: Lease| async move {
         let first = lease.valid_until();
-        clock.skip(LONG * 2 / 3);
-        eventually(SOON, || lease.valid_until() > first).await;
-        clock.skip((begun + max_hold).since(clock.now() + ms(200)));
+        clock.skip(LONG_TTL * 2 / 3);
+        eventually(SHORT_DEADLINE, || lease.valid_until() > first).await;
+        clock.skip((started + max_hold).since(clock.now() + ms(200)));
         std::future::pending::<()>().await;
     };
-    let outcome = soon(ours.lock(NAME).max_hold(max_hold).run(work)).await;
-    let took = clock.now().since(begun);
+    let outcome = within_deadline(client.lock(NAME).max_hold(max_hold).run(work)).await;
+    let elapsed = clock.now().since(started);
     assert!(matches!(outcome, Err(RunError::Lost { reason: LostReason::MaxHold, .. })), "{outcome:?}");
-    assert!(max_hold <= took + ms(2), "{took:?}");
-    assert!(ours.drain(SOON).await && !site.nodes.exists_anywhere(NAME));
-    no_more_extensions(&site.proxies, ms(300)).await;
+    assert!(max_hold <= elapsed + ms(2), "{elapsed:?}");
+    assert!(client.drain(SHORT_DEADLINE).await && !proxied.nodes.exists_anywhere(NAME));
+    assert_no_extensions(&proxied.proxies, ms(300)).await;
 }
 
 /// The runtime's two workers are blocked for less than the extension interval, for more, and for more than
 /// the TTL. Only the long form also saturates the CPU, which would disturb other tests.
-async fn b40_a_busy_machine_makes_no_silent_gap() {
+async fn b40_a_busy_machine_never_loses_a_lease_unnoticed() {
     let nodes = Cluster::start(3);
-    let ours = locks(&nodes);
-    warm(&ours).await;
+    let client = locks(&nodes);
+    warm_up(&client).await;
     let done = Arc::new(AtomicBool::new(false));
     let _stop_spinning = SetWhenDropped(Arc::clone(&done));
     for _ in 0..soak(0, 8) {
@@ -269,104 +286,105 @@ async fn b40_a_busy_machine_makes_no_silent_gap() {
         });
     }
     let ttl = ms(1_000);
-    let (mut losses, mut looks) = (0, 0);
-    let mut guard = held(&ours, ttl).await;
-    for span in [ttl / 5, ttl / 2, ttl * 3 / 2].repeat(soak(1, 20)) {
-        let both = Arc::new(Barrier::new(2));
-        let blockers = [Arc::clone(&both), both].map(|both| {
+    let (mut losses, mut checks) = (0, 0);
+    let mut guard = hold_with_auto_extend(&client, ttl).await;
+    for duration in [ttl / 5, ttl / 2, ttl * 3 / 2].repeat(soak(1, 20)) {
+        let barrier = Arc::new(Barrier::new(2));
+        let blockers = [Arc::clone(&barrier), barrier].map(|barrier| {
             tokio::spawn(async move {
-                both.wait();
-                std::thread::sleep(span);
+                barrier.wait();
+                std::thread::sleep(duration);
             })
         });
-        let (mut lost, mut over) = (false, false);
-        while !over {
-            over = blockers.iter().all(JoinHandle::is_finished);
-            let keys = signed(&nodes, &guard);
-            // Believed after the look, so believed during the look.
+        let (mut lost, mut finished) = (false, false);
+        while !finished {
+            finished = blockers.iter().all(JoinHandle::is_finished);
+            let keys = nodes_holding(&nodes, &guard);
+            // A lease that is valid after the keys were read was also valid while they were read.
             if guard.is_held() {
                 assert!(keys >= 2, "believes to hold the lock with {keys} keys: {guard:?}");
-                looks += 1;
+                checks += 1;
             } else {
                 assert!(guard.lost_reason().is_some(), "a loss without a reason");
                 lost = true;
             }
-            // The runtime's timers need a worker.
+            // Sleep on the thread, because Tokio's timers need a free worker.
             std::thread::sleep(ms(20));
         }
-        assert!(lost || span < ttl, "a lease outlived its TTL without an extension");
+        assert!(lost || duration < ttl, "a lease outlived its TTL without an extension");
         if lost {
             losses += 1;
-            guard = held(&ours, ttl).await;
+            guard = hold_with_auto_extend(&client, ttl).await;
         }
     }
-    measured("B40", "looks without a gap, losses announced", (looks, losses));
-    assert!(looks > 0, "the lock was never held");
+    print_measurement("B40", "looks without a gap, losses announced", (checks, losses));
+    assert!(checks > 0, "the lock was never held");
 }
 
 async fn b41_a_dropped_guard_stops_the_extensions() {
-    let site = Proxied::start(3);
-    let ours = site.builder().extend_interval(ms(100)).build().expect("a lock");
-    warm(&ours).await;
-    let guard = held(&ours, LONG).await;
-    eventually(SOON, || site.proxies.iter().all(|proxy| extends(proxy) >= 2)).await;
+    let proxied = ProxiedNodes::start(3);
+    let client = proxied.builder().extend_interval(ms(100)).build().expect("a lock");
+    warm_up(&client).await;
+    let guard = hold_with_auto_extend(&client, LONG_TTL).await;
+    eventually(SHORT_DEADLINE, || proxied.proxies.iter().all(|proxy| count_extensions(proxy) >= 2)).await;
     let lease = guard.lease().clone();
     drop(guard);
     assert_eq!(lease.lost_reason(), Some(LostReason::Released));
-    eventually(SOON, || !site.nodes.exists_anywhere(NAME)).await;
-    assert!(ours.drain(SOON).await);
-    no_more_extensions(&site.proxies, ms(500)).await;
+    eventually(SHORT_DEADLINE, || !proxied.nodes.exists_anywhere(NAME)).await;
+    assert!(client.drain(SHORT_DEADLINE).await);
+    assert_no_extensions(&proxied.proxies, ms(500)).await;
 }
 
 fn b41_a_runtime_that_ends_stops_the_extensions() {
-    let site = Proxied::start(3);
+    let proxied = ProxiedNodes::start(3);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
     let (guard, lease) = runtime.block_on(async {
-        let ours = site.builder().extend_interval(ms(100)).build().expect("a lock");
-        warm(&ours).await;
-        let guard = held(&ours, ms(5_000)).await;
+        let client = proxied.builder().extend_interval(ms(100)).build().expect("a lock");
+        warm_up(&client).await;
+        let guard = hold_with_auto_extend(&client, ms(5_000)).await;
         let lease = guard.lease().clone();
         let first = guard.valid_until();
-        eventually(SOON, || guard.valid_until() > first).await;
+        eventually(SHORT_DEADLINE, || guard.valid_until() > first).await;
         (guard, lease)
     });
-    let stop = lease.cancellation_token();
-    assert!(lease.is_held() && !stop.is_cancelled());
-    runtime.shutdown_timeout(SOON);
-    // Nobody can extend or release any more: the lock counts as lost at once, and whoever waits is told.
-    assert!(stop.is_cancelled());
+    let cancellation = lease.cancellation_token();
+    assert!(lease.is_held() && !cancellation.is_cancelled());
+    runtime.shutdown_timeout(SHORT_DEADLINE);
+    // No task can extend or release the lease now, so it is lost at once and its cancellation token fires.
+    assert!(cancellation.is_cancelled());
     assert_eq!(lease.lost_reason(), Some(LostReason::Unattended));
-    wait_until(SOON, || !site.nodes.exists_anywhere(NAME));
+    wait_until(SHORT_DEADLINE, || !proxied.nodes.exists_anywhere(NAME));
     drop(guard);
 }
 
-fn a_lease_tells_the_truth_while_its_runtime_is_blocked() {
+fn a_lease_expires_while_its_runtime_is_blocked() {
     let nodes = Cluster::start(3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let guard = locks(&nodes).lock(NAME).ttl(ms(1_500)).timeout(SOON).auto_extend(true).acquire().await;
+        let guard =
+            locks(&nodes).lock(NAME).ttl(ms(1_500)).timeout(SHORT_DEADLINE).auto_extend(true).acquire().await;
         let guard = guard.expect("free");
-        let stop = guard.cancellation_token();
-        // The only thread of the runtime: no task runs, neither extends nor notices.
-        wait_until(SOON, || !guard.is_held());
+        let cancellation = guard.cancellation_token();
+        // This blocks the runtime's only thread, so no task extends the lease or notices its expiry.
+        wait_until(SHORT_DEADLINE, || !guard.is_held());
         assert_eq!(guard.remaining(), Duration::ZERO);
-        assert!(stop.is_cancelled(), "who looks also tells the others");
+        assert!(cancellation.is_cancelled(), "a check that finds the expiry must cancel the token");
     });
 }
 
 async fn a_lock_is_not_re_entrant() {
     let nodes = Cluster::start(3);
     let clock = TestClock::start();
-    let ours = builder(nodes.urls()).clock(clock.clone()).build().expect("a lock");
-    let guard = held(&ours, LONG).await;
+    let client = builder(nodes.urls()).clock(clock.clone()).build().expect("a lock");
+    let guard = hold_with_auto_extend(&client, LONG_TTL).await;
     let end_the_wait = async {
         // A waiter subscribes after it has been refused.
-        eventually(SOON, || listed(&nodes) > 0).await;
-        clock.skip(SOON);
+        eventually(SHORT_DEADLINE, || wait_list_entries(&nodes) > 0).await;
+        clock.skip(SHORT_DEADLINE);
     };
-    let (waited, ()) = tokio::join!(ours.acquire_timeout(NAME, SOON), end_the_wait);
-    for again in [ours.try_acquire(NAME).await, waited] {
+    let (waited, ()) = tokio::join!(client.acquire_timeout(NAME, SHORT_DEADLINE), end_the_wait);
+    for again in [client.try_acquire(NAME).await, waited] {
         assert!(matches!(again, Err(AcquireError::Contended { .. })), "{again:?}");
     }
     assert!(guard.is_held());
@@ -375,61 +393,61 @@ async fn a_lock_is_not_re_entrant() {
 
 async fn b42_a_task_that_panics_releases_its_lock() {
     let nodes = Cluster::start(3);
-    let ours = locks(&nodes);
-    let locks = ours.clone();
+    let client = locks(&nodes);
+    let locks = client.clone();
     let task = tokio::spawn(async move {
-        let guard = held(&locks, LONG).await;
+        let guard = hold_with_auto_extend(&locks, LONG_TTL).await;
         assert!(!guard.is_held(), "on purpose: the holder panics");
     });
     assert!(task.await.expect_err("it panics").is_panic());
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 
-    let locks = ours.clone();
+    let locks = client.clone();
     let task = tokio::spawn(async move {
         let work = |lease: Lease| async move { assert!(!lease.is_held(), "on purpose: the work panics") };
-        locks.run_timeout(NAME, SOON, work).await
+        locks.run_timeout(NAME, SHORT_DEADLINE, work).await
     });
     assert!(task.await.expect_err("it panics").is_panic());
-    eventually(SOON, || !nodes.exists_anywhere(NAME)).await;
-    assert!(ours.drain(SOON).await);
+    eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
+    assert!(client.drain(SHORT_DEADLINE).await);
 }
 
-async fn b45_loss_of_all_nodes_is_told_once_and_crashes_nothing() {
-    let site = Proxied::start(3);
-    let ours = site.builder().node_timeout(LONG).build().expect("a lock");
-    warm(&ours).await;
+async fn b45_the_loss_of_all_nodes_is_reported_once_without_a_panic() {
+    let proxied = ProxiedNodes::start(3);
+    let client = proxied.builder().node_timeout(DEADLINE).build().expect("a lock");
+    warm_up(&client).await;
     let panics = library_panics();
     let ttl = ms(2_000);
-    let guard = held(&ours, ttl).await;
-    site.nodes.iter().for_each(|node| node.stop());
-    let watch = Stopwatch::start();
-    // Everybody who waits is told the same.
-    let stop = guard.cancellation_token();
-    let (first, second, ()) = tokio::join!(guard.lost(), guard.lease().lost(), stop.cancelled());
+    let guard = hold_with_auto_extend(&client, ttl).await;
+    proxied.nodes.iter().for_each(|node| node.stop());
+    let stopwatch = Stopwatch::start();
+    // Every way of waiting for the loss reports it, with the same reason.
+    let cancellation = guard.cancellation_token();
+    let (first, second, ()) = tokio::join!(guard.lost(), guard.lease().lost(), cancellation.cancelled());
     assert_eq!((first, second), (LostReason::Expired, LostReason::Expired));
-    let until = guard.valid_until();
-    eventually(SOON, || watch.elapsed() >= ttl * 2).await;
-    site.nodes.iter().for_each(|node| node.cont());
-    site.all(Proxy::forget);
+    let valid_until = guard.valid_until();
+    eventually(SHORT_DEADLINE, || stopwatch.elapsed() >= ttl * 2).await;
+    proxied.nodes.iter().for_each(|node| node.cont());
+    proxied.each_proxy(Proxy::forget);
     tokio::time::sleep(ms(1_000)).await;
-    // What the nodes say now is late: it neither revives the lease nor ends it once more.
-    assert_eq!((guard.lost_reason(), guard.valid_until()), (Some(LostReason::Expired), until));
-    assert_eq!(site.proxies.iter().map(extends).sum::<usize>(), 0, "a lost lock is extended");
+    // The nodes' late replies neither revive the lease nor end it a second time.
+    assert_eq!((guard.lost_reason(), guard.valid_until()), (Some(LostReason::Expired), valid_until));
+    assert_eq!(proxied.proxies.iter().map(count_extensions).sum::<usize>(), 0, "a lost lock is extended");
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
-    let next = ours.acquire_timeout(NAME, SOON).await.expect("the lock is free");
+    let next = client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the lock is free");
     assert_eq!(next.release().await.outcome, ReleaseOutcome::Released);
     assert_eq!(library_panics(), panics);
 }
 
-async fn b45c_ten_renewals_a_hold_and_none_after_its_end() {
+async fn b45c_frequent_renewals_stop_when_the_hold_ends() {
     let nodes = diskless(3);
-    let ours = builder(nodes.urls()).extend_interval(ms(10)).build().expect("a lock");
-    warm(&ours).await;
+    let client = builder(nodes.urls()).extend_interval(ms(10)).build().expect("a lock");
+    warm_up(&client).await;
     let panics = library_panics();
     let mut leases = Vec::new();
-    let wanted = soak(150, 2_000);
-    for i in 0..wanted {
-        let acquiring = ours.lock(NAME).ttl(ms(60)).auto_extend(true).timeout(SOON);
+    let hold_count = soak(150, 2_000);
+    for i in 0..hold_count {
+        let acquiring = client.lock(NAME).ttl(ms(60)).auto_extend(true).timeout(SHORT_DEADLINE);
         let Ok(guard) = acquiring.acquire().await else { continue };
         tokio::time::sleep(ms(fastrand::u64(0..25))).await;
         let lease = guard.lease().clone();
@@ -442,13 +460,13 @@ async fn b45c_ten_renewals_a_hold_and_none_after_its_end() {
         assert!(matches!(reason, Some(LostReason::Released | LostReason::Expired)), "{reason:?}");
         leases.push((lease, reason));
     }
-    assert!(ours.drain(SOON).await);
+    assert!(client.drain(SHORT_DEADLINE).await);
     let released = leases.iter().filter(|(_, reason)| *reason == Some(LostReason::Released)).count();
-    measured("B45c", "holds, of these ended by their release", (leases.len(), released));
+    print_measurement("B45c", "holds, of these ended by their release", (leases.len(), released));
     assert!(released > 0, "no hold of 60 ms ever lasted until its release");
-    // What was released stays released: no late renewal and no late loss.
+    // No late renewal or loss has changed the reason for which a lease ended.
     assert!(leases.iter().all(|(lease, reason)| lease.lost_reason() == *reason));
     assert_eq!(library_panics(), panics);
     // A drain waits for a slow node no longer than the TTL.
-    keys_expired(&ours, &nodes).await;
+    wait_for_key_expiry(&client, &nodes).await;
 }

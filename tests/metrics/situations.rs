@@ -1,4 +1,4 @@
-//! One situation a test, and every series that it makes.
+//! Each test runs one scenario, and checks the series that it produces.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,22 +7,23 @@ use metrics::set_default_local_recorder;
 use redfence::memory::recipes::{TaskQueue, get_or_fill};
 use redfence::memory::{Change, Fence, InProcessStore, SharedMemory, Store, Strategy, Written};
 use redfence::{AcquireError, LostReason};
+use redfence_testing::{SHORT_DEADLINE, eventually, eventually_async};
 
-use crate::metrics::{SOON, cluster, cluster_for, locks, recorder};
+use crate::metrics::{cluster, cluster_with_ttl, locks, recorder};
 
-const SHORT: Duration = Duration::from_millis(150);
+const SHORT_TTL: Duration = Duration::from_millis(150);
 
 #[tokio::test]
 async fn a_lock_that_is_acquired_extended_and_released() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     let locks = locks(&cluster);
     let guard = locks.try_acquire("a").await.unwrap();
-    measured.reaches("locks_held{backend=\"redlock\"}", 1.0).await;
+    recorded.wait_for_value("locks_held{backend=\"redlock\"}", 1.0).await;
     guard.extend(Duration::from_secs(20)).await.unwrap();
     guard.release().await;
-    assert!(locks.drain(SOON).await);
-    measured.assert(
+    assert!(locks.drain(SHORT_DEADLINE).await);
+    recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="acquired"} 1
         waiters{backend="redlock"} 0
         locks_held{backend="redlock"} 0
@@ -40,25 +41,35 @@ async fn a_lock_that_is_acquired_extended_and_released() {
 }
 
 #[tokio::test]
-async fn others_who_want_the_same_lock() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
-    let (locks, others) = (locks(&cluster), locks(&cluster));
+async fn contended_cancelled_and_waiting_acquisitions() {
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
+    let (locks, rival) = (locks(&cluster), locks(&cluster));
     let guard = locks.try_acquire("a").await.unwrap();
-    assert!(matches!(others.try_acquire("a").await, Err(AcquireError::Contended { .. })));
-    // Who loses patience has cancelled it.
-    assert!(tokio::time::timeout(SHORT, others.acquire("a")).await.is_err());
+    assert!(matches!(rival.try_acquire("a").await, Err(AcquireError::Contended { .. })));
+    // Dropping the future counts as a cancellation.
+    assert!(tokio::time::timeout(SHORT_TTL, rival.acquire("a")).await.is_err());
     let waiter = tokio::spawn({
-        let others = others.clone();
+        let rival = rival.clone();
         // A hand-over is measured only if the notification wakes the waiter, not a poll.
-        async move { others.lock("a").backoff(SOON, SOON).timeout(SOON).acquire().await.unwrap().release().await }
+        async move {
+            rival
+                .lock("a")
+                .backoff(SHORT_DEADLINE, SHORT_DEADLINE)
+                .timeout(SHORT_DEADLINE)
+                .acquire()
+                .await
+                .unwrap()
+                .release()
+                .await
+        }
     });
-    measured.reaches("waiters{backend=\"redlock\"}", 1.0).await;
-    everybody_listens(&cluster.urls()).await;
+    recorded.wait_for_value("waiters{backend=\"redlock\"}", 1.0).await;
+    wait_for_subscriptions(&cluster.urls()).await;
     guard.release().await;
     waiter.await.unwrap();
-    assert!(locks.drain(SOON).await && others.drain(SOON).await);
-    measured.assert(
+    assert!(locks.drain(SHORT_DEADLINE).await && rival.drain(SHORT_DEADLINE).await);
+    recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="acquired"} 2
         acquire_duration_seconds{backend="redlock",outcome="contended"} 1
         acquire_duration_seconds{backend="redlock",outcome="cancelled"} 1
@@ -79,49 +90,47 @@ async fn others_who_want_the_same_lock() {
 
 async fn connect(url: &str) -> redis::aio::MultiplexedConnection {
     let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(SOON))
-        .set_response_timeout(Some(SOON));
+        .set_connection_timeout(Some(SHORT_DEADLINE))
+        .set_response_timeout(Some(SHORT_DEADLINE));
     let client = redis::Client::open(url).expect("a URL");
     client.get_multiplexed_async_connection_with_config(&config).await.expect("it listens")
 }
 
-/// Waits until every node would tell a waiter of a release.
-async fn everybody_listens(urls: &[String]) {
+/// Waits until a waiter has subscribed on every node.
+async fn wait_for_subscriptions(urls: &[String]) {
     for url in urls {
-        let mut connection = connect(url).await;
-        let all_at_once = async {
-            loop {
-                let channels: Vec<String> =
-                    redis::cmd("PUBSUB").arg("CHANNELS").query_async(&mut connection).await.expect("a list");
-                if !channels.is_empty() {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(SOON, all_at_once).await.expect("a waiter listens");
+        let connection = connect(url).await;
+        eventually_async(SHORT_DEADLINE, async || {
+            let channels: Vec<String> = redis::cmd("PUBSUB")
+                .arg("CHANNELS")
+                .query_async(&mut connection.clone())
+                .await
+                .expect("a list");
+            !channels.is_empty()
+        })
+        .await;
     }
 }
 
 #[tokio::test]
 async fn a_lock_that_is_lost_and_a_store_that_rejects_its_token() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     let (locks, store) = (locks(&cluster), InProcessStore::default());
     let fence = |token| Fence::new(locks.backend_id(), token);
-    let late = locks.lock("a").ttl(SHORT).acquire().await.unwrap();
-    assert_eq!(late.lost().await, LostReason::Expired);
+    let stale = locks.lock("a").ttl(SHORT_TTL).acquire().await.unwrap();
+    assert_eq!(stale.lost().await, LostReason::Expired);
     // The keys outlive the validity, and waiting for them could count as a hand-over.
-    tokio::time::sleep(SHORT).await;
-    let next = locks.acquire_timeout("a", SOON).await.unwrap();
+    tokio::time::sleep(SHORT_TTL).await;
+    let next = locks.acquire_timeout("a", SHORT_DEADLINE).await.unwrap();
     store.read("document", Some(&fence(next.token().unwrap()))).await.unwrap();
     let change = Change::set(b"from the past");
-    let written = store.write("document", change.under(&fence(late.token().unwrap()))).await.unwrap();
+    let written = store.write("document", change.under(&fence(stale.token().unwrap()))).await.unwrap();
     assert!(matches!(written, Written::Fenced { .. }), "{written:?}");
-    drop((late, next));
-    measured.reaches("hold_duration_seconds{backend=\"redlock\",end=\"released\"}", 1.0).await;
-    assert!(locks.drain(SOON).await);
-    measured.assert(
+    drop((stale, next));
+    recorded.wait_for_value("hold_duration_seconds{backend=\"redlock\",end=\"released\"}", 1.0).await;
+    assert!(locks.drain(SHORT_DEADLINE).await);
+    recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="acquired"} 2
         waiters{backend="redlock"} 0
         locks_held{backend="redlock"} 0
@@ -141,9 +150,9 @@ async fn a_lock_that_is_lost_and_a_store_that_rejects_its_token() {
 }
 
 #[tokio::test]
-async fn a_lock_that_somebody_deletes() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+async fn a_lock_whose_keys_are_deleted() {
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     let locks = locks(&cluster);
     let guard = locks.lock("a").acquire().await.unwrap();
     for url in cluster.urls() {
@@ -154,8 +163,8 @@ async fn a_lock_that_somebody_deletes() {
     guard.extend(Duration::from_secs(20)).await.unwrap_err();
     assert_eq!(guard.lost().await, LostReason::QuorumGone);
     guard.release().await;
-    assert!(locks.drain(SOON).await);
-    measured.assert(
+    assert!(locks.drain(SHORT_DEADLINE).await);
+    recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="acquired"} 1
         waiters{backend="redlock"} 0
         locks_held{backend="redlock"} 0
@@ -174,26 +183,26 @@ async fn a_lock_that_somebody_deletes() {
 
 #[tokio::test]
 async fn a_lock_whose_keys_are_kept() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     let locks = locks(&cluster);
-    let lease = locks.lock("a").ttl(SHORT).acquire().await.unwrap().keep();
+    let lease = locks.lock("a").ttl(SHORT_TTL).acquire().await.unwrap().keep();
     lease.lost().await;
-    let series = measured.series();
+    let series = recorded.series();
     assert_eq!(series["hold_duration_seconds{backend=\"redlock\",end=\"kept\"}"], 1.0);
     assert!(!series.keys().any(|name| name.starts_with("locks_lost")), "its end was wanted: {series:?}");
 }
 
 #[tokio::test]
 async fn too_few_nodes() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     cluster.take_away(0).await;
     cluster.take_away(1).await;
     let error = locks(&cluster).try_acquire("a").await.unwrap_err();
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
-    measured.reaches("node_votes{node=\"2\"}", 1.0).await;
-    measured.assert(
+    recorded.wait_for_value("node_votes{node=\"2\"}", 1.0).await;
+    recorded.assert(
         r#"acquire_duration_seconds{backend="redlock",outcome="no_quorum"} 1
         waiters{backend="redlock"} 0
         node_errors_total{backend="redlock",node="0",error="unreachable"} *
@@ -208,22 +217,22 @@ async fn too_few_nodes() {
 
 #[tokio::test]
 async fn a_node_that_lost_its_data_comes_back() {
-    let (cluster, (recorder, measured)) = (cluster_for(SHORT).await, recorder());
-    let _here = set_default_local_recorder(recorder);
+    let (cluster, (recorder, recorded)) = (cluster_with_ttl(SHORT_TTL).await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     cluster.wipe(2).unwrap();
     let locks = locks(&cluster);
-    locks.lock("a").ttl(SHORT).acquire().await.unwrap().release().await;
-    measured.reaches("joins_total{outcome=\"joined\"}", 1.0).await;
-    assert_eq!(measured.series()["quorum_margin"], 0.0, "it has no vote until it is asked again");
-    locks.lock("a").ttl(SHORT).acquire().await.unwrap().release().await;
-    measured.reaches("quorum_margin", 1.0).await;
-    assert_eq!(measured.series()["node_votes{node=\"2\"}"], 1.0);
+    locks.lock("a").ttl(SHORT_TTL).acquire().await.unwrap().release().await;
+    recorded.wait_for_value("joins_total{outcome=\"joined\"}", 1.0).await;
+    assert_eq!(recorded.series()["quorum_margin"], 0.0, "it has no vote until it is asked again");
+    locks.lock("a").ttl(SHORT_TTL).acquire().await.unwrap().release().await;
+    recorded.wait_for_value("quorum_margin", 1.0).await;
+    assert_eq!(recorded.series()["node_votes{node=\"2\"}"], 1.0);
 }
 
 #[tokio::test]
-async fn an_update_that_meets_another_write() {
-    let (recorder, measured) = recorder();
-    let _here = set_default_local_recorder(recorder);
+async fn an_update_that_conflicts_with_another_write() {
+    let (recorder, recorded) = recorder();
+    let _recorder_guard = set_default_local_recorder(recorder);
     let memory = SharedMemory::new(InProcessStore::default());
     let (mut tries, store) = (0, memory.store().clone());
     let updated = memory.update("document", Strategy::Optimistic, |_| {
@@ -239,7 +248,7 @@ async fn an_update_that_meets_another_write() {
     assert_eq!(updated.await.unwrap().conflicts, 1);
     let failed = memory.update("document", Strategy::Locked, |_| async { Ok::<_, Infallible>(Vec::new()) });
     failed.await.unwrap_err();
-    measured.assert(
+    recorded.assert(
         r#"updates_total{store="in-process",strategy="optimistic",outcome="updated"} 1
         updates_total{store="in-process",strategy="locked",outcome="no_locks"} 1
         update_conflicts_total{store="in-process",strategy="optimistic"} 1
@@ -248,13 +257,13 @@ async fn an_update_that_meets_another_write() {
 }
 
 #[tokio::test]
-async fn work_that_was_done_already() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+async fn duplicate_tasks_and_cache_fills() {
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks(&cluster));
     let queue = TaskQueue::new(memory.clone(), "tasks");
     assert!(queue.add("one", b"").await.unwrap() && !queue.add("one", b"").await.unwrap());
-    // Both miss; who comes second to the lock finds what the first has made.
+    // Both calls miss the cache. The second to get the lock finds the value that the first has stored.
     let fill = || async {
         tokio::task::yield_now().await;
         Ok::<_, Infallible>(b"dear".to_vec())
@@ -262,26 +271,26 @@ async fn work_that_was_done_already() {
     let (one, other) =
         tokio::join!(get_or_fill(&memory, "answer", fill), get_or_fill(&memory, "answer", fill));
     assert_eq!((one.unwrap(), other.unwrap()), (b"dear".to_vec(), b"dear".to_vec()));
-    let series = measured.series();
+    let series = recorded.series();
     assert_eq!(series["duplicates_total{kind=\"task\"}"], 1.0);
     assert_eq!(series["duplicates_total{kind=\"fill\"}"], 1.0);
 }
 
 #[tokio::test]
-async fn a_clock_that_is_off() {
-    let (cluster, (recorder, measured)) = (cluster().await, recorder());
-    let _here = set_default_local_recorder(recorder);
+async fn a_node_with_clock_skew() {
+    let (cluster, (recorder, recorded)) = (cluster().await, recorder());
+    let _recorder_guard = set_default_local_recorder(recorder);
     redfence::metrics::describe();
     cluster.jump(1, 60_000);
     let locks = locks(&cluster);
-    locks.acquire_timeout("a", SOON).await.unwrap().release().await;
+    locks.acquire_timeout("a", SHORT_DEADLINE).await.unwrap().release().await;
     let skew = |node: u8| {
         let name = format!("redfence_clock_skew_seconds{{node=\"{node}\"}} ");
-        let text = measured.0.render();
+        let text = recorded.0.render();
         text.lines().find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())
     };
-    redfence_testing::eventually(SOON, || (0..3).all(|node| skew(node).is_some())).await;
+    eventually(SHORT_DEADLINE, || (0..3).all(|node| skew(node).is_some())).await;
     // The embedded node reads its wall clock once, and a busy machine answers late.
-    let off = [0, 1, 2].map(|node| skew(node).unwrap());
-    assert!(off[0].abs() < 10.0 && off[2].abs() < 10.0 && (off[1] - 60.0).abs() < 10.0, "{off:?}");
+    let skews = [0, 1, 2].map(|node| skew(node).unwrap());
+    assert!(skews[0].abs() < 10.0 && skews[2].abs() < 10.0 && (skews[1] - 60.0).abs() < 10.0, "{skews:?}");
 }

@@ -1,4 +1,4 @@
-//! The table of `docs/reference/metrics.md` is the one of the code.
+//! The table in `docs/reference/metrics.md` matches the metrics in the code.
 
 use std::fs;
 use std::path::Path;
@@ -34,11 +34,10 @@ fn the_documentation_lists_every_metric_and_no_other() {
         fs::write(FILE, lines.join("\n") + "\n").expect("docs/reference/metrics.md");
         return;
     }
-    let shown: Vec<_> = text.lines().filter(is_row).collect();
-    assert_eq!(shown, expected, "REDFENCE_UPDATE=1 writes the table");
+    let documented: Vec<_> = text.lines().filter(is_row).collect();
+    assert_eq!(documented, expected, "REDFENCE_UPDATE=1 writes the table");
 }
 
-/// Names that stand elsewhere in the documents exist.
 #[test]
 fn no_document_names_a_metric_that_does_not_exist() {
     let mut found = 0;
@@ -47,10 +46,10 @@ fn no_document_names_a_metric_that_does_not_exist() {
         let path = entry.expect("an entry").path();
         let Ok(text) = fs::read_to_string(&path) else { continue };
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let ends = ["_seconds", "_total", "_ratio", "_bucket"];
-        for word in
-            words.filter(|word| word.starts_with("redfence_") && ends.iter().any(|end| word.ends_with(end)))
-        {
+        let suffixes = ["_seconds", "_total", "_ratio", "_bucket"];
+        for word in words.filter(|word| {
+            word.starts_with("redfence_") && suffixes.iter().any(|suffix| word.ends_with(suffix))
+        }) {
             let name = word.strip_suffix("_bucket").unwrap_or(word);
             assert!(ALL.iter().any(|metric| metric.name == name), "{}: {word}", path.display());
             found += 1;

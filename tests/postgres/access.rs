@@ -7,10 +7,10 @@ use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{AcquireError, DistributedLock};
 
 use crate::postgres::database::{
-    NAME, SOON, Session, acquire, builder, locks, needing_servers, release, token, url,
+    NAME, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
 };
 use crate::postgres::fence::fence;
-use crate::postgres::support::{LOCKED_USER, Live, PgBouncer, PostgresServer, live_tests};
+use crate::postgres::support::{DEADLINE, LOCKED_USER, Live, PgBouncer, PostgresServer, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -24,8 +24,8 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 /// The permanent error that an acquisition reports without waiting.
-async fn refusal(locks: &DistributedLock) -> NodeError {
-    let error = locks.acquire_timeout(NAME, SOON).await.expect_err("refused");
+async fn permanent_error(locks: &DistributedLock) -> NodeError {
+    let error = locks.acquire_timeout(NAME, DEADLINE).await.expect_err("refused");
     assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
     match error.report().and_then(|report| report.iter().next()).map(|node| &node.answer) {
         Some(NodeAnswer::Failed(error)) => error.clone(),
@@ -38,8 +38,8 @@ async fn clients_that_start_together_create_one_schema() {
     let pooler = PgBouncer::start(server.addr(), "transaction", 4);
     server.sql("ALTER ROLE tester SET default_transaction_isolation = 'repeatable read'");
     let urls = [url(server.addr()), url(pooler.addr())];
-    let early = locks(&urls[0]);
-    assert!(early.readiness().await.is_ready() && early.list().await.failed.is_empty());
+    let first_client = locks(&urls[0]);
+    assert!(first_client.readiness().await.is_ready() && first_client.list().await.failed.is_empty());
     assert_eq!(server.sql("SELECT to_regnamespace('redfence_lock')"), "", "reading creates nothing");
 
     let mut attempts = tokio::task::JoinSet::new();
@@ -49,11 +49,11 @@ async fn clients_that_start_together_create_one_schema() {
     let mut outcomes = attempts.join_all().await;
     outcomes.retain(|outcome| !matches!(outcome, Err(AcquireError::Contended { .. })));
     let [Ok(guard)] = &outcomes[..] else { panic!("one holder expected: {outcomes:?}") };
-    assert_eq!(early.list().await.locks.len(), 1);
+    assert_eq!(first_client.list().await.locks.len(), 1);
 
     // A running client creates a dropped schema again.
     server.sql("DROP SCHEMA redfence_lock CASCADE");
-    assert!(token(&early.try_acquire(NAME).await.expect("free")) > token(guard));
+    assert!(token(&first_client.try_acquire(NAME).await.expect("free")) > token(guard));
     assert_eq!(server.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
 }
 
@@ -63,7 +63,7 @@ async fn a_newer_schema_is_refused() {
     release(acquire(&running).await).await;
     server.sql("UPDATE redfence_lock.version SET version = 2; DROP FUNCTION redfence_lock.enter");
     for locks in [running, locks(&url(server.addr()))] {
-        let error = refusal(&locks).await;
+        let error = permanent_error(&locks).await;
         assert!(matches!(&error, NodeError::NewerFormat(text) if text.contains("version 2")), "{error}");
     }
 }
@@ -73,17 +73,17 @@ async fn the_documented_privileges_suffice() {
     server.sql("CREATE ROLE app LOGIN; CREATE ROLE other LOGIN");
     let url = |role| format!("postgres://{role}@{}/postgres", server.addr());
     let (app, other) = (locks(&url("app")), locks(&url("other")));
-    let error = refusal(&app).await;
+    let error = permanent_error(&app).await;
     assert!(matches!(&error, NodeError::Denied(text) if text.contains("CREATE on the database")), "{error}");
     server.sql("CREATE SCHEMA redfence_lock AUTHORIZATION app");
     release(acquire(&app).await).await;
 
-    assert!(matches!(refusal(&other).await, NodeError::Denied(_)));
+    assert!(matches!(permanent_error(&other).await, NodeError::Denied(_)));
     let page = include_str!("../../docs/postgres.md");
     server.sql(&page.lines().filter(|line| line.starts_with("GRANT ")).collect::<String>());
     let guard = acquire(&other).await;
     Session::open(&url("other")).await.run(&fence(&guard)).await;
-    guard.extend(SOON).await.expect("held");
+    guard.extend(TTL / 4).await.expect("held");
     release(guard).await;
     assert!(other.postgres_deployment().await.expect("PostgreSQL").expect("an answer").notifications);
 }
@@ -94,14 +94,14 @@ async fn passwords_are_checked_and_never_shown() {
     server.sql(&format!("CREATE ROLE {LOCKED_USER} SUPERUSER LOGIN PASSWORD 'right'"));
     let url = format!("postgresql://{LOCKED_USER}:hunter2@{}/postgres", server.addr());
     let wrong = locks(&url);
-    let error = refusal(&wrong).await;
+    let error = permanent_error(&wrong).await;
     assert!(matches!(error, NodeError::Authentication(_)), "{error}");
-    let shown = format!("{error} {wrong:?} {:?} {:?}", wrong.addresses(), builder(&url));
-    assert!(!shown.contains("hunter2"), "{shown}");
+    let printed = format!("{error} {wrong:?} {:?} {:?}", wrong.addresses(), builder(&url));
+    assert!(!printed.contains("hunter2"), "{printed}");
     let provided = builder(&url).credentials(Arc::new(Credentials::new("right"))).build().expect("a lock");
     release(acquire(&provided).await).await;
 
-    let error = refusal(&locks(&PostgresServer::url_at(server.addr(), "absent"))).await;
+    let error = permanent_error(&locks(&PostgresServer::url_at(server.addr(), "absent"))).await;
     assert!(error.to_string().contains("\"absent\" does not exist"), "{error}");
 }
 
@@ -112,13 +112,14 @@ async fn tls_follows_the_url() {
     release(acquire(&trusting).await).await;
     let encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'redfence'";
     assert_eq!(server.sql(encrypted), "t");
-    // On a system without authorities, the URL itself is refused.
+    // On a system without trusted CAs, building the client already fails.
     match builder(&format!("{url}?sslmode=require")).build() {
-        Ok(locks) => assert!(matches!(refusal(&locks).await, NodeError::Tls(_))),
+        Ok(locks) => assert!(matches!(permanent_error(&locks).await, NodeError::Tls(_))),
         Err(error) => assert!(error.to_string().contains("no trusted CA"), "{error}"),
     }
-    let given = builder(&format!("{url}?application_name=given")).tls_authority_file(server.authority());
-    let given = given.build().expect("a lock");
-    release(acquire(&given).await).await;
+    let explicit_ca =
+        builder(&format!("{url}?application_name=given")).tls_authority_file(server.authority());
+    let explicit_ca = explicit_ca.build().expect("a lock");
+    release(acquire(&explicit_ca).await).await;
     assert_eq!(server.sql(&encrypted.replace("redfence", "given")), "t");
 }

@@ -10,9 +10,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::postgres::database::{
-    ENTRIES, NAME, SOON, Session, TTL, acquire, builder, locks, needing_servers, release, url, wait_for,
+    COUNT_ENTRIES, NAME, Session, TTL, acquire, builder, locks, needing_servers, release, spawn_waiter, url,
 };
-use crate::postgres::support::{Live, Port, PostgresServer, Proxy, Stopwatch, live_tests};
+use crate::postgres::support::{
+    DEADLINE, Deadline, Live, Port, PostgresServer, Proxy, Stopwatch, live_tests,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -46,38 +48,40 @@ async fn a_waiter_uses_one_connection_and_idle_ones_close() {
     let server = PostgresServer::start();
     let direct = url(server.addr());
     let (admin, holder) = (Session::open(&direct).await, locks(&direct));
-    let open = |name| format!("SELECT count(*) FROM pg_stat_activity WHERE application_name = '{name}'");
+    let count_connections =
+        |name| format!("SELECT count(*) FROM pg_stat_activity WHERE application_name = '{name}'");
 
     let guard = acquire(&holder).await;
     let waiter = locks(&format!("{direct}?application_name=waiter&pool_idle_timeout=2"));
-    let waiting = wait_for(&waiter);
-    admin.until(ENTRIES, "2").await;
-    admin.until(&format!("{} AND query ~ 'poll'", open("waiter")), "1").await;
-    // `redfence run` inspects the lock while it waits. After a stall, a second connection may stay for a while.
-    let watch = Stopwatch::start();
+    let waiting = spawn_waiter(&waiter);
+    admin.wait_for_row(COUNT_ENTRIES, "2").await;
+    admin.wait_for_row(&format!("{} AND query ~ 'poll'", count_connections("waiter")), "1").await;
+    // `redfence run` inspects the lock while it waits. After a stall, a second connection may stay for a
+    // while.
+    let deadline = Deadline::after(DEADLINE);
     loop {
         let (first, second) = tokio::join!(waiter.inspect(NAME), waiter.inspect(NAME));
         assert!(first.is_ok() && second.is_ok());
-        let connections = admin.run(&open("waiter")).await;
+        let connections = admin.run(&count_connections("waiter")).await;
         if connections == "1" {
             break;
         }
-        assert!(watch.elapsed() < SOON, "{connections} connections");
-        admin.until(&open("waiter"), "1").await;
+        deadline.check(format_args!("{connections} connections"));
+        admin.wait_for_row(&count_connections("waiter"), "1").await;
     }
     release(guard).await;
     release(waiting.await.expect("no panic").expect("its turn")).await;
 
     let store = format!("{direct}?application_name=store&pool_idle_timeout=1");
-    let store = PostgresStore::open_within(&store, SOON).await.expect("a store");
-    admin.until(&open("store"), "0").await;
-    admin.until(&open("waiter"), "0").await;
+    let store = PostgresStore::open_within(&store, DEADLINE).await.expect("a store");
+    admin.wait_for_row(&count_connections("store"), "0").await;
+    admin.wait_for_row(&count_connections("waiter"), "0").await;
     store.ready().await.expect("it connects again");
     release(acquire(&waiter).await).await;
 }
 
-/// An address that leads to `target`, and the number of connections that it has accepted.
-async fn counted(target: SocketAddr) -> (SocketAddr, Arc<AtomicU32>) {
+/// Starts a proxy to `target`. Returns its address, and a count of the connections that it has accepted.
+async fn counting_proxy(target: SocketAddr) -> (SocketAddr, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let (address, count) = (listener.local_addr().expect("an address"), Arc::new(AtomicU32::new(0)));
     let accepted = Arc::clone(&count);
@@ -94,41 +98,44 @@ async fn counted(target: SocketAddr) -> (SocketAddr, Arc<AtomicU32>) {
 
 async fn a_slow_login_is_shared_and_the_holder_extends() {
     let server = PostgresServer::start();
-    let (admin, (address, opened)) = (Session::open(&url(server.addr())).await, counted(server.addr()).await);
+    let (admin, (address, opened)) =
+        (Session::open(&url(server.addr())).await, counting_proxy(server.addr()).await);
     let holder = builder(&url(address)).node_timeout(Duration::from_millis(500)).build().expect("a lock");
     let guard = acquire(&holder).await;
     admin.run("ALTER SYSTEM SET pre_auth_delay = 1").await;
     admin.run("SELECT pg_reload_conf()").await;
-    admin.until("SHOW pre_auth_delay", "1s").await;
+    admin.wait_for_row("SHOW pre_auth_delay", "1s").await;
     opened.store(0, Ordering::Relaxed);
     admin
         .run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'redfence'")
         .await;
-    admin.until("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'redfence'", "0").await;
+    admin
+        .wait_for_row("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'redfence'", "0")
+        .await;
 
     let mut readers = JoinSet::new();
     for reader in vec![holder.clone(); 6] {
         readers.spawn(async move { reader.inspect(NAME).await.is_ok() });
     }
-    let watch = Stopwatch::start();
+    let deadline = Deadline::after(DEADLINE);
     while let Err(error) = guard.extend(TTL).await {
-        assert!(guard.is_held() && watch.elapsed() < SOON, "{error}");
+        assert!(guard.is_held() && !deadline.has_passed(), "{error}");
     }
     assert_eq!(readers.join_all().await, [true; 6]);
-    // One suffices. A slow reply can add a second one, and a probe for a failover.
+    // One connection suffices. A slow reply can add a second, and a third that probes for a failover.
     let opened = opened.load(Ordering::Relaxed);
     assert!(opened <= 3, "{opened} connections");
 }
 
 async fn attempts_to_connect_pause_after_a_failure() {
-    const LEAST_PAUSE: Duration = Duration::from_millis(20);
-    let down = Port::reserve();
-    let (address, attempts) = counted(down.addr()).await;
-    let (locks, watch) = (locks(&url(address)), Stopwatch::start());
+    const MIN_PAUSE: Duration = Duration::from_millis(20);
+    let unused_port = Port::reserve();
+    let (address, attempts) = counting_proxy(unused_port.addr()).await;
+    let (locks, stopwatch) = (locks(&url(address)), Stopwatch::start());
     for _ in 0..10 {
         let nodes = locks.inspect(NAME).await.expect("a report");
         assert!(nodes.iter().all(|node| node.answer.is_err()), "{nodes:?}");
     }
-    let (attempts, elapsed) = (attempts.load(Ordering::Relaxed), watch.elapsed());
-    assert!(attempts >= 10 && LEAST_PAUSE * (attempts - 1) <= elapsed, "{attempts} attempts in {elapsed:?}");
+    let (attempts, elapsed) = (attempts.load(Ordering::Relaxed), stopwatch.elapsed());
+    assert!(attempts >= 10 && MIN_PAUSE * (attempts - 1) <= elapsed, "{attempts} attempts in {elapsed:?}");
 }

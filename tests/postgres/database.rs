@@ -8,20 +8,20 @@ use redfence::{AcquireError, DistributedLock, LockBuilder, LockGuard};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use crate::postgres::support::{Live, PostgresServer, Stopwatch, require_pgbouncer};
+use crate::postgres::support::{DEADLINE, Deadline, Live, PostgresServer, require_pgbouncer};
 
 pub(crate) const NAME: &str = "invoices";
 
-/// The bound on what should happen at once.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+/// Long enough for a busy machine.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// It exceeds [`SOON`], so expiry cannot stand in for a release.
+/// The default TTL. It exceeds [`DEADLINE`], so an expiry cannot be mistaken for a release.
 pub(crate) const TTL: Duration = Duration::from_secs(120);
 
-pub(crate) const ENTRIES: &str = "SELECT count(*) FROM redfence_lock.entry";
+pub(crate) const COUNT_ENTRIES: &str = "SELECT count(*) FROM redfence_lock.entry";
 
 /// How many sessions wait for a row or an advisory lock.
-pub(crate) const BLOCKED: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+pub(crate) const COUNT_BLOCKED: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
 
 pub(crate) fn needing_servers(tests: Vec<Live>) -> Vec<Live> {
     tests.into_iter().map(|test| test.needing(require_pgbouncer)).collect()
@@ -32,7 +32,7 @@ pub(crate) fn url(address: SocketAddr) -> String {
 }
 
 pub(crate) fn builder(url: &str) -> LockBuilder {
-    DistributedLock::builder().postgres(url).ttl(TTL).node_timeout(SOON)
+    DistributedLock::builder().postgres(url).ttl(TTL).node_timeout(NODE_TIMEOUT)
 }
 
 pub(crate) fn locks(url: &str) -> DistributedLock {
@@ -40,11 +40,11 @@ pub(crate) fn locks(url: &str) -> DistributedLock {
 }
 
 pub(crate) async fn acquire(locks: &DistributedLock) -> LockGuard {
-    locks.acquire_timeout(NAME, SOON).await.expect("the lock")
+    locks.acquire_timeout(NAME, DEADLINE).await.expect("the lock")
 }
 
-pub(crate) fn wait_for(locks: &DistributedLock) -> JoinHandle<Result<LockGuard, AcquireError>> {
-    tokio::spawn(locks.lock(NAME).timeout(SOON * 2).acquire())
+pub(crate) fn spawn_waiter(locks: &DistributedLock) -> JoinHandle<Result<LockGuard, AcquireError>> {
+    tokio::spawn(locks.lock(NAME).timeout(DEADLINE).acquire())
 }
 
 pub(crate) async fn release(guard: LockGuard) {
@@ -55,7 +55,7 @@ pub(crate) fn token(guard: &LockGuard) -> u64 {
     guard.token().expect("a token").get()
 }
 
-/// One connection of the test itself.
+/// A direct SQL connection for the test's own statements.
 pub(crate) struct Session(Client);
 
 impl Session {
@@ -82,15 +82,11 @@ impl Session {
         self.try_run(statements).await.unwrap_or_else(|code| panic!("{code}: {statements}"))
     }
 
-    pub(crate) async fn until(&self, query: &str, expected: &str) {
-        let watch = Stopwatch::start();
-        loop {
-            let seen = self.try_run(query).await;
-            if seen.as_deref() == Ok(expected) {
-                return;
-            }
-            assert!(watch.elapsed() < SOON * 2, "{query}: {seen:?}, expected {expected}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    pub(crate) async fn wait_for_row(&self, query: &str, expected: &str) {
+        let check = async || match self.try_run(query).await {
+            Ok(row) if row == expected => Ok(()),
+            other => Err(format!("{query}: {other:?}, expected {expected}")),
+        };
+        Deadline::after(DEADLINE).poll_every(Duration::from_millis(10), check).await;
     }
 }

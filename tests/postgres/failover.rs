@@ -8,10 +8,13 @@ use redfence::{AcquireError, LockGuard, LostReason};
 use tokio::task::{JoinSet, block_in_place};
 
 use crate::postgres::database::{
-    ENTRIES, NAME, SOON, Session, TTL, acquire, locks, needing_servers, release, token, url, wait_for,
+    COUNT_ENTRIES, NAME, NODE_TIMEOUT, Session, TTL, acquire, locks, needing_servers, release, spawn_waiter,
+    token, url,
 };
-use crate::postgres::fence::{REJECTED, fence};
-use crate::postgres::support::{Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests};
+use crate::postgres::fence::{REJECTED_SQLSTATE, fence};
+use crate::postgres::support::{
+    DEADLINE, Deadline, Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests,
+};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -26,24 +29,19 @@ pub(crate) fn tests() -> Vec<Live> {
 }
 
 const WORKERS: usize = 3;
-const EACH: usize = 1000;
+const INCREMENTS_PER_WORKER: usize = 1000;
 
 fn url_of_both(first: &PostgresServer, second: &PostgresServer) -> String {
     format!("postgres://tester@{},{}/postgres", first.addr(), second.addr())
 }
 
-/// The first answer that is not retryable.
+/// Repeats a request until it succeeds. Panics on an error that is not retryable.
 async fn retry<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
-    let watch = Stopwatch::start();
-    loop {
-        match request().await {
-            Ok(answer) => return answer,
-            Err(error) => {
-                assert!(error.is_retryable() && watch.elapsed() < SOON * 2, "{}", error.with_causes())
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let attempt = async || {
+        let result = request().await;
+        result.inspect_err(|error| assert!(error.is_retryable(), "{}", error.with_causes()))
+    };
+    Deadline::after(DEADLINE).poll_every(Duration::from_millis(20), attempt).await
 }
 
 /// Reads and writes without comparing versions. A lease outlasts the outage, so nobody is fenced.
@@ -61,40 +59,40 @@ async fn increment(store: &PostgresStore, guard: &LockGuard) {
 }
 
 /// Counts with locks and store at `url`, and injects the fault after a third of the increments.
-async fn count_through(url: &str, fault: impl FnOnce()) {
+async fn count_through_fault(url: &str, fault: impl FnOnce()) {
     let (tokens, mut workers) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
-    let watch = Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     for _ in 0..WORKERS {
         let (locks, tokens) = (locks(url), Arc::clone(&tokens));
         let store = PostgresStore::open(url).await.expect("a store");
         workers.spawn(async move {
-            for _ in 0..EACH {
-                let guard = locks.acquire_timeout(NAME, SOON * 3).await.expect("its turn");
+            for _ in 0..INCREMENTS_PER_WORKER {
+                let guard = locks.acquire_timeout(NAME, TTL * 3 / 4).await.expect("its turn");
                 increment(&store, &guard).await;
                 tokens.lock().expect("no panic").push(token(&guard));
                 guard.release().await;
             }
-            assert!(locks.drain(SOON).await);
+            assert!(locks.drain(DEADLINE).await);
         });
     }
     let done = || tokens.lock().expect("no panic").len();
-    eventually(SOON * 4, || done() >= EACH).await;
+    eventually(DEADLINE * 2, || done() >= INCREMENTS_PER_WORKER).await;
     block_in_place(fault);
-    assert!(done() < WORKERS * EACH, "the fault came too late");
+    assert!(done() < WORKERS * INCREMENTS_PER_WORKER, "the fault came too late");
     workers.join_all().await;
     let store = PostgresStore::open(url).await.expect("a store");
     let count = store.read(NAME, None).await.expect("an answer");
     assert_eq!(count, Read::Value { value: b"3000".to_vec(), version: 3000 });
     assert!(tokens.lock().expect("no panic").is_sorted_by(|a, b| a < b));
-    eprintln!("measured: 3000 increments in {:?}", watch.elapsed());
+    eprintln!("measured: 3000 increments in {:?}", stopwatch.elapsed());
 }
 
 async fn the_counter_ends_at_3000_through_a_restart() {
     let server = PostgresServer::start();
     // A crash loses the commits that this setting lets return early.
     server.sql("ALTER ROLE tester SET synchronous_commit = off");
-    count_through(&url(server.addr()), || server.crash_and_restart()).await;
-    assert_eq!(server.sql(ENTRIES), "0");
+    count_through_fault(&url(server.addr()), || server.crash_and_restart()).await;
+    assert_eq!(server.sql(COUNT_ENTRIES), "0");
 }
 
 async fn the_counter_ends_at_3000_through_a_synchronous_promotion() {
@@ -104,8 +102,8 @@ async fn the_counter_ends_at_3000_through_a_synchronous_promotion() {
         primary.stop();
         standby.promote();
     };
-    count_through(&url_of_both(&primary, &standby), fail_over).await;
-    assert_eq!(standby.sql(ENTRIES), "0");
+    count_through_fault(&url_of_both(&primary, &standby), fail_over).await;
+    assert_eq!(standby.sql(COUNT_ENTRIES), "0");
 }
 
 async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
@@ -114,22 +112,22 @@ async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
     let url = url_of_both(&standby, &primary);
     let (holder, other) = (locks(&url), locks(&format!("{url}?application_name=waiter")));
     let guard = acquire(&holder).await;
-    let waiting = wait_for(&other);
+    let waiting = spawn_waiter(&other);
     // Until its client has the reply, a crash would make the waiter start again.
     let admin = Session::open(&crate::postgres::database::url(primary.addr())).await;
     let polls = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'waiter' AND query ~ 'poll'";
-    admin.until(polls, "1").await;
+    admin.wait_for_row(polls, "1").await;
     let entries = "SELECT string_agg(owner, ' ' ORDER BY token) FROM redfence_lock.entry";
     let before = primary.sql(entries);
 
     block_in_place(|| primary.crash_and_restart());
-    extend(&guard).await;
+    extend_with_retries(&guard).await;
     assert_eq!(primary.sql(entries), before);
 
     // The old primary falls silent, and keeps its connections open.
     primary.freeze();
     block_in_place(|| standby.promote());
-    extend(&guard).await;
+    extend_with_retries(&guard).await;
     assert_eq!(standby.sql(entries), before);
     assert!(!waiting.is_finished());
     let first = token(&guard);
@@ -138,10 +136,10 @@ async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
     assert!(token(&next) > first && before.ends_with(&next.owner().to_string()));
 }
 
-async fn extend(guard: &LockGuard) {
-    let watch = Stopwatch::start();
+async fn extend_with_retries(guard: &LockGuard) {
+    let deadline = Deadline::after(NODE_TIMEOUT);
     while let Err(error) = guard.extend(TTL).await {
-        assert!(guard.is_held() && watch.elapsed() < SOON, "{error}");
+        assert!(guard.is_held() && !deadline.has_passed(), "{error}");
     }
 }
 
@@ -151,9 +149,9 @@ async fn an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow() {
     release(acquire(&old).await).await;
     let standby = primary.standby();
     standby.shutdown();
-    let address = Proxy::to(primary.addr());
-    let stale = acquire(&locks(&url(address.addr()))).await;
-    address.cut();
+    let proxy = Proxy::to(primary.addr());
+    let stale = acquire(&locks(&url(proxy.addr()))).await;
+    proxy.cut();
     primary.stop();
     standby.crash_and_restart();
     standby.promote();
@@ -162,12 +160,12 @@ async fn an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow() {
     assert!(stale.is_held() && second.is_held(), "two holders");
     assert!(token(&second) > token(&stale));
     let session = Session::open(&url(standby.addr())).await;
-    assert_eq!(session.try_run(&fence(&stale)).await, Err(REJECTED.to_owned()));
+    assert_eq!(session.try_run(&fence(&stale)).await, Err(REJECTED_SQLSTATE.to_owned()));
     session.run(&fence(&second)).await;
 
-    address.redirect_to(standby.addr());
-    address.pass();
-    assert_eq!(tokio::time::timeout(SOON, stale.lost()).await, Ok(LostReason::QuorumGone));
+    proxy.redirect_to(standby.addr());
+    proxy.pass();
+    assert_eq!(tokio::time::timeout(TTL / 4, stale.lost()).await, Ok(LostReason::QuorumGone));
     drop(stale);
     release(second).await;
 }
@@ -182,7 +180,7 @@ async fn a_standby_grants_nothing_until_it_is_promoted() {
         "{error}"
     );
     assert!(!locks.readiness().await.is_ready());
-    let waiting = wait_for(&locks);
+    let waiting = spawn_waiter(&locks);
     primary.stop();
     block_in_place(|| standby.promote());
     release(waiting.await.expect("no panic").expect("it is the primary now")).await;
@@ -190,11 +188,11 @@ async fn a_standby_grants_nothing_until_it_is_promoted() {
 
 async fn a_portable_release_outlasts_an_outage() {
     let server = PostgresServer::start();
-    let address = Proxy::to(server.addr());
-    let request = locks(&url(address.addr())).lock(NAME).ttl(SOON * 100).timeout(SOON);
+    let proxy = Proxy::to(server.addr());
+    let request = locks(&url(proxy.addr())).lock(NAME).ttl(TTL * 25).timeout(DEADLINE);
     let lease = request.acquire_portable().await.expect("free");
-    address.cut();
+    proxy.cut();
     assert_eq!(lease.release().await.outcome, redfence::lock::ReleaseOutcome::Unknown);
-    address.pass();
+    proxy.pass();
     release(acquire(&locks(&url(server.addr()))).await).await;
 }

@@ -6,9 +6,9 @@ use redfence::LockGuard;
 use redfence::lock::MAX_RESOURCE_BYTES;
 
 use crate::postgres::database::{
-    BLOCKED, NAME, SOON, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
+    COUNT_BLOCKED, NAME, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
 };
-use crate::postgres::support::{Live, PgBouncer, PostgresServer, live_tests};
+use crate::postgres::support::{DEADLINE, Live, PgBouncer, PostgresServer, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![
@@ -19,7 +19,7 @@ pub(crate) fn tests() -> Vec<Live> {
     ])
 }
 
-pub(crate) const REJECTED: &str = "RF001";
+pub(crate) const REJECTED_SQLSTATE: &str = "RF001";
 
 pub(crate) fn fence(guard: &LockGuard) -> String {
     format!("SELECT redfence_lock.fence('{NAME}', {})", token(guard))
@@ -40,32 +40,32 @@ async fn a_stale_holder_is_rejected_directly_and_through_pgbouncer() {
         locks.release_owner(NAME, stale.owner()).await.expect("a name");
         let next = acquire(&locks).await;
 
-        // The successor's transaction waits for it, and then reads what it wrote.
+        // The successor's transaction waits for the open one, and then reads what that one wrote.
         let read = format!("BEGIN; {}; SELECT balance FROM account", fence(&next));
         let commit = async {
-            admin.until(BLOCKED, "1").await;
+            admin.wait_for_row(COUNT_BLOCKED, "1").await;
             old.run("COMMIT").await;
         };
         assert_eq!(tokio::join!(new.run(&read), commit).0, "1");
         new.run("UPDATE account SET balance = 2; COMMIT").await;
 
         let late = format!("BEGIN; {}; UPDATE account SET balance = -1", fence(&stale));
-        assert_eq!(old.try_run(&late).await, Err(REJECTED.to_owned()));
+        assert_eq!(old.try_run(&late).await, Err(REJECTED_SQLSTATE.to_owned()));
         old.run("COMMIT").await;
         assert_eq!(admin.run("SELECT balance FROM account").await, "2");
 
         // A token that was never issued is rejected, and does not shut the holder out.
         let invented = format!("SELECT redfence_lock.fence('{NAME}', {})", token(&next) + 1);
-        assert_eq!(old.try_run(&invented).await, Err(REJECTED.to_owned()));
+        assert_eq!(old.try_run(&invented).await, Err(REJECTED_SQLSTATE.to_owned()));
         assert_eq!(old.try_run("SELECT redfence_lock.fence('a', NULL)").await, Err("22004".to_owned()));
         new.run(&fence(&next)).await;
         release(next).await;
 
         // An expired lease is rejected although it has no successor.
         let expiring =
-            locks.lock(NAME).ttl(Duration::from_secs(1)).timeout(SOON).acquire().await.expect("free");
-        admin.until("SELECT count(*) FROM redfence_lock.entry WHERE expires > now()", "0").await;
-        assert_eq!(old.try_run(&fence(&expiring)).await, Err(REJECTED.to_owned()));
+            locks.lock(NAME).ttl(Duration::from_secs(1)).timeout(DEADLINE).acquire().await.expect("free");
+        admin.wait_for_row("SELECT count(*) FROM redfence_lock.entry WHERE expires > now()", "0").await;
+        assert_eq!(old.try_run(&fence(&expiring)).await, Err(REJECTED_SQLSTATE.to_owned()));
     }
 }
 
@@ -100,7 +100,7 @@ async fn any_name_can_be_locked_and_fenced() {
         let fence = |name: &str| format!("SELECT redfence_lock.fence($q${name}$q$, {})", token(&guard));
         assert_eq!(locks.qualified_name(guard.resource()), format!("team:app:{name}"));
         session.run(&fence(&locks.qualified_name(&name))).await;
-        assert_eq!(session.try_run(&fence(&name)).await, Err(REJECTED.to_owned()));
+        assert_eq!(session.try_run(&fence(&name)).await, Err(REJECTED_SQLSTATE.to_owned()));
         assert_eq!(locks.list().await.locks.keys().collect::<Vec<_>>(), [&name]);
         release(guard).await;
     }

@@ -1,4 +1,4 @@
-//! What is particular to locks in PostgreSQL. `tests/backends` has the cases that all queues share.
+//! Cases specific to locks in PostgreSQL. `tests/backends` has those that all queue back ends share.
 
 use redfence_testing as support;
 
@@ -13,7 +13,7 @@ mod waiting;
 mod warnings;
 
 pub(crate) fn tests() -> Vec<support::Live> {
-    let subjects = [
+    let modules = [
         failover::tests(),
         access::tests(),
         fence::tests(),
@@ -23,5 +23,5 @@ pub(crate) fn tests() -> Vec<support::Live> {
         schemas::tests(),
         warnings::tests(),
     ];
-    subjects.into_iter().flatten().collect()
+    modules.into_iter().flatten().collect()
 }

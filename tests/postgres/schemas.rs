@@ -2,15 +2,15 @@
 
 use redfence::memory::{Change, PostgresStore, Read, Store, StoreError, conformance};
 
-use crate::postgres::database::{NAME, SOON, acquire, locks, needing_servers, release, url};
-use crate::postgres::support::{Live, PgBouncer, PostgresServer, live_tests};
+use crate::postgres::database::{NAME, acquire, locks, needing_servers, release, url};
+use crate::postgres::support::{DEADLINE, Live, PgBouncer, PostgresServer, live_tests};
 
 pub(crate) fn tests() -> Vec<Live> {
     needing_servers(live_tests![multi_thread: a_store_is_in_its_schema_or_is_refused])
 }
 
-async fn refusal(url: &str) -> String {
-    let error = PostgresStore::open_within(url, SOON).await.expect_err(url);
+async fn open_error(url: &str) -> String {
+    let error = PostgresStore::open_within(url, DEADLINE).await.expect_err(url);
     assert!(matches!(error, StoreError::Refused { .. } | StoreError::Denied { .. }), "{error:?}");
     error.with_causes()
 }
@@ -20,22 +20,23 @@ async fn a_store_is_in_its_schema_or_is_refused() {
     server.sql(
         r#"CREATE SCHEMA production; CREATE SCHEMA "Sta""ging"; CREATE SCHEMA empty; CREATE ROLE app LOGIN"#,
     );
-    let stock = PgBouncer::start(server.addr(), "transaction", 1);
-    let dropping =
+    let default_pooler = PgBouncer::start(server.addr(), "transaction", 1);
+    let lenient_pooler =
         PgBouncer::start_with(server.addr(), "transaction", 1, "ignore_startup_parameters=options");
-    let [direct, stock_url, pooled] = [server.addr(), stock.addr(), dropping.addr()].map(url);
-    let open = async |url: String| PostgresStore::open_within(&url, SOON).await.expect(&url);
+    let [direct, default_url, pooled] =
+        [server.addr(), default_pooler.addr(), lenient_pooler.addr()].map(url);
+    let open = async |url: String| PostgresStore::open_within(&url, DEADLINE).await.expect(&url);
 
     for (url, cause) in [
         (format!("{pooled}?options=-csearch_path%3Dproduction"), "did not reach the server"),
         (format!("{pooled}?options=-c%20role%3Dapp"), "did not reach the server"),
-        (format!("{stock_url}?options=-csearch_path%3Dproduction"), "schema=NAME"),
+        (format!("{default_url}?options=-csearch_path%3Dproduction"), "schema=NAME"),
         (format!("{pooled}?schema=absent"), "the schema absent does not exist"),
         (format!("{direct}?options=-csearch_path%3Dabsent"), "(absent) does not exist"),
         (format!("{direct}?schema=production&user=app"), "app lacks the USAGE privilege"),
     ] {
-        let told = refusal(&url).await;
-        assert!(told.contains(cause), "{url}: {told}");
+        let message = open_error(&url).await;
+        assert!(message.contains(cause), "{url}: {message}");
     }
 
     let production = open(format!("{pooled}?schema=production")).await;
@@ -49,7 +50,7 @@ async fn a_store_is_in_its_schema_or_is_refused() {
     }
     let stores = "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'redfence_store'";
     assert_eq!(server.sql(stores), r#"Sta"ging production"#);
-    conformance::run(&open(format!("{stock_url}?schema=empty")).await).await.expect("it conforms");
+    conformance::run(&open(format!("{default_url}?schema=empty")).await).await.expect("it conforms");
 
     // Dropping these options changes nothing. The pooler's one server connection has kept no search path.
     let public = open(format!("{pooled}?options=-csearch_path%3Dpublic")).await;

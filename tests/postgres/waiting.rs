@@ -4,7 +4,7 @@ use redfence::DistributedLock;
 use tokio::task::JoinSet;
 
 use crate::postgres::database::{
-    ENTRIES, NAME, SOON, Session, acquire, locks, needing_servers, release, token, url, wait_for,
+    COUNT_ENTRIES, NAME, Session, TTL, acquire, locks, needing_servers, release, spawn_waiter, token, url,
 };
 use crate::postgres::support::{Live, PgBouncer, PostgresServer, Stopwatch, live_tests};
 
@@ -21,20 +21,21 @@ const LISTENERS: &str = "FROM pg_stat_activity WHERE pid IN (SELECT pid FROM lis
 
 /// Hands the lock to a waiter, and prints how long that took.
 async fn hand_over(
-    what: &str,
+    label: &str,
     holder: &DistributedLock,
     waiter: &DistributedLock,
     admin: &Session,
-    ready: &str,
+    ready_condition: &str,
 ) {
     let guard = acquire(holder).await;
-    let waiting = wait_for(waiter);
-    admin.until(&format!("SELECT ({ENTRIES}) = 2 AND {ready}"), "t").await;
-    let watch = Stopwatch::start();
+    let waiting = spawn_waiter(waiter);
+    admin.wait_for_row(&format!("SELECT ({COUNT_ENTRIES}) = 2 AND {ready_condition}"), "t").await;
+    let stopwatch = Stopwatch::start();
     release(guard).await;
+    // Shorter than the interval of the waiter's keep-alives.
     let guard =
-        tokio::time::timeout(SOON, waiting).await.expect("woken").expect("no panic").expect("its turn");
-    eprintln!("measured {what}: hand-over in {:?}", watch.elapsed());
+        tokio::time::timeout(TTL / 4, waiting).await.expect("woken").expect("no panic").expect("its turn");
+    eprintln!("measured {label}: hand-over in {:?}", stopwatch.elapsed());
     release(guard).await;
 }
 
@@ -43,18 +44,18 @@ async fn a_notification_alone_hands_the_lock_over() {
     let url = url(server.addr());
     let (holder, waiter, admin) = (locks(&url), locks(&url), Session::open(&url).await);
     release(acquire(&holder).await).await;
-    // Polls find nothing, and note whether their connection listens.
-    let blind = "CREATE TABLE listening (pid integer);
+    // Replace `poll` with a function that finds nothing, and records whether its connection is listening.
+    let disable_polling = "CREATE TABLE listening (pid integer);
         CREATE OR REPLACE FUNCTION redfence_lock.poll(slots integer[], tokens bigint[], waiting boolean[])
         RETURNS TABLE (at integer, mine bigint) LANGUAGE sql AS
         'INSERT INTO listening SELECT pg_backend_pid() FROM pg_listening_channels(); SELECT 0, 0::bigint WHERE false'";
-    admin.run(blind).await;
+    admin.run(disable_polling).await;
     let listening = format!("EXISTS (SELECT {LISTENERS})");
     hand_over("notified", &holder, &waiter, &admin, &listening).await;
     // The listener reconnects.
     let ended = admin.run(&format!("SELECT pid, pg_terminate_backend(pid) {LISTENERS}")).await;
-    let again = format!("EXISTS (SELECT {LISTENERS} AND pid <> {})", ended.trim_end_matches("|t"));
-    hand_over("notified", &holder, &waiter, &admin, &again).await;
+    let listening_again = format!("EXISTS (SELECT {LISTENERS} AND pid <> {})", ended.trim_end_matches("|t"));
+    hand_over("notified", &holder, &waiter, &admin, &listening_again).await;
 }
 
 async fn pgbouncer_keeps_no_state_of_the_lock() {
@@ -88,15 +89,15 @@ async fn a_thousand_waiters_share_the_pool() {
         let (request, served) = (waiter.lock(NAME).max_attempts(2), served.clone());
         tasks.spawn(async move {
             let guard = request.acquire().await.expect("its turn");
-            served.send(token(&guard)).expect("heard");
+            served.send(token(&guard)).expect("a receiver");
             release(guard).await;
         });
     }
-    admin.until(ENTRIES, &(WAITERS + 1).to_string()).await;
-    let watch = Stopwatch::start();
+    admin.wait_for_row(COUNT_ENTRIES, &(WAITERS + 1).to_string()).await;
+    let stopwatch = Stopwatch::start();
     release(guard).await;
     tasks.join_all().await;
-    eprintln!("measured: {WAITERS} hand-overs in {:?}", watch.elapsed());
+    eprintln!("measured: {WAITERS} hand-overs in {:?}", stopwatch.elapsed());
     let tokens: Vec<_> = std::iter::from_fn(|| tokens.try_recv().ok()).collect();
     assert!(tokens.len() == WAITERS && tokens.is_sorted_by(|a, b| a < b));
     let connections =

@@ -16,7 +16,7 @@ use redfence::{AcquireError, DistributedLock, ReleaseOutcome};
 
 use crate::upgrade::Result;
 
-const LONG: Duration = Duration::from_secs(600);
+const TEN_MINUTES: Duration = Duration::from_secs(600);
 const SECOND: Duration = Duration::from_secs(1);
 
 // The old paths name the current types.
@@ -27,13 +27,13 @@ const _: fn(redfence::proto::Owner) -> redfence::Owner = |same| same;
 const _: fn(redfence::invariants::Violation) -> redfence_proto::invariants::Violation = |same| same;
 
 pub(crate) async fn locks() -> Result {
-    let old = DistributedLock::builder().patience(SECOND).extend_every(LONG).auto_init(false);
-    let new = DistributedLock::builder().node_timeout(SECOND).extend_interval(LONG).auto_join(false);
+    let old = DistributedLock::builder().patience(SECOND).extend_every(TEN_MINUTES).auto_init(false);
+    let new = DistributedLock::builder().node_timeout(SECOND).extend_interval(TEN_MINUTES).auto_join(false);
     assert_eq!(format!("{old:?}"), format!("{new:?}"));
 
     let cluster = EmbeddedCluster::start(3).await?;
     let locks = DistributedLock::builder().nodes(cluster.urls()).patience(SECOND * 5).build()?;
-    let request: Acquire = locks.on("a").ttl(LONG);
+    let request: Acquire = locks.on("a").ttl(TEN_MINUTES);
     let guard = request.acquire().await?;
     for limited in [locks.on("a").wait(Duration::ZERO), locks.on("a").attempts(1)] {
         let refused = limited.acquire().await;
@@ -65,18 +65,22 @@ pub(crate) async fn readmit() -> Result {
 
 pub(crate) async fn memory() -> Result {
     assert_eq!(MOST_NEIGHBOURS, MAX_NEIGHBOURS);
-    let malformed = PostgresStore::open_patiently("not a URL", LONG).await;
+    let malformed = PostgresStore::open_patiently("not a URL", TEN_MINUTES).await;
     assert!(matches!(malformed, Err(StoreError::Address { .. })), "{malformed:?}");
 
     let cluster = EmbeddedCluster::start(1).await?;
     let memory =
-        SharedMemory::new(RedisStore::open_patiently(&cluster.urls()[0], "app:", LONG).await?).tries(2);
+        SharedMemory::new(RedisStore::open_patiently(&cluster.urls()[0], "app:", TEN_MINUTES).await?)
+            .tries(2);
     let always_overtaken = |_| async {
         memory.store().write("a", Change::set(b"rival")).await.expect("a write");
         Ok::<_, Infallible>(Vec::new())
     };
     let updated = memory.update("a", Strategy::Optimistic, always_overtaken).await;
     assert!(matches!(updated, Err(UpdateError::Conflicts { attempts: 2 })), "{updated:?}");
-    assert_eq!(format!("{:?}", memory.clone().wait(LONG)), format!("{:?}", memory.lock_timeout(LONG)));
+    assert_eq!(
+        format!("{:?}", memory.clone().wait(TEN_MINUTES)),
+        format!("{:?}", memory.lock_timeout(TEN_MINUTES))
+    );
     Ok(())
 }

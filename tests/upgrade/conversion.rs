@@ -5,9 +5,9 @@ use redfence::lock::{FirstStart, ReleaseOutcome};
 use redfence::{AcquireError, DistributedLock, FencingToken};
 use redfence_proto::lua::{QUARANTINE, Script};
 use redfence_proto::scripts::{NODE_RECORD, Slot};
-use redfence_testing::{Cluster, Live, RedisServer, Restart, eventually, live_tests, log};
+use redfence_testing::{Cluster, Live, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests, log};
 
-use crate::live::setup::{NAME, SOON, assert_held, bootstrap, builder, locks, warm};
+use crate::live::setup::{NAME, assert_held, bootstrap, builder, locks, warm_up};
 use crate::upgrade::old_client::{self as old, TTL};
 
 pub(crate) fn tests() -> Vec<Live> {
@@ -58,7 +58,7 @@ fn converting(nodes: &Cluster) -> DistributedLock {
 }
 
 async fn assert_refused(client: &DistributedLock, held: &str) {
-    let error = client.acquire_timeout("new", SOON).await.expect_err("an old holder");
+    let error = client.acquire_timeout("new", SHORT_DEADLINE).await.expect_err("an old holder");
     assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
     assert!(error.to_string().contains(held) && error.to_string().contains("redfence join"), "{error}");
 }
@@ -75,13 +75,13 @@ async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
     let before = nodes.each(RedisServer::snapshot);
     let extended = client.extend_owner("own", old::owner(3), TTL).await.expect("a name");
     assert_eq!(extended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::OlderHolder(_)))), 3);
-    assert!(client.drain(SOON).await);
+    assert!(client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 2);
 
     nodes.iter().for_each(|node| node.ask::<()>(&["DEL", NAME, "own"]));
     assert!(client.try_acquire(NAME).await.expect("no holder remains").token() > token);
-    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
 }
 
 async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
@@ -97,7 +97,7 @@ async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
     assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 3);
 
     client.join(|_| {}).await.expect("Redis nodes");
-    let _guard = client.acquire_timeout("new", SOON).await.expect("converted");
+    let _guard = client.acquire_timeout("new", SHORT_DEADLINE).await.expect("converted");
 }
 
 async fn an_old_holder_is_named_while_a_node_is_down() {
@@ -116,7 +116,7 @@ async fn an_idle_client_converts_nothing_when_a_node_restarts() {
     };
     tokio::select! {
         () = client.monitor() => panic!("the monitor has ended"),
-        _ = eventually(SOON, || probes() > Some(5)) => {}
+        _ = eventually(SHORT_DEADLINE, || probes() > Some(5)) => {}
     }
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
@@ -128,8 +128,8 @@ async fn a_leftover_key_does_not_postpone_the_conversion() {
     // The second time, the key returns to a converted cluster.
     for _ in 0..2 {
         let client = locks(&nodes);
-        client.acquire_timeout("new", SOON).await.expect("free").release().await;
-        eventually(SOON, || nodes.iter().all(is_converted)).await;
+        client.acquire_timeout("new", SHORT_DEADLINE).await.expect("free").release().await;
+        eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
         drop(client);
         nodes[0].restart(Restart::Snapshot);
     }
@@ -140,7 +140,7 @@ async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
     let (lines, _listening) = log::listen();
     let client = converting(&nodes);
     client.try_acquire("new").await.expect("the nodes keep their votes").release().await;
-    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
     assert_held(&nodes, NAME).await;
     assert_eq!((lines.of("converted the node record to version 3"), lines.warnings()), (3, 3), "{lines:?}");
 
@@ -180,14 +180,14 @@ async fn an_old_portable_lease_is_resumed() {
     let resume = |number| client.resume(NAME, TTL, token, move |owner| owner == old::owner(number));
     assert!(resume(2).await.is_err(), "another owner");
     resume(1).await.expect("held before the conversion").extend(TTL * 2).await.expect("extended");
-    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
     // An extension returns at a quorum, and a check reports the shortest life in its own quorum.
-    assert!(client.drain(SOON).await);
+    assert!(client.drain(SHORT_DEADLINE).await);
     let lease = resume(1).await.expect("held after the conversion");
     assert!(lease.owner() == old::owner(1) && lease.remaining() > TTL);
     assert_eq!(lease.release().await.outcome, ReleaseOutcome::Released);
     assert!(resume(1).await.is_err(), "released");
-    assert!(client.acquire_timeout(NAME, SOON).await.expect("released").token() > token);
+    assert!(client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("released").token() > token);
 }
 
 async fn an_application_key_with_an_old_owner_value_is_left_alone() {
@@ -197,8 +197,8 @@ async fn an_application_key_with_an_old_owner_value_is_left_alone() {
     for (key, expiry) in keys {
         nodes[0].ask::<()>(&[&["SET", key, &owner], expiry].concat());
     }
-    warm(&converting(&nodes)).await;
-    eventually(SOON, || nodes.iter().all(is_converted)).await;
+    warm_up(&converting(&nodes)).await;
+    eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
     nodes[0].keep_snapshot();
     nodes[0].restart(Restart::Snapshot);
     bootstrap(&nodes).await;
@@ -219,7 +219,7 @@ async fn read_only_calls_convert_nothing() {
     let refused = client.readiness().await.count(|node| matches!(node, Err(NodeError::OlderHolder(_))));
     assert_eq!(refused, 3);
     assert!(converting(&nodes).readiness().await.is_ready());
-    assert!(client.drain(SOON).await);
+    assert!(client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
 
@@ -229,7 +229,7 @@ async fn read_only_calls_convert_nothing() {
         node.restart(Restart::Snapshot);
     }
     let (before, client) = (nodes.each(RedisServer::snapshot), converting(&nodes));
-    assert!(!client.readiness().await.is_ready() && client.drain(SOON).await);
+    assert!(!client.readiness().await.is_ready() && client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
@@ -238,7 +238,7 @@ async fn a_setting_forbids_the_conversion() {
     let before = nodes.each(RedisServer::snapshot);
     let client = builder(nodes.urls()).upgrade_nodes(false).build().expect("a lock");
     let is_refusal = |answer: &NodeAnswer| matches!(answer, NodeAnswer::Failed(NodeError::OlderFormat(_)));
-    let error = client.acquire_timeout("new", SOON).await.expect_err("an older record");
+    let error = client.acquire_timeout("new", SHORT_DEADLINE).await.expect_err("an older record");
     let AcquireError::Unusable { report, .. } = &error else { panic!("{error}") };
     assert!(report.count(is_refusal) >= 2 && error.to_string().contains("upgrade the nodes"), "{error}");
     let first = FirstStart { floor: 1, trust_restarts: true };
@@ -254,8 +254,9 @@ async fn a_setting_forbids_the_conversion() {
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
 
-    warm(&converting(&nodes)).await;
-    let _guard = client.acquire_timeout("new", SOON).await.expect("another client has converted the nodes");
+    warm_up(&converting(&nodes)).await;
+    let _guard =
+        client.acquire_timeout("new", SHORT_DEADLINE).await.expect("another client has converted the nodes");
 }
 
 async fn an_old_dump_is_converted_when_it_returns() {
@@ -264,10 +265,10 @@ async fn an_old_dump_is_converted_when_it_returns() {
     nodes[0].keep_snapshot();
     let client = locks(&nodes);
     client.release_owner("released", old::owner(2)).await.expect("a name");
-    let guard = client.acquire_timeout("released", SOON).await.expect("free");
+    let guard = client.acquire_timeout("released", SHORT_DEADLINE).await.expect("free");
     let token = guard.token();
     guard.release().await;
-    assert!(client.drain(SOON).await);
+    assert!(client.drain(SHORT_DEADLINE).await);
 
     nodes[0].restart(Restart::Snapshot);
     assert_eq!(field(&nodes[0], "version").as_deref(), Some("2"));
@@ -276,7 +277,7 @@ async fn an_old_dump_is_converted_when_it_returns() {
     assert_eq!(nodes.count_with(NAME, &old::owner(1).converted().to_string()), 3);
     assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 0);
     nodes[1].kill();
-    assert!(locks(&nodes).acquire_timeout("released", SOON).await.expect("free").token() > token);
+    assert!(locks(&nodes).acquire_timeout("released", SHORT_DEADLINE).await.expect("free").token() > token);
 }
 
 /// What a client does that dies after the first page of the scan.
@@ -324,6 +325,7 @@ async fn a_user_that_is_limited_to_a_prefix_converts_its_leases() {
     let client =
         builder(urls.collect::<Vec<_>>()).prefix("jobs:").upgrade_nodes(true).build().expect("a lock");
     let _other = client.try_acquire("b").await.expect("free");
-    eventually(SOON, || nodes.count_with("jobs:a", &old::owner(1).converted().to_string()) == 3).await;
+    eventually(SHORT_DEADLINE, || nodes.count_with("jobs:a", &old::owner(1).converted().to_string()) == 3)
+        .await;
     assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 0);
 }

@@ -34,7 +34,7 @@ impl Fixture {
         matches!(self.release, "0.1.0" | "0.2.0")
     }
 
-    /// That release added delayed tasks, and operations that expire.
+    /// Release 0.4.0 added delayed tasks, and operation IDs that expire.
     pub(crate) fn is_since_0_4_0(self) -> bool {
         !matches!(self.release, "0.1.0" | "0.2.0" | "0.3.0")
     }
@@ -43,7 +43,7 @@ impl Fixture {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.commit).join(file)
     }
 
-    /// The last token issued for the resource `value`. Every store has seen it.
+    /// The last token issued for the lock `value`. Every store has seen it.
     pub(crate) fn token(self) -> FencingToken {
         FencingToken::from_wire(self.issued()["token"].as_u64().expect("a token"))
     }

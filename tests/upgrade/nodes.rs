@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redfence::{AcquireError, DistributedLock};
-use redfence_testing::{RedisServer, eventually};
+use redfence_testing::{RedisServer, SHORT_DEADLINE, eventually};
 
 use crate::upgrade::{Fixture, Result};
 
@@ -18,7 +18,7 @@ pub(crate) async fn restarted(fixture: Fixture) -> Result {
 /// identity of the process that now holds it.
 pub(crate) async fn running(fixture: Fixture) -> Result {
     let nodes = LOGS.map(|log| fixture.redis(log));
-    // The field has one name in node record 2, and another in 3.
+    // The field is `life` in version 2 of the node record, and `incarnation` in version 3.
     for field in ["life", "incarnation"] {
         for node in nodes.iter().filter(|node| node.ask(&["HEXISTS", "redfence:node", field])) {
             let info: redis::InfoDict = node.ask(&["INFO"]);
@@ -30,7 +30,7 @@ pub(crate) async fn running(fixture: Fixture) -> Result {
 }
 
 async fn tokens_continue(fixture: Fixture, nodes: &[RedisServer]) -> Result {
-    // Record 1 has no TTL, so the quarantine lasts for the first client's.
+    // A version 1 record stores no TTL, so the quarantine lasts for the first client's TTL.
     let client = |ttl| {
         let builder = DistributedLock::builder().nodes(nodes.iter().map(RedisServer::url));
         builder.ttl(Duration::from_secs(ttl)).node_timeout(Duration::from_secs(ttl / 3)).build()
@@ -42,7 +42,7 @@ async fn tokens_continue(fixture: Fixture, nodes: &[RedisServer]) -> Result {
 
     for node in nodes {
         let version = || node.ask::<Option<u64>>(&["HGET", "redfence:node", "version"]);
-        eventually(Duration::from_secs(20), || version() == Some(3)).await;
+        eventually(SHORT_DEADLINE, || version() == Some(3)).await;
     }
 
     let second = client(60)?.acquire("value").await?;

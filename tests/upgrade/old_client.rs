@@ -1,4 +1,4 @@
-//! A client of release 0.3.0, played with that release's scripts.
+//! Simulates a client of release 0.3.0 by running that release's scripts.
 
 #![allow(deprecated, reason = "the scripts of 0.3.0 are frozen as deprecated items")]
 
@@ -9,18 +9,18 @@ use redfence_proto::scripts::{NODE_RECORD, Script, Slot};
 use redfence_testing::{Cluster, Options, RedisServer};
 use redis::{RedisResult, Value};
 
-/// The TTL of its leases.
+/// The TTL of the old client's leases.
 pub(crate) const TTL: Duration = Duration::from_secs(600);
 
 /// Above the clock in microseconds, so a cluster that ignores its records issues smaller tokens.
 const FLOOR: &str = "8000000000000000";
 
-/// An owner value with the mark of that release.
-pub(crate) fn owner(number: u64) -> Owner {
-    Owner::from_bits(0x558e_27fe_7266_8e60 << 64 | u128::from(number))
+/// An owner value with the fixed prefix of release 0.3.0.
+pub(crate) fn owner(id: u64) -> Owner {
+    Owner::from_bits(0x558e_27fe_7266_8e60 << 64 | u128::from(id))
 }
 
-/// Three nodes without persistence that it has started.
+/// Starts three nodes without persistence, and bootstraps them as release 0.3.0 did.
 pub(crate) fn start() -> Cluster {
     let nodes = Cluster::with(3, &Options::new().append_only(false));
     for step in [&["claim", "5"][..], &["begin", "5"], &["admit", "5", FLOOR, "5", "3", "1", "checked"], &[]]
@@ -39,10 +39,11 @@ pub(crate) fn join(node: &RedisServer, step: &[&str]) -> RedisResult<Value> {
 /// The token, if all nodes grant the lock. Panics if they disagree.
 pub(crate) fn acquire(nodes: &Cluster, name: &str, owner: Owner) -> Option<FencingToken> {
     let (owner, ttl, slot) = (owner.to_string(), TTL.as_millis().to_string(), Slot::of(name).to_string());
-    let words = ["EVAL", Script::Acquire.with_wait_list(), "2", name, NODE_RECORD, &owner, &ttl, &slot, "0"];
+    let command =
+        ["EVAL", Script::Acquire.with_wait_list(), "2", name, NODE_RECORD, &owner, &ttl, &slot, "0"];
     let token = |node: &RedisServer| {
-        let Value::BulkString(stand) = node.ask(&words) else { return None };
-        String::from_utf8(stand).ok()?.split_once(' ')?.0.parse().ok().map(FencingToken::from_wire)
+        let Value::BulkString(vote) = node.ask(&command) else { return None };
+        String::from_utf8(vote).ok()?.split_once(' ')?.0.parse().ok().map(FencingToken::from_wire)
     };
     let tokens: Vec<_> = nodes.iter().map(token).collect();
     assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");

@@ -1,6 +1,7 @@
-//! Stores with schema 2 open without a migration, with everything that this schema added. So does an export.
+//! Stores with schema 2 open without a migration, and keep everything that this schema added. The same holds
+//! for an imported export.
 //!
-//! An operation can expire after an hour, so the tests make each store appear to have been written just now.
+//! An operation ID can expire after an hour, so the tests make each store appear freshly written.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,10 +12,10 @@ use redfence::memory::{
     BackendId, Change, Committed, Entry, Fence, Fetch, Filter, Idempotency, KeyedWrite, Put, Query, Read,
     SharedMemory, SqliteStore, Store, StoreOptions, StoreUrl, Written, dump, new_operation,
 };
-use redfence_testing::PostgresServer;
+use redfence_testing::{DEADLINE, PostgresServer};
 use serde_json::{Value, json};
 
-use crate::upgrade::stores::{self, LONG};
+use crate::upgrade::stores::{self, LONG_TTL};
 use crate::upgrade::{Fixture, Result};
 
 pub(crate) async fn sqlite(fixture: Fixture) -> Result {
@@ -26,7 +27,7 @@ pub(crate) async fn sqlite(fixture: Fixture) -> Result {
             .execute("UPDATE applied SET recorded = unixepoch() * 1000000", [])?;
     }
     let store = open(StoreUrl::Sqlite(path)).await?;
-    vector_search(store.as_ref()).await?;
+    check_vector_search(store.as_ref()).await?;
     continue_work(fixture, "sqlite", store).await
 }
 
@@ -38,7 +39,7 @@ pub(crate) async fn postgres(fixture: Fixture) -> Result {
 pub(crate) async fn pgvector(fixture: Fixture) -> Result {
     let server = PostgresServer::start_with_pgvector();
     let store = restore(fixture, &server, "store-pgvector.sql").await?;
-    vector_search(store.as_ref()).await?;
+    check_vector_search(store.as_ref()).await?;
     continue_work(fixture, "pgvector", store).await
 }
 
@@ -54,24 +55,24 @@ pub(crate) async fn export(fixture: Fixture) -> Result {
     let store = memory.store().as_ref();
     dump::import(store, released.as_bytes(), drop).await?;
 
-    let mut again = Vec::new();
-    dump::export(store, "", &mut again, drop).await?;
+    let mut exported = Vec::new();
+    dump::export(store, "", &mut exported, drop).await?;
     let lines =
         |text: &str| text.lines().map(serde_json::from_str).collect::<serde_json::Result<Vec<Value>>>();
-    assert_eq!(lines(str::from_utf8(&again)?)?, lines(&released)?);
+    assert_eq!(lines(str::from_utf8(&exported)?)?, lines(&released)?);
 
     let binary = Read::Value { value: b"\0\xff second".to_vec(), version: 2 };
     assert_eq!(store.read("value", None).await?, binary);
-    vector_search(store).await?;
-    metadata(store).await?;
-    dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    check_vector_search(store).await?;
+    check_metadata(store).await?;
+    check_dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
     if fixture.is_since_0_4_0() {
-        delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
+        check_delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
     }
-    repeated_calls(&memory).await?;
+    check_repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
-    stores::budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
-    stores::tasks(&TaskQueue::new(memory, "jobs")).await
+    stores::check_budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
+    stores::check_tasks(&TaskQueue::new(memory, "jobs")).await
 }
 
 async fn restore(fixture: Fixture, server: &PostgresServer, file: &str) -> Result<Arc<dyn Store>> {
@@ -87,7 +88,7 @@ async fn restore(fixture: Fixture, server: &PostgresServer, file: &str) -> Resul
 
 /// Fails if the store would have to be created or migrated.
 async fn open(url: StoreUrl) -> Result<Arc<dyn Store>> {
-    Ok(url.open_with("app:", &StoreOptions::default().timeout(LONG).existing_only()).await?)
+    Ok(url.open_with("app:", &StoreOptions::default().timeout(DEADLINE * 10).existing_only()).await?)
 }
 
 async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> Result {
@@ -95,15 +96,15 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
     assert_eq!(store.keys("", None, 100).await?, keys);
     assert_eq!(store.read("lapsed", None).await?, Read::Missing { version: 2 });
     assert_eq!(store.purge_expired(10).await?, 1);
-    metadata(store.as_ref()).await?;
-    lock_marks(store.as_ref()).await?;
-    repeated_write(store.as_ref()).await?;
+    check_metadata(store.as_ref()).await?;
+    check_tokens_per_lock(store.as_ref()).await?;
+    check_repeated_write(store.as_ref()).await?;
     let memory = SharedMemory::shared(store);
-    dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
+    check_dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
     if fixture.is_since_0_4_0() {
-        delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
+        check_delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
     }
-    repeated_calls(&memory).await?;
+    check_repeated_calls(&memory).await?;
     stores::continue_work(fixture, name, memory).await
 }
 
@@ -114,7 +115,7 @@ async fn entry(store: &dyn Store, key: &str) -> Result<Entry> {
     }
 }
 
-async fn vector_search(store: &dyn Store) -> Result {
+async fn check_vector_search(store: &dyn Store) -> Result {
     for (near, expected) in [([1.0, 0.1], ["east", "north"]), ([-1.0, -0.1], ["north", "east"])] {
         let page = store.search(&Query::prefix("").near(near.to_vec())).await?;
         assert_eq!(page.entries.iter().take(2).map(|entry| &entry.key).collect::<Vec<_>>(), expected);
@@ -122,7 +123,7 @@ async fn vector_search(store: &dyn Store) -> Result {
     Ok(())
 }
 
-async fn metadata(store: &dyn Store) -> Result {
+async fn check_metadata(store: &dyn Store) -> Result {
     let north = entry(store, "north").await?;
     assert_eq!(north.embeddings, [[0.0, 1.0], [-0.5, 0.25]]);
     assert!(north.created_at.is_some() && north.updated_at == north.created_at, "{north:?}");
@@ -146,7 +147,7 @@ async fn metadata(store: &dyn Store) -> Result {
 }
 
 /// Lock `a` wrote `shared` with token 10, and then lock `b` with token 5.
-async fn lock_marks(store: &dyn Store) -> Result {
+async fn check_tokens_per_lock(store: &dyn Store) -> Result {
     let write = async |lock, token| {
         let fence = Fence::new(BackendId::new("redlock"), FencingToken::from_wire(token)).for_lock(lock);
         store.write("shared", Change::set(b"new").under(&fence)).await
@@ -163,8 +164,8 @@ async fn lock_marks(store: &dyn Store) -> Result {
     Ok(())
 }
 
-async fn repeated_write(store: &dyn Store) -> Result {
-    // The key itself also remembers the write. Without it, only the idempotency record does.
+async fn check_repeated_write(store: &dyn Store) -> Result {
+    // The key itself also remembers the write. Forget it, so that only the idempotency record remains.
     store.forget("once").await?;
     let write =
         async |request| Idempotency::new("write-1", request).commit(store, Put::set("once", b"once")).await;
@@ -174,7 +175,7 @@ async fn repeated_write(store: &dyn Store) -> Result {
     Ok(())
 }
 
-async fn repeated_calls(memory: &SharedMemory) -> Result {
+async fn check_repeated_calls(memory: &SharedMemory) -> Result {
     let budget = Budget::new(memory.clone(), "metered");
     let reservation = budget.idempotent("reserve-1").reserve(4).await?;
     let reused = budget.idempotent("reserve-1").reserve(5).await;
@@ -189,7 +190,7 @@ async fn repeated_calls(memory: &SharedMemory) -> Result {
     Ok(())
 }
 
-async fn dead_tasks(queue: &TaskQueue) -> Result {
+async fn check_dead_tasks(queue: &TaskQueue) -> Result {
     let dead = async || -> Result<Vec<_>> {
         let tasks = queue.dead_tasks(None, 10).await?.tasks;
         Ok(tasks.into_iter().map(|dead| (dead.task, dead.payload, dead.attempts)).collect())
@@ -197,19 +198,19 @@ async fn dead_tasks(queue: &TaskQueue) -> Result {
     let task = |name: &str, attempts| (name.to_owned(), name.as_bytes().to_vec(), attempts);
     assert_eq!(dead().await?, [task("dead", 1)]);
 
-    let last_attempt = queue.claim("new worker", LONG).await?.ok_or("no task")?;
+    let last_attempt = queue.claim("new worker", LONG_TTL).await?.ok_or("no task")?;
     queue.give_back(&last_attempt).await?;
     assert_eq!(dead().await?, [task("dead", 1), task("failing", 2)]);
 
     assert!(queue.retry("dead").await?);
-    let retried = queue.claim("new worker", LONG).await?.ok_or("no task")?;
+    let retried = queue.claim("new worker", LONG_TTL).await?.ok_or("no task")?;
     assert_eq!((retried.task.as_str(), retried.number), ("dead", 2));
     Ok(())
 }
 
 /// Both tasks were delayed by a century.
-async fn delayed_tasks(queue: &TaskQueue) -> Result {
-    assert_eq!(queue.claim("new worker", LONG).await?, None);
+async fn check_delayed_tasks(queue: &TaskQueue) -> Result {
+    assert_eq!(queue.claim("new worker", LONG_TTL).await?, None);
     let year_2120 = UNIX_EPOCH + Duration::from_secs(4_733_510_400);
     let open = queue.list_open(None, 10).await?.tasks;
     assert!(open.iter().all(|task| task.delayed_until > Some(year_2120) && !task.claimed), "{open:?}");

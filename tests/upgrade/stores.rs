@@ -8,19 +8,19 @@ use redfence::memory::{
     Store, StoreError, Written,
 };
 use redfence::{BackendId, FencingToken};
-use redfence_testing::PostgresServer;
+use redfence_testing::{DEADLINE, PostgresServer};
 
 use crate::upgrade::{Fixture, Result};
 
-pub(crate) const LONG: Duration = Duration::from_secs(600);
+pub(crate) const LONG_TTL: Duration = Duration::from_secs(600);
 
 pub(crate) async fn sqlite(fixture: Fixture) -> Result {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("store.sqlite");
     std::fs::copy(fixture.path("store.sqlite"), &path)?;
     // Every write of a released client begins with this statement.
-    let running = rusqlite::Connection::open(&path)?;
-    let old_write = || running.execute_batch("SELECT version FROM operation WHERE entry = 0");
+    let old_client = rusqlite::Connection::open(&path)?;
+    let old_write = || old_client.execute_batch("SELECT version FROM operation WHERE entry = 0");
     old_write()?;
     let store = SqliteStore::open(path).await?;
     assert!(old_write().is_err());
@@ -44,7 +44,7 @@ pub(crate) async fn postgres(fixture: Fixture) -> Result {
     let old_write =
         r#"SET search_path = public; SELECT redfence_write('old', NULL, NULL, NULL, 'o', '{"n": 1}')"#;
     client.batch_execute(old_write).await?;
-    let store = PostgresStore::open_within(&url, LONG).await?;
+    let store = PostgresStore::open_within(&url, DEADLINE * 10).await?;
     assert!(format!("{:?}", client.batch_execute(old_write).await).contains("upgrade redfence"));
     let filter = Filter::parse(&serde_json::json!({"n": 1}))?;
     assert_eq!(store.search(&Query::prefix("").filter(filter)).await?.entries[0].key, "old");
@@ -58,20 +58,20 @@ pub(crate) async fn redis(fixture: Fixture) -> Result {
     old_write()?;
     let mut keys: Vec<String> = server.ask(&["HKEYS", "app:keys"]);
     keys.sort();
-    let store = RedisStore::open_within(&server.url(), "app:", LONG).await?;
+    let store = RedisStore::open_within(&server.url(), "app:", DEADLINE * 10).await?;
     assert!(old_write().is_err());
     assert_eq!(store.keys("", None, 100).await?, keys);
     continue_work(fixture, "redis", SharedMemory::new(store)).await
 }
 
 pub(crate) async fn continue_work(fixture: Fixture, store: &str, memory: SharedMemory) -> Result {
-    values(memory.store().as_ref(), fixture.token()).await?;
-    budget(&Budget::new(memory.clone(), "budget"), &Reservation::known(fixture.reservation(store), 30))
+    check_values(memory.store().as_ref(), fixture.token()).await?;
+    check_budget(&Budget::new(memory.clone(), "budget"), &Reservation::known(fixture.reservation(store), 30))
         .await?;
-    tasks(&TaskQueue::new(memory, "jobs")).await
+    check_tasks(&TaskQueue::new(memory, "jobs")).await
 }
 
-async fn values(store: &dyn Store, seen: FencingToken) -> Result {
+async fn check_values(store: &dyn Store, seen: FencingToken) -> Result {
     let backend = BackendId::new("redlock");
     assert_eq!(store.backend().await?.as_ref(), Some(&backend));
     let [stale, next] = [seen.get() - 1, seen.get() + 1]
@@ -92,7 +92,7 @@ async fn values(store: &dyn Store, seen: FencingToken) -> Result {
     Ok(())
 }
 
-pub(crate) async fn budget(budget: &Budget, open: &Reservation) -> Result {
+pub(crate) async fn check_budget(budget: &Budget, open: &Reservation) -> Result {
     let refused = budget.reserve(64).await;
     assert!(matches!(refused, Err(BudgetError::Exceeded { available: 63, limit: 100, .. })), "{refused:?}");
     budget.settle(open, 20).await?;
@@ -102,12 +102,12 @@ pub(crate) async fn budget(budget: &Budget, open: &Reservation) -> Result {
     Ok(())
 }
 
-pub(crate) async fn tasks(queue: &TaskQueue) -> Result {
+pub(crate) async fn check_tasks(queue: &TaskQueue) -> Result {
     assert!(!queue.add("done", b"again").await?);
     assert_eq!(queue.open_tasks().await?, 3);
     let claim = |task: &str, number| Claim { task: task.to_owned(), payload: task.into(), number };
     let mut claims = Vec::new();
-    while let Some(claim) = queue.claim("new worker", LONG).await? {
+    while let Some(claim) = queue.claim("new worker", LONG_TTL).await? {
         claims.push(claim);
     }
     claims.sort_by_key(|claim| claim.number);

@@ -3,22 +3,25 @@
 use redfence::{ExtendError, LockBuilder};
 
 use crate::live::clock::TestClock;
-use crate::live::setup::{LONG, NAME, SOON, builder, ms, warm};
-use crate::live::support::{Live, RedisServer, eventually, live_tests, log};
+use crate::live::setup::{LONG_TTL, NAME, builder, ms, warm_up};
+use crate::live::support::{Live, RedisServer, SHORT_DEADLINE, eventually, live_tests, log};
 
 pub(crate) fn tests() -> Vec<Live> {
-    live_tests![current_thread: the_nodes_tell_why_keys_are_gone, an_expiry_names_what_prevented_the_extension]
+    live_tests![current_thread:
+        the_log_names_why_the_keys_are_gone,
+        an_expiry_names_what_prevented_the_extension,
+    ]
 }
 
-fn single(node: &RedisServer) -> LockBuilder {
+fn single_node_builder(node: &RedisServer) -> LockBuilder {
     builder([node.url()]).allow_weak_quorum(true)
 }
 
 /// One client sees all cases, so an earlier cause must not be blamed for a later loss.
-async fn the_nodes_tell_why_keys_are_gone() {
-    let (node, (lines, _listening)) = (RedisServer::start(), log::listen());
-    let locks = single(&node).build().expect("a lock");
-    warm(&locks).await;
+async fn the_log_names_why_the_keys_are_gone() {
+    let (node, (lines, _log_guard)) = (RedisServer::start(), log::listen());
+    let locks = single_node_builder(&node).build().expect("a lock");
+    warm_up(&locks).await;
     for cause in ["broken by hand", "evicted_keys has risen", "ended or deleted", "lost their data"] {
         let guard = locks.try_acquire(NAME).await.expect("free");
         let portable = locks.lock("portable").acquire_portable().await.expect("free");
@@ -31,39 +34,42 @@ async fn the_nodes_tell_why_keys_are_gone() {
             "evicted_keys has risen" => {
                 node.ask::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
                 node.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
-                eventually(SOON, || !node.exists(NAME) && !node.exists("portable")).await;
+                eventually(SHORT_DEADLINE, || !node.exists(NAME) && !node.exists("portable")).await;
                 node.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]);
             }
             "ended or deleted" => node.ask(&["DEL", NAME, "portable"]),
             _ => {
                 node.ask::<()>(&["FLUSHALL"]);
-                warm(&single(&node).build().expect("a lock")).await;
+                warm_up(&single_node_builder(&node).build().expect("a lock")).await;
             }
         }
-        guard.extend(LONG).await.expect_err(cause);
+        guard.extend(LONG_TTL).await.expect_err(cause);
         let Err(ExtendError::Lost(reason)) = portable.verify().await else { panic!("{cause}") };
         portable.record_end(reason);
         drop(guard);
-        assert!(locks.drain(SOON).await);
+        assert!(locks.drain(SHORT_DEADLINE).await);
         assert_eq!(lines.of(cause), 2, "{cause}: {lines:?}");
     }
 }
 
 async fn an_expiry_names_what_prevented_the_extension() {
     let node = RedisServer::start();
-    for (cause, late) in [("was paused", LONG), ("not extended within", ms(0)), ("were unreachable", ms(0))] {
-        let ((lines, _listening), clock) = (log::listen(), TestClock::start());
-        let locks = single(&node).clock(clock.clone()).build().expect("a lock");
-        let guard = locks.lock(cause).auto_extend(false).timeout(SOON).acquire().await.expect("free");
-        guard.extend(LONG).await.expect("held");
+    for (cause, overshoot) in
+        [("was paused", LONG_TTL), ("not extended within", ms(0)), ("were unreachable", ms(0))]
+    {
+        let ((lines, _log_guard), clock) = (log::listen(), TestClock::start());
+        let locks = single_node_builder(&node).clock(clock.clone()).build().expect("a lock");
+        let guard =
+            locks.lock(cause).auto_extend(false).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+        guard.extend(LONG_TTL).await.expect("held");
         if cause == "were unreachable" {
             node.kill();
-            guard.extend(LONG).await.expect_err("no node");
+            guard.extend(LONG_TTL).await.expect_err("no node");
         }
         let lost = || lines.all().into_iter().find(|(_, line)| line.contains("message=lost "));
         let expiring = async {
-            clock.skip(guard.remaining() + late);
-            eventually(SOON, || lost().is_some()).await;
+            clock.skip(guard.remaining() + overshoot);
+            eventually(SHORT_DEADLINE, || lost().is_some()).await;
         };
         clock.paused(expiring).await;
         let (_, line) = lost().expect("logged");
