@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, try_join_all};
 
 use crate::lease::error::ConfigError;
 use crate::lock::{DistributedLock, LockState, Overview};
-use crate::proto::rwlock::{GRACE, GateHolder, MAX_READERS, Patience, reader_name};
+use crate::proto::rwlock::{GRACE, GateHolder, GateWait, MAX_READERS, reader_name};
 
 /// What [`DistributedLock::readers`] found. It displays as a clause for an error message.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ impl fmt::Display for Readers {
 /// Returns when a reader that does not wait should leave the gate's queue.
 pub(super) fn until_refused<'a>(locks: &'a DistributedLock, name: &'a str) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let (mut policy, is_full) = (Patience::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
+        let (mut policy, is_full) = (GateWait::default(), |all: Readers| all.0.len() == MAX_READERS as usize);
         loop {
             locks.clock().sleep(GRACE).await;
             if !policy.continues(gate_holder(locks, name).await.unwrap_or(GateHolder::Unknown))

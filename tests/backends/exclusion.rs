@@ -8,7 +8,7 @@ use crate::backends::service::{
     NAME, Service, ServiceKind, acquire, ms, on_all_backends, on_backends, on_etcd_and_zookeeper,
     print_measurement, release, token,
 };
-use crate::backends::support::{DEADLINE, Live, SHORT_DEADLINE, Stopwatch};
+use crate::backends::support::{Live, SHORT_DEADLINE, Stopwatch};
 
 pub(crate) fn tests() -> Vec<Live> {
     [
@@ -37,7 +37,8 @@ async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: ServiceKind) {
         let (locks, counter, tokens) = (service.locks(), Arc::clone(&counter), Arc::clone(&tokens));
         tasks.spawn(async move {
             for round in 0..HOLDS_PER_TASK {
-                let guard = locks.lock(NAME).timeout(DEADLINE * 2).acquire().await.expect("its turn comes");
+                let guard =
+                    locks.lock(NAME).timeout(SHORT_DEADLINE * 4).acquire().await.expect("its turn comes");
                 // A read-modify-write that only the lock protects.
                 let read = counter.load(Ordering::Relaxed);
                 tokio::time::sleep(ms(round % 3)).await;

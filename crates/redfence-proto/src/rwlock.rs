@@ -15,12 +15,12 @@
 //! needs proof that it still had the gate when it got its slot. An extension of the gate provides it,
 //! because a broken lease cannot be extended. A release does not: nodes without a vote execute it too.
 
-mod patience;
+mod gate_wait;
 mod shared;
 
 use core::time::Duration;
 
-pub use patience::{GateHolder, Patience};
+pub use gate_wait::{GateHolder, GateWait};
 pub use shared::SharedLease;
 
 const READER_INFIX: &str = "/reader-";
@@ -28,7 +28,7 @@ const READER_INFIX: &str = "/reader-";
 /// The number of slots. It is part of the protocol: a writer that knew fewer would miss a reader.
 pub const MAX_READERS: u32 = 16;
 
-/// How long a reader that does not wait queues for the gate before each check of its [`Patience`].
+/// How long a reader that does not wait queues for the gate before each check of its [`GateWait`].
 pub const GRACE: Duration = Duration::from_millis(500);
 
 /// The name of a slot's lock. `index` counts from 0.

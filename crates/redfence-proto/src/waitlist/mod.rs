@@ -15,8 +15,8 @@
 //! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
 //! state of an [`Acquisition`](crate::acquisition::Acquisition) while it is listed.
 
-mod departure;
 pub mod node;
+mod removal;
 pub mod scripts;
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ mod waiter;
 
 use core::time::Duration;
 
-pub use departure::Departure;
+pub use removal::EntryRemoval;
 pub use waiter::{Config, Input, Output, Reply, Waiter};
 
 /// A waiter's state in one node's list.

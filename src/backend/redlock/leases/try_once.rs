@@ -71,7 +71,12 @@ impl Redlock {
                 let (needed, nodes) = (quorum.needed(), quorum.nodes());
                 match machine.judge(quorum, seen, round_trip, self.cluster.entropy.chance()) {
                     Next::Held => {
-                        return Err(AcquireError::Contended { resource: lock_name, waited, attempts, report });
+                        return Err(AcquireError::Contended {
+                            resource: lock_name,
+                            waited,
+                            attempts,
+                            report,
+                        });
                     }
                     Next::Blocked => {
                         let error = AcquireError::NoQuorum {

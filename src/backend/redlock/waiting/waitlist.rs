@@ -15,7 +15,7 @@ use crate::backend::redlock::wire::{ListedWaiter, Precedence};
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::acquisition::Input;
-use crate::proto::waitlist::{Config, Departure, Obstacle, Reply, Standing, scripts};
+use crate::proto::waitlist::{Config, EntryRemoval, Obstacle, Reply, Standing, scripts};
 use crate::proto::{NodeId, NodeSet};
 use crate::sync::Mutex;
 
@@ -74,12 +74,12 @@ struct WaiterSender {
 impl WaiterSender {
     /// Each request waits for the previous one, so that none overtakes another.
     async fn serve(&self, node: &Node, mut lane: UnboundedReceiver<(Request, TaskTrackerToken)>) {
-        let mut departure = Departure::default();
+        let mut removal = EntryRemoval::default();
         while let Some((request, _token)) = lane.recv().await {
             let answer = self.send(node, request).await;
             match (request, &answer) {
-                (Request::Enter(_), Ok(Some(_))) => departure.entered(),
-                (Request::Leave, answer) => departure.left(answer.is_ok()),
+                (Request::Enter(_), Ok(Some(_))) => removal.entered(),
+                (Request::Leave, answer) => removal.left(answer.is_ok()),
                 _ => {}
             }
             let _ = self.inputs.send(match (request, answer) {
@@ -92,10 +92,9 @@ impl WaiterSender {
                 (Request::Update, Ok(None)) | (Request::Leave, _) => continue,
             });
         }
-        while let Some(pause) = departure.retry(node.context.clock.now(), Duration::from_millis(self.ttl_ms))
-        {
+        while let Some(pause) = removal.retry(node.context.clock.now(), Duration::from_millis(self.ttl_ms)) {
             node.context.clock.sleep(pause).await;
-            departure.left(self.send(node, Request::Leave).await.is_ok());
+            removal.left(self.send(node, Request::Leave).await.is_ok());
         }
     }
 

@@ -22,12 +22,12 @@ pub enum GateHolder {
 
 /// Decides how long a reader that does not wait stays in the gate's queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Patience {
+pub struct GateWait {
     last: Option<GateHolder>,
     unchanged: u32,
 }
 
-impl Patience {
+impl GateWait {
     /// Whether to stay in the queue. A reader of release 0.4.0 has no mark, and counts as a writer.
     pub fn continues(&mut self, holder: GateHolder) -> bool {
         self.unchanged = if self.last.replace(holder) == Some(holder) { self.unchanged + 1 } else { 0 };
@@ -51,15 +51,15 @@ mod tests {
 
     #[test]
     fn a_reader_queues_only_while_other_readers_pass_the_gate() {
-        let (mut patience, reader) =
-            (Patience::default(), |bits| GateHolder::Owner(Role::Reader.record(Owner::from_bits(bits))));
-        assert!((1..100).all(|bits| patience.continues(reader(bits)) && !patience.is_stalled()));
+        let (mut gate_wait, reader) =
+            (GateWait::default(), |bits| GateHolder::Owner(Role::Reader.record(Owner::from_bits(bits))));
+        assert!((1..100).all(|bits| gate_wait.continues(reader(bits)) && !gate_wait.is_stalled()));
         for holder in [reader(0), GateHolder::Nobody] {
-            assert_eq!((0..100).find(|_| !patience.continues(holder)), Some(MAX_UNCHANGED));
+            assert_eq!((0..100).find(|_| !gate_wait.continues(holder)), Some(MAX_UNCHANGED));
         }
         assert!(
-            !patience.continues(GateHolder::Owner(Owner::from_bits(1)))
-                && !patience.continues(GateHolder::Unknown)
+            !gate_wait.continues(GateHolder::Owner(Owner::from_bits(1)))
+                && !gate_wait.continues(GateHolder::Unknown)
         );
     }
 }

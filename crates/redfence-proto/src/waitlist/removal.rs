@@ -10,14 +10,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One waiter's entry at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Departure {
+pub struct EntryRemoval {
     is_listed: bool,
     has_failed: bool,
     /// When the list expires unless another waiter polls it.
     expiry: Option<Timestamp>,
 }
 
-impl Departure {
+impl EntryRemoval {
     /// The node has listed the entry.
     pub const fn entered(&mut self) {
         self.is_listed = true;
@@ -41,12 +41,12 @@ mod tests {
 
     #[test]
     fn a_listed_entry_is_removed_again_until_the_node_replies_or_the_list_expires() {
-        let (mut departure, start, ttl) = (Departure::default(), Timestamp::ORIGIN, RETRY_INTERVAL * 8);
-        departure.left(false);
-        assert_eq!(departure.retry(start, ttl), None);
-        departure.entered();
-        assert_eq!([start, start + ttl].map(|now| departure.retry(now, ttl)), [Some(RETRY_INTERVAL), None]);
-        departure.left(true);
-        assert_eq!(departure.retry(start, ttl), None);
+        let (mut removal, start, ttl) = (EntryRemoval::default(), Timestamp::ORIGIN, RETRY_INTERVAL * 8);
+        removal.left(false);
+        assert_eq!(removal.retry(start, ttl), None);
+        removal.entered();
+        assert_eq!([start, start + ttl].map(|now| removal.retry(now, ttl)), [Some(RETRY_INTERVAL), None]);
+        removal.left(true);
+        assert_eq!(removal.retry(start, ttl), None);
     }
 }
