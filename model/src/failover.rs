@@ -1,8 +1,9 @@
 //! One replicated Redis endpoint, whose replica is promoted while the old primary goes on accepting writes.
 //!
-//! Two clients each connect, acquire, read and write once; the first may also extend. The servers run the shipped
-//! node and store specifications, and the clients decide with the shipped [`Replication`]. Any step can be delayed
-//! without limit, and a client whose step fails gives up. Clocks are exact, and the TTL is known to the replica.
+//! Two clients each connect, acquire, read and write once; the first may also extend. The servers run the
+//! shipped node and store specifications, and the clients decide with the shipped [`Replication`]. Any step
+//! can be delayed without limit, and a client whose step fails gives up. Clocks are exact, and the TTL is
+//! known to the replica.
 
 use std::time::Duration;
 
@@ -28,24 +29,24 @@ pub struct FailoverModel {
     pub shared_store: bool,
     /// The replica can stop receiving writes before any failover.
     pub replica_can_lag: bool,
-    /// What a client sees of the promotion.
+    /// How clients detect that a replica was promoted.
     pub sight: Sight,
     /// A wrong rule: a missing acknowledgement is accepted without asking the Sentinels.
     pub skips_confirmation: bool,
 }
 
-/// How a new primary is told from the old one.
+/// How clients detect that a replica was promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sight {
-    /// By its incarnation: it rejoins after the TTL, above its clock.
+    /// By its new incarnation. It rejoins after one TTL, with a counter above its clock.
     Incarnation,
-    /// Not at all, but every token is at least the server's clock.
+    /// The promotion is undetected, but every token is at least the server's clock.
     ClockBound,
-    /// Not at all.
+    /// The promotion is undetected.
     Nothing,
 }
 
-/// The servers, the clients, and what they were told.
+/// The servers, the clients, and the history of grants and writes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     now: Timestamp,
@@ -93,14 +94,14 @@ enum Effect {
     Written,
 }
 
-/// One step.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// A millisecond passes.
     Tick,
     /// The replica receives the primary's state.
     Replicate,
-    /// The replica stops receiving it.
+    /// The replica stops receiving writes.
     Lag,
     /// The failover begins, promotes the replica, or is announced.
     Failover,
@@ -225,7 +226,7 @@ impl FailoverModel {
     }
 }
 
-/// One step, in words.
+/// Describes a step for a trace.
 pub(crate) fn describe(before: &State, action: Action, after: &State) -> String {
     let name = |client: usize| ["A", "B"][client];
     let server = |client: usize| match after.clients[client].connection {

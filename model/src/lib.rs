@@ -21,27 +21,29 @@
 //! search over the same transitions, [`check`], which is tested against stateright.
 //!
 //! ```text
-//! world      the shipped sessions, rejoins and reference nodes; connections, a resource, faults
-//! check      the search: every state that a world can get into, each once
-//! scenario   named worlds with what is expected of them
-//! trace      one run as data: messages, validities, keys; a shortest one, or one chosen step by step
-//! draw       a trace as a picture
-//! tour       lessons: pinned schedules with captions, each beside its repair
-//! registry   the scenarios of every model, behind one interface
-//! failover   one replicated Redis whose replica is promoted (the shipped rule for WAIT): a stateright model
-//! general    clients without any policy, around the same nodes
-//! leadership candidates and an observer (the shipped machines of an election): a stateright model
-//! queue      contenders in a queue of etcd or ZooKeeper (the shipped machine), and an abstract service
-//! recovery   copied servers, catching up and progress (the shipped sessions and rejoins): a stateright model
-//! rwlock     readers and writers on a gate and two slots (the shipped entry): a stateright model
-//! semaphore  permits counted on each node, and permits as locks (the shipped survey): a stateright model
-//! servers    a round while addresses are rerouted (the shipped rule of one vote): a stateright model
-//! several    clients that each take two of three locks (the shipped chain): a stateright model
-//! two_locks  holders of two locks around one key (the shipped fencing rule): a stateright model
-//! update_queue  tasks that take turns to update one key (the shipped queue): a stateright model
-//! updates    an update of shared memory (the shipped machine) under lost replies: a stateright model
-//! waitlist   wait lists on the nodes (the shipped acquisition and list) under faults: a stateright model
-//! writers    holders that are late, around the shipped reference of a guarded store
+//! world         the main model: sessions, rejoins and nodes, with a network, a resource and faults
+//! check         the model checkers
+//! scenario      named configurations of the main model, with their expected verdicts
+//! trace         records a path as a trace
+//! draw          draws a trace as a diagram
+//! tour          lessons: pinned schedules with captions, each beside its repair
+//! registry      the scenarios of every model, behind one interface
+//!
+//! The smaller models, each around the shipped code for its subject:
+//! failover      one replicated Redis whose replica is promoted
+//! general       token order with arbitrary clients
+//! leadership    the candidates and an observer of a leader election
+//! queue         the lock queue of etcd and ZooKeeper
+//! recovery      copied servers, catching up and progress
+//! rwlock        readers and writers on a gate and two slots
+//! semaphore     permits counted on each node, and permits as locks
+//! servers       a round while addresses are rerouted
+//! several       clients that each take two of three locks
+//! two_locks     holders of two locks that write one key
+//! update_queue  queued updates of one key
+//! updates       an update of shared memory under lost replies
+//! waitlist      the nodes' wait lists under faults
+//! writers       stale holders that write to a fenced store
 //! ```
 
 pub mod check;

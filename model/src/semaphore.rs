@@ -31,7 +31,7 @@ pub enum Design {
 /// The nodes and the clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct State {
-    /// The client in each place of each node.
+    /// The client that occupies each permit on each node.
     nodes: [[Option<usize>; PERMITS]; 3],
     clients: [Stage; 3],
 }
@@ -40,7 +40,7 @@ pub struct State {
 enum Stage {
     #[default]
     Idle,
-    /// Asks for this permit, or for any place. It is admitted while a quorum has granted that.
+    /// Requests this permit, or any permit. The client is admitted while a quorum has granted it.
     Asking(Option<usize>),
     Releasing,
 }
@@ -48,11 +48,11 @@ enum Stage {
 /// One step of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// It chooses this permit after a survey.
+    /// The client chooses this permit after a survey.
     Choose(usize, usize),
     /// A node grants its request. A refusal changes nothing, and is not a step.
     Grant(usize, NodeId),
-    /// Its release reaches a node.
+    /// The client's release reaches a node.
     Release(usize, NodeId),
 }
 
@@ -75,7 +75,7 @@ impl State {
         QUORUM.all().iter().filter(|node| self.nodes[node.index()].contains(&Some(client))).collect()
     }
 
-    /// The place that a node would give to this client.
+    /// The permit that a node would grant to this client.
     fn place(&self, client: usize, node: NodeId) -> Option<usize> {
         let places = &self.nodes[node.index()];
         match self.clients[client] {

@@ -1,8 +1,9 @@
-//! One client counts the replies of a round with the shipped [`Servers`], while its addresses are rerouted (R29).
+//! One client counts the replies of a round with the shipped [`Servers`], while its addresses are rerouted
+//! (R29).
 //!
-//! Each of two nodes connects twice, to either of two servers. The round begins at any moment and has no time limit.
-//! It asks on every connection that is open from then on, also before the handshake. Handshakes and replies can be
-//! processed after their connection has broken.
+//! Each of two nodes connects twice, to either of two servers. The round begins at any moment and has no time
+//! limit. It asks on every connection that is open from then on, also before the handshake. Handshakes and
+//! replies can be processed after their connection has broken.
 
 use redfence_proto::NodeId;
 use redfence_proto::mutant::Mutants;
@@ -16,26 +17,26 @@ const NODES: usize = 2;
 const SERVERS: usize = 2;
 const CONNECTIONS: usize = 2;
 
-/// How the host treats the machine.
+/// The correct driver of the state machine, or a variant of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
-    /// As the library does.
+    /// The library's behaviour.
     Shipped,
-    /// The same, but the machine forgets each departure at once, as it otherwise does after many.
+    /// As shipped, but each departure is forgotten at once, instead of after many later ones.
     Forgetful,
-    /// It counts a reply before the handshake of its connection.
+    /// Counts a reply before the handshake of its connection.
     Unidentified,
-    /// It assumes that no round outlasts a departure.
+    /// Assumes that no round outlasts a departure.
     IgnoresDepartures,
-    /// It accepts the handshake of a connection that was replaced.
+    /// Accepts the handshake of a connection that was replaced.
     LateHandshake,
 }
 
-/// The client.
+/// The client's connections and its round.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     servers: Servers<usize>,
-    /// Those of each node, oldest first.
+    /// The connections of each node, oldest first.
     connections: [Vec<Connection>; NODES],
     round: Option<Departures>,
     /// For each server, whether the round has counted it for each node.

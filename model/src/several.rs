@@ -1,7 +1,7 @@
 //! Three clients each acquire two of three locks with the shipped [`Chain`]. They name them in a cycle.
 //!
-//! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment,
-//! and a client can give up at any step. A client may first try both locks at once, and each attempt may fail.
+//! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment, and a
+//! client can give up at any step. A client may first try both locks at once, and each attempt may fail.
 
 use redfence_proto::several::{Chain, Step, ended, order};
 use stateright::{Model, Property};
@@ -16,16 +16,16 @@ pub const ALL_OR_NONE: &str = "all-or-none";
 /// The locks that each client names. One is repeated.
 const NAMED: [&[usize]; 3] = [&[0, 1], &[1, 2, 1], &[2, 0]];
 
-/// How the host treats the machine.
+/// The correct driver of the state machine, or a variant of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
-    /// As the library does.
+    /// The library's behaviour.
     Shipped,
-    /// It acquires the locks in the caller's order.
+    /// Acquires the locks in the caller's order.
     Unordered,
-    /// It never looks at earlier leases.
+    /// Never checks that earlier leases are still valid.
     Unchecked,
-    /// It keeps every lock that its simultaneous attempts have acquired.
+    /// Keeps every lock that the simultaneous attempts have acquired.
     KeepsAll,
 }
 
@@ -52,17 +52,17 @@ struct Client {
 /// One step. Except for `Expire`, the first number is the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// It begins.
+    /// The client begins to acquire its locks in order.
     Begin(usize),
-    /// It begins with simultaneous attempts.
+    /// The client begins with simultaneous attempts on both locks.
     TryAll(usize),
-    /// Its attempt on the lock at this position is granted or refused.
+    /// The client's attempt on the lock at this position is granted or refused.
     Answer(usize, usize, bool),
-    /// It acquires its next lock.
+    /// The client acquires its next lock.
     Acquire(usize),
-    /// It reads the validity of its leases, and advances its machine.
+    /// The client checks its leases, and advances its machine.
     Advance(usize),
-    /// It releases everything.
+    /// The client releases all its locks.
     Leave(usize),
     /// The lease on this lock ends.
     Expire(usize),
@@ -80,7 +80,7 @@ impl Host {
         Some(self.locks(index)[position])
     }
 
-    /// Whether the client takes each lease that it has acquired for valid.
+    /// For each acquired lease, whether the client considers it valid.
     fn valid(self, state: &State, index: usize) -> Vec<bool> {
         let acquired = state.clients[index].map_or(0, |client| client.acquired);
         let is_valid = |lock: &usize| self == Self::Unchecked || state.locks[*lock] == Some(index);

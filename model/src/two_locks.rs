@@ -57,7 +57,7 @@ struct Write {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Holder {
-    /// The version that it last read or wrote.
+    /// The version that the holder last read or wrote.
     base: Option<u64>,
     /// Its latest refused write.
     refused: Option<Write>,
@@ -82,15 +82,15 @@ pub struct State {
 /// One request of the holder with this index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// It reads the value.
+    /// The holder reads the value.
     Read(usize),
-    /// It checks its token, and does not see the value.
+    /// The holder checks its token without reading the value.
     Check(usize),
-    /// It renews a reservation, and does not see the value.
+    /// The holder renews a reservation without reading the value.
     Renew(usize),
-    /// It writes under its token alone.
+    /// The holder writes with only its token.
     Write(usize),
-    /// It writes under its token and the version that it knows.
+    /// The holder writes with its token and an expected version.
     VersionedWrite(usize),
     /// A copy of its refused write arrives.
     Late(usize),
@@ -129,7 +129,7 @@ impl TwoLocksModel {
         self.successors(who).any(|other| state.holders[other].base.is_some())
     }
 
-    /// Judges the answer to a read, or to a write that was computed from the current version.
+    /// Checks the store's decision on a read, or on a write that was computed from the current version.
     fn judge(&self, state: &mut State, who: usize, admitted: bool) {
         let late = self.is_late(state, who);
         state.late_holder_admitted |= admitted && late;
@@ -265,7 +265,7 @@ impl Model for TwoLocksModel {
     }
 }
 
-/// A step in words.
+/// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     let write = |who: usize, kind: &str| {
         let (name, base) = (client(who), before.holders[who].base.unwrap_or_default());

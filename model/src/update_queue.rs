@@ -45,7 +45,7 @@ pub enum Mutant {
 pub struct State {
     tasks: Vec<Task>,
     queue: Option<Queue>,
-    /// The value and the token that the last turn left behind.
+    /// The value and the token that the previous task offers to its successor.
     offer: (u64, Option<u64>),
     /// The latest token, and the tasks that have used it.
     issued: u64,
@@ -94,15 +94,15 @@ pub struct Write {
 pub enum Action {
     /// The next task calls, and joins the queue.
     Call,
-    /// It begins its turn, performs a step, or receives a reply.
+    /// The task starts at the head of the queue, performs a step, or receives a reply.
     Perform(usize),
-    /// Its function leaves the value as it is.
+    /// The task's function leaves the value unchanged.
     Keep(usize),
-    /// Its step ends with this event.
+    /// The task's step ends with this event.
     Fault(usize, Event),
-    /// It proceeds without a turn.
+    /// The task leaves the queue, and proceeds on its own.
     StopWaiting(usize),
-    /// Its future is dropped.
+    /// The task's future is dropped.
     Cancel(usize),
     /// An unanswered write reaches the store.
     Arrive(Write),
@@ -363,7 +363,7 @@ impl Model for UpdateQueueModel {
     }
 }
 
-/// A step in words.
+/// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     let (index, deed) = match action {
         Action::OtherWrite => return format!("another process writes version {}", after.version),

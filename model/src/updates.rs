@@ -71,7 +71,7 @@ pub struct State {
     dropped: bool,
 }
 
-/// One transition.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// The client's step succeeds.
@@ -84,7 +84,7 @@ pub enum Action {
     OtherWrite,
     /// The lease ends, and another client acquires the lock.
     EndLease,
-    /// That client shows its token to the store.
+    /// The new holder presents its token to the store.
     ShowToken,
     /// The applied write becomes so old that the store drops its operation.
     Expire,
@@ -230,7 +230,7 @@ impl Model for UpdateModel {
                 let event = state.fault(event, self.mutant);
                 state.update.handle(event);
             }
-            // It stays in the network, which covers any number of copies.
+            // The write stays in the network, which covers any number of copies.
             Action::Arrive(write) => _ = state.write(write, self.bounds.window),
             Action::OtherWrite => (state.writes, state.version) = (state.writes + 1, state.version + 1),
             Action::EndLease => state.issued += 1,

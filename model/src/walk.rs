@@ -1,18 +1,18 @@
 //! Seeded random walks, beyond the bounds where every path can be searched.
 //!
-//! A walk proves nothing; many of them find what is easy to find. The generator is our own, so that
-//! a seed stays the same walk when a dependency changes.
+//! Walks prove nothing, but find shallow bugs. The generator is defined here, so that upgrading a dependency
+//! cannot change a seed's walk.
 
 use crate::world::{Action, JoinerAction, Property, World};
 
-/// A walk that went wrong: enough to walk it again.
+/// A violation that a walk found, with the seed that reproduces it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wrong {
-    /// Where the walk began.
+    /// The walk's random seed.
     pub seed: u64,
-    /// After how many steps.
+    /// The number of steps up to the violation.
     pub steps: usize,
-    /// What was violated.
+    /// The violated property.
     pub property: Property,
 }
 
@@ -23,16 +23,16 @@ pub struct WalkOutcome {
     pub steps: u64,
     /// Walks in which two clients or more had won by the end.
     pub contended: u64,
-    /// The first walk that went wrong.
+    /// The first violation, if any.
     pub wrong: Option<Wrong>,
 }
 
-/// Small, and good enough to choose by: splitmix64.
+/// The SplitMix64 pseudorandom generator.
 #[derive(Clone, Copy, Debug)]
 struct Dice(u64);
 
-/// What ends things is always possible, so that a uniform choice would hardly ever let anybody win:
-/// it is taken one time in this many that it is drawn.
+/// A disruptive action is accepted once in this many draws. Such actions are almost always enabled, so a
+/// uniform choice would rarely let a client acquire the lock.
 const RARE: usize = 16;
 
 fn ends_something(action: Action) -> bool {
@@ -52,7 +52,7 @@ fn ends_something(action: Action) -> bool {
 }
 
 impl Dice {
-    /// One of the actions; there is at least one.
+    /// Picks a random action. `actions` must not be empty.
     fn choose(&mut self, actions: &[Action]) -> Action {
         loop {
             let action = actions[self.below(actions.len())];
@@ -73,7 +73,7 @@ impl Dice {
     }
 }
 
-/// Walks once from each seed, at most `steps` steps, and looks at the properties after each.
+/// Runs one walk of at most `steps` steps per seed, and checks the properties after each step.
 pub fn walk<const N: usize, const C: usize>(
     world: &World<N, C>,
     seeds: std::ops::Range<u64>,

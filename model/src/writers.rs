@@ -1,8 +1,7 @@
-//! Writers of one guarded value: the shipped reference of a store, and holders that are late.
+//! Checks whether stale holders can cause a lost update in the executable specification of a store.
 //!
-//! The lock is not here. What it gives is: each writer has a token of its own, in any order, and
-//! nothing keeps two of them apart. Reads, writes and answers take any time, and a writer that has
-//! given up may see its write done later. The question is whether an accepted update is ever lost.
+//! The lock is not modelled: each writer has a fixed token, and any writers can overlap. Reads, writes and
+//! replies take any time, and an abandoned write may be applied later.
 
 use redfence_proto::FencingToken;
 use redfence_proto::invariants;
@@ -11,44 +10,43 @@ use redfence_proto::memory::{Guarded, Operation, Read, Written};
 use crate::check::System;
 use crate::world::client;
 
-/// What writers show to the store.
+/// The conditions that a writer sends to the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shown {
-    /// The token on reads.
+    /// Reads carry the token.
     pub reads: bool,
-    /// The token on writes.
+    /// Writes carry the token.
     pub writes: bool,
-    /// On writes, the version that was read.
+    /// Writes carry the version that was read.
     pub version: bool,
 }
 
-/// What a world of writers is built from.
+/// The configuration of the model of late writers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// What each writer shows. As many as there are writers.
+    /// The conditions that each writer sends.
     pub shown: &'static [Shown],
     /// The tokens of the writers.
     pub tokens: &'static [u8],
-    /// How many updates each makes, one after the other.
+    /// How many consecutive updates each writer makes.
     pub updates: u8,
-    /// Writes whose answer is lost: the writer asks again.
+    /// How many replies to writes may be lost, each of which causes a retry.
     pub lost: u8,
-    /// Writes that a writer gives up, and goes on: they may still arrive.
+    /// How many writes may be abandoned. An abandoned write may still arrive.
     pub given_up: u8,
-    /// How often the store forgets the value with all that guards it.
+    /// How often the store may evict the value, with its version and recorded token.
     pub forgets: u8,
 }
 
-/// One writer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Writer {
-    /// Updates begun.
+    /// The index of the current update.
     update: u8,
-    /// The version that the update in hand is computed from.
+    /// The version that the current update is computed from.
     base: Option<u64>,
     /// A write that was given up, with the version that it was computed from.
     stale: Option<(u8, u64)>,
-    /// It was told that a newer holder has come.
+    /// The store has rejected this writer's token.
     fenced: bool,
 }
 
@@ -62,21 +60,21 @@ pub struct State {
     forgets: u8,
     /// An accepted write replaced a version that its writer had not read.
     pub update_lost: bool,
-    /// One update was done twice.
+    /// An update was applied twice.
     pub done_twice: bool,
     done: Vec<Operation>,
 }
 
-/// One step of the writer of this number.
+/// A transition of the model. A number identifies a writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// It reads, and computes an update.
+    /// The writer reads, and computes an update.
     Read(usize),
-    /// Its write is done, and it hears of that.
+    /// The store executes the write, and the writer receives the reply.
     Write(usize),
-    /// Its write is done unheard.
+    /// The store executes the write, and the reply is lost.
     Unheard(usize),
-    /// It gives up its write, which is still on its way.
+    /// The writer abandons its write, which stays in flight.
     GiveUp(usize),
     /// A write that was given up arrives.
     Late(usize),
@@ -84,17 +82,17 @@ pub enum Action {
     Forget,
 }
 
-/// Writers around one value.
+/// The model of several writers that update one value.
 #[derive(Clone, Copy, Debug)]
 pub struct Writers(pub Settings);
 
 impl State {
-    /// Whether some writer was refused because a newer holder had come.
+    /// Whether the store has rejected a writer's token as stale.
     pub fn fences(&self) -> bool {
         self.writers.iter().any(|writer| writer.fenced)
     }
 
-    /// How many updates are in the value.
+    /// The number of updates that were applied.
     pub fn updates(&self) -> usize {
         self.done.len()
     }
@@ -105,7 +103,7 @@ impl Writers {
         shown.then(|| FencingToken::from_wire(u64::from(self.0.tokens[who])))
     }
 
-    /// A write arrives; what the store answers.
+    /// Executes a write, records any violation, and returns the store's reply.
     fn write(&self, state: &mut State, who: usize, update: u8, base: u64) -> Written<()> {
         let shown = self.0.shown[who];
         let operation = Operation((who as u128) << 8 | u128::from(update));
@@ -116,7 +114,7 @@ impl Writers {
             state.update_lost |= invariants::no_lost_update(base, before).is_err();
             state.done_twice |= state.done.contains(&operation);
             state.done.push(operation);
-            // In which order updates were made is of no interest.
+            // Sorting merges states that differ only in the order of updates.
             state.done.sort();
         }
         written
@@ -184,7 +182,7 @@ impl System for Writers {
                 writer.base = None;
                 match written {
                     Written::Applied { .. } => writer.update += 1,
-                    // It reads again, and computes the same update anew.
+                    // The writer will read again, and recompute the same update.
                     Written::Conflict { .. } | Written::Missing { .. } => {}
                     Written::Fenced { .. } => writer.fenced = true,
                 }
@@ -214,7 +212,7 @@ impl System for Writers {
     }
 }
 
-/// A step in words.
+/// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     let result = |base: Option<u64>| {
         let (base, version) = (base.unwrap_or_default(), after.value.version());

@@ -1,4 +1,4 @@
-//! Counterexamples of the model, for suites that do them again elsewhere.
+//! Loads the model's counterexamples, for the test suites that replay them.
 //!
 //! The files in `tests/counterexamples` are traces of the model. `model/tests/model/counterexamples.rs`
 //! compares them with what the model finds now.
@@ -9,67 +9,66 @@ use serde::Deserialize;
 
 use crate::trace::{Settings, Trace};
 
-/// The steps of the model that a replay can do. A file with any other step is an error that names
-/// it.
+/// The model's actions that can be replayed. Loading a file with any other action fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     /// A client begins an attempt.
     Begin {
-        /// By number.
+        /// The client's index.
         client: usize,
     },
     /// A client's request arrives at a node, which executes it.
     Execute {
-        /// By number.
+        /// The client's index.
         client: usize,
-        /// By number.
+        /// The node's index.
         node: usize,
     },
-    /// A node's answer arrives at a client.
+    /// A node's reply arrives at a client.
     Deliver {
-        /// By number.
+        /// The client's index.
         client: usize,
-        /// By number.
+        /// The node's index.
         node: usize,
     },
     /// A client reads the guarded value.
     Read(usize),
-    /// A client looks at its validity, about to write.
+    /// A client checks that its lease is valid, just before it writes.
     Check(usize),
     /// A client writes the guarded value.
     Write(usize),
-    /// A client releases.
+    /// A client releases the lock.
     Release(usize),
-    /// A node's key ends.
+    /// The lock key expires at a node.
     Expire(usize),
-    /// A node's clock jumps forward, past the end of its key.
+    /// A node's clock jumps forward, past the expiry of its lock key.
     Jump(usize),
     /// A node restarts without its data.
     Wipe(usize),
-    /// A client stands still; its clock goes on.
+    /// A client pauses while its clock keeps running.
     Pause(usize),
-    /// A client stands still, and its clock with it.
+    /// A client pauses, and its clock stops too.
     Stop(usize),
-    /// A client that stood still goes on.
+    /// A paused client resumes.
     Resume(usize),
     /// Time passes.
     Tick,
 }
 
-/// A file, read.
+/// A parsed counterexample file.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
-    /// What the model did.
+    /// The model's trace.
     pub trace: Trace,
-    /// What it assumed.
+    /// The protocol and fence that the scenario assumes.
     pub settings: Settings,
-    /// Its steps.
+    /// The action of each step.
     pub actions: Vec<Action>,
 }
 
 impl Counterexample {
-    /// The file of this name, without its ending.
+    /// Loads `tests/counterexamples/{name}.json`.
     pub fn load(name: &str) -> Self {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/counterexamples");
         let file = folder.join(format!("{name}.json"));

@@ -1,24 +1,23 @@
-//! What a search must have met at least once, or it has proved little.
+//! Coverage marks: situations that a search or simulation must reach at least once.
 //!
-//! A check that finds nothing wrong may have looked at nothing. So a search (the
-//! simulation, for instance) notes the marks it passes, and a search that never
-//! reached one of them is red.
+//! A run can pass because it never exercised the difficult cases. Each suite therefore records the marks that
+//! it reaches, and fails if one is missing.
 
 use core::fmt;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $name:ident $text:literal;)+) => {
-        /// One thing worth meeting.
+        /// A coverage mark: a situation that a test run must reach.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Mark {
             $($(#[doc = $doc])+ $name,)+
         }
 
         impl Mark {
-            /// All of them: the faults, then what they lead to.
+            /// All coverage marks: first the faults, then their consequences.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// Its name in reports.
+            /// The mark's name in reports.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)+
@@ -29,15 +28,15 @@ macro_rules! marks {
 }
 
 marks! {
-    /// A link carried nothing.
+    /// A network link was partitioned.
     LinkCut "link cut";
-    /// A link carried nothing in one direction.
+    /// A network link was partitioned in one direction.
     LinkCutOneWay "link cut one way";
-    /// Everything on a link waited, and came later in order.
+    /// A link buffered all messages, and delivered them later in order.
     LinkHeld "link held";
-    /// What was sent on an old connection came after newer requests on a new one.
+    /// A request on an old connection arrived after later requests on a new one.
     OldRequestLate "old request late";
-    /// A connection died, and nobody was told; new ones worked.
+    /// A connection died without an error at either end; new connections worked.
     ConnectionDead "connection dead without a word";
     /// The notification of a release was lost.
     NotificationLost "notification lost";
@@ -47,7 +46,7 @@ marks! {
     MessagesLost "messages lost";
     /// A node answered slowly.
     NodeSlow "node slow";
-    /// A node stood still, and did afterwards what had been asked of it.
+    /// A node was paused, and executed its pending requests when it resumed.
     NodeStopped "node stopped";
     /// A node came back with its data.
     NodeRestartedIntact "node restarted intact";
@@ -55,13 +54,13 @@ marks! {
     NodeRestartedOlder "node restarted with older data";
     /// A node came back without its data.
     NodeRestartedEmpty "node restarted empty";
-    /// A replica took a node's place, without its last writes.
+    /// A replica that lacked the last writes replaced a node.
     ReplicaPromoted "replica promoted";
-    /// A node dropped a lock to free memory, and votes on.
+    /// A node evicted a lock key, and kept its vote.
     KeyEvicted "lock evicted";
-    /// A node dropped its record to free memory.
+    /// A node evicted its node record.
     RecordEvicted "record evicted";
-    /// A node dropped its record and a lock to free memory.
+    /// A node evicted its node record and a lock key.
     BothEvicted "record and lock evicted";
     /// A node's clock ran at another rate.
     NodeClockDrifted "node clock drifted";
@@ -71,57 +70,57 @@ marks! {
     NodeClockBack "node clock back";
     /// A client's clock ran at another rate.
     ClientClockDrifted "client clock drifted";
-    /// A client's clock stood still while the client did.
+    /// A client was paused, and its clock stopped too.
     ClientClockStopped "client clock stopped";
-    /// A client was stopped anywhere.
+    /// A client was paused at an arbitrary point.
     ClientPaused "client paused";
-    /// A client was stopped right after it had looked at its clock.
+    /// A client was paused right after reading its clock.
     ClientPausedAtClock "client paused at its clock";
-    /// A client was stopped between its last look at the lease and its write.
+    /// A client was paused between its last check of the lease and its write.
     ClientPausedBeforeWrite "client paused before its write";
     /// A client's machine was suspended: its clock went on, and its timers did not.
     ClientSuspended "client suspended";
-    /// A client ended without warning.
+    /// A client crashed.
     ClientCrashed "client crashed";
-    /// A client ended in the middle of a join.
+    /// A client crashed during a join.
     JoinerCrashed "joiner crashed";
-    /// Clients had the nodes in different orders.
+    /// Clients listed the nodes in different orders.
     ListsTurned "lists of nodes in other orders";
     /// A client did not know all nodes, and was refused.
     ListOutdated "outdated list of nodes refused";
     /// A hundred tasks or more waited for one lock at one moment.
     Crowd "a hundred waiters";
-    /// The guarded memory was away.
+    /// The fenced store restarted.
     MemoryRestarted "memory restarted";
-    /// The guarded memory's answers were lost.
+    /// Replies from the fenced store were lost.
     MemoryAnswersLost "memory answers lost";
-    /// A lock was won by equal grants.
+    /// A lock was acquired in one round, because the votes agreed.
     WonAtOnce "won at once";
     /// A lock was won in a confirm round.
     WonAfterConfirm "won after a confirm";
     /// An attempt failed because others held too many nodes.
     Contended "contended";
-    /// The same, and none of them won either.
+    /// An attempt failed through contention, and no competing attempt succeeded either.
     SplitVote "split vote";
     /// An attempt failed because too few nodes could answer.
     NoQuorum "no quorum";
     /// An attempt failed because the answers came too late.
     ValidityExhausted "validity exhausted";
-    /// A node's answer was not known.
+    /// The outcome of a request to a node was unknown.
     AnswerUnknown "answer unknown";
-    /// A grant came after the verdict, and was released.
+    /// A grant arrived after its attempt was decided, and was released.
     LateGrantReleased "late grant released";
     /// A release was sent again.
     ReleaseRepeated "release repeated";
-    /// Nodes of which too few voted were started.
+    /// A bootstrap ran, because fewer than a quorum of nodes had a vote.
     FirstStart "first start";
-    /// An empty node was asked for its vote, and did not vote.
+    /// A non-voting node refused a grant.
     EmptyNodeRefused "empty node refused";
-    /// An empty node joined the others.
+    /// A non-voting node regained its vote in a join.
     NodeJoined "node joined";
-    /// A step of a join came too late: another run was there.
+    /// A step of a join was refused, because another join had overtaken it.
     JoinOvertaken "join overtaken";
-    /// A holder's key was set again at a node that had forgotten it.
+    /// A holder's key was restored at a node that had lost it.
     KeyRestored "key restored";
     /// A node did not know a script, and was given its text.
     ScriptUnknown "script unknown";
@@ -131,17 +130,17 @@ marks! {
     QuorumGone "quorum gone";
     /// A lock was extended.
     Extended "extended";
-    /// An extension failed, and what had been promised still held.
+    /// An extension failed, and the lease kept its earlier validity.
     NotExtended "not extended";
-    /// A lock was won after its holder's keys had ended unreleased.
+    /// A lock was acquired after the previous holder's keys had expired.
     TakenOver "taken over after expiry";
     /// Two clients considered themselves the holder at the same time.
     TwoHolders "two holders";
-    /// The memory refused a read with an old token.
+    /// The store refused a read with a stale token.
     ReadFenced "read fenced";
-    /// The memory refused a write with an old token.
+    /// The store refused a write with a stale token.
     WriteFenced "write fenced";
-    /// The memory knew a write that was sent again.
+    /// The store recognized a resent write as a duplicate.
     WriteRecognised "write recognised";
 }
 

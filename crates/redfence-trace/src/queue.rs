@@ -1,27 +1,27 @@
-//! The queue that etcd and ZooKeeper keep for one lock: what each request does there, in one step.
+//! The executable specification of the queue that etcd and ZooKeeper keep for one lock.
 //!
-//! The model's contenders and the simulated ones ask this queue, and `tests/backends/reference.rs`
-//! holds it to the real services. It knows no time of its own: whoever asks says how much has passed.
+//! The model and the simulation use it as their service, and the back-end tests compare it with the real
+//! services. Each request is atomic. The queue has no clock: callers report elapsed time.
 
-/// A place in the queue.
+/// A queue entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Place<K> {
-    /// Whose it is.
+    /// The contender that owns the entry.
     pub who: K,
-    /// Its number in the history of the service: places are in the order of their numbers.
+    /// The entry's sequence number, which orders the queue.
     pub number: u64,
-    /// How long it lives without another sign of life.
+    /// The remaining TTL, which a keep-alive renews.
     pub left: u64,
 }
 
-/// A queue, and those who have left it.
+/// The executable specification of one lock's queue.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ReferenceQueue<K> {
-    /// The first first.
+    /// The queue entries, head first.
     places: Vec<Place<K>>,
-    /// The number that was given last.
+    /// The last sequence number that was assigned.
     number: u64,
-    /// Whose place was left, in order: a late request to line up finds no lease or session any more.
+    /// The contenders that have left, sorted. Their leases or sessions are gone, so a late `enter` fails.
     gone: Vec<K>,
 }
 
@@ -32,26 +32,26 @@ impl<K> Default for ReferenceQueue<K> {
 }
 
 impl<K: Copy + Ord> ReferenceQueue<K> {
-    /// All places, the first first.
+    /// The queue entries, head first.
     pub fn places(&self) -> &[Place<K>] {
         &self.places
     }
 
-    /// Somebody's place.
+    /// The queue entry of a contender.
     pub fn place(&self, who: K) -> Option<Place<K>> {
         self.places.iter().copied().find(|place| place.who == who)
     }
 
-    /// The place right before this number.
+    /// The entry that immediately precedes this sequence number.
     pub fn before(&self, number: u64) -> Option<Place<K>> {
         self.places.iter().copied().take_while(|place| place.number < number).last()
     }
 
-    /// Gives a place behind all others; `None` to those who have left for good, and where somebody is
-    /// there and it was `only_if_free`.
+    /// Appends a queue entry. Returns `None` if the contender has already left, or if `only_if_free` is set
+    /// and the queue is not empty.
     pub fn enter(&mut self, who: K, only_if_free: bool, life: u64) -> Option<Place<K>> {
         if let Some(there) = self.place(who) {
-            // Asked twice: only the answer to the first was missing.
+            // A retry after a lost reply returns the existing entry.
             return Some(there);
         }
         if self.gone.binary_search(&who).is_ok() || (only_if_free && !self.places.is_empty()) {
@@ -63,13 +63,13 @@ impl<K: Copy + Ord> ReferenceQueue<K> {
         Some(place)
     }
 
-    /// A sign of life. Whether the place is there.
+    /// Handles a keep-alive. Returns whether the entry exists.
     pub fn renew(&mut self, who: K, life: u64) -> bool {
         let place = self.places.iter_mut().find(|place| place.who == who);
         place.map(|place| place.left = place.left.max(life)).is_some()
     }
 
-    /// Gives a place up, for good. Whether it was there.
+    /// Removes a contender's entry, and bars it from entering again. Returns whether the entry existed.
     pub fn leave(&mut self, who: K) -> bool {
         if let Err(at) = self.gone.binary_search(&who) {
             self.gone.insert(at, who);
@@ -77,14 +77,14 @@ impl<K: Copy + Ord> ReferenceQueue<K> {
         self.remove(who)
     }
 
-    /// Removes a place that has ended, or that somebody else takes away. Whether it was there.
+    /// Removes an entry that has expired or is deleted externally. Returns whether it existed.
     pub fn remove(&mut self, who: K) -> bool {
         let before = self.places.len();
         self.places.retain(|place| place.who != who);
         self.places.len() < before
     }
 
-    /// Time passes. What has no life left stays until it is removed.
+    /// Advances time. An expired entry stays in the queue until it is removed.
     pub fn pass(&mut self, span: u64) {
         self.places.iter_mut().for_each(|place| place.left = place.left.saturating_sub(span));
     }

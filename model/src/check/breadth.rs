@@ -1,4 +1,4 @@
-//! Breadth first, level by level: what is found first is nearest to the start.
+//! Parallel breadth-first search. It proceeds level by level, so the first path found is a shortest one.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -9,23 +9,22 @@ use super::expand::{Expander, Work};
 /// States that a thread takes at a time.
 const CHUNK: usize = 256;
 
-/// How a state was met: which thread's tree, and where in it.
+/// Identifies a visited state by a thread's search tree and an index in that tree.
 #[derive(Clone, Copy)]
 struct Place {
     tree: u32,
     index: u32,
 }
 
-/// The start is in no tree.
+/// The initial state, which is in no tree.
 const START: Place = Place { tree: u32::MAX, index: 0 };
 
-/// What one thread has met: the last step to each state, and the place of the state before it.
+/// The states that one thread has discovered, each as its parent and the action that led to it.
 type Tree<Y> = Vec<(Place, <Y as System>::Action)>;
 
 type Chunk<Y> = Vec<(Place, <Y as System>::State)>;
 
-/// Searches until `work` is over. The steps to what was found, if anything was: as few as possible,
-/// and on one thread always the same.
+/// Returns a shortest path to a target state, if one is found. On one thread, the path is deterministic.
 pub(super) fn search<Y: System>(
     work: &Work<'_, Y>,
     threads: usize,
@@ -37,7 +36,7 @@ pub(super) fn search<Y: System>(
     let mut depth = 0;
     while !level.is_empty() && !work.is_over() {
         depth += 1;
-        // Chunks are freed one by one: two whole levels at once would be the most of all memory.
+        // Free each chunk once it is expanded: two whole levels would dominate the memory use.
         let (chunks, found) = (&Mutex::new(level.into_iter()), &found);
         level = std::thread::scope(|scope| {
             let widen = |(tree, id)| scope.spawn(move || widen(work, chunks, (tree, id), depth, found));
@@ -57,7 +56,7 @@ pub(super) fn search<Y: System>(
     Some(steps)
 }
 
-/// One thread's part of a level; returns its part of the next.
+/// Expands chunks of the current level on one thread, and returns the new states.
 fn widen<Y: System>(
     work: &Work<'_, Y>,
     chunks: &Mutex<std::vec::IntoIter<Chunk<Y>>>,

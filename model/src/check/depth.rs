@@ -1,4 +1,4 @@
-//! Depth first, on any number of threads: all states with little memory.
+//! Parallel depth-first search, which visits all states with little memory.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -6,27 +6,27 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use super::System;
 use super::expand::{Expander, Work};
 
-/// A state that has not been expanded, and how it was met.
+/// A discovered state that has not been expanded.
 struct Open<Y: System> {
     /// Steps from the start.
     depth: usize,
-    /// The last of them; `None` for the start.
+    /// The action that led to the state; `None` for the initial state.
     action: Option<Y::Action>,
     state: Y::State,
 }
 
-/// States for one thread: the way to all of them is a part of `trail`, and one more step.
+/// Pending states for one thread. The path to each is a prefix of `trail`, followed by its own action.
 struct Share<Y: System> {
     trail: Vec<Y::Action>,
     open: Vec<Open<Y>>,
 }
 
-/// Where a thread that has much to do leaves some of it for one that has nothing.
+/// The queue through which busy threads hand pending states to idle ones.
 struct Market<Y: System> {
     stall: Mutex<Stall<Y>>,
     changed: Condvar,
     threads: usize,
-    /// How many threads wait for whom there is nothing yet.
+    /// The number of idle threads for which no batch is queued.
     wanted: AtomicUsize,
 }
 
@@ -35,7 +35,7 @@ struct Stall<Y: System> {
     waiting: usize,
 }
 
-/// Searches until `work` is over. The steps to what was found, if anything was.
+/// Returns a path to a target state, if one is found.
 pub(super) fn search<Y: System>(
     work: &Work<'_, Y>,
     threads: usize,
@@ -56,7 +56,7 @@ pub(super) fn search<Y: System>(
 }
 
 fn explore<Y: System>(work: &Work<'_, Y>, market: &Market<Y>) -> Option<Vec<Y::Action>> {
-    // However this thread ends, none waits for it.
+    // Wakes the other threads when this one returns or panics.
     let _closed = Closing { work, market };
     let mut expander = Expander::new(work);
     while let Some(Share { mut trail, mut open }) = market.take(work) {
@@ -76,7 +76,7 @@ fn explore<Y: System>(work: &Work<'_, Y>, market: &Market<Y>) -> Option<Vec<Y::A
                     return Some(trail);
                 }
                 if market.is_wanted() && open.len() > 1 {
-                    // Those nearest to the start lead to the most.
+                    // Give away the shallowest states, which tend to have the largest subtrees.
                     let rest = open.split_off(open.len() / 2);
                     market.give(Share { trail: trail.clone(), open: std::mem::replace(&mut open, rest) });
                 }
@@ -87,7 +87,7 @@ fn explore<Y: System>(work: &Work<'_, Y>, market: &Market<Y>) -> Option<Vec<Y::A
     None
 }
 
-/// Ends the search when a thread does: it has found something, nothing is left, or it has failed.
+/// Ends the search when a thread exits, because it found a target, ran out of work or panicked.
 struct Closing<'a, Y: System> {
     work: &'a Work<'a, Y>,
     market: &'a Market<Y>,
@@ -95,7 +95,7 @@ struct Closing<'a, Y: System> {
 
 impl<Y: System> Drop for Closing<'_, Y> {
     fn drop(&mut self) {
-        // Under the lock: nobody is between the last look at `over` and the beginning of the wait.
+        // Hold the lock, so that no thread is between its check of `over` and its wait.
         let _stall = self.market.lock();
         self.work.over.store(true, Ordering::Relaxed);
         self.market.changed.notify_all();
@@ -118,7 +118,7 @@ impl<Y: System> Market<Y> {
         self.changed.notify_one();
     }
 
-    /// Waits for a share; `None` when the search is over.
+    /// Waits for a batch; `None` when the search is over.
     fn take(&self, work: &Work<'_, Y>) -> Option<Share<Y>> {
         let mut stall = self.lock();
         stall.waiting += 1;

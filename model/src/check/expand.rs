@@ -1,4 +1,4 @@
-//! What both searches do with one state.
+//! Generates the successors of a state, for both the breadth-first and the depth-first search.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -8,38 +8,38 @@ use ahash::RandomState;
 use super::visited::{BLOCK, Slots, Visited};
 use super::{Control, System};
 
-/// A search, as all its threads see it.
+/// The state of a search that all its threads share.
 pub(super) struct Work<'a, Y: System> {
     pub(super) system: &'a Y,
-    /// True where the search has found what it looks for.
+    /// Recognizes the states that end the search.
     pub(super) target: &'a (dyn Fn(&Y, &Y::State) -> bool + Sync),
     pub(super) control: &'a Control,
     pub(super) visited: Visited,
-    /// Something was found, or a thread has nothing more to do.
+    /// Set when a target is found or no work remains.
     pub(super) over: AtomicBool,
     pub(super) counts: Mutex<Counts>,
 }
 
-/// What all threads have counted.
+/// The statistics of a search.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
-    /// Different states found.
+    /// Distinct states found.
     pub(super) states: u64,
-    /// Of these, states whose successors are known. The search is complete when these are all.
+    /// States whose successors were generated. The search is complete when this equals `states`.
     pub(super) expanded: u64,
-    /// States generated, repetitions counted.
+    /// States generated, including duplicates.
     pub(super) generated: u64,
     /// Length of the longest path.
     pub(super) depth: u64,
 }
 
 impl<Y: System> Work<'_, Y> {
-    /// Whether there is nothing more to do, or nobody wants to know.
+    /// Whether the search has finished or was cancelled.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed) || self.control.stop.load(Ordering::Relaxed)
     }
 
-    /// The start is met, too.
+    /// Records the initial state as visited.
     pub(super) fn begin(&self, start: &Y::State) {
         let slots = self.visited.with_room();
         slots.insert(fingerprint(start));
@@ -47,7 +47,7 @@ impl<Y: System> Work<'_, Y> {
         self.count(Counts { states: 1, generated: 1, ..Counts::default() });
     }
 
-    /// Adds what one thread has counted, and lets watchers see it.
+    /// Adds one thread's counts to the totals, and publishes them as progress.
     fn count(&self, new: Counts) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.states += new.states;
@@ -56,7 +56,7 @@ impl<Y: System> Work<'_, Y> {
         counts.depth = counts.depth.max(new.depth);
         let progress = &self.control.progress;
         progress.states.store(counts.states, Ordering::Relaxed);
-        // One thread may tell that it has expanded what another has found and not told yet.
+        // Saturating, because a state's expansion can be counted before another thread counts its discovery.
         progress.frontier.store(counts.states.saturating_sub(counts.expanded), Ordering::Relaxed);
         progress.depth.store(counts.depth, Ordering::Relaxed);
     }
@@ -67,11 +67,11 @@ fn fingerprint(state: &impl std::hash::Hash) -> u64 {
     KEYS.hash_one(state)
 }
 
-/// One thread's part: lists that are used again for each state, and what it has counted.
+/// One thread's reusable buffers and unpublished counts.
 pub(super) struct Expander<'a, Y: System> {
     work: &'a Work<'a, Y>,
     actions: Vec<Y::Action>,
-    /// Where each action leads; what is behind the last action is left from before.
+    /// The successor for each action. Further elements are stale, and kept for reuse.
     next: Vec<Y::State>,
     fingerprints: Vec<u64>,
     counts: Counts,
@@ -83,8 +83,8 @@ impl<'a, Y: System> Expander<'a, Y> {
         Self { work, actions, next, fingerprints, counts: Counts::default() }
     }
 
-    /// Passes on each state that is one step away and that nobody has met. Says whether the last one
-    /// is what the search looks for.
+    /// Calls `emit` for each unvisited successor of `state`. Returns `true` as soon as it has emitted a
+    /// target.
     pub(super) fn expand(
         &mut self,
         slots: &Slots,
@@ -118,12 +118,12 @@ impl<'a, Y: System> Expander<'a, Y> {
         false
     }
 
-    /// Whether it is time to let go of the set of states.
+    /// Whether the thread must release the visited set, so that the set can grow.
     pub(super) fn is_block_done(&self) -> bool {
         self.counts.states.max(self.counts.expanded) >= BLOCK
     }
 
-    /// Tells the others what has been counted.
+    /// Adds this thread's counts to the shared totals.
     pub(super) fn note(&mut self, slots: &Slots, depth: usize) {
         let counts = Counts { depth: depth as u64, ..std::mem::take(&mut self.counts) };
         slots.added(counts.states);

@@ -1,11 +1,14 @@
-//! The search: every state that a system can get into, each once.
+//! The model checkers, which visit each reachable state of a system once.
 //!
 //! ```text
-//! checker   named properties, checked by stateright or by the native search below
-//! depth     all states, on any number of threads: for verdicts
-//! breadth   level by level: for shortest paths
-//! expand    what both do with one state
-//! visited   the states met, one word each
+//! system    the traits that a model implements
+//! checker   checks named properties, with stateright or with the native search
+//! native    the entry point of the native search
+//! depth     depth-first search, for verdicts
+//! breadth   breadth-first search, for shortest paths
+//! expand    generates successors for both
+//! visited   the fingerprints of visited states
+//! control   cancellation and progress
 //! ```
 //!
 //! The native search exists for speed: stateright copies the whole path into every pending state.
@@ -27,38 +30,38 @@ use visited::Visited;
 
 /// A system that can be searched.
 pub trait System: Send + Sync + 'static {
-    /// What there is at one moment; hashes as its canonical form.
+    /// The global state. Symmetric states should have the same hash.
     type State: Clone + Hash + PartialEq + Send + Sync + std::fmt::Debug + 'static;
-    /// One step.
+    /// A transition of the model.
     type Action: Clone + PartialEq + Send + Sync + std::fmt::Debug + 'static;
 
-    /// Where it begins.
+    /// The initial state.
     fn start(&self) -> Self::State;
-    /// What may happen, in a fixed order; every action changes something.
+    /// Appends the enabled actions, in a fixed order. Each of them changes the state.
     fn enabled(&self, state: &Self::State, actions: &mut Vec<Self::Action>);
-    /// What comes of it.
+    /// Returns the state after `action`.
     fn step(&self, state: &Self::State, action: Self::Action) -> Self::State;
-    /// The same, written over a state that is no longer needed: for large states.
+    /// Like [`step`](Self::step), but overwrites `next`, so that a large state can reuse its allocations.
     fn step_into(&self, state: &Self::State, action: Self::Action, next: &mut Self::State) {
         *next = self.step(state, action);
     }
 }
 
-/// How a search is watched and ended.
+/// Cancels a search, and exposes its progress.
 #[derive(Clone, Debug, Default)]
 pub struct Control {
     /// Set to end every search early.
     pub stop: Arc<AtomicBool>,
-    /// How far the search is.
+    /// The counters of a running search.
     pub progress: Arc<Progress>,
 }
 
-/// How far a search is.
+/// The counters of a running search.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Different states found.
+    /// Distinct states found.
     pub states: AtomicU64,
-    /// Of these, states whose successors are not known yet. stateright does not report this.
+    /// States that were found but not yet expanded. stateright does not report this.
     pub frontier: AtomicU64,
     /// Length of the longest path so far.
     pub depth: AtomicU64,
@@ -67,33 +70,33 @@ pub struct Progress {
 /// The outcome of a search.
 #[derive(Clone, Debug)]
 pub struct SearchOutcome<Y: System> {
-    /// A path to a state where the question is answered with "stop here".
+    /// A path to a target state, if one was found.
     pub path: Option<Trace<Y>>,
     /// Different states found, up to symmetry.
     pub states: u64,
-    /// States generated, repetitions counted.
+    /// States generated, including duplicates.
     pub generated: u64,
     /// Length of the longest path searched.
     pub depth: u64,
-    /// The search ended before it was complete, and found nothing.
+    /// Whether the search was cancelled before it completed or found a target.
     pub cut: bool,
 }
 
-/// A path: where it begins, and each step with the state it leads to.
+/// A path through the state space.
 #[derive(Clone, Debug)]
 pub struct Trace<Y: System> {
-    /// Where it begins.
+    /// The initial state.
     pub start: Y::State,
-    /// Steps.
+    /// Each action, with the state that it leads to.
     pub steps: Vec<(Y::Action, Y::State)>,
 }
 
-/// How to search.
+/// The search strategy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Search {
     /// Breadth first, one thread: the path found is a shortest one, and always the same.
     Shortest,
-    /// The same on this many threads: for lengths. Of several shortest paths any may be found.
+    /// Breadth first on this many threads: finds a shortest path, but not always the same one.
     Length(usize),
     /// Depth first, on this many threads: for verdicts.
     Verdict(usize),
@@ -102,7 +105,7 @@ pub enum Search {
 /// Searches for a state where `target` is true.
 ///
 /// # Panics
-/// If a state is left over though nobody has ended the search: nothing could be said then.
+/// If states remain unexpanded although the search was not cancelled, which would invalidate its verdict.
 pub fn search<Y: System>(
     system: &Arc<Y>,
     how: Search,
@@ -143,7 +146,7 @@ fn search_dyn<Y: System>(
 }
 
 impl<Y: System> Trace<Y> {
-    /// Takes these steps from the start.
+    /// Replays `actions` from the initial state.
     fn of(system: &Y, actions: Vec<Y::Action>) -> Self {
         let start = system.start();
         let mut steps: Vec<(Y::Action, Y::State)> = Vec::new();
@@ -194,7 +197,7 @@ mod tests {
         }
 
         fn step(&self, state: &[u8; 3], action: usize) -> [u8; 3] {
-            // As long as a step of the worlds takes.
+            // Simulate the cost of a step of the real models.
             (0..300u64).for_each(|number| _ = std::hint::black_box(number));
             let mut next = *state;
             next[action] += 1;

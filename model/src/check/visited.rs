@@ -1,30 +1,30 @@
-//! The states that a search has met, by fingerprint.
+//! The set of visited states, stored as 64-bit fingerprints.
 //!
-//! One word for each, in one array that all threads write to without a lock. Fingerprints are spread
-//! evenly, so the place of each follows from its size: growing copies from front to back, and most
-//! look-ups read one cache line.
+//! Every generated state is looked up here, so a hash set behind a mutex would serialize the threads. This is
+//! an open-addressing table with atomic inserts. Fingerprints are uniform, so a slot's index is proportional
+//! to its fingerprint: growing copies from front to back, and most look-ups read one cache line.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
-/// No state has this fingerprint.
+/// Marks an empty slot. No stored fingerprint has this value.
 const FREE: u64 = 0;
 
-/// New states that a thread may add before it must look for room again. A thread stops soon after
-/// them; what one state leads to comes on top.
+/// How many states a thread may insert before it checks the capacity again. It can exceed this by the
+/// successors of one state.
 pub(super) const BLOCK: u64 = 1_024;
 
 /// A set of fingerprints that grows.
 #[derive(Debug)]
 pub(super) struct Visited {
     slots: RwLock<Slots>,
-    /// Whose turn it is to ask for the array.
+    /// Serializes the acquisition of `slots`.
     turn: Mutex<()>,
-    /// What must stay free, so that every thread can finish its block.
+    /// The free capacity needed for every thread to finish its block of inserts.
     reserve: u64,
 }
 
-/// The array as it is now. No thread keeps it for longer than a block.
+/// The hash table. A thread holds it for at most one [`BLOCK`] of inserts.
 #[derive(Debug)]
 pub(super) struct Slots {
     slots: Vec<AtomicU64>,
@@ -32,15 +32,14 @@ pub(super) struct Slots {
 }
 
 impl Visited {
-    /// An empty set for so many threads.
     pub(super) fn new(threads: usize) -> Self {
         let reserve = 4 * BLOCK * threads as u64;
         Self { slots: RwLock::new(Slots::new(4 * reserve)), turn: Mutex::new(()), reserve }
     }
 
-    /// The array, with room for a block of every thread.
+    /// Locks the table for inserts, first growing it unless every thread's next block fits.
     pub(super) fn with_room(&self) -> RwLockReadGuard<'_, Slots> {
-        // Threads come again and again, and the lock alone would never let in the one that must write.
+        // Without this mutex, overlapping readers could starve the thread that must grow the table.
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let read = || self.slots.read().unwrap_or_else(PoisonError::into_inner);
         let slots = read();
@@ -58,7 +57,7 @@ impl Slots {
         Self { slots: (0..size).map(|_| AtomicU64::new(FREE)).collect(), count: AtomicU64::new(0) }
     }
 
-    /// At most two thirds are taken: more make look-ups long.
+    /// Limits the load factor to two thirds, which keeps probe sequences short.
     fn has_room(&self, reserve: u64) -> bool {
         3 * (self.count.load(Ordering::Relaxed) + reserve) <= 2 * self.slots.len() as u64
     }
@@ -78,8 +77,8 @@ impl Slots {
         usize::try_from((u128::from(fingerprint) * self.slots.len() as u128) >> 64).unwrap_or(0)
     }
 
-    /// Brings the places of these fingerprints near, all at once: waiting for memory one by one would
-    /// take most of the time.
+    /// Loads the slots of these fingerprints into the CPU cache together. Consecutive cache misses would
+    /// dominate the search time.
     pub(super) fn fetch(&self, fingerprints: &[u64]) {
         let near = fingerprints.iter().fold(0, |sum: u64, &fingerprint| {
             sum.wrapping_add(self.slots[self.place(fingerprint)].load(Ordering::Relaxed))
@@ -87,7 +86,8 @@ impl Slots {
         std::hint::black_box(near);
     }
 
-    /// Whether it is new. The caller counts what it adds, and says so before it lets go.
+    /// Returns whether the fingerprint is new. Report new ones to `record_inserts` before unlocking the
+    /// table.
     pub(super) fn insert(&self, fingerprint: u64) -> bool {
         let fingerprint = fingerprint.max(FREE + 1);
         let mut place = self.place(fingerprint);
@@ -107,7 +107,7 @@ impl Slots {
         }
     }
 
-    /// So many have been added.
+    /// Adds to the number of occupied slots.
     pub(super) fn added(&self, count: u64) {
         self.count.fetch_add(count, Ordering::Relaxed);
     }
@@ -117,7 +117,7 @@ impl Slots {
 mod tests {
     use super::*;
 
-    /// Evenly spread, and different for different numbers.
+    /// Maps distinct numbers to distinct, evenly distributed fingerprints.
     fn spread(number: u64) -> u64 {
         number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
@@ -136,7 +136,7 @@ mod tests {
             }
             new
         };
-        // Half of what each adds the other adds, too.
+        // The two threads' ranges overlap by half.
         let new = std::thread::scope(|scope| {
             let other = scope.spawn(|| add(EACH / 2));
             add(0) + other.join().unwrap()

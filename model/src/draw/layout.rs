@@ -1,4 +1,4 @@
-//! Where everything goes.
+//! Computes the coordinates of a diagram's elements.
 
 use super::Options;
 use super::parts::shown;
@@ -6,17 +6,17 @@ use crate::trace::{LaneKind, Moment, Trace};
 
 /// Width of the column of sentences.
 const TEXT: i32 = 348;
-/// The same without sentences.
+/// The width of that column if it has only step numbers.
 const BARE: i32 = 44;
-/// Letters of a sentence on one line; fewer where they are bold.
+/// Characters per line of a sentence, in regular and in bold type.
 const LETTERS: usize = 50;
 const BOLD: usize = 44;
 const CLIENT: i32 = 84;
 const NODE: i32 = 92;
 const HEAD: i32 = 92;
-/// The part of `HEAD` that holds the lane headings.
+/// The part of `HEADER_HEIGHT` that holds the lane headings.
 pub(super) const NAMES: i32 = 38;
-/// Below the last step: how bars go on.
+/// The space below the last step, into which unfinished bars extend.
 const TAIL: i32 = 46;
 const LINE: i32 = 15;
 /// The height of a line of the title, and the width of ten of its letters.
@@ -25,25 +25,24 @@ const TITLE_LETTERS: i32 = 83;
 /// The width that the legend needs.
 const LEGEND: i32 = 830;
 
-/// A run of moments: from the step that begins it to the one that ends it, or to the end of the
-/// trace.
+/// A range of steps. `to` is `None` if the range lasts to the end of the trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Span {
     pub(super) from: usize,
     pub(super) to: Option<usize>,
 }
 
-/// A client's validity, by number of the client.
+/// The steps during which a client's lease is valid.
 pub(super) struct Validity {
     pub(super) client: usize,
     pub(super) span: Span,
-    /// Nodes whose keys it rests on.
+    /// The nodes that have had a key of this client by the start of the lease.
     pub(super) nodes: Vec<usize>,
-    /// How long it would go on after the end.
+    /// The validity that remains at the end of the trace.
     pub(super) left: Option<u64>,
 }
 
-/// A key at a node, by number of the node and of the client.
+/// The steps during which a node has a client's key.
 pub(super) struct KeySpan {
     pub(super) node: usize,
     pub(super) client: usize,
@@ -51,19 +50,19 @@ pub(super) struct KeySpan {
     pub(super) left: Option<u64>,
 }
 
-/// Where everything goes.
+/// The coordinates of a diagram's elements.
 pub(super) struct Layout {
     pub(super) width: i32,
     pub(super) height: i32,
-    /// Without sentences.
+    /// Whether the steps' sentences are omitted.
     pub(super) bare: bool,
-    /// Where the lanes begin.
+    /// The left edge of the first lane.
     left: i32,
-    /// Where they end.
+    /// The right edge of the last lane.
     right: i32,
     /// The title, line by line.
     pub(super) title: Vec<String>,
-    /// Middle of each lane.
+    /// The ID and centre of each lane.
     lanes: Vec<(String, i32)>,
     clients: Vec<String>,
     nodes: Vec<String>,
@@ -80,7 +79,6 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// For this trace.
     pub(super) fn new(trace: &Trace, Options { bare, title, .. }: Options<'_>) -> Self {
         let left = if bare { BARE } else { TEXT };
         let mut x = left;
@@ -141,12 +139,12 @@ impl Layout {
         self.lanes.iter().find(|(id, _)| id == lane).map(|(_, x)| *x)
     }
 
-    /// Where the lanes begin and end.
+    /// The left and right edges of the area with the lanes.
     pub(super) fn across(&self) -> (i32, i32) {
         (self.left, self.right)
     }
 
-    /// Height of a step, 0 for the start.
+    /// The vertical centre of a step's row; step 0 is the initial state.
     pub(super) fn y(&self, step: usize) -> i32 {
         let (top, bottom) = self.row(step);
         (top + bottom) / 2
@@ -157,7 +155,7 @@ impl Layout {
         self.rows.get(step).copied().unwrap_or((HEAD, HEAD))
     }
 
-    /// Where bars that do not end are cut.
+    /// The y coordinate at which the lanes end.
     pub(super) fn bottom(&self) -> i32 {
         self.height - 24
     }
@@ -189,7 +187,7 @@ impl Layout {
         (self.clients.len(), self.nodes.len())
     }
 
-    /// By which colour a lane goes: that of its client.
+    /// The CSS colour class of a client's lane; empty for other lanes.
     pub(super) fn colour(&self, lane: &str) -> &'static str {
         self.clients.iter().position(|client| client == lane).map_or("", colour)
     }
@@ -251,7 +249,7 @@ pub(super) fn newly<'a>(before: &'a Moment, after: &'a Moment) -> impl Iterator<
     after.violated.iter().filter(|name| !before.violated.contains(name))
 }
 
-/// Runs of moments with one value.
+/// Groups consecutive steps in which `value` returns the same `Some`.
 fn spans<K: PartialEq>(trace: &Trace, value: impl Fn(&Moment) -> Option<K>) -> Vec<(K, Span)> {
     let mut spans: Vec<(K, Span)> = Vec::new();
     for (step, moment) in trace.moments().enumerate() {
@@ -278,7 +276,7 @@ fn overlaps(trace: &Trace) -> Vec<Span> {
     spans(trace, two).into_iter().map(|((), span)| span).collect()
 }
 
-/// A sentence in lines.
+/// Wraps a sentence at word boundaries.
 fn wrap(sentence: &str, letters: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in sentence.split_whitespace() {

@@ -1,8 +1,7 @@
-//! A trace as a space-time diagram: one lane for everybody, time downwards.
+//! Draws a trace as a space-time diagram, with one lane per participant and time running downwards.
 //!
-//! A client's validity is drawn over the keys it rests on, node by node: a dashed frame for the
-//! validity, a bar for the key. A frame without a bar is a holder without a key; two clients'
-//! frames side by side at one moment are the violation.
+//! On each node, a key is a bar, and its owner's lease is a dashed frame around it. A frame without a bar is
+//! a holder that has lost the key. Two clients' frames side by side violate mutual exclusion.
 
 mod layout;
 mod legend;
@@ -22,19 +21,19 @@ pub struct Options<'a> {
     pub at: Option<usize>,
     /// Where a click on a step leads.
     pub link: Option<&'a dyn Fn(usize) -> String>,
-    /// Without the sentences: for two pictures side by side.
+    /// Omits the steps' sentences, so that two diagrams fit side by side.
     pub bare: bool,
     /// Replaces the default title, which is the scenario's name and description.
     pub title: Option<&'a str>,
 }
 
-/// The diagram as a document of its own.
+/// Renders the diagram as a standalone SVG document.
 pub fn svg(trace: &Trace, options: Options<'_>) -> String {
     let picture = picture(trace, options).into_string();
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{picture}\n")
 }
 
-/// The diagram as a part of a page.
+/// Renders the diagram as an inline SVG element.
 pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
     let layout = Layout::new(trace, options);
     let content = html! {
@@ -104,7 +103,7 @@ fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
     }
 }
 
-/// The picture in words, for those who cannot see it.
+/// The diagram's description for screen readers.
 fn described(trace: &Trace) -> String {
     let lanes: Vec<&str> = trace.lanes.iter().map(|lane| lane.id.as_str()).collect();
     let end = match trace.first_violation() {

@@ -47,8 +47,8 @@ pub(super) fn rows(trace: &Trace, layout: &Layout, options: Options<'_>) -> Mark
     }
 }
 
-/// The lane on which a step happens, to which a narrow page scrolls. A mark across all lanes names none that
-/// exists, and its label is at the first.
+/// The lane on which a step happens, to which a narrow page scrolls. An event that spans all lanes has an
+/// empty lane name, and is labelled at the first lane.
 fn active_lane(trace: &Trace, number: usize) -> Option<&str> {
     let step = trace.steps.get(number.checked_sub(1)?)?;
     let marked = step.marks.last().map(|mark| &mark.lane);
@@ -107,7 +107,7 @@ fn time(trace: &Trace, at: u64) -> String {
     }
 }
 
-/// Microseconds are too fine for a picture.
+/// Converts microseconds to milliseconds for display. Ticks are unchanged.
 pub(super) fn shown(trace: &Trace, span: u64) -> u64 {
     if trace.clock.unit == Unit::Microsecond { span / 1_000 } else { span }
 }
@@ -133,7 +133,7 @@ pub(super) fn pauses(layout: &Layout) -> Markup {
     }
 }
 
-/// Life lines.
+/// The vertical line of each lane.
 pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
     html! {
         @for x in trace.lanes.iter().filter_map(|lane| layout.x(&lane.id)) {
@@ -142,7 +142,7 @@ pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
     }
 }
 
-/// Keys that are alive.
+/// A bar for the lifetime of each key.
 pub(super) fn keys(layout: &Layout) -> Markup {
     html! {
         @for key in &layout.keys {
@@ -156,7 +156,7 @@ pub(super) fn keys(layout: &Layout) -> Markup {
     }
 }
 
-/// For how long clients consider themselves the holder: on their own lanes, and over the keys.
+/// Each lease's validity: a bar on the client's lane, and a frame around its keys.
 pub(super) fn validities(layout: &Layout) -> Markup {
     html! {
         @for validity in &layout.validities {
@@ -173,7 +173,7 @@ pub(super) fn validities(layout: &Layout) -> Markup {
     }
 }
 
-/// Arrows.
+/// An arrow for each message.
 pub(super) fn messages(trace: &Trace, layout: &Layout) -> Markup {
     html! { @for message in &trace.messages { (arrow(layout, message, label(trace, message))) } }
 }
@@ -226,7 +226,7 @@ fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
     }
 }
 
-/// What a holder says to the resource is written at its arrow; the rest is in the sentences.
+/// Whether a message goes to the resource. Only those arrows have a visible label.
 fn to_resource(layout: &Layout, message: &Message) -> bool {
     layout.colour(&message.to).is_empty() && !layout.is_node(&message.to)
 }
@@ -300,7 +300,7 @@ fn value(layout: &Layout, step: &Step) -> Markup {
     }
 }
 
-/// Words beside a mark, on a background of their own.
+/// A label on an opaque background.
 fn said(x: i32, y: i32, text: &str, class: &str) -> Markup {
     html! {
         rect class="pill" x=(x - 2) y=(y - 8) width=(width(text) + 4) height="15" rx="3" {}
@@ -308,7 +308,7 @@ fn said(x: i32, y: i32, text: &str, class: &str) -> Markup {
     }
 }
 
-/// About how wide a text is.
+/// Estimates the width of a text in pixels.
 fn width(text: &str) -> i32 {
     i32::try_from(text.chars().count()).unwrap_or(0) * 13 / 2
 }

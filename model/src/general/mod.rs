@@ -1,28 +1,27 @@
-//! The most general client: everything that clients may do, and no policy.
+//! Checks token order against arbitrary clients.
 //!
-//! An attempt has any node do any request at any moment: a grant with any hint, also a second one,
-//! and a confirm of any number. It counts every answer it ever got, and wins each number that a
-//! quorum has answered with one epoch. A client that follows the winning rule can only do less of
-//! this, or later; so where the order of tokens holds here, it holds for every such client, those
-//! included that nobody has written yet. Nodes are the shipped reference, and joiners the shipped
-//! [`redfence_proto::rejoin::Rejoin`]: any number at once, each of which may stop anywhere. Their copies
-//! are empty here; the keys that a copy can leave are in [`world`].
+//! A model of the shipped client says nothing about a client with another policy. Here an attempt can send
+//! any request at any time: a grant with any hint, even a second one, or a confirm of any counter value. It
+//! keeps every vote, and wins each value that a quorum has returned in one epoch. A client that follows this
+//! winning rule can only do less, or do it later, so the result covers all such clients. Nodes run the
+//! executable specification, and joiners the shipped [`redfence_proto::rejoin::Rejoin`]. Any number of
+//! joiners can overlap, and each may stop at any step. They copy no keys here; [`world`] covers copied keys.
 //!
-//! What takes no step, because the worst moment for it is known:
+//! These events are not separate steps, because their worst-case timing is known:
 //!
-//! | what | when it happens here | why none is worse |
+//! | Event | When it happens | Why that is the worst case |
 //! |---|---|---|
-//! | an answer is heard, an attempt wins | when the node answers | a later win is before the start of fewer attempts |
-//! | an attempt starts | with its first grant | an earlier start is after fewer wins |
-//! | a key ends or is released | with the next grant there ([`Settings::ends`]: any time) | a key that has ended only refuses confirms |
-//! | a joiner hears an answer | when the node answers | it only waits for all of them, and what it asks next may take any time |
-//! | a joiner that works alone begins, looks and claims, once nothing can be lost any more | at once | no client can tell |
+//! | An attempt receives a reply, or wins | When the node replies | A later win precedes fewer attempts |
+//! | An attempt starts | With its first grant | An earlier start follows fewer wins |
+//! | A key ends | With the next grant, unless [`Settings::ends`] | A missing key only refuses confirms |
+//! | A joiner receives a reply | When the node replies | Its next request can take any time |
+//! | A lone joiner begins, probes and claims | At once, if no fault remains | Clients cannot observe it |
 //!
-//! A request that changes nothing and tells nothing new takes no step either.
+//! A request that neither changes a node nor returns a new vote is also omitted.
 //!
-//! Whatever is wrong is wrong between two attempts. Any number of others ([`Settings::others`]) need no
-//! answers of their own: they reach the two only by what they do to nodes. A node raises its number for
-//! them and gives them its key; that is one action, at any moment, to any number.
+//! Every violation involves only two attempts. Further attempts ([`Settings::others`]) affect those two only
+//! through the nodes, so their votes are not tracked. Each of their grants is one action that takes the key
+//! and raises the counter to any value.
 
 mod order;
 mod state;
@@ -38,71 +37,71 @@ use crate::world::{self, JoinTask, Joiner, JoinerAction, Node, Reduction, Signer
 pub use order::Property;
 pub use state::State;
 
-/// The largest number a request may lead to, in any world: answers are kept as bits.
+/// The upper bound on counters in every configuration, since votes are stored in a bit set.
 pub const MAX_NUMBER: u8 = 7;
 
-/// What a world of general clients is built from.
+/// The configuration of the model of arbitrary clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// The largest number a request may lead to.
+    /// The largest value to which a request may raise a counter.
     pub max: u8,
     /// How often a node may lose its data.
     pub wipes: u8,
-    /// How often a node may be restarted with its data, and the key in them.
+    /// How often a node may restart with its data, including the lock key.
     pub restarts: u8,
-    /// All nodes begin new and empty.
+    /// All nodes begin without data or a vote, and need a bootstrap.
     pub fresh: bool,
-    /// What becomes of a node that lost its data.
+    /// How a node recovers after losing its data.
     pub rejoin: Rejoin,
-    /// What wins.
+    /// The rule by which an attempt wins a token.
     pub rule: Rule,
-    /// Keys also end when nobody asks for one.
+    /// Keys can expire at any time, rather than only just before the next grant.
     pub ends: bool,
-    /// Any number of attempts more, whose tokens nobody looks at.
+    /// Adds any number of further attempts, whose tokens are not checked.
     pub others: bool,
-    /// Count states once that differ only in the numbering of nodes and attempts.
+    /// Enables symmetry reduction over nodes and attempts.
     pub symmetric: bool,
-    /// The mutant that nodes and joiners have in them, if any.
+    /// The active mutant of the protocol, if any.
     pub mutants: Mutants,
 }
 
-/// What wins.
+/// The rule by which an attempt wins a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// A quorum of nodes has answered one number and one epoch.
+    /// A quorum of nodes has returned the same counter and epoch.
     Shipped,
     /// A mutant: epochs are not compared.
     EpochIgnored,
-    /// A mutant: one node fewer.
+    /// A mutant: one vote less than a quorum suffices.
     Minority,
 }
 
-/// What becomes of a node that lost its data.
+/// How a node recovers after losing its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejoin {
-    /// It stays empty.
+    /// The node stays non-voting.
     Never,
-    /// It joins.
+    /// A joiner restores the node's vote.
     Joined {
-        /// Those who join nodes, each once and whenever it likes.
+        /// The joiners. Each runs once, starting at any time.
         tasks: &'static [JoinTask],
-        /// Each of them sees all nodes as they are at one moment.
+        /// A joiner probes all nodes atomically.
         snapshots: bool,
-        /// What of theirs may arrive a second time, at any later moment.
+        /// Which of a joiner's requests may arrive a second time, after any delay.
         twice: Twice,
     },
-    /// It starts again by itself, in the epoch it had, from a number that it takes from a clock.
+    /// The node votes again in its old epoch, with a counter taken from a clock.
     Clock(Clock),
 }
 
-/// What a joiner asks of a node twice.
+/// Which of a joiner's requests may arrive a second time, after any delay.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Twice {
-    /// Nothing.
+    /// No request is duplicated.
     Never,
-    /// An admission.
+    /// Admissions may be duplicated.
     Admissions,
-    /// A raise, too.
+    /// Raises and admissions may be duplicated.
     RaisesAndAdmissions,
 }
 
@@ -116,17 +115,17 @@ impl Twice {
     }
 }
 
-/// What a clock is known to be at or above.
+/// The lower bound that a recovering node's clock is assumed to satisfy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clock {
-    /// Every number that any node has ever had.
+    /// The largest counter that any node has ever had.
     EveryNumber,
-    /// Every token that has been won.
+    /// The largest token that has been won.
     EveryToken,
 }
 
 impl Settings {
-    /// Nothing goes wrong.
+    /// Counters up to 4, and no faults.
     pub const BASIC: Self = Self {
         max: 4,
         wipes: 0,
@@ -141,63 +140,63 @@ impl Settings {
     };
 }
 
-/// One step.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Action {
-    /// A node grants.
+    /// A node grants the lock to an attempt.
     Grant {
-        /// The attempt that asked, by its number.
+        /// The attempt's index.
         attempt: u8,
-        /// The node that answers, by its number.
+        /// The node's index.
         node: u8,
-        /// What it is told of other nodes' numbers.
+        /// The lower bound that the client proposes for the counter.
         hint: u8,
     },
-    /// A node confirms.
+    /// A node executes a confirm request.
     Confirm {
-        /// The attempt that asked, by its number.
+        /// The attempt's index.
         attempt: u8,
-        /// The node that answers, by its number.
+        /// The node's index.
         node: u8,
-        /// The number it is asked to rise to.
+        /// The value to which the counter is raised.
         number: u8,
     },
-    /// A node grants to somebody else.
+    /// A node grants the lock to an untracked attempt; see [`Settings::others`].
     Other {
-        /// The node, by its number.
+        /// The node's index.
         node: u8,
-        /// What it is told of other nodes' numbers.
+        /// The lower bound that the client proposes for the counter.
         hint: u8,
     },
-    /// The key of a node ends.
+    /// The lock key expires at a node.
     End(u8),
     /// A node loses its data.
     Wipe(u8),
-    /// A node that lost its data starts again, by its clock.
+    /// A node that lost its data votes again, with a counter taken from its clock.
     Return(u8),
     /// A node is restarted with its data.
     Restart(u8),
-    /// A joiner, by its number, does something. None gives up waiting for a node or dies: it may stop
-    /// anywhere, since what it asks may never arrive.
+    /// A step of the joiner with this index. Timeouts and crashes need no actions, since any request can
+    /// remain undelivered.
     Joiner(u8, JoinerAction),
 }
 
-/// A world of `A` attempts at `N` nodes.
+/// The model of `A` arbitrary attempts on `N` nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct General<const N: usize, const A: usize> {
     settings: Settings,
-    /// For nodes and joiners.
+    /// The main model's settings, which its nodes and joiners need.
     world: world::Settings,
 }
 
 impl<const N: usize, const A: usize> General<N, A> {
-    /// All whose tokens nobody looks at have one name.
+    /// The attempt index that all untracked attempts share.
     const SOMEBODY_ELSE: u8 = A as u8;
 
-    /// Builds one.
+    /// Creates the model.
     ///
     /// # Panics
-    /// If numbers may exceed [`MAX_NUMBER`].
+    /// If `settings.max` exceeds [`MAX_NUMBER`].
     pub const fn new(settings: Settings) -> Self {
         assert!(settings.max <= MAX_NUMBER, "answers are kept as bits");
         let world = world::Settings {
@@ -209,18 +208,19 @@ impl<const N: usize, const A: usize> General<N, A> {
         Self { settings, world }
     }
 
-    /// What it is built from.
+    /// The model's configuration.
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// How many equal answers win.
+    /// The number of equal votes needed to win.
     fn needed(&self) -> usize {
         let needed = Quorum::of(N).needed();
         if self.settings.rule == Rule::Minority { needed - 1 } else { needed }
     }
 
-    /// What a node becomes by a request of an attempt, and where it says it stands.
+    /// Returns the node's new state and its vote; `None` if it refuses, or its counter would exceed the
+    /// bound.
     fn asked(&self, node: &Node, attempt: u8, action: Action) -> Option<(Node, Stand)> {
         let owner = Signer::new(attempt, 0).owner();
         let mut reference = node.reference();
@@ -241,7 +241,7 @@ impl<const N: usize, const A: usize> General<N, A> {
         (stand.number <= u64::from(self.settings.max)).then_some((after, stand))
     }
 
-    /// Requests of an attempt that change a node or tell something new.
+    /// Appends the requests of an attempt that change the node or return a new vote.
     fn requests(&self, state: &State<N, A>, attempt: u8, node: u8, actions: &mut Vec<Action>) {
         let at = usize::from(node);
         let numbers = 0..=self.settings.max;
@@ -252,7 +252,7 @@ impl<const N: usize, const A: usize> General<N, A> {
             let Some(outcome) = self.asked(&state.nodes[at], attempt, action) else { continue };
             let (after, stand) = outcome;
             let nothing_new = after == state.nodes[at] && state.has_heard(attempt, node, stand);
-            // Other hints and numbers that come to the same.
+            // Keep only one of the requests that have the same outcome.
             if nothing_new || known[..place].contains(&Some(outcome)) {
                 continue;
             }
@@ -261,14 +261,14 @@ impl<const N: usize, const A: usize> General<N, A> {
         }
     }
 
-    /// What a node becomes by the grant to somebody else.
+    /// The node's state after a grant to an untracked attempt.
     fn given_away(&self, state: &State<N, A>, action: Action) -> Option<Node> {
         let Action::Other { node, .. } = action else { return None };
         Some(self.asked(&state.nodes[usize::from(node)], Self::SOMEBODY_ELSE, action)?.0)
     }
 
-    /// Grants to others that change a node, each in its own way. To confirm a number raises it no
-    /// further than a grant.
+    /// Appends one grant to an untracked attempt for each distinct effect on the node. Confirms are omitted,
+    /// since they raise the counter no further than a grant can.
     fn requests_of_others(&self, state: &State<N, A>, node: u8, actions: &mut Vec<Action>) {
         let mut known = vec![state.nodes[usize::from(node)]];
         for action in (0..=self.settings.max).map(|hint| Action::Other { node, hint }) {
@@ -279,7 +279,7 @@ impl<const N: usize, const A: usize> General<N, A> {
         }
     }
 
-    /// What happens to nodes whatever anybody asks of them.
+    /// Appends the expiries, data losses, restarts and recoveries of nodes.
     fn mishaps(&self, state: &State<N, A>, actions: &mut Vec<Action>) {
         for (at, node) in state.nodes.iter().zip(0u8..) {
             if self.settings.ends && at.signer.is_somebody() {
@@ -335,7 +335,7 @@ impl<const N: usize, const A: usize> General<N, A> {
         }
     }
 
-    /// The number from which a node starts by its clock.
+    /// The counter that a recovering node takes from its clock.
     fn clock(&self, state: &State<N, A>, clock: Clock) -> u8 {
         match clock {
             Clock::EveryNumber => state.nodes.iter().filter_map(|node| node.high).fold(state.lost, u8::max),
@@ -357,7 +357,7 @@ impl<const N: usize, const A: usize> General<N, A> {
     fn restart(&self, state: &mut State<N, A>, node: u8) {
         state.restarts -= 1;
         state.nodes[usize::from(node)].restarted = true;
-        // Whatever is asked of it next, a greeting comes first: it might as well come now.
+        // A handshake precedes any further request, so it can be part of this step.
         if self.settings.mutants.name() != Some("ungreeted-votes") {
             state.nodes[usize::from(node)].obey(&self.world, &Command::Probe);
         }
@@ -408,7 +408,7 @@ impl<const N: usize, const A: usize> System for General<N, A> {
             for node in (0u8..).take(N) {
                 self.requests(state, attempt, node, actions);
             }
-            // Attempts that have not begun are all alike.
+            // Attempts that have not begun are interchangeable.
             if self.settings.symmetric && !state.has_begun(attempt) {
                 break;
             }

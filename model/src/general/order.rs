@@ -1,4 +1,4 @@
-//! What is asked of a world of general clients.
+//! The properties of the model of arbitrary clients.
 
 use redfence_proto::FencingToken;
 use redfence_proto::invariants;
@@ -6,25 +6,24 @@ use redfence_proto::invariants;
 use super::state::numbers;
 use super::{General, Rule, State};
 
-/// A question with a name.
+/// An invariant or a reachability goal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Property {
     /// Always: no two attempts win one token, and one that began after another had won wins a
     /// larger one.
     TokenOrder,
-    /// Always: of two attempts that won with answers of one node, the one that was granted there
-    /// after the other has the larger token. Stronger than the same of attempts that took over at
-    /// every node they share.
+    /// Always: if two attempts won with votes of the same node, the one that was granted there later has the
+    /// larger token. This is stronger than requiring it only when all their common nodes agree on the order.
     TakeoverOrder,
-    /// Sometimes: somebody wins.
+    /// Sometimes: an attempt wins.
     Win,
     /// Sometimes: every attempt wins.
     AllWin,
-    /// Sometimes: a win is told by all nodes, in an epoch that a joiner gave them.
+    /// Sometimes: all nodes vote for a winning token, in an epoch that a joiner created.
     JoinedNodeCounts,
 }
 
-/// The numbers in a set of answers, small to large.
+/// The counter values in a set of votes, in ascending order.
 fn tokens(answers: u64) -> impl Iterator<Item = u8> {
     let numbers = numbers(answers);
     (0..8).filter(move |number| numbers & 1 << number != 0)
@@ -35,7 +34,7 @@ const fn token(number: u8) -> FencingToken {
 }
 
 impl<const N: usize, const A: usize> General<N, A> {
-    /// Whether it is true here; of those that must always be true, whether they still are.
+    /// Evaluates the property in `state`.
     pub fn is_true(&self, property: Property, state: &State<N, A>) -> bool {
         let won = self.won(state);
         match property {
@@ -55,16 +54,16 @@ impl<const N: usize, const A: usize> General<N, A> {
         self.won(state).into_iter().filter_map(|won| tokens(won).last()).max().unwrap_or(0)
     }
 
-    /// What is compared of answers.
+    /// The votes as the winning rule compares them: [`Rule::EpochIgnored`] drops their epochs.
     fn counted(&self, answers: u64) -> u64 {
         if self.settings.rule == Rule::EpochIgnored { numbers(answers) } else { answers }
     }
 
-    /// What enough nodes have answered each attempt: each bit is a win.
+    /// For each attempt, the set of votes that enough nodes have returned. Each bit is a win.
     fn won(&self, state: &State<N, A>) -> [u64; A] {
         let needed = self.needed();
         state.answers.map(|answers| {
-            // At place n: what n nodes at least have answered.
+            // Element n is the set of votes that at least n nodes have returned.
             let mut by = [0; 8];
             by[0] = u64::MAX;
             for answers in answers {
@@ -76,8 +75,8 @@ impl<const N: usize, const A: usize> General<N, A> {
         })
     }
 
-    /// Whether `later` has the larger token wherever it was granted after `first`, and both have
-    /// won with this node.
+    /// Whether `later` has the larger token at every node that granted it after `first` and voted for both
+    /// wins.
     fn took_over(&self, state: &State<N, A>, won: &[u64; A], first: usize, later: usize) -> bool {
         let counted =
             |attempt: usize, at: usize| tokens(won[attempt] & self.counted(state.answers[attempt][at]));
@@ -106,7 +105,7 @@ fn is_new_and_larger<const N: usize, const A: usize>(
     })
 }
 
-/// Where no node is lost all have the epoch in which they began.
+/// Whether all nodes returned a winning vote outside the initial epoch, which occupies the lowest byte.
 fn counts_joined<const N: usize, const A: usize>(
     state: &State<N, A>,
     won: &[u64; A],

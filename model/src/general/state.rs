@@ -1,4 +1,4 @@
-//! What there is at one moment, and one number for all moments that differ only in numbering.
+//! The state of the model of arbitrary clients, and its hash under symmetry reduction.
 
 use std::hash::{Hash, Hasher};
 
@@ -9,31 +9,31 @@ use crate::world::{self, Joiner, JoinerAction, Node, each_order, mix};
 
 use super::{MAX_NUMBER, Settings};
 
-/// Numbers of one epoch, in the bits of an answer.
+/// The number of bits that one epoch occupies in a set of votes.
 const NUMBERS: u64 = MAX_NUMBER as u64 + 1;
 
-/// So many bits has a set of attempts.
+/// A set of attempts is a bit mask of this width.
 const MAX_ATTEMPTS: usize = 8;
 
-/// Nodes, and what each attempt has been told.
+/// The nodes, the joiners, and the votes that each attempt has received.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct State<const N: usize, const A: usize> {
     /// The nodes.
     pub nodes: [Node; N],
-    /// Every answer each attempt got from each node, one bit for each number and epoch.
+    /// The votes that each attempt has received from each node, one bit per pair of counter and epoch.
     pub answers: [[u64; N]; A],
     /// The largest token won when each attempt began.
     pub before: [u8; A],
-    /// Which attempts had been granted before a grant to this one at this node, and whether this
-    /// one was: one bit each.
+    /// For each attempt and node, a bit mask of the attempts granted there up to and including its latest
+    /// grant.
     pub(super) earlier: [[u8; N]; A],
-    /// Those who join nodes.
+    /// The joiners, which run bootstraps and rejoins.
     pub joiners: Vec<Joiner<N>>,
     /// How often a node may still lose its data.
     pub wipes: u8,
     /// How often a node may still be restarted with its data.
     pub restarts: u8,
-    /// The largest number that was ever lost, where a clock is known to be at or above it.
+    /// The largest counter that a node has lost; tracked only for `Clock::EveryNumber`.
     pub(super) lost: u8,
     symmetric: bool,
 }
@@ -53,7 +53,7 @@ impl<const N: usize, const A: usize> State<N, A> {
         }
     }
 
-    /// Whether a node has ever answered it.
+    /// Whether the attempt has received any vote.
     pub fn has_begun(&self, attempt: u8) -> bool {
         self.answers[usize::from(attempt)] != [0; N]
     }
@@ -80,15 +80,13 @@ impl<const N: usize, const A: usize> State<N, A> {
         self.earlier[later][at] & 1 << first != 0 && self.earlier[first][at] & 1 << later == 0
     }
 
-    /// Whether there is something to join: where no node is empty and all have one epoch, the shipped
-    /// run would end at once.
+    /// Whether a node is non-voting or the epochs differ. Otherwise a rejoin would end at once.
     pub(super) fn calls_for_a_join(&self) -> bool {
         let one = self.nodes[0].epoch;
         self.nodes.iter().any(|node| node.epoch == 0 || node.epoch != one)
     }
 
-    /// Whether this node may forget what it told. Where nodes are joined, a quorum always remembers:
-    /// what more than a minority forgets is gone.
+    /// Whether this node may lose its data. Joins assume that a quorum of nodes has kept its counters.
     pub(super) fn may_forget(&self, node: u8) -> bool {
         let others = self.nodes.iter().zip(0u8..).filter(|(at, other)| *other != node && !at.lost);
         self.joiners.is_empty() || Quorum::of(N).is_reached_by(others.count())
@@ -124,7 +122,7 @@ impl<const N: usize, const A: usize> State<N, A> {
         self.joiners[index].hear(world, at, response);
     }
 
-    /// Lets a joiner that works alone begin, look and claim: no client can tell when.
+    /// Lets a lone joiner begin, probe and claim at once, since clients cannot observe when it does.
     pub(super) fn hurry(&mut self, world: &world::Settings) {
         loop {
             let mut open = self.joiners.iter().zip(0u8..).filter(|(joiner, _)| !joiner.is_over());
@@ -151,12 +149,12 @@ impl<const N: usize, const A: usize> State<N, A> {
         }
     }
 
-    /// The state as one number.
+    /// The state's hash without symmetry reduction.
     pub fn plain(&self) -> u64 {
         self.numbered(&std::array::from_fn(|index| index), false)
     }
 
-    /// The same number for all states that differ only in the numbering of nodes and attempts.
+    /// A hash that is equal for all states that differ only in the numbering of nodes and attempts.
     pub fn canonical(&self) -> u64 {
         let rank: [u64; A] = std::array::from_fn(|index| self.rank(index));
         let mut order: [usize; A] = std::array::from_fn(|index| index);
@@ -166,7 +164,7 @@ impl<const N: usize, const A: usize> State<N, A> {
         least
     }
 
-    /// What tells attempts apart, whichever node is called what.
+    /// A sort key for an attempt that is independent of the numbering of nodes.
     fn rank(&self, index: usize) -> u64 {
         let held =
             |at: usize| self.nodes[at].signer.client().is_some_and(|client| usize::from(client) == index);
@@ -180,7 +178,7 @@ impl<const N: usize, const A: usize> State<N, A> {
     }
 
     fn numbered(&self, order: &[usize; A], sort: bool) -> u64 {
-        // Others have one name, behind those of all attempts.
+        // The untracked attempts keep their shared index, `A`.
         let mut place = [A as u8; MAX_ATTEMPTS + 1];
         for (to, &from) in (0u8..).zip(order) {
             place[from] = to;
@@ -209,7 +207,7 @@ impl<const N: usize, const A: usize> State<N, A> {
     }
 }
 
-/// A set of attempts, by their places.
+/// Renumbers a set of attempts.
 fn placed(set: u8, place: &[u8]) -> u8 {
     (0..).zip(place).filter(|(index, _)| set & 1 << index != 0).fold(0, |set, (_, place)| set | 1 << place)
 }
@@ -218,7 +216,7 @@ fn bit(stand: Stand) -> u64 {
     1 << (NUMBERS * (stand.epoch - 1) + stand.number)
 }
 
-/// Answers by their number alone.
+/// Reduces a set of votes to their counter values, ignoring epochs.
 pub(super) fn numbers(answers: u64) -> u64 {
     answers.to_le_bytes().into_iter().fold(0, |all, epoch| all | u64::from(epoch))
 }

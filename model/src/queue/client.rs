@@ -1,4 +1,4 @@
-//! One contender: the shipped machine, and what its host has under way.
+//! One contender: the shipped queue machine, and its requests in flight.
 
 use redfence_proto::queue::{AcquireFailure, Campaign, Config, Enqueued, Event, Fault, Input, Output};
 use redfence_proto::session::{LostReason, ReleaseOutcome};
@@ -6,83 +6,83 @@ use redfence_proto::{FencingToken, Timestamp};
 
 use super::at;
 
-/// One contender.
+/// A client that competes for the lock.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Client {
-    /// Its own clock, ticks.
+    /// The client's clock, in ticks.
     pub clock: u8,
-    /// The machine, from the beginning to the end of the acquisition.
+    /// The state machine of the queued acquisition; `None` before it begins.
     pub campaign: Option<Campaign>,
-    /// Lining up, or leaving.
+    /// The state of a request to enter or leave the queue.
     pub request: Request,
-    /// Waiting for its turn.
+    /// The state of the wait to reach the head of the queue.
     pub turn: Turn,
-    /// The sign of life under way.
+    /// The state of a keep-alive.
     pub renewal: Renewal,
-    /// Watches its place.
+    /// Whether the client watches its own queue entry.
     pub watches: bool,
-    /// A request to line up is still on its way.
+    /// Whether an abandoned request to enter the queue may still arrive.
     pub enter_is_late: bool,
-    /// What the caller has been told.
+    /// The latest outcome that was reported to the caller.
     pub told: Told,
-    /// The token that it acquired.
+    /// The token that the client acquired.
     pub token: Option<FencingToken>,
-    /// The largest token acquired when it began.
+    /// The largest token that had been acquired when this acquisition began.
     pub before: Option<FencingToken>,
-    /// The caller has released, or gone.
+    /// The caller has released the lock or cancelled the acquisition.
     pub has_released: bool,
-    /// Its clock has reached the end of its validity: its lease says that the lock is lost.
+    /// The lease has expired by the client's clock.
     pub is_over: bool,
-    /// It was told that its place is gone.
+    /// The service has reported that the client's queue entry is gone.
     pub heard_gone: bool,
-    /// It died.
+    /// The client has crashed.
     pub is_dead: bool,
 }
 
-/// A request that is never cut short.
+/// The state of a request to enter or leave the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Request {
-    /// None.
+    /// No request is in flight.
     #[default]
     None,
-    /// Lining up, on its way.
+    /// The request to enter is in flight.
     Entering,
-    /// Done, and the answer is on its way.
+    /// The service has executed the request, and this reply is in flight.
     Entered(Result<Option<Enqueued>, Fault>),
-    /// Leaving.
+    /// The request to leave is in flight.
     Leaving,
 }
 
-/// Waiting for the turn: what the host's contender does.
+/// The state of the wait to reach the head of the queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Turn {
-    /// Does not wait.
+    /// The client is not waiting.
     #[default]
     None,
-    /// Looks at the queue.
+    /// A read of the queue is in flight.
     Looking,
-    /// Has looked: the answer for the machine.
+    /// The read found the entry at the head or missing, and this reply is in flight.
     Looked(Result<(), Fault>),
-    /// Watches the place with this number, which is before its own.
+    /// The client watches the preceding entry, which has this token.
     Watching(FencingToken),
-    /// Watches, and will not be told.
+    /// The watch has missed its event, and will never fire.
     Missed,
 }
 
-/// A sign of life.
+/// The state of a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Renewal {
-    /// None.
+    /// No keep-alive is in flight.
     #[default]
     None,
-    /// On its way.
+    /// The keep-alive that was sent at this time is in flight.
     Sent(Timestamp),
-    /// Done, and the answer is on its way.
+    /// The service has executed the request, and this reply is in flight.
     Done(Timestamp, Result<(), Fault>),
 }
 
 impl Renewal {
-    /// Its name.
+    /// The time at which the keep-alive was sent, which identifies it.
     pub fn asked(self) -> Option<Timestamp> {
         match self {
             Self::None => None,
@@ -91,24 +91,24 @@ impl Renewal {
     }
 }
 
-/// What the caller has been told.
+/// The latest outcome that was reported to the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Told {
-    /// Nothing yet.
+    /// No outcome has been reported.
     #[default]
     Nothing,
-    /// That it holds the lock.
+    /// The lock was acquired.
     Acquired,
-    /// That it does not get it.
+    /// The acquisition failed.
     Failed(AcquireFailure),
-    /// That it has lost it.
+    /// The lease was lost.
     Lost(LostReason),
-    /// What became of its release.
+    /// The release ended with this outcome.
     Released(ReleaseOutcome),
 }
 
 impl Client {
-    /// Begins, at this time on its clock.
+    /// Starts the acquisition at time `clock`.
     pub(super) fn begin(&mut self, config: &Config, clock: u8, before: Option<FencingToken>) {
         (self.clock, self.before) = (clock, before);
         let mut outputs = Vec::new();
@@ -116,27 +116,27 @@ impl Client {
         self.follow(&outputs);
     }
 
-    /// It has begun, and is at work.
+    /// Whether the client has begun, and has neither finished nor crashed.
     pub fn is_running(&self) -> bool {
         self.campaign.as_ref().is_some_and(|campaign| !campaign.is_done()) && !self.is_dead
     }
 
-    /// It has begun.
+    /// Whether the acquisition has begun.
     pub fn has_begun(&self) -> bool {
         self.campaign.is_some()
     }
 
-    /// It has nothing more to do.
+    /// Whether the state machine has finished.
     pub fn is_done(&self) -> bool {
         self.campaign.as_ref().is_some_and(|campaign| campaign.is_done())
     }
 
-    /// A request to line up may arrive, though nobody waits for its answer.
+    /// Whether an abandoned request to enter the queue may still arrive.
     pub(super) fn has_late_enter(&self) -> bool {
         self.enter_is_late
     }
 
-    /// The time has come for which its machine has asked.
+    /// Whether the state machine's timer is due.
     pub(super) fn is_due(&self, config: &Config) -> bool {
         self.campaign
             .as_ref()
@@ -144,7 +144,7 @@ impl Client {
             .is_some_and(|due| due <= at(self.clock))
     }
 
-    /// Its caller may release or go away.
+    /// Whether the caller can release the lock or cancel the acquisition now.
     pub(super) fn may_release(&self, give_up: bool) -> bool {
         match self.told {
             Told::Nothing => give_up && !self.has_released,
@@ -153,23 +153,22 @@ impl Client {
         }
     }
 
-    /// It considers itself the holder: it holds the lock for all it was told, and its own clock is
-    /// within the validity.
+    /// Whether the client considers itself the holder: its lease is unreleased, and valid by its own clock.
     pub fn is_holder(&self) -> bool {
         !self.is_dead && !self.has_released && self.is_valid() && !self.is_over
     }
 
-    /// Its machine says that it holds the lock until later than now.
+    /// Whether the state machine reports a lease that has not expired.
     pub(super) fn is_valid(&self) -> bool {
         self.valid_until().is_some_and(|until| at(self.clock) < until)
     }
 
-    /// The end of its validity, for its machine.
+    /// The lease's deadline, according to the state machine.
     pub(super) fn valid_until(&self) -> Option<Timestamp> {
         self.campaign.as_ref().and_then(|campaign| campaign.held()).map(|(_, until)| until)
     }
 
-    /// A tick passes on its clock.
+    /// Advances the client's clock by one tick.
     pub(super) fn tick(&mut self) {
         self.clock += 1;
         self.is_over |= self.valid_until().is_some_and(|until| at(self.clock) >= until);
@@ -196,7 +195,7 @@ impl Client {
         }
     }
 
-    /// Hands an input to the machine, and does what it asks for.
+    /// Passes an input to the state machine, and applies its outputs.
     pub(super) fn tell(&mut self, config: &Config, input: Input) {
         let gone = Err(Fault::Gone);
         self.heard_gone |=
@@ -240,14 +239,14 @@ impl Client {
         };
     }
 
-    /// Nothing that it had under way matters any more, nor what time it is there.
+    /// Clears the clock and the pending requests of a finished client, so that equivalent states merge.
     fn rest(&mut self) {
         (self.clock, self.is_over) = (0, false);
         (self.request, self.turn, self.renewal, self.watches) =
             (Request::None, Turn::None, Renewal::None, false);
     }
 
-    /// It ends without a word. What it asked last may still arrive.
+    /// Crashes the client. A request to enter the queue may still arrive.
     pub(super) fn die(&mut self) {
         self.is_dead = true;
         self.enter_is_late |= self.request == Request::Entering;

@@ -1,21 +1,19 @@
-//! Contenders in a queue: the shipped machine around a service that is abstract.
+//! The lock on etcd and ZooKeeper: the shipped queue machine, with an abstract service.
 //!
-//! A client *is* a [`redfence_proto::queue::Campaign`]. The service keeps one queue: places with
-//! growing numbers, each of which lives for a TTL after its last sign of life, and watches that
-//! report a place that is gone. It is a consensus service, so it does one request at a time and
-//! loses nothing. What it does *not* do is answer in time, or measure time well: in every world a
-//! place may end late by any time, and in some early.
+//! Each client runs one queued acquisition, a [`redfence_proto::queue::Campaign`]. The service keeps entries
+//! with increasing sequence numbers. An entry expires one TTL after its last keep-alive, and watches report
+//! its removal. As a consensus service, it executes requests one at a time and loses no data. Its timing is
+//! unreliable: an entry can expire arbitrarily late, and in some scenarios early.
 //!
-//! One tick is a second. Everything may take any time: a request on its way, an answer, a client
-//! that does not get to run. Each client makes one acquisition.
+//! One tick is a second. Requests, replies and clients can be delayed without limit.
 //!
-//! What takes no step of its own:
+//! These events are not separate steps:
 //!
-//! | what | when it happens here | why that is enough |
+//! | Event | When it happens | Why that is enough |
 //! |---|---|---|
-//! | the answer to a leave | when the place is left | nobody goes by it but the machine that waits for it |
-//! | a watch that fires early | never | it only makes its client look again |
-//! | a renewal that the next one has replaced | never | it could only lengthen the life of the place |
+//! | The reply to a leave | With the removal of the entry | It affects only the machine that awaits it |
+//! | A watch fires early | Never | The client would only read the queue again |
+//! | A superseded keep-alive arrives | Never | It could only extend the entry's TTL |
 
 mod client;
 mod property;
@@ -39,54 +37,54 @@ pub use state::State;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// So many ticks after the origin.
+/// Converts ticks to a timestamp.
 fn at(ticks: u8) -> Timestamp {
     Timestamp::ORIGIN + TICK * u32::from(ticks)
 }
 
-/// What a world of contenders is built from.
+/// The configuration of the queue model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// How many contend.
+    /// The number of clients.
     pub clients: usize,
-    /// What keeps places alive.
+    /// Whether a lease or a session keeps each queue entry alive.
     pub liveness: Liveness,
-    /// How they line up.
+    /// Whether clients wait for a lock that is taken.
     pub wait: WaitMode,
     /// The TTL that the service grants, ticks.
     pub ttl: u8,
-    /// Drift that clients allow for, ticks.
+    /// The clients' margin for clock drift, in ticks.
     pub margin: u8,
-    /// A place may end this many ticks before its TTL is over.
+    /// A queue entry may expire this many ticks early.
     pub early: u8,
-    /// For how many ticks time goes on.
+    /// The number of ticks that can pass.
     pub horizon: u8,
-    /// All are in the queue already, in the order of their numbers, and the first has acquired.
+    /// All clients start in the queue, in index order, and the first holds the lock.
     pub lined_up: bool,
     /// Holders extend at every tick.
     pub extend: bool,
-    /// Callers may go away before they hold the lock.
+    /// Callers may cancel an acquisition.
     pub give_up: bool,
-    /// Waiters look at the queue now and then, whatever their watches say.
+    /// Waiters poll the queue, in case a watch fails.
     pub polls: bool,
-    /// Waiters look at the queue when a watch has fired.
+    /// Waiters read the queue again when a watch fires, instead of assuming that they are first.
     pub looks: bool,
-    /// What may go wrong.
+    /// How often each fault may occur.
     pub faults: Faults,
-    /// The mutant that the machines have in them, if any.
+    /// The active mutant of the protocol, if any.
     pub mutants: Mutants,
 }
 
-/// How often what may go wrong, may.
+/// How often each fault may occur.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Faults {
-    /// The host waits no longer for an answer: the request is lost, late, or done unheard.
+    /// A request times out. It is lost or late, or its reply is lost.
     pub unanswered: u8,
-    /// Somebody removes a place.
+    /// Another process removes a queue entry.
     pub removals: u8,
-    /// A client dies.
+    /// A client crashes.
     pub deaths: u8,
-    /// A watch on the place before does not fire.
+    /// The watch on the preceding entry fails to fire.
     pub watches: u8,
     /// A client's clock misses a tick.
     pub slow: u8,
@@ -95,12 +93,12 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Nothing goes wrong.
+    /// No faults.
     pub const NONE: Self = Self { unanswered: 0, removals: 0, deaths: 0, watches: 0, slow: 0, fast: 0 };
 }
 
 impl Settings {
-    /// Two contenders with leases; nothing goes wrong.
+    /// Two contenders with leases, and no faults.
     pub const BASIC: Self = Self {
         clients: 2,
         liveness: Liveness::Lease,
@@ -118,7 +116,7 @@ impl Settings {
         mutants: Mutants::NONE,
     };
 
-    /// What the machines go by.
+    /// The configuration of the clients' state machines.
     fn config(&self) -> Config {
         Config {
             wait: self.wait,
@@ -133,8 +131,8 @@ impl Settings {
         }
     }
 
-    /// How long the service keeps a place after a sign of life. It may have heard of a session a
-    /// third of the TTL before the request that it confirms.
+    /// How long the service keeps an entry after a keep-alive. It may have last renewed a session a third of
+    /// the TTL before the request that it confirms.
     fn life(&self) -> u8 {
         match self.liveness {
             Liveness::Lease => self.ttl,
@@ -143,64 +141,64 @@ impl Settings {
     }
 }
 
-/// A request of a client, or what it waits for.
+/// The kind of a client's request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Slot {
-    /// Lining up.
+    /// Entering the queue.
     Enter,
-    /// The look at the queue.
+    /// Reading the queue, to find out whether the client is first.
     Turn,
-    /// The sign of life.
+    /// A keep-alive.
     Renewal,
-    /// Leaving. Done and answered in one step.
+    /// Leaving the queue, which is executed and answered in one step.
     Leave,
 }
 
-/// One step. Clients are named by their number.
+/// A transition of the model. A number identifies a client.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Action {
-    /// A tick passes, also on every clock but this client's.
+    /// One tick passes.
     Tick {
-        /// The client whose clock misses it.
+        /// The client whose clock misses the tick, if any.
         missed_by: Option<u8>,
     },
     /// A client's clock gains a tick.
     Gain(u8),
-    /// A client begins its acquisition. They begin in the order of their numbers.
+    /// A client begins its acquisition. Clients begin in index order.
     Begin(u8),
-    /// The service does a request.
+    /// The service executes a request.
     Serve(u8, Slot),
-    /// A client hears an answer.
+    /// A client receives a reply.
     Hear(u8, Slot),
-    /// A client waits no longer for an answer.
+    /// A client's request times out.
     GiveUpOn(u8, Slot),
-    /// The service leaves a place, and the answer is lost.
+    /// The service executes a request to leave, and the reply is lost.
     LeaveUnheard(u8),
-    /// A request to line up arrives after its client has stopped waiting for it.
+    /// A request to enter the queue arrives after its client has stopped waiting for it.
     ArriveLate(u8),
-    /// The watch on the place before fires.
+    /// The watch on the preceding entry fires.
     WatchFires(u8),
-    /// It does not.
+    /// The watch on the preceding entry fails to fire.
     WatchMissed(u8),
-    /// A client looks at the queue without having been told to.
+    /// A client polls the queue.
     Poll(u8),
-    /// A holder's watch reports that its place is gone.
+    /// A holder's watch reports that its queue entry is gone.
     SeeGone(u8),
-    /// A client's machine is woken at its time, or later.
+    /// A client's timer fires, possibly late.
     Wake(u8),
-    /// A holder releases, or a caller goes away.
+    /// A holder releases the lock, or a caller cancels its acquisition.
     Release(u8),
-    /// A place ends without a sign of life.
+    /// A queue entry expires.
     Expire(u8),
-    /// Somebody removes a place.
+    /// Another process removes a queue entry.
     Remove(u8),
     /// The client library keeps a session alive.
     Ping(u8),
-    /// A client dies.
+    /// A client crashes.
     Die(u8),
 }
 
-/// A world of `C` contenders.
+/// The queue model with `C` clients.
 #[derive(Clone, Copy, Debug)]
 pub struct Contenders<const C: usize> {
     settings: Settings,
@@ -208,7 +206,7 @@ pub struct Contenders<const C: usize> {
 }
 
 impl<const C: usize> Contenders<C> {
-    /// Builds one.
+    /// Creates the model.
     ///
     /// # Panics
     /// If the settings are for another number of clients.
@@ -217,12 +215,12 @@ impl<const C: usize> Contenders<C> {
         Self { settings, config: settings.config() }
     }
 
-    /// What it is built from.
+    /// The model's configuration.
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// What the machines go by.
+    /// The configuration of the clients' state machines.
     pub const fn config(&self) -> &Config {
         &self.config
     }

@@ -1,4 +1,4 @@
-//! What is asked of a world of contenders.
+//! The properties of the queue model.
 
 use redfence_proto::queue::{AcquireFailure, Fault, Liveness};
 use redfence_proto::session::{LostReason, ReleaseOutcome};
@@ -10,24 +10,24 @@ use crate::world::Kind;
 
 macro_rules! properties {
     ($($(#[doc = $doc:literal])+ $kind:ident $name:ident $text:literal;)+) => {
-        /// A question with a name.
+        /// An invariant or a reachability goal.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Property {
             $($(#[doc = $doc])+ $name,)+
         }
 
         impl Property {
-            /// All of them.
+            /// All properties.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// Its name in scenarios.
+            /// The property's name in scenarios and JSON.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)+
                 }
             }
 
-            /// About every state, or some.
+            /// Whether a property is an invariant or a reachability goal.
             pub const fn kind(self) -> Kind {
                 match self {
                     $(Self::$name => Kind::$kind,)+
@@ -38,56 +38,54 @@ macro_rules! properties {
 }
 
 properties! {
-    /// Never two clients that consider themselves the holder at once: inside their validity, by
-    /// their own clocks.
+    /// No two clients have leases that are valid at once, each by its own clock.
     Always MutualExclusion "mutual-exclusion";
     /// Tokens are unique, and an acquisition that begins after another was won gets a larger one.
     Always TokenOrder "token-order";
-    /// A client that was told that its place is gone does not consider itself the holder.
+    /// A client that knows that its queue entry is gone does not consider itself the holder.
     Always LossTold "loss-told";
     /// A lock that was lost is never held again.
     Always LossFinal "loss-final";
-    /// Nothing stays in the queue for ever: no place of a session whose campaign is over, in a
-    /// process that lives.
+    /// A finished acquisition leaves no entry in a live session, where it would never expire.
     Always NothingLeft "nothing-left";
-    /// A waiter that is first in the queue will look at the queue, or its machine will be woken.
+    /// A waiter at the head of the queue has a pending read, watch or timer that will reveal this.
     Always TurnSeen "turn-seen";
-    /// Somebody holds the lock.
+    /// A client holds the lock.
     Sometimes Win "win";
     /// Every client has acquired.
     Sometimes AllWin "all-win";
-    /// A client holds the lock after another whose place had ended without a release.
+    /// A client holds the lock after another has lost it without a release.
     Sometimes TakenOver "taken-over";
-    /// A holder lost the lock by its clock.
+    /// A holder's lease expired by its own clock.
     Sometimes Expired "expired";
-    /// A holder lost the lock by proof.
+    /// A holder learned from the service that it has lost the lock.
     Sometimes ProvenLoss "proven-loss";
-    /// A holder's sign of life was confirmed.
+    /// A holder's keep-alive was confirmed.
     Sometimes Extended "extended";
-    /// The confirmation of a holder's sign of life arrives after the end of its validity.
+    /// The reply to a holder's keep-alive arrives after its lease has expired.
     Sometimes LateRenewal "late-renewal";
-    /// A waiter confirms its place when its turn has come.
+    /// A waiter at the head of the queue confirms its entry with a keep-alive.
     Sometimes Confirms "confirms";
-    /// A waiter fails because its place is gone.
+    /// A waiter fails because its queue entry is gone.
     Sometimes PlaceLost "place-lost";
     /// An acquisition fails because the service did not answer.
     Sometimes Unavailable "unavailable";
     /// An acquisition fails because the answers came too late.
     Sometimes ValidityExhausted "validity-exhausted";
-    /// An acquisition that does not wait meets somebody.
+    /// An acquisition that does not wait finds the lock taken.
     Sometimes Contended "contended";
     /// A caller gives up.
     Sometimes GivenUp "given-up";
     /// A release is not confirmed.
     Sometimes UnknownRelease "unknown-release";
-    /// A client holds the lock after one before it has died as the holder.
+    /// A client holds the lock after an earlier holder has crashed.
     Sometimes ServedAfterDeath "served-after-death";
     /// A waiter whose watch failed is first in the queue.
     Sometimes WatchFailed "watch-failed";
 }
 
 impl Property {
-    /// What must always be true, whatever happens.
+    /// The safety invariants.
     pub const SAFETY: [Self; 6] = [
         Self::MutualExclusion,
         Self::TokenOrder,
@@ -97,7 +95,7 @@ impl Property {
         Self::TurnSeen,
     ];
 
-    /// Whether it is true in this state.
+    /// Evaluates the property in `state`.
     pub fn is_true<const C: usize>(self, world: &Contenders<C>, state: &State<C>) -> bool {
         let any = |wanted: &dyn Fn(&Client) -> bool| state.clients.iter().any(wanted);
         let failed = |wanted: AcquireFailure| any(&|client| client.told == Told::Failed(wanted));
@@ -159,7 +157,7 @@ fn tokens_are_in_order<const C: usize>(state: &State<C>) -> bool {
     })
 }
 
-/// It waits for its turn, which has come or never will, and nothing will tell it.
+/// Whether a waiter's entry is first or gone, and no pending request, watch or timer will reveal that.
 fn is_stranded<const C: usize>(world: &Contenders<C>, state: &State<C>, who: u8) -> bool {
     let client = &state.clients[usize::from(who)];
     let over = matches!(state.look(who), Turn::Looked(Ok(()) | Err(Fault::Gone)));

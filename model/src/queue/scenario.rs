@@ -1,5 +1,4 @@
-//! Named worlds of contenders, and what is expected of them: verdicts, exact numbers of states,
-//! exact lengths of shortest traces.
+//! The queue model's scenarios, with their expected verdicts, state counts and shortest trace lengths.
 
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Liveness, WaitMode};
@@ -12,18 +11,18 @@ use super::Property::{
 use super::{Faults, Property, Settings};
 use crate::scenario::Verdict;
 
-/// A named world with what is expected of it.
+/// A named configuration of the model, with its expected results.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     /// Begins with `q` and a number; with `qm` if it is about a mutant.
     pub name: &'static str,
-    /// What it shows, in one sentence.
+    /// What the scenario demonstrates, in one sentence.
     pub shows: &'static str,
-    /// What it is built from.
+    /// The model's configuration.
     pub settings: Settings,
-    /// What is expected.
+    /// The expected verdicts.
     pub expect: Vec<Expect>,
-    /// Exact number of states of the complete search; `None` if nothing needs one.
+    /// The exact state count of an exhaustive search; `None` if no verdict needs one.
     pub states: Option<u64>,
 }
 
@@ -38,7 +37,7 @@ pub struct Expect {
     pub steps: Option<usize>,
 }
 
-/// What is assumed, in words.
+/// Describes the assumptions of a configuration.
 pub fn assumptions(settings: &Settings) -> String {
     let Settings { clients, ttl, margin, early, faults, .. } = *settings;
     let kept = match settings.liveness {
@@ -80,12 +79,12 @@ const fn reached(property: Property, steps: usize) -> Expect {
     Expect { property, verdict: Verdict::Reached, steps: Some(steps) }
 }
 
-/// All of [`Property::SAFETY`] hold, and this as well.
+/// Expects all of [`Property::SAFETY`] to hold, in addition to `also`.
 fn safe(also: &[Expect]) -> Vec<Expect> {
     Property::SAFETY.map(holds).into_iter().chain(also.iter().copied()).collect()
 }
 
-/// All of [`Property::SAFETY`] hold but these.
+/// Like `safe`, but `broken` overrides the expectations of its properties.
 fn safe_but(broken: &[Expect], also: &[Expect]) -> Vec<Expect> {
     let holds = |property: Property| {
         broken.iter().copied().find(|expect| expect.property == property).unwrap_or(holds(property))
@@ -103,7 +102,7 @@ fn scenario(
     Scenario { name, shows, settings, expect, states: (states > 0).then_some(states) }
 }
 
-/// The same with a mutant in force; one harm is enough.
+/// A scenario with an active mutant, which must cause `violation`.
 fn mutant(
     name: &'static str,
     shows: &'static str,
@@ -127,7 +126,7 @@ const fn faults(settings: Settings, faults: Faults) -> Settings {
     Settings { faults, ..settings }
 }
 
-/// Every scenario, in the order in which they are told.
+/// Every scenario of the queue model, in the manual's order.
 pub fn everything() -> Vec<Scenario> {
     let mut all = within();
     all.extend(beyond());

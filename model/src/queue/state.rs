@@ -7,16 +7,16 @@ use redfence_trace::queue::{Place, ReferenceQueue};
 use super::client::{Client, Turn};
 use super::{Faults, Settings, TICK};
 
-/// A state of the world.
+/// The state of the service and the clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State<const C: usize> {
     /// The service's time, ticks.
     pub now: u8,
-    /// The queue, in which clients go by their numbers.
+    /// The queue, whose entries are identified by client index.
     pub queue: ReferenceQueue<u8>,
     /// The contenders.
     pub clients: [Client; C],
-    /// What may still go wrong.
+    /// The remaining budget of each fault.
     pub faults: Faults,
 }
 
@@ -26,17 +26,17 @@ impl<const C: usize> State<C> {
         Self { now: 0, queue: ReferenceQueue::default(), clients, faults }
     }
 
-    /// A client's place.
+    /// A client's queue entry.
     pub fn place(&self, who: u8) -> Option<Place<u8>> {
         self.queue.place(who)
     }
 
-    /// How many have begun.
+    /// The number of clients that have begun.
     pub(super) fn begun(&self) -> usize {
         self.clients.iter().filter(|client| client.has_begun()).count()
     }
 
-    /// The place with this number is there.
+    /// Whether the queue has an entry with this token.
     pub(super) fn has_token(&self, token: FencingToken) -> bool {
         self.queue.places().iter().any(|place| place.number == token.get())
     }
@@ -46,7 +46,7 @@ impl<const C: usize> State<C> {
         self.clients.iter().filter_map(|client| client.token).max()
     }
 
-    /// Gives a client a place, as the service does it.
+    /// Executes a client's request to enter the queue.
     pub(super) fn enter(&mut self, who: u8, settings: &Settings) -> Option<Enqueued> {
         let only_if_free = settings.wait == WaitMode::OnlyIfFree;
         let place = self.queue.enter(who, only_if_free, settings.life().into())?;
@@ -55,7 +55,7 @@ impl<const C: usize> State<C> {
         Some(Enqueued { token: FencingToken::from_wire(place.number), granted, first })
     }
 
-    /// What a look at the queue leads to.
+    /// Executes a waiter's read of the queue, and returns the waiter's next state.
     pub(super) fn look(&self, who: u8) -> Turn {
         match self.place(who) {
             None => Turn::Looked(Err(Fault::Gone)),
@@ -66,7 +66,7 @@ impl<const C: usize> State<C> {
         }
     }
 
-    /// A sign of life.
+    /// Executes a keep-alive.
     pub(super) fn renew(&mut self, who: u8, life: u8) -> Result<(), Fault> {
         if self.queue.renew(who, life.into()) { Ok(()) } else { Err(Fault::Gone) }
     }

@@ -1,4 +1,4 @@
-//! The host of a client's [`Session`].
+//! Drives a client's [`Session`], and queues its requests.
 
 use redfence_proto::operation::Operation;
 use redfence_proto::session::{Config, Event};
@@ -19,16 +19,16 @@ pub(super) struct Attempt {
     requests: Vec<(usize, Round, Operation)>,
     /// The largest token that had been won when the attempt began.
     before: Option<FencingToken>,
-    /// A join was under way when it began, or when a node executed its grant.
+    /// A join was running when the attempt began, or when a node executed its grant.
     overlaps_join: bool,
 }
 
-/// What becomes of a request.
+/// The outcome of sending a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
     /// The server executes it, and the client receives the reply.
     Answered,
-    /// The same happens to a second copy. The first can still arrive.
+    /// The request is resent, and the second copy is answered. The first can still arrive.
     Resent,
     /// The client stops waiting. The request can still arrive.
     TimedOut,
@@ -55,7 +55,7 @@ impl Attempt {
         self.session.poll_timeout(config).filter(|at| self.requests.is_empty() && *at < horizon)
     }
 
-    /// Whether it holds the lock, or has anything left to do before its keys expire.
+    /// Whether the attempt holds the lock, or has work left before its keys expire.
     pub(super) fn is_active(&self, config: &Config) -> bool {
         self.holds() || !self.requests.is_empty() || self.timer(config).is_some()
     }
@@ -135,7 +135,8 @@ impl State {
         if delivery == Delivery::Resent {
             self.drive(model, client, |_| Input::resent(NodeId::new(node)));
         }
-        // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a join.
+        // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a
+        // join.
         let asks = self.attempts[client].as_ref().is_some_and(|attempt| {
             attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
         });

@@ -1,4 +1,4 @@
-//! The host of a client's [`Rejoin`].
+//! Drives a client's [`Rejoin`].
 
 use std::hash::{Hash, Hasher};
 
@@ -16,7 +16,7 @@ pub(super) struct Join {
     epoch: u64,
     /// The nodes whose command has not arrived. Empty once the join has ended.
     pub(super) asked: NodeSet,
-    /// Whether its next change of an epoch counts towards [`State::changes`].
+    /// Whether the join's next change of an epoch counts towards the bound of `epochs-settle`.
     counts: bool,
 }
 
@@ -34,7 +34,7 @@ impl Join {
         self.rejoin.command(NodeId::new(node))
     }
 
-    /// Whether it is raising a voter to the epoch of another join.
+    /// Whether this join is raising a voter to the epoch of another join.
     pub(super) fn is_catching_up(&self) -> bool {
         self.asked.iter().any(|node| {
             matches!(

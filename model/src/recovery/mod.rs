@@ -24,7 +24,7 @@ pub use setup::{Beginning, Budget, Network, RecoveryModel, Subject, UNLIMITED};
 pub use state::State;
 use state::owner;
 
-/// One step.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// A step of the client with this index.
@@ -45,19 +45,19 @@ pub enum Action {
 /// One step of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientAction {
-    /// It begins its attempt.
+    /// The client begins its attempt.
     Acquire,
-    /// It acquires on these nodes at one moment, which ends the execution.
+    /// The client acquires on these nodes atomically, which ends the execution.
     AcquireAtOnce(NodeSet),
-    /// Its session's next request to this node ends.
+    /// The session's next request to this node has this outcome.
     Deliver(usize, Delivery),
-    /// Its session's timer fires.
+    /// The session's timer fires.
     Wake,
-    /// It releases the lock.
+    /// The client releases the lock.
     Release,
-    /// Its lease expires.
+    /// The client's lease expires.
     Expire,
-    /// It probes the nodes, and finds that a join is needed.
+    /// The client probes the nodes, and finds that a join is needed.
     BeginJoin,
     /// These nodes execute the commands of its join.
     Ask(NodeSet),

@@ -18,7 +18,7 @@ pub(super) const CLIENTS: usize = 2;
 /// A budget that is never used up.
 pub const UNLIMITED: u8 = u8::MAX;
 
-/// No clock of the model comes near it.
+/// Long enough that no lease expires by a clock of this model.
 pub(super) const TTL: Ttl = Ttl::from_millis(3_600_000).expect("within the bounds of a TTL");
 
 /// A cluster with two clients, A and B.
@@ -47,7 +47,7 @@ pub struct RecoveryModel {
 /// Which servers the clients reach. It is fixed for a scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Network {
-    /// Both reach every node.
+    /// Both clients reach every node.
     Complete,
     /// A cannot reach the last node, and B cannot reach the one before it.
     Partial,
@@ -69,7 +69,7 @@ pub enum Beginning {
     Raising,
     /// The last node has restarted, and B's join has raised all others.
     Raised,
-    /// After those raises, this many clients were each granted one node, and the join has ended.
+    /// As `Raised`, after which this many clients were each granted one node, and the join ended.
     KeysCopied(usize),
 }
 
@@ -89,7 +89,8 @@ pub enum Subject {
 pub struct Budget {
     /// Whether each client makes an attempt whose requests interleave with all other steps.
     pub attempts: [bool; CLIENTS],
-    /// The client that can end an execution, after the other has won, by acquiring on any quorum at one moment.
+    /// The client that can end an execution, after the other has won, by acquiring on any quorum at one
+    /// moment.
     pub rival: Option<usize>,
     /// The joins of each client, or [`UNLIMITED`].
     pub joins: [u8; CLIENTS],

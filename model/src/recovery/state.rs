@@ -1,4 +1,4 @@
-//! The state of the model, and the steps that change only servers.
+//! The state of the model, and the steps of its servers, attempts and joins.
 
 use redfence_proto::{FencingToken, NodeId, NodeSet, Owner};
 

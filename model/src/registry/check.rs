@@ -11,7 +11,7 @@ use crate::world::Kind;
 /// The result of checking an entry. The counts are those of the complete search, or else of the largest.
 #[derive(Clone)]
 pub struct Outcome {
-    /// What was checked.
+    /// The scenario that was checked.
     pub entry: Entry,
     /// What was found, in the order of [`Entry::expect`].
     pub found: Vec<Finding>,
@@ -23,7 +23,7 @@ pub struct Outcome {
     pub generated: u64,
     /// The length of the longest path.
     pub depth: u64,
-    /// The duration of that search.
+    /// The duration of the search that the counts describe.
     pub search: Duration,
     /// The duration of all searches.
     pub took: Duration,
@@ -38,8 +38,8 @@ impl Entry {
         }
     }
 
-    /// The properties that need every state share one search. The rest get one each, unless that search met
-    /// them and their length is not pinned.
+    /// Properties that need an exhaustive search share one. Each other property gets its own search, unless
+    /// the shared one decided it and its trace length is not pinned.
     fn decide(&self, model: &dyn Searchable, checker: Checker, threads: usize, control: &Control) -> Outcome {
         let mut outcome = Outcome {
             entry: self.clone(),

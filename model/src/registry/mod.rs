@@ -27,11 +27,11 @@ use search::Searchable;
 /// One of the models in this crate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Model {
-    /// Its name in JSON.
+    /// The model's name in JSON.
     pub name: &'static str,
-    /// Its heading.
+    /// The model's heading in the explorer and the manual.
     pub title: &'static str,
-    /// What it contains.
+    /// A one-sentence description of the model.
     pub about: &'static str,
 }
 
@@ -49,19 +49,19 @@ pub const QUEUE: Model = Model {
 /// A scenario of any model, with what is expected of it.
 #[derive(Clone)]
 pub struct Entry {
-    /// The model that it configures.
+    /// The model that the scenario configures.
     pub model: Model,
-    /// Its name, which is unique across models.
+    /// The scenario's name, which is unique across models.
     pub name: &'static str,
-    /// What it shows, in one sentence.
+    /// What the scenario demonstrates, in one sentence.
     pub shows: &'static str,
-    /// How long its search takes.
+    /// How long the scenario's search takes.
     pub size: Size,
     /// The mutant of the protocol crate that is active. A model's own wrong rules are assumptions.
     pub mutant: Option<&'static str>,
-    /// What it assumes, by name.
+    /// The name and value of each assumption.
     pub assumptions: Vec<(&'static str, String)>,
-    /// Its bounds, by name.
+    /// The name and value of each bound.
     pub bounds: Vec<(&'static str, String)>,
     /// The expected verdicts.
     pub expect: Vec<Finding>,
@@ -133,7 +133,7 @@ impl Entry {
         self.expect.iter().copied().find(|expect| expect.property == trace::current_name(name))
     }
 
-    /// The property whose trace says most: the first that is violated, else the first that is reached.
+    /// The default property to trace: the first that is violated, else the first that is reached.
     pub fn main_property(&self) -> Option<Finding> {
         let first = |verdict| self.expect.iter().find(|expect| expect.verdict == verdict);
         first(Verdict::Violated).or(first(Verdict::Reached)).or(self.expect.first()).copied()

@@ -1,4 +1,4 @@
-//! One way to search and replay a model, whatever its types.
+//! A type-erased interface for searching and replaying any model.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -23,7 +23,7 @@ pub(super) trait Searchable: Send + Sync {
         observed: &[&'static str],
     ) -> Found;
 
-    /// How to visit every state.
+    /// The strategy for an exhaustive search.
     fn exhaustive(&self, threads: usize) -> Search;
 
     /// For each step of a path, its sentence and the properties that have a discovery after it.
@@ -47,7 +47,7 @@ pub(super) type Words<Y> = fn(&<Y as System>::State, &<Y as System>::Action, &<Y
 /// A property that carries its condition.
 pub(super) type Named<M, S> = (&'static str, Kind, fn(&M, &S) -> bool);
 
-/// A system with its properties and its sentences.
+/// A system with its properties, and a function that describes its steps.
 pub(super) struct Described<Y: Specification> {
     system: Arc<Y>,
     properties: Vec<Y::Property>,

@@ -12,7 +12,7 @@ use crate::scenario::Outcome;
 use crate::trace::Trace;
 use crate::world::Kind;
 
-/// One scenario's outcome, on one line, with every surprise on a line of its own.
+/// Formats a scenario's outcome on one line, followed by a line for each unmet expectation.
 pub fn line(outcome: &Outcome) -> String {
     entry_line(&outcome.into())
 }
@@ -48,7 +48,7 @@ fn found(&Finding { property, verdict, steps, .. }: &Finding) -> String {
     }
 }
 
-/// States of the complete search in a second.
+/// The search rate, in states per second.
 pub fn rate(outcome: &Outcome) -> u64 {
     per_second(outcome.states, outcome.search)
 }
@@ -58,7 +58,7 @@ pub fn per_second(states: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(states) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
 }
 
-/// All scenarios together.
+/// Formats the totals of several outcomes.
 pub fn summary(outcomes: &[Outcome]) -> String {
     let wrong = outcomes.iter().filter(|outcome| !outcome.is_ok()).count();
     let states: u64 = outcomes.iter().map(|outcome| outcome.states).sum();
@@ -72,7 +72,7 @@ pub fn totals(scenarios: usize, wrong: usize, states: u64, seconds: f64) -> Stri
     format!("{scenarios} scenarios, {wrong} not as expected, {states} states, {seconds:.1}s{memory}")
 }
 
-/// The most memory this process has used, where the system tells.
+/// The peak resident memory of this process, on Linux.
 pub fn peak_memory_kib() -> Option<u64> {
     process_status("VmHWM:")
 }
@@ -88,7 +88,7 @@ fn process_status(field: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// What a search for this property looks for: "a state where ..".
+/// Describes the target of a search, completing the phrase "a state that ...".
 pub fn looked_for(property: &str, kind: Kind) -> String {
     match kind {
         Kind::Always => format!("violates `{property}`"),
@@ -102,7 +102,7 @@ pub fn story(trace: &Trace, Finding { property, kind, .. }: Finding) -> String {
     sentences(trace, &format!("shortest path to a state that {}: {steps} steps", looked_for(property, kind)))
 }
 
-/// The same for a trace of which nobody says what it was looked for: from a file.
+/// Like [`story`], for a trace without a target property, such as one from a file.
 pub fn told(trace: &Trace) -> String {
     let steps = trace.steps.len();
     let end = match trace.first_violation() {

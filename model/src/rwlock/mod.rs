@@ -22,16 +22,16 @@ const ROLES: [&[Access]; CLIENTS] = [&[Access::Write], &[Access::Read], &[Access
 /// The position of the gate, after the slots.
 const GATE: usize = SLOTS as usize;
 
-/// How the host treats the machine. As a model, it allows one unnoticed break at a time.
+/// The correct driver of the state machine, or a faulty one. Its model allows one unnoticed break at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
-    /// As the library does.
+    /// The library's behaviour.
     Shipped,
-    /// It assumes that a reader still has the gate when its slot is granted, and when it extends the gate.
+    /// Assumes that a reader still has the gate when its slot is granted, and when it extends the gate.
     GateUnchecked,
     /// A writer reports the last slot as cleared without acquiring it.
     SlotSkipped,
-    /// It ignores the outcome of the gate's extension.
+    /// Ignores the outcome of the gate's extension.
     ExtensionUnchecked,
 }
 
@@ -60,21 +60,21 @@ struct Client {
 /// One step. Except for `Expire` and `Break`, the first number is the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// It begins an entry.
+    /// The client begins to acquire a read or write lease.
     Begin(usize, Access),
-    /// A writer begins a reader's entry with its gate, and will try this slot first.
+    /// A writer begins to acquire a read lease under its gate, and will try this slot first.
     Downgrade(usize, u32),
-    /// Its step ends with this result, and has acquired this lock.
+    /// The client's current step ends with this result, and has acquired this lock.
     Finish(usize, Input, Option<usize>),
-    /// It reads the validity of its leases, and advances its machine. If that abandons the entry, it leaves.
+    /// The client checks its leases and advances its machine. It releases them if the machine gives up.
     Advance(usize),
-    /// It releases everything.
+    /// The client releases all its locks.
     Leave(usize),
     /// The lease on this lock ends.
     Expire(usize),
     /// This lock is freed, and its holder does not know.
     Break(usize),
-    /// Its broken lease on this lock ends, at an extension or at its deadline.
+    /// The client notices that its lease on this lock was broken, at an extension or at its deadline.
     Notice(usize, usize),
 }
 
@@ -83,7 +83,7 @@ impl State {
         Valid { gate: self.locks[GATE] == Some(client), slot: self.locks[..GATE].contains(&Some(client)) }
     }
 
-    /// What the client believes.
+    /// The leases that the client considers valid, including broken ones.
     fn valid(&self, client: usize) -> Valid {
         let (Valid { gate, slot }, broken) = (self.unbroken(client), self.broken[client]);
         Valid { gate: gate || broken[GATE], slot: slot || broken[..GATE].contains(&true) }
@@ -152,7 +152,7 @@ impl Host {
         }
         let waits = matches!(client.entry.step(), Step::TrySlot(_) | Step::AwaitSlot | Step::ClearSlots);
         if waits && !state.valid(index).gate {
-            // The loss interrupts the wait.
+            // Losing the gate interrupts the wait.
             actions.push(finish(Input::Done));
         }
     }
@@ -204,7 +204,7 @@ impl Model for Host {
                 let (client, mut valid) = (next.clients[index].as_mut()?, state.valid(index));
                 valid.gate |= *self == Self::GateUnchecked && valid.slot;
                 client.entry.advance(client.pending.take()?, valid);
-                // Until it releases them, its leases could only keep others waiting.
+                // Release at once: keeping the leases longer could only make others wait.
                 if client.entry.step() == Step::Abandon {
                     return self.next_state(&next, Action::Leave(index));
                 }

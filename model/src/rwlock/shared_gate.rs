@@ -1,8 +1,8 @@
-//! Two readers of one client enter under one lease on the gate, with the shipped [`Entry`] and [`SharedLease`], while
-//! a writer waits.
+//! Two readers of one client enter under one lease on the gate, with the shipped [`Entry`] and
+//! [`SharedLease`], while a writer waits.
 //!
-//! Each lock is assumed to be exclusive. The readers' gate can expire or be broken at any moment. An extension is sent,
-//! executed and answered in separate steps, and can fail or be abandoned.
+//! Each lock is assumed to be exclusive. The readers' gate can expire or be broken at any moment. An
+//! extension is sent, executed and answered in separate steps, and can fail or be abandoned.
 
 use redfence_proto::rwlock::{Access, Entry, Input, SharedLease, Step, Valid};
 use stateright::{Model, Property};
@@ -12,10 +12,10 @@ use super::WRITER_ALONE;
 const SLOTS: u32 = 2;
 const MAX_EXTENSIONS: u64 = 3;
 
-/// How the host treats the machines.
+/// The correct driver of the state machine, or a variant of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Host {
-    /// As the library does.
+    /// The library's behaviour.
     Shipped,
     /// A reader accepts the extension that had already begun when it got its slot.
     EarlierExtension,
@@ -48,20 +48,20 @@ struct Reader {
     needed: u64,
 }
 
-/// One step.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// This reader asks for a slot.
     TrySlot(usize),
-    /// It reads the outcome of the extensions.
+    /// This reader reads the outcome of the gate's extensions.
     Confirm(usize),
-    /// Its lease on the slot ends.
+    /// This reader's lease on its slot ends.
     Leave(usize),
     /// The client sends an extension of the gate.
     Extend,
-    /// The nodes execute it.
+    /// The nodes execute the extension.
     Execute,
-    /// The client learns its outcome, which is a failure if the nodes have not executed it.
+    /// The client learns the extension's outcome, which is a failure if the nodes have not executed it.
     Answer,
     /// The gate is freed, and the readers do not know.
     Break,

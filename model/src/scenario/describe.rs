@@ -1,4 +1,4 @@
-//! What a scenario assumes, and how far it looks, in words.
+//! Describes a scenario's assumptions and bounds.
 
 use redfence_proto::session::Mode;
 use redfence_trace::trace::{self, Fence, Protocol};
@@ -8,7 +8,7 @@ use crate::world::{
     Workload,
 };
 
-/// What is assumed, by name.
+/// The name and description of each assumption.
 pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
     let mut list = vec![
         (
@@ -129,7 +129,7 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
     list
 }
 
-/// What is assumed of agents, prefixes and copies.
+/// The assumptions about agents, scripted prefixes and the copying of leases.
 fn recovery(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     let Settings { agents, prefix, ticks, page, cap, .. } = *settings;
     let lease = if settings.portable { "portable lease" } else { "lease" };
@@ -146,7 +146,7 @@ fn recovery(settings: &Settings) -> impl Iterator<Item = (&'static str, String)>
     all.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, value)| (name, value))
 }
 
-/// What a replay outside the model must know of them, as data.
+/// The settings that a replay outside the model needs.
 pub fn replayed(settings: &Settings) -> trace::Settings {
     trace::Settings {
         protocol: match settings.mode {
@@ -162,7 +162,7 @@ pub fn replayed(settings: &Settings) -> trace::Settings {
     }
 }
 
-/// How far it looks, by name.
+/// The name and value of each search bound.
 pub fn bounds(settings: &Settings) -> Vec<(&'static str, String)> {
     let numbers = settings.numbers[..settings.nodes].iter().map(u8::to_string).collect::<Vec<_>>().join(",");
     vec![

@@ -1,28 +1,28 @@
-//! Where the model meets what a search must have met.
+//! Maps each coverage mark to the part of the model that reaches it.
 //!
-//! The list is the simulation's too ([`redfence_trace::marks`]): what both must reach is written
-//! once. A mark that the model does not have says why.
+//! The model and the simulation share one list, [`redfence_trace::marks`]. A mark that the model cannot reach
+//! has a stated reason.
 
 use redfence_trace::marks::Mark;
 
 use crate::world::{Fault, Property};
 
-/// Where the model meets a mark.
+/// Where the model reaches a coverage mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Coverage {
     /// Wherever this fault happens.
     Fault(Fault),
-    /// Wherever this is reached, or violated.
+    /// Wherever this property is reached or violated.
     Property(Property),
     /// In this scenario.
     Scenario(&'static str),
-    /// In every world: messages take any time, answers come in any order.
+    /// In every scenario, since messages can always be delayed and reordered.
     Everywhere,
-    /// Nowhere, and why.
+    /// Not modelled, for this reason.
     Nowhere(&'static str),
 }
 
-/// Where the model meets this mark.
+/// Where the model reaches a coverage mark.
 pub const fn coverage(mark: Mark) -> Coverage {
     match mark {
         Mark::LinkCut
@@ -39,7 +39,7 @@ pub const fn coverage(mark: Mark) -> Coverage {
         }
         Mark::NodeRestartedIntact => Coverage::Fault(Fault::Restart),
         Mark::NodeRestartedOlder | Mark::ReplicaPromoted => Coverage::Fault(Fault::Rollback),
-        // Without its record a node is empty; that a lock is left makes no difference to its vote.
+        // A node without its record is non-voting, even if it keeps a lock key.
         Mark::NodeRestartedEmpty | Mark::RecordEvicted | Mark::BothEvicted => Coverage::Fault(Fault::Wipe),
         Mark::KeyEvicted => Coverage::Fault(Fault::Evict),
         Mark::NodeClockDrifted | Mark::ClientClockDrifted => Coverage::Scenario("s2-rate-drift"),

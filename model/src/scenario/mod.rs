@@ -1,4 +1,4 @@
-//! Named worlds, and what is expected of them.
+//! Scenarios: named configurations of the main model, with their expected results.
 //!
 //! A scenario names its assumptions, its bounds, its expected verdict for each property, the exact
 //! number of states where the search is complete, and the exact length of the shortest trace where
@@ -16,45 +16,44 @@ pub(crate) use run::{now, with_world};
 
 use crate::world::{Property, Settings};
 
-/// A named world with what is expected of it.
+/// A named configuration of the model, with its expected results.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Begins with the row that it stands for, in lower case.
+    /// The name, which begins with the ID of the failure that it demonstrates, such as `s1`.
     pub name: &'static str,
-    /// What it shows, in one sentence.
+    /// What the scenario demonstrates, in one sentence.
     pub shows: &'static str,
-    /// What it is built from.
+    /// The model's configuration.
     pub settings: Settings,
-    /// What is expected.
+    /// The expected verdicts.
     pub expect: Vec<Expect>,
     /// Exact number of states of the complete search, up to symmetry; `None` if nothing needs a
     /// complete search.
     pub states: Option<u64>,
-    /// How long it takes.
+    /// How long the scenario's search takes.
     pub size: Size,
 }
 
 impl Scenario {
-    /// The name of the mutant that it is about, if any.
+    /// The name of the active mutant, if any.
     pub fn mutant(&self) -> Option<&'static str> {
         self.settings.mutants.name()
     }
 }
 
-/// All scenarios that are searched to the end, in the order in which they are told.
+/// All scenarios except the [`Size::Open`] ones, in the manual's order.
 pub fn all() -> Vec<Scenario> {
     everything().into_iter().filter(|scenario| scenario.size != Size::Open).collect()
 }
 
-/// How long a scenario takes.
+/// How long the scenario's search takes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Size {
     /// Seconds: part of `cargo test`.
     Quick,
     /// Longer: part of `explore check --all` only.
     Full,
-    /// So long that nobody has seen its end: in no table of verdicts. It can be searched by name,
-    /// until told to stop.
+    /// Too large for any search to have completed, so it has no verdict. It can still be searched by name.
     Open,
 }
 
@@ -80,12 +79,12 @@ pub enum Verdict {
     Reached,
     /// True in no reachable state.
     Unreached,
-    /// The search was ended before it could tell.
+    /// The search was cancelled before it reached a verdict.
     Unknown,
 }
 
 impl Verdict {
-    /// As in JSON.
+    /// The verdict's name in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Holds => "holds",
@@ -96,7 +95,7 @@ impl Verdict {
         }
     }
 
-    /// Whether only a complete search can say so.
+    /// Whether this verdict requires an exhaustive search.
     pub const fn needs_all_states(self) -> bool {
         matches!(self, Self::Holds | Self::Unreached)
     }

@@ -7,40 +7,40 @@ use super::{Expect, Scenario, Verdict};
 use crate::check::{Checker, Control, Search, SearchOutcome};
 use crate::world::{Kind, Property, World};
 
-/// What was found about a scenario.
+/// The result of checking a scenario.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The scenario.
     pub scenario: Scenario,
-    /// Each property, expected and found.
+    /// The expected and actual verdicts.
     pub properties: Vec<PropertyOutcome>,
     /// States of the complete search, if one was made; else of the longest search.
     pub states: u64,
-    /// Whether that search was complete.
+    /// Whether an exhaustive search completed.
     pub complete: bool,
     /// Longest path searched.
     pub depth: u64,
-    /// States generated in that search, repetitions counted.
+    /// States generated, including duplicates.
     pub generated: u64,
-    /// Time of that search.
+    /// The duration of the search that the counts describe.
     pub search: Duration,
     /// Time of all searches.
     pub took: Duration,
 }
 
-/// One property, expected and found.
+/// The expected and actual verdicts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PropertyOutcome {
-    /// What was expected.
+    /// The expected verdict and trace length.
     pub expect: Expect,
-    /// What was found.
+    /// The actual verdict.
     pub found: Verdict,
     /// Length of the shortest trace, if one was looked for and found.
     pub steps: Option<usize>,
 }
 
 impl PropertyOutcome {
-    /// Found as expected.
+    /// Whether the verdict and any pinned trace length are as expected.
     pub fn is_ok(&self) -> bool {
         let steps = self.expect.steps.is_none() || self.expect.steps == self.steps;
         self.found == self.expect.verdict && steps
@@ -48,7 +48,7 @@ impl PropertyOutcome {
 }
 
 impl Outcome {
-    /// Everything was found as expected, to the state and to the step.
+    /// Whether all verdicts, trace lengths and the state count are as expected.
     pub fn is_ok(&self) -> bool {
         self.properties.iter().all(PropertyOutcome::is_ok) && self.states_are_right()
     }
@@ -59,7 +59,7 @@ impl Outcome {
     }
 }
 
-/// Picks the world of the scenario's size.
+/// Evaluates `$body` with a `World` whose const parameters match the numbers of nodes and clients.
 macro_rules! with_world {
     ($settings:expr, $world:ident => $body:expr) => {
         match ($settings.nodes, $settings.clients) {
@@ -177,7 +177,7 @@ impl Outcome {
     }
 }
 
-/// The verdict where a search for this property has ended at a state.
+/// The verdict if a search finds a counterexample to this property, or an example of it.
 const fn seen(property: Property) -> Verdict {
     match property.kind() {
         Kind::Always => Verdict::Violated,
@@ -194,8 +194,7 @@ fn alone<const N: usize, const C: usize>(
     threads: usize,
 ) -> PropertyOutcome {
     let Expect { property, steps, .. } = expect;
-    // What should hold and does not is worth the length of its shortest trace, and so is what nobody
-    // knew before.
+    // Report the shortest trace for an unexpected result, and where no verdict was expected.
     let unforeseen = expect.verdict.needs_all_states() || expect.verdict == Verdict::Unknown;
     let shortest = steps.is_some() || unforeseen;
     let began = now();

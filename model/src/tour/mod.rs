@@ -43,9 +43,9 @@ pub fn lessons() -> impl Iterator<Item = &'static Lesson> {
 /// A failure and its repair.
 #[derive(Debug)]
 pub struct Lesson {
-    /// Its name in addresses and file names.
+    /// The lesson's name in URLs and file names.
     pub name: &'static str,
-    /// Its heading.
+    /// The lesson's heading.
     pub title: &'static str,
     /// The situation. Code is between backticks.
     pub setting: &'static str,
@@ -62,9 +62,9 @@ pub struct Lesson {
 /// One of the two designs in a lesson.
 #[derive(Debug)]
 pub struct Side {
-    /// Its heading.
+    /// The design's heading.
     pub title: &'static str,
-    /// The scenario in which it runs.
+    /// The scenario in which the schedule runs.
     pub scenario: &'static str,
     /// The scenes after the opening.
     pub ending: &'static [Scene],
@@ -83,7 +83,7 @@ pub enum Claim {
     Holders(&'static str),
     /// The owner of each node's key, as in `"AA-"`.
     Keys(&'static str),
-    /// The ticks that each node's key has left.
+    /// The remaining TTL of each node's key, in ticks.
     Lives([u64; 3]),
     /// Each node's counter.
     Counters([u64; 3]),
@@ -102,7 +102,7 @@ pub enum Claim {
 /// One side of a lesson, executed.
 #[derive(Debug)]
 pub struct Run {
-    /// Every step.
+    /// The trace of the whole schedule.
     pub trace: Trace,
     /// Each scene, with the numbers of its steps.
     pub scenes: Vec<(&'static Scene, RangeInclusive<usize>)>,

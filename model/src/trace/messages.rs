@@ -1,4 +1,4 @@
-//! Messages, found by what each step did to the connections.
+//! Reconstructs a trace's messages from the changes that each step makes to the connections.
 
 use std::collections::VecDeque;
 
@@ -7,42 +7,38 @@ use super::RESOURCE;
 use super::moment::{client_lane, node_lane};
 use crate::world::{Action, JoinerAction, Link, Slot, State, asked, commanded, heard, joiner_name};
 
-/// Follows the connections.
+/// The messages so far. The other fields track those in flight, as indices into `messages`.
 pub(super) struct Post<const N: usize, const C: usize> {
     messages: Vec<Message>,
     lines: [[Line; N]; C],
     /// A delayed write of each client.
     writes: [Option<usize>; C],
-    /// What each joiner has asked of each node.
+    /// The pending request of each joiner to each node.
     calls: Vec<[Option<usize>; N]>,
     /// Requests of joiners that they gave up, or sent twice.
     stale_calls: Vec<[VecDeque<usize>; N]>,
 }
 
-/// What is on its way on one connection, by index.
+/// The indices of the messages in flight on one connection.
 #[derive(Clone, Default)]
 struct Line {
     current: Option<usize>,
-    /// Requests that were given up or sent twice, as the link counts them.
+    /// Abandoned and duplicate requests that may still arrive.
     late: Vec<usize>,
 }
 
-/// Before and after a step.
+/// An action, with the states before and after it.
 pub(super) struct Change<'a, const N: usize, const C: usize> {
     /// The number of the step, counted from 1.
     pub(super) number: usize,
-    /// The state before.
     pub(super) before: &'a State<N, C>,
-    /// What happened.
     pub(super) action: Action,
-    /// The state afterwards.
     pub(super) after: &'a State<N, C>,
     /// The value that the step reads from the resource, or sends to it.
     pub(super) value: Option<u64>,
 }
 
 impl<const N: usize, const C: usize> Post<N, C> {
-    /// Nothing is on its way.
     pub(super) fn new(start: &State<N, C>) -> Self {
         Self {
             messages: Vec::new(),
@@ -53,12 +49,11 @@ impl<const N: usize, const C: usize> Post<N, C> {
         }
     }
 
-    /// All messages, in the order of sending.
     pub(super) fn into_messages(self) -> Vec<Message> {
         self.messages
     }
 
-    /// A step was taken.
+    /// Records the messages that a step sends, delivers or loses.
     pub(super) fn note(&mut self, change: &Change<'_, N, C>) {
         for (index, client) in (0..C).zip(0u8..) {
             for (at, node) in (0..N).zip(0u8..) {
@@ -108,7 +103,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
         let current = line.current;
         let (from, to) = (client_lane(client), node_lane(before.meant(index, at)));
         let here = |who: u8, at: u8| (who, at) == (client, node);
-        // Whether what was on its way on the line has left it.
+        // Whether the connection's current message has arrived, or was lost or abandoned.
         let free = match action {
             Action::Execute { client, node, .. }
             | Action::ExecuteEnded { client, node }
@@ -150,7 +145,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
                 false
             }
             _ if old.slot != new.slot => {
-                // Broken by a restart, or nobody waits for it any more.
+                // A restart broke the connection, or the client no longer awaits the message.
                 self.lost(current, number);
                 true
             }
@@ -164,7 +159,7 @@ impl<const N: usize, const C: usize> Post<N, C> {
             };
         }
         if new.late().next().is_none() {
-            // Their connections were broken.
+            // Any remaining late requests were lost with their connections.
             std::mem::take(&mut line.late).into_iter().for_each(|message| self.lost(Some(message), number));
         }
         self.lines[index][at] = line;

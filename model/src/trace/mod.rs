@@ -1,6 +1,5 @@
-//! A run of the model as data. The format is `redfence_trace::trace`, described in
-//! `docs/reference/traces.md`; it knows nothing of the model: a simulation or a run on real nodes writes it
-//! too, and the drawing is made from it alone.
+//! Records runs of the model as traces. The format, `redfence_trace::trace`, is independent of the model and
+//! is described in `docs/reference/traces.md`.
 
 mod messages;
 mod moment;

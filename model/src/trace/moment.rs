@@ -1,4 +1,4 @@
-//! A state of the model as a moment of a trace, and what is different between two.
+//! Converts a state of the model to the trace format.
 
 use redfence_proto::Session;
 
@@ -19,7 +19,7 @@ pub(super) fn node_lane(node: usize) -> String {
     format!("node {node}")
 }
 
-/// What there is, `at` so much time after the beginning.
+/// Converts `state`, which was reached at time `at`.
 pub(super) fn moment<const N: usize, const C: usize>(
     scenario: &Scenario,
     state: &State<N, C>,

@@ -1,4 +1,4 @@
-//! Paths by number: which of the possible actions was taken, again and again from the start.
+//! Finds and replays paths. A path lists the index of each step among the actions enabled before it.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,18 +13,18 @@ use crate::world::{Action, Kind, Move, Property, World};
 /// Why there is no trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Error {
-    /// An action that is not possible.
+    /// The path has an action index that is out of range.
     Impossible {
-        /// At which step, counted from 1.
+        /// The failing step, counted from 1.
         step: usize,
-        /// Which action was asked for.
+        /// The requested action index.
         action: usize,
-        /// How many there are.
+        /// The number of enabled actions.
         choices: usize,
     },
     /// A step of a schedule is not possible.
     Unscheduled {
-        /// Which step, counted from 1.
+        /// The failing step, counted from 1.
         step: usize,
     },
     /// The search was ended before it found anything.
@@ -50,20 +50,20 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Something that can happen next.
+/// An action that is enabled at the end of a path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
-    /// By which number a path takes it.
+    /// The action's index, as used in paths.
     pub action: usize,
-    /// What would happen, in words.
+    /// A description of the step.
     pub sentence: String,
-    /// Whether it is a fault of the world.
+    /// Whether the step is an injected fault.
     pub fault: bool,
     /// Properties that are false afterwards and true before.
     pub violates: Vec<String>,
 }
 
-/// Takes the path, and says what happened.
+/// Replays a path, and returns its trace.
 pub fn record(scenario: &Scenario, path: &[usize]) -> Result<Trace, Error> {
     with_world!(scenario.settings, world => Ok(walk(scenario, &world, path)?.finish()))
 }
@@ -91,7 +91,7 @@ pub fn perform(scenario: &Scenario, parts: &[&[Move]]) -> Result<(Trace, Vec<Ran
     })
 }
 
-/// What can happen after the path.
+/// The actions that are enabled at the end of `path`.
 pub fn choices(scenario: &Scenario, path: &[usize]) -> Result<Vec<Choice>, Error> {
     with_world!(scenario.settings, world => Ok(choices_in(scenario, &walk(scenario, &world, path)?)))
 }

@@ -1,4 +1,4 @@
-//! Taking a path of the model step by step, and writing down what happens.
+//! Executes actions of the model, and records them as a trace.
 
 use redfence_proto::Session;
 
@@ -13,11 +13,11 @@ use crate::world::{
     sentence,
 };
 
-/// A run under way.
+/// A run that is being recorded.
 pub(super) struct Recorder<'a, const N: usize, const C: usize> {
     scenario: &'a Scenario,
     world: &'a World<N, C>,
-    /// Where it is.
+    /// The current state.
     pub(super) state: State<N, C>,
     post: Post<N, C>,
     values: Values<C>,
@@ -26,7 +26,6 @@ pub(super) struct Recorder<'a, const N: usize, const C: usize> {
 }
 
 impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
-    /// At the beginning.
     pub(super) fn new(scenario: &'a Scenario, world: &'a World<N, C>) -> Self {
         let state = world.start();
         let (unit, ttl, margin) = match scenario.settings.time {
@@ -61,25 +60,24 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
         }
     }
 
-    /// Steps taken.
     pub(super) fn steps(&self) -> usize {
         self.trace.steps.len()
     }
 
-    /// What is possible here.
+    /// The actions that are enabled in the current state.
     pub(super) fn enabled(&self) -> Vec<Action> {
         let mut actions = Vec::new();
         self.world.enabled(&self.state, &mut actions);
         actions
     }
 
-    /// What would come of this action, in words, and where.
+    /// Returns an action's description and resulting state, without taking it.
     pub(super) fn preview(&self, action: Action) -> (String, State<N, C>) {
         let after = self.world.step(&self.state, action);
         (self.values.describe(sentence(&self.state, action, &after), action, &after), after)
     }
 
-    /// Takes a step.
+    /// Executes and records `action`, whose position among the enabled actions is `index`.
     pub(super) fn take(&mut self, index: usize, action: Action) {
         let number = self.trace.steps.len() + 1;
         let (sentence, after) = self.preview(action);
@@ -112,7 +110,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
         self.state = after;
     }
 
-    /// What was written down.
+    /// Returns the recorded trace.
     pub(super) fn finish(self) -> Trace {
         Trace { messages: self.post.into_messages(), ..self.trace }
     }
@@ -224,7 +222,7 @@ fn held<const N: usize>(client: &Client<N>) -> bool {
     client.session.as_ref().is_some_and(|session| Session::held(session).is_some())
 }
 
-/// On whose lane a harm is drawn; nothing for the whole picture.
+/// The lane on which a violation is drawn; empty if it spans all lanes.
 fn scene(property: &str, action: Action) -> &'static str {
     match (property, action) {
         ("no-lost-update" | "lock-order", _) => RESOURCE,
@@ -232,7 +230,7 @@ fn scene(property: &str, action: Action) -> &'static str {
     }
 }
 
-/// A violated property as a shout.
+/// The diagram's label for a violated property.
 fn harm(property: &str) -> &str {
     match property {
         "mutual-exclusion" => "two holders at once",

@@ -38,7 +38,7 @@ pub(super) struct Client {
     pub(super) rounds: u8,
     pub(super) stage: Stage,
     pub(super) paused: bool,
-    /// A node has called this waiter since its last poll, so its timer is shorter than a turn.
+    /// A node has sent `Notice::Go` since the last poll, so the waiter's timer fires before its turn expires.
     pub(super) called: bool,
     pub(super) subscribed: bool,
     machine: Option<Acquisition<3>>,
@@ -182,7 +182,7 @@ impl Client {
         }
     }
 
-    /// [`Mutant::TurnIsLock`].
+    /// Treats a listed waiter's attempt as won without any grant, for [`Mutant::TurnIsLock`].
     pub(super) fn presume_win(&mut self, network: &mut Network) {
         if self.is_listed() && matches!(self.stage, Stage::Attempting { .. }) {
             network.decide(self.member.client, Outcome::Won);

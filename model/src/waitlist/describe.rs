@@ -1,4 +1,4 @@
-//! Steps in words.
+//! Describes the steps of the wait list model.
 
 use std::fmt;
 

@@ -90,8 +90,8 @@ pub enum Fault {
     LostList,
     /// The holder stops, so its keys expire without a release.
     Expiry,
-    /// A waiter hears that a lease of its own process has ended, before the nodes do or although another
-    /// client holds the lock.
+    /// A waiter is notified that a lease of its own process has ended, before the nodes know, or although
+    /// another client holds the lock.
     EarlyHint,
 }
 

@@ -29,7 +29,7 @@ impl Lane {
     }
 }
 
-/// What has become of the attempt that a message belongs to.
+/// The outcome of the attempt that a message belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Outcome {
     Open,

@@ -7,7 +7,7 @@ use redfence_proto::waitlist::node::{self, Entry, Store};
 
 use super::CLIENTS;
 
-/// The remaining life of every key and turn. It only affects timers, which are abstract.
+/// The remaining TTL of every key and turn. It only affects timers, which are abstract.
 const REMAINING: Duration = Duration::from_secs(1);
 
 /// One acquisition of one client.

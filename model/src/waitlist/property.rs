@@ -1,4 +1,4 @@
-//! What the wait list must guarantee, and the history that the guarantee of order needs.
+//! The properties of the wait list model.
 
 use stateright::Property;
 
@@ -9,7 +9,7 @@ use super::{Action, CLIENTS, Fault, QUORUM, Start, State, WaitlistModel};
 /// A continuation that has served nobody after this many steps counts as stuck.
 const PATIENCE: usize = 400;
 
-/// Who began after whom, and whether they were served in that order.
+/// Tracks how often each waiter is overtaken by acquisitions that began later.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Order {
     places: [Place; CLIENTS],
@@ -19,7 +19,7 @@ pub(super) struct Order {
 struct Place {
     /// The waiter is protected: see [`Protection`](super::Protection).
     secured: bool,
-    /// The clients whose current acquisition began while the place was secured.
+    /// The clients whose current acquisition began while this waiter was protected.
     later: [bool; CLIENTS],
     /// How many such acquisitions were served.
     overtaken: u8,

@@ -1,4 +1,4 @@
-//! What may happen next.
+//! The actions of the main model.
 
 use redfence_proto::rejoin::Command;
 use redfence_proto::session::{Config, Mode};
@@ -13,92 +13,91 @@ use super::settings::{Fault, Hint, Reduction, Settings, Time, Workload};
 use super::state::{App, Client, ETERNAL, Node, Pace, Signer, State};
 use super::stateless::{LEASE, Stage, Stateless};
 
-/// One step of the world.
+/// A transition of the model.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     /// A client begins an attempt.
     Begin {
-        /// The client, by its number.
+        /// The client's index.
         client: u8,
-        /// The lower bound that it sends for the number.
+        /// The lower bound that the client proposes for the counter.
         hint: u8,
-        /// Its clock will miss this many ticks.
+        /// The client's clock will miss this many ticks.
         slow: u8,
     },
-    /// A request arrives at its node and is done there.
+    /// A node receives and executes a request.
     Execute {
         /// The client that sent the request.
         client: u8,
         /// The node, by its number in the client's list.
         node: u8,
-        /// The key it sets ends this many ticks early.
+        /// The key that the request sets will expire this many ticks early.
         early: u8,
     },
-    /// A key ends, and a request arrives at its node and is done there. Only where keys end when a
-    /// request meets them.
+    /// A node's key expires just before the node executes a request. Only with partial-order reduction.
     ExecuteEnded {
         /// The client that sent the request.
         client: u8,
-        /// The node whose key ends.
+        /// The node whose key expires.
         node: u8,
     },
-    /// A request of an attempt that is over gets lost. Only where refusals are not heard.
+    /// A request of a superseded attempt is lost. Only with partial-order reduction.
     Lose {
         /// The client that sent the request.
         client: u8,
-        /// The node that it never reaches.
+        /// The node to which the request was sent.
         node: u8,
     },
-    /// A silent node refuses the connection.
+    /// A node in its restart delay refuses the connection.
     Refuse {
         /// The client whose connection is refused.
         client: u8,
-        /// The silent node.
+        /// The refusing node.
         node: u8,
     },
-    /// An answer arrives at its client.
+    /// A node's reply arrives at a client.
     Deliver {
         /// The client that is answered.
         client: u8,
         /// The node that answered.
         node: u8,
     },
-    /// Answers arrive at their client, and the last of them makes it act. Only where a delivery
-    /// that tells nobody anything takes no step.
+    /// Several replies arrive, of which only the last makes the client act. Only with partial-order
+    /// reduction.
     #[serde(alias = "hear")]
     DeliverTogether {
         /// The client that is answered.
         client: u8,
         /// The nodes that answered, one bit each.
         nodes: u8,
-        /// In which order, where that makes a difference: the first, the second.
+        /// Selects among the delivery orders that have different results, counted from 0.
         order: u8,
     },
     /// A client gives up waiting for a node and connects anew.
     GiveUp {
-        /// The client that waits no longer.
+        /// The client that times out.
         client: u8,
         /// The node that has not answered.
         node: u8,
     },
-    /// A request given up arrives after all.
+    /// An abandoned or duplicate request arrives.
     Late {
         /// The client that had sent the request.
         client: u8,
         /// The node at which it arrives.
         node: u8,
-        /// Which of those that were given up there, counted from 0.
+        /// The request's index among the connection's late requests.
         #[serde(default)]
         number: u8,
     },
     /// The caller gives up the attempt.
     Abandon(u8),
-    /// The holder asks for more time.
+    /// The holder begins an extension.
     Extend(u8),
     /// The holder reads the guarded value.
     Read(u8),
-    /// The holder looks at its validity, about to write.
+    /// The holder checks that its lease is valid, just before it writes.
     Check(u8),
     /// The holder writes.
     Write(u8),
@@ -108,7 +107,7 @@ pub enum Action {
     Arrive(u8),
     /// The holder releases.
     Release(u8),
-    /// A key ends.
+    /// The lock key expires at a node.
     Expire(u8),
     /// Time passes.
     Tick,
@@ -126,19 +125,19 @@ pub enum Action {
     Wipe(u8),
     /// A node's data is saved.
     Save(u8),
-    /// A node falls back to what was saved.
+    /// A node restarts with its saved data.
     Rollback(u8),
     /// A client pauses.
     Pause(u8),
     /// A client pauses and its clock stops.
     Stop(u8),
-    /// A paused client goes on.
+    /// A paused client resumes.
     Resume(u8),
-    /// A joiner, by its number, does something.
+    /// A step of the joiner with this index.
     Joiner(u8, JoinerAction),
-    /// A number of another slot rises at a node.
+    /// A lock in another hash slot raises that slot's counter above all others on a node.
     Neighbour(u8),
-    /// Another resource of the slot is acquired at a node.
+    /// Another lock in the same hash slot is acquired at a node, which raises the shared counter.
     Slot(u8),
     /// A request is sent a second time.
     Repeat {
@@ -147,7 +146,7 @@ pub enum Action {
         /// The node that gets it twice.
         node: u8,
     },
-    /// A client dies.
+    /// A client crashes.
     Die(u8),
     /// A client's clock is set back.
     SetBack(u8),
@@ -159,9 +158,9 @@ pub enum Action {
     Stateless {
         /// The agent, by its number among the clients.
         client: u8,
-        /// What it asks.
+        /// The kind of round.
         round: Stateless,
-        /// Its clock will miss this many ticks.
+        /// The client's clock will miss this many ticks.
         slow: u8,
     },
 }
@@ -170,8 +169,7 @@ fn ids(count: usize) -> impl Iterator<Item = (usize, u8)> {
     (0..count).zip(0u8..)
 }
 
-/// Everything that may happen in this state, in a fixed order. Every action changes something: none
-/// is ever ignored.
+/// Appends the enabled actions, in a fixed order. Each of them changes the state.
 pub(super) fn enabled<const N: usize, const C: usize>(
     settings: &Settings,
     config: &Config,
@@ -267,7 +265,7 @@ fn client_steps<const N: usize, const C: usize>(
     }
 }
 
-/// A packet has room for so many rounds of one agent.
+/// The limit on one agent's rounds, since a packet has three bits for the attempt number.
 const MAX_ROUNDS: u8 = 7;
 
 fn agent_steps<const N: usize, const C: usize>(
@@ -349,7 +347,7 @@ fn link_steps<const N: usize, const C: usize>(
     }
 }
 
-/// What a joiner does that neither disturbs anybody nor can be disturbed.
+/// A joiner's action that commutes with all others, so that partial-order reduction can take it first.
 fn undisturbed<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Action> {
     let disturbs = [
         Fault::Wipe,
@@ -370,20 +368,19 @@ fn undisturbed<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Ac
     if !joiner.has_begun() {
         return is_needed(state).then_some(Action::Joiner(id, JoinerAction::Begin));
     }
-    // One that dies may leave a claim unsent.
+    // A joiner that crashes may leave a claim unsent.
     let claims = !left(state, Fault::JoinerCrash);
     let asked = ids(N).filter(|(at, _)| match joiner.call(*at) {
         Some(Command::Probe) => true,
         Some(Command::Join { request: Request::Claim { .. } | Request::Begin { .. }, .. }) => claims,
         _ => false,
     });
-    // By what the node is, not by its number: states that are counted once must go on alike.
+    // Choose by the node's state, not its index, so that symmetric states have symmetric successors.
     let (_, node) = asked.min_by_key(|(at, _)| state.column(*at))?;
     Some(Action::Joiner(id, JoinerAction::Ask(node)))
 }
 
-/// Whether there is something to join: where no node is empty and all have one epoch, the
-/// shipped run would end at once.
+/// Whether a node is non-voting or the epochs differ. Otherwise a rejoin would end at once.
 fn is_needed<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
     let one = state.nodes[0].epoch;
     state.nodes.iter().any(|node| node.epoch == 0 || node.epoch != one)
@@ -394,7 +391,7 @@ fn grants(settings: &Settings, at: &Node) -> bool {
     Node { signer: Signer::NOBODY, ..*at }.would_grant(settings.mutants).is_some()
 }
 
-/// What becomes of a request where refusals are not heard.
+/// Appends the outcomes of a request under partial-order reduction, which omits refused grants.
 fn reduced_steps(
     settings: &Settings,
     at: &Node,
@@ -549,8 +546,7 @@ fn node_faults<const N: usize, const C: usize>(
     }
 }
 
-/// Whether this node may forget what it told. Where nodes are joined, a quorum always remembers: what
-/// more than a minority forgets is gone.
+/// Whether this node may lose its data. Joins assume that a quorum of nodes has kept its counters.
 fn may_forget<const N: usize, const C: usize>(settings: &Settings, state: &State<N, C>, at: usize) -> bool {
     let others = state.nodes.iter().enumerate().filter(|(other, node)| *other != at && !node.lost);
     state.joiners.is_empty() || settings.total_loss || settings.config().quorum.is_reached_by(others.count())

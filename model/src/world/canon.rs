@@ -1,13 +1,12 @@
-//! One number for all states that differ only in the numbering of nodes and clients.
+//! Symmetry reduction: one fingerprint for all states that differ only in the numbering of nodes and clients.
 //!
-//! Each node is a column: the node, and for each client the connection and what the client's
-//! session knows of this node. Sorting the columns forgets which node is called 0. Clients are
-//! ordered by what does not depend on who is called what; where that does not order them, every
-//! order is tried and the smallest number taken. The state itself is never rewritten, so every path
-//! stays concrete.
+//! Hashing every permutation would be too slow. Instead, each node is hashed as a *column*: the node, each
+//! client's connection to it, and what each session knows of it. Sorting the columns removes the nodes'
+//! numbering. Clients are sorted by a key that is independent of all numbering; on a tie, every order is
+//! tried and the smallest hash is taken. The state itself is never permuted, so every path stays concrete.
 //!
-//! A step changes little, so each state has digests of its clients and connections with it, and only
-//! those that have changed are made anew.
+//! A step changes little, so a state caches the digests of its clients and connections, and recomputes only
+//! those that have changed.
 
 use std::hash::{Hash, Hasher};
 
@@ -34,7 +33,7 @@ pub(crate) fn mix(feed: impl FnOnce(&mut AHasher)) -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Digests<const N: usize, const C: usize> {
     clients: [u64; C],
-    /// What lies between a client and a node, and what the client knows of it.
+    /// The digest of a client's connection to a node, and of what its session knows of that node.
     cells: [[u64; N]; C],
 }
 
@@ -45,7 +44,7 @@ impl<const N: usize, const C: usize> Default for Digests<N, C> {
 }
 
 impl<const N: usize, const C: usize> Digests<N, C> {
-    /// What a client's connections are like, whichever node each is to, tells most clients apart.
+    /// A sort key for a client that is independent of the numbering of nodes.
     fn rank(&self, index: usize) -> u64 {
         let mut cells = self.cells[index];
         cells.sort_unstable();
@@ -57,7 +56,7 @@ impl<const N: usize, const C: usize> Digests<N, C> {
 }
 
 impl<const N: usize, const C: usize> State<N, C> {
-    /// Brings the digests up to date with what has changed since `before`; without it, all of them.
+    /// Recomputes the digests of the parts that differ from `before`, or all digests if it is `None`.
     pub(super) fn digest(&mut self, before: Option<&Self>) {
         for index in 0..C {
             let client = before.is_none_or(|before| before.clients[index] != self.clients[index]);
@@ -73,7 +72,7 @@ impl<const N: usize, const C: usize> State<N, C> {
         }
     }
 
-    /// The state as one number.
+    /// The state's hash, under symmetry reduction if that is enabled.
     #[inline(never)]
     pub fn fingerprint(&self) -> u64 {
         let identity: [usize; C] = std::array::from_fn(|index| index);
@@ -110,7 +109,7 @@ impl<const N: usize, const C: usize> State<N, C> {
         })
     }
 
-    /// What lies between a client and a node, and what the client knows of it.
+    /// The digest of a client's connection to a node, and of what its session knows of that node.
     fn cell_digest(&self, index: usize, at: usize) -> u64 {
         mix(|h| {
             self.links[index][at].words().iter().for_each(|&word| h.write_u64(word));
@@ -120,8 +119,7 @@ impl<const N: usize, const C: usize> State<N, C> {
         })
     }
 
-    /// What is known of a node, whatever it and the clients are called: for choosing one of
-    /// several.
+    /// A sort key for a node that is independent of the numbering of nodes and clients.
     pub(super) fn column(&self, at: usize) -> u64 {
         let node = &self.nodes[at];
         let saved = self.saved.as_ref().map(|saved| &saved[at]);
@@ -179,7 +177,7 @@ impl<const N: usize, const C: usize> State<N, C> {
             if let Some(takeovers) = &self.takeovers {
                 takeovers.hash_shared(&place, h);
             }
-            // Where claims are the guard, the mark is a client.
+            // With `Guard::Claim`, `mark` identifies a client, so it is renumbered too.
             let mark = match self.resource {
                 Resource { mark, claimed } if claimed > 0 => place[usize::from(mark - 1)] + 1,
                 Resource { mark, .. } => mark,
@@ -194,7 +192,7 @@ impl<const N: usize, const C: usize> State<N, C> {
 }
 
 impl Node {
-    /// Everything, with clients by their places.
+    /// Hashes the whole node, with clients renumbered by `permutation`.
     fn feed(&self, place: &[u8], hasher: &mut AHasher) {
         hasher.write_u64(self.word(place));
         if self.entries != Entries::default() {
@@ -203,13 +201,13 @@ impl Node {
         }
     }
 
-    /// All but its other entries in one word; the signer's client by its place.
+    /// Packs all fields except `entries` into one word, with clients renumbered by `permutation`.
     pub(crate) fn word(&self, place: &[u8]) -> u64 {
         let signer = u64::from(self.signer.placed(place).bits());
         let Common { cluster, nodes, longest, trusted } = self.terms;
         let parts = [
-            // Apart from its lower bits: where clients tie, this word decides which of them comes first,
-            // and so how many states a reduced search meets. Small worlds keep their numbers.
+            // The top bit of `nodes` is stored separately. This word breaks ties between clients, so shifting
+            // the other fields would change the pinned state counts of reduced searches.
             (1, u64::from(nodes >> 3)),
             (8, signer),
             (8, u64::from(self.left)),

@@ -1,9 +1,8 @@
-//! Which deliveries are merged, where the model is reduced: a delivery that nobody can observe
-//! takes no step.
+//! Merges the deliveries of replies, for partial-order reduction.
 //!
-//! An answer after which the session says nothing and no request leaves might as well still be on
-//! its way: nobody can tell. So a client hears several answers in one step: the last of them makes
-//! it act, those before do not.
+//! A reply that causes no output and unblocks no request is indistinguishable from one that is still in
+//! flight. A client therefore receives several replies in one step, of which only the last has a visible
+//! effect.
 
 use redfence_proto::session::Config;
 use redfence_proto::{Input, NodeId, Output, Session};
@@ -11,18 +10,18 @@ use redfence_proto::{Input, NodeId, Output, Session};
 use super::link::{Link, Slot};
 use super::state::Client;
 
-/// Answers on their way to one client.
+/// The replies in flight to one client.
 pub(super) struct Deliveries<'a, const N: usize> {
     config: &'a Config,
     client: &'a Client<N>,
     links: &'a [Link; N],
 }
 
-/// Answers that make the client act, and what it does.
+/// A sequence of replies that makes the client act, and its result.
 struct Outcome<const N: usize> {
-    /// From which nodes: one bit each.
+    /// The replying nodes, as a bit mask.
     nodes: u8,
-    /// The order in which they are heard.
+    /// The same nodes, in the order of delivery.
     order: Vec<u8>,
     after: Session<N>,
     outputs: Vec<Output>,
@@ -33,9 +32,8 @@ impl<'a, const N: usize> Deliveries<'a, N> {
         Self { config, client, links }
     }
 
-    /// Sets of nodes, one bit each, whose answers make the client act when the last of them is
-    /// heard; with the number of an order in which they are heard. Orders that come to the same are
-    /// one.
+    /// The possible merged deliveries, each as a bit mask of nodes and the index of a delivery order. Orders
+    /// with the same result count once.
     pub(super) fn choices(&self) -> impl Iterator<Item = (u8, u8)> {
         let mut counts = [0u8; 32];
         self.outcomes(u8::MAX).into_iter().map(move |outcome| {
@@ -45,13 +43,13 @@ impl<'a, const N: usize> Deliveries<'a, N> {
         })
     }
 
-    /// The order with this number.
+    /// Resolves a pair from `choices` to the nodes in their order of delivery.
     pub(super) fn order(&self, nodes: u8, number: u8) -> Vec<u8> {
         let outcomes = self.outcomes(nodes).into_iter().filter(|outcome| outcome.nodes == nodes);
         outcomes.map(|outcome| outcome.order).nth(usize::from(number)).unwrap_or_default()
     }
 
-    /// What comes of the answers of these nodes, or of some of them.
+    /// The distinct results of delivering replies from any subset of `nodes`.
     fn outcomes(&self, nodes: u8) -> Vec<Outcome<N>> {
         let (mut quiet, mut loud) = (Vec::new(), Vec::new());
         if let Some(session) = &self.client.session {

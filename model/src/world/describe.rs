@@ -1,4 +1,4 @@
-//! Steps, messages and moments in words.
+//! Describes steps, messages and states for traces.
 
 use redfence_proto::rejoin::{self, Command, Entry};
 use redfence_proto::{Request, Session};
@@ -28,7 +28,7 @@ fn whose(signer: Signer) -> String {
     }
 }
 
-/// One step, in words.
+/// Describes a step for a trace.
 pub fn sentence<const N: usize, const C: usize>(
     before: &State<N, C>,
     action: Action,
@@ -268,14 +268,14 @@ pub fn commanded(command: &Command) -> String {
     }
 }
 
-/// What a joiner makes of what it has heard.
+/// Describes the requests that a joiner sends after a reply, if any.
 fn joiner_then<const N: usize, const C: usize>(
     before: &State<N, C>,
     after: &State<N, C>,
     joiner: u8,
 ) -> String {
     let (old, new) = (&before.joiners[usize::from(joiner)], &after.joiners[usize::from(joiner)]);
-    // New requests leave only with the last answer.
+    // A joiner sends new requests only after the last reply of a round.
     if old.calls().count() > 1 && (0..N).all(|at| new.call(at).is_none() || new.call(at) == old.call(at)) {
         return String::new();
     }
@@ -342,7 +342,7 @@ fn done_at<const N: usize, const C: usize>(
     }
 }
 
-/// An answer, in words.
+/// Describes a reply.
 pub fn heard(packet: Packet, answer: Answer) -> String {
     match (packet.ask, answer) {
         (Ask::Grant, Answer::Mine(0, _)) => "granted".into(),
@@ -366,7 +366,7 @@ pub fn heard(packet: Packet, answer: Answer) -> String {
     }
 }
 
-/// What a client makes of what it has just heard.
+/// Describes how a step has changed a client's attempt or lease.
 fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N, C>, client: u8) -> String {
     let index = usize::from(client);
     let (old, new) = (&before.clients[index], &after.clients[index]);
@@ -397,7 +397,7 @@ fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N
     }
 }
 
-/// The largest number a confirm on this line asks for.
+/// The largest counter in a pending confirm on this connection; 0 if there is none.
 fn confirm(link: &Link) -> u8 {
     let on_line = match link.slot {
         Slot::Asked(packet) => Some(packet),

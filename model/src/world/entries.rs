@@ -16,11 +16,11 @@ const ATTEMPTS: u8 = 4;
 /// What an admission adds to the generation of its seat.
 const STRIDE: u64 = 1 << 20;
 
-/// A node's other entries, small.
+/// A compact form of a node's tombstones, quarantine and seating.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Entries {
-    /// The owners that have a tombstone, one bit each. A tombstone outlives every search, and no
-    /// decision depends on its ending.
+    /// The owners that have a tombstone, one bit each. Tombstones never expire here, and no decision depends
+    /// on whether the lease was released or broken.
     tombstones: u16,
     /// Ticks until the node grants new locks again.
     pub quarantine: u8,
@@ -38,7 +38,7 @@ impl Entries {
         bits.map(|bit| Signer::new(bit / ATTEMPTS, bit % ATTEMPTS))
     }
 
-    /// Tombstones and the quarantine in one word; clients by their places.
+    /// Packs the tombstones and the quarantine into one word, with clients renumbered by `permutation`.
     pub(super) fn word(self, place: impl Fn(Signer) -> Signer) -> u32 {
         u32::from(bits(self.ended().map(place))) << 8 | u32::from(self.quarantine)
     }
@@ -62,7 +62,7 @@ impl Entries {
     fn of(node: &rejoin::node::Node, time: Time) -> Self {
         let mut entries = Self {
             tombstones: bits(node.tombstones.keys().map(|owner| Signer::from_owner(*owner))),
-            // Without time it may end at any moment, and until then it only refuses grants.
+            // In an untimed model the quarantine may end at once, and until then it would only refuse grants.
             quarantine: if time == Time::Untimed { 0 } else { small(node.quarantine) },
             ..Self::default()
         };
@@ -76,7 +76,7 @@ impl Entries {
     }
 }
 
-/// Four bits each for the admissions, the replacements and the place. Never 0, even for a vacated seat.
+/// Four bits each for the admissions, the replacements and the address. Never 0, even for a vacated seat.
 fn pack(seat: Seat) -> u16 {
     [seat.generation / STRIDE, seat.generation % STRIDE, seat.place].into_iter().fold(1, |word, part| {
         assert!(part < 16, "{seat:?} does not fit");
@@ -97,21 +97,21 @@ fn bits(owners: impl Iterator<Item = Signer>) -> u16 {
 }
 
 impl Node {
-    /// Executes a session's operation on the reference node.
+    /// Executes a session's operation, using the node's executable specification.
     pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
         self.as_whole(settings.time, |node| {
             perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
         })
     }
 
-    /// Executes a rejoin's command on the reference node.
+    /// Executes a rejoin's command, using the node's executable specification.
     pub fn obey(&mut self, settings: &Settings, command: &Command) -> Response {
         let page = if settings.page == 0 { usize::MAX } else { settings.page.into() };
         self.as_whole(settings.time, |node| node.execute(command, page, settings.mutants))
     }
 
-    /// The epoch in which the node would grant the lock to a new owner. The reference decides, so that
-    /// its mutants are seen.
+    /// The epoch in which the node would grant the lock to a new owner. This runs the specification, so that
+    /// mutants take effect.
     pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
         let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
         match perform(&mut self.whole(), Operation::Request(request), mutants) {

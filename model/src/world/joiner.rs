@@ -1,4 +1,4 @@
-//! Somebody who joins nodes: one run of the shipped [`Rejoin`], with connections of its own.
+//! A joiner: one run of the shipped [`Rejoin`], with its own connections.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -12,49 +12,49 @@ use serde::{Deserialize, Serialize};
 use super::canon::mix;
 use super::settings::Settings;
 
-/// What tells one joiner from another.
+/// The parameters of a joiner.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct JoinTask {
-    /// The epoch that it draws. Nodes begin in epoch 1.
+    /// The new epoch that the joiner chooses. Nodes begin in epoch 1.
     pub epoch: u8,
-    /// A first start by it begins above this number.
+    /// A bootstrap by this joiner starts the counters above this value.
     pub floor: u8,
-    /// The nodes in its list, one bit each; 0: all.
+    /// The joiner's node list as a bit mask; 0 means all nodes.
     pub list: u8,
 }
 
-/// What happens to one joiner, and to what it asks of the nodes.
+/// A step of a joiner or of one of its requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum JoinerAction {
-    /// It begins.
+    /// The joiner starts, and sends its probes.
     Begin,
-    /// Its request arrives at this node, and the answer comes back.
+    /// This node executes the joiner's request, and the reply arrives.
     Ask(u8),
-    /// The same, and a copy of the request may arrive at this node once more.
+    /// Like `Ask`, but a duplicate of the request may arrive later.
     AskTwice(u8),
-    /// It gives up waiting for this node; its request may still arrive.
+    /// The request to this node times out, but may still arrive.
     GiveUp(u8),
-    /// All nodes that it probes or reads answer at one moment. Only where the scenario says so.
+    /// All nodes answer a probe or a read atomically, if the scenario enables that.
     Look,
-    /// A request that it has given up, or sent twice, arrives at this node.
+    /// An abandoned or duplicate request arrives at this node.
     ArriveLate(u8),
-    /// It dies; what it has sent may still arrive.
+    /// A joiner crashes. The requests that it has sent may still arrive.
     Die,
 }
 
 impl JoinTask {
-    /// Draws this epoch.
+    /// A joiner that lists all nodes and chooses this epoch.
     pub const fn new(epoch: u8) -> Self {
         Self { epoch, floor: 0, list: 0 }
     }
 
-    /// The nodes in its list, in a world of so many.
+    /// The nodes in the joiner's list, in a cluster of `count` nodes.
     pub fn nodes(self, count: usize) -> impl Iterator<Item = usize> {
         (0..count).filter(move |node| self.list == 0 || self.list >> node & 1 == 1)
     }
 
-    /// The node's place in its list.
+    /// The node's position in the joiner's list.
     fn id(self, node: usize) -> Option<NodeId> {
         self.nodes(node + 1).position(|listed| listed == node).map(NodeId::new)
     }
@@ -68,12 +68,12 @@ pub struct Joiner<const N: usize>(Arc<Inner<N>>);
 struct Inner<const N: usize> {
     task: JoinTask,
     run: Run<N>,
-    /// Requests that have not reached their nodes. Answers arrive at once: a joiner only waits for all
-    /// of them, and what it asks next may take any time to arrive.
+    /// Requests in flight. Replies need no delay: a joiner waits for all of them, and its next requests can
+    /// take any time.
     calls: [Option<Command>; N],
-    /// Requests that it has given up, or sent a second time; they may still arrive, in this order.
+    /// Abandoned and duplicate requests, which may still arrive in this order.
     stale: [Vec<Command>; N],
-    /// Digests of the rest: of what concerns no node, and of what concerns each.
+    /// Cached hashes of the other fields: the part that is independent of nodes, and the part for each node.
     digests: (u64, [u64; N]),
 }
 
@@ -82,12 +82,12 @@ struct Inner<const N: usize> {
 enum Run<const N: usize> {
     Idle,
     Working(Rejoin<N>),
-    /// It has ended, or died.
+    /// The joiner has finished or crashed.
     Over,
 }
 
 impl<const N: usize> Joiner<N> {
-    /// One that has not begun.
+    /// Creates a joiner that has not started.
     pub fn new(task: JoinTask) -> Self {
         let (calls, stale) = ([const { None }; N], [const { Vec::new() }; N]);
         let mut inner = Inner { task, run: Run::Idle, calls, stale, digests: (0, [0; N]) };
@@ -95,37 +95,37 @@ impl<const N: usize> Joiner<N> {
         Self(Arc::new(inner))
     }
 
-    /// What tells it from others.
+    /// The parameters of a joiner.
     pub fn task(&self) -> JoinTask {
         self.0.task
     }
 
-    /// Whether it has begun.
+    /// Whether the joiner has started.
     pub fn has_begun(&self) -> bool {
         !matches!(self.0.run, Run::Idle)
     }
 
-    /// Whether it has ended or died.
+    /// Whether the joiner has finished or crashed.
     pub fn has_ended(&self) -> bool {
         matches!(self.0.run, Run::Over)
     }
 
-    /// Whether nothing comes of it any more.
+    /// Whether the joiner has ended, and none of its requests can still arrive.
     pub fn is_over(&self) -> bool {
         self.has_ended() && !self.has_stale()
     }
 
-    /// Whether a request that it has given up, or sent twice, may still arrive.
+    /// Whether an abandoned or duplicate request may still arrive.
     pub fn has_stale(&self) -> bool {
         self.0.stale.iter().any(|stale| !stale.is_empty())
     }
 
-    /// Whether it is probing nodes.
+    /// Whether the joiner is probing nodes.
     pub fn is_looking(&self) -> bool {
         self.calls().any(|call| matches!(call, Command::Probe))
     }
 
-    /// Whether it is reading the nodes' entries.
+    /// Whether the joiner is reading the nodes' entries.
     pub fn is_reading(&self) -> bool {
         self.calls().any(|call| matches!(call, Command::Read { .. }))
     }
@@ -135,22 +135,22 @@ impl<const N: usize> Joiner<N> {
         self.0.calls.iter().flatten()
     }
 
-    /// What it asks of a node.
+    /// The pending request to a node.
     pub fn call(&self, node: usize) -> Option<&Command> {
         self.0.calls[node].as_ref()
     }
 
-    /// The first request given up or sent twice, on its way.
+    /// The oldest abandoned or duplicate request in flight to a node.
     pub fn stale(&self, node: usize) -> Option<&Command> {
         self.0.stale[node].first()
     }
 
-    /// Whether another request can be given up or sent twice.
+    /// Whether there is capacity for another abandoned or duplicate request.
     pub(crate) fn has_room(&self, node: usize) -> bool {
         self.0.stale[node].len() < 2
     }
 
-    /// Probes every node in its list.
+    /// Starts the rejoin, which probes every listed node.
     pub(crate) fn begin(&mut self, settings: &Settings) {
         let (config, task) = (settings.config(), self.task());
         let plan = Plan {
@@ -180,7 +180,7 @@ impl<const N: usize> Joiner<N> {
         });
     }
 
-    /// Dies; what it has sent may still arrive.
+    /// Crashes the joiner. The requests that it has sent may still arrive.
     pub(crate) fn die(&mut self) {
         self.change(|inner| {
             for node in 0..N {
@@ -202,24 +202,24 @@ impl<const N: usize> Joiner<N> {
         });
     }
 
-    /// Its request is on its way still, but it waits no longer.
+    /// Times out the request to a node, which may still arrive.
     pub(super) fn give_up(&mut self, settings: &Settings, node: usize) {
         self.repeat(node);
         self.hear(settings, node, Response::Failed);
     }
 
-    /// A copy of its request may arrive later.
+    /// Duplicates the pending request to a node, so that it may arrive again later.
     pub(crate) fn repeat(&mut self, node: usize) {
         self.change(|inner| inner.repeat(node));
     }
 
-    /// The first request given up or sent twice arrives.
+    /// Removes and returns the oldest abandoned or duplicate request to a node.
     pub(crate) fn take_stale(&mut self, node: usize) -> Option<Command> {
         self.stale(node)?;
         Some(self.change(|inner| inner.stale[node].remove(0)))
     }
 
-    /// The node's server has ended, and its connections with it.
+    /// Drops all requests to a node whose server has stopped, and fails the pending one.
     pub(super) fn disconnect(&mut self, settings: &Settings, node: usize) {
         while self.take_stale(node).is_some() {}
         if self.call(node).is_some() {

@@ -1,24 +1,23 @@
 //! The connection of one client to one node.
 //!
-//! At most one request is on its way; the next leaves when it has been answered or given up (the
-//! rule for hosts in `redfence_proto`). A request given up may still arrive: its old connection's
-//! bytes are read late, or never.
+//! At most one request is in flight. The next is sent after a reply or a timeout, as `redfence_proto`
+//! requires of its drivers. An abandoned request may still arrive on its old connection, after any delay.
 
 use redfence_proto::message::{MAX_NUMBER, Record};
 use redfence_proto::operation::{Ending, Operation, Tombstone};
 use redfence_proto::session::Mode;
 use redfence_proto::{Owner, Reply, Request, Round, Stand, Ttl};
 
-/// Bits of a request in a row of them.
+/// The number of bits in a packed request.
 const WIDTH: u32 = 15;
 
-/// What is asked, small.
+/// The kind of request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Ask {
     /// Set the key.
     #[default]
     Grant,
-    /// Rise to the number.
+    /// Raise the counter to the given value.
     Confirm,
     /// The n-th extension.
     Extend,
@@ -30,42 +29,43 @@ pub enum Ask {
     End,
 }
 
-/// A request, small: everything else follows from the settings and from who sends it.
+/// A compact request. The omitted fields follow from the settings and the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Packet {
     /// Which attempt of the client sends it.
     pub attempt: u8,
-    /// What is asked.
+    /// The kind of request.
     pub ask: Ask,
-    /// Hint, number to rise to, number of the extension, or the epoch in which no tombstone is left.
+    /// Depending on `ask`: the hint, the counter to confirm, the extension's number, or the epoch in which no
+    /// tombstone is left.
     pub number: u8,
     /// The TTL of an extension or a restoration, ticks. An extension to 1 is a check.
     pub ttl: u8,
 }
 
-/// A reply, small.
+/// A compact reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
-    /// The key is yours; number and epoch.
+    /// The sender owns the key. Carries the node's vote: its counter and epoch.
     Mine(u8, u8),
-    /// The key is another's; number.
+    /// Another owner has the key. Carries the node's counter.
     Taken(u8),
-    /// The key is not yours.
+    /// The sender does not own the key.
     NotMine,
-    /// No epoch.
+    /// The node is non-voting.
     Empty,
-    /// Extended.
+    /// The key was extended.
     Extended,
-    /// Released.
+    /// The key was released.
     Released,
-    /// It did not happen and will not.
+    /// The request was not executed, and never will be.
     Refused,
 }
 
-/// What is between a client and a node.
+/// The message in flight between a client and a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Slot {
-    /// Nothing.
+    /// No message is in flight.
     #[default]
     Idle,
     /// A request that has not arrived.
@@ -77,16 +77,15 @@ pub enum Slot {
 /// One connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Link {
-    /// On its way.
+    /// The message in flight between a client and a node.
     pub slot: Slot,
-    /// A row of at most two that the client has given up. Each may still arrive, so their order says
-    /// nothing: the smaller one is the first.
+    /// Up to two abandoned or duplicate requests, packed. They can arrive in any order, so they are sorted.
     late: u32,
-    /// A row of at most eight behind the one on its way.
+    /// Up to eight requests that wait behind the one in flight, packed.
     waiting: [u64; 2],
 }
 
-/// The requests of a row: the first has the lowest bits.
+/// Unpacks a sequence of requests, starting at the lowest bits.
 fn packets(mut row: u128) -> impl Iterator<Item = Packet> {
     std::iter::from_fn(move || {
         let packet = Packet::from_word(row);
@@ -96,7 +95,7 @@ fn packets(mut row: u128) -> impl Iterator<Item = Packet> {
 }
 
 impl Packet {
-    /// From what a session sends.
+    /// Compacts a session's operation.
     pub fn new(attempt: u8, round: Round, operation: Operation) -> Self {
         let count = match round {
             Round::Extend(count) | Round::Restore(count) => u64::from(count),
@@ -117,7 +116,7 @@ impl Packet {
         Self { attempt, ask, number: small(number), ttl: small(ttl) }
     }
 
-    /// What the session asked. `ttl` is that of an acquisition.
+    /// Reconstructs the session's request. `ttl` is that of an acquisition.
     pub fn request(self, owner: Owner, mode: Mode, ttl: Ttl) -> Request {
         let (number, ttl) = (u64::from(self.number), Ttl::from_millis(self.ttl.into()).unwrap_or(ttl));
         match (self.ask, mode) {
@@ -130,8 +129,8 @@ impl Packet {
         }
     }
 
-    /// What the node executes: the operation that it was made from, except for a tombstone's life and
-    /// ending, which [`Entries`](super::Entries) does not keep.
+    /// Reconstructs the original operation, except for a tombstone's TTL and cause, which
+    /// [`Entries`](super::Entries) does not keep.
     pub fn operation(self, owner: Owner, mode: Mode, ttl: Ttl) -> Operation {
         match (self.ask, self.request(owner, mode, ttl)) {
             (Ask::Restore, Request::Acquire { ttl, .. }) => Operation::Restore { owner, ttl },
@@ -144,12 +143,12 @@ impl Packet {
         }
     }
 
-    /// Whether it only reads the key's remaining life.
+    /// Whether the request only reads the key's remaining TTL.
     pub const fn is_check(self) -> bool {
         matches!(self.ask, Ask::Extend) && self.ttl == 1
     }
 
-    /// Under which name the session waits for the answer.
+    /// The session's round to which the reply belongs.
     pub fn round(self) -> Round {
         match self.ask {
             Ask::Grant => Round::Grant,
@@ -160,7 +159,7 @@ impl Packet {
         }
     }
 
-    /// Never 0.
+    /// Packs the request into a nonzero word.
     fn word(self) -> u16 {
         u16::from(self.attempt)
             | (self.ask as u16) << 3
@@ -168,7 +167,7 @@ impl Packet {
             | 1 << 14
     }
 
-    /// The first of a row, if there is any.
+    /// Unpacks the first request of a sequence, if any.
     fn from_word(row: u128) -> Option<Self> {
         const ASKS: [Ask; 6] = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore, Ask::End];
         let part = |from: u32, bits: u32| small((row >> from) as u64 & ((1 << bits) - 1));
@@ -183,7 +182,7 @@ impl Packet {
 }
 
 impl Answer {
-    /// From what the node says.
+    /// Compacts a node's reply.
     pub fn new(reply: Reply) -> Self {
         match reply {
             Reply::Mine(Stand { number, epoch }) => Self::Mine(small(number), small(epoch)),
@@ -196,7 +195,7 @@ impl Answer {
         }
     }
 
-    /// What the session is told.
+    /// Reconstructs the reply for the session.
     pub fn reply(self) -> Reply {
         match self {
             Self::Mine(number, epoch) => {
@@ -225,7 +224,7 @@ impl Answer {
 }
 
 impl Link {
-    /// Sends a packet as soon as the line is free.
+    /// Sends a packet, or queues it if another message is in flight.
     pub fn send(&mut self, packet: Packet) {
         if self.slot == Slot::Idle {
             self.slot = Slot::Asked(packet);
@@ -237,7 +236,7 @@ impl Link {
         self.set_row(row | u128::from(packet.word()) << length);
     }
 
-    /// The line is free: the next packet leaves.
+    /// Discards the message in flight, and sends the next queued packet.
     pub fn advance(&mut self) {
         let row = self.row();
         self.slot = Packet::from_word(row).map_or(Slot::Idle, Slot::Asked);
@@ -257,7 +256,7 @@ impl Link {
         packets(self.late.into())
     }
 
-    /// Whether one more can be given up.
+    /// Whether there is capacity for another abandoned or duplicate request.
     pub fn has_room(&self) -> bool {
         self.late >> WIDTH == 0
     }
@@ -269,29 +268,29 @@ impl Link {
         self.late = if there == 0 { new } else { there.min(new) | there.max(new) << WIDTH };
     }
 
-    /// The late request of this number arrives, counted from 0.
+    /// Removes and returns the late request at this index.
     pub fn take_late(&mut self, number: usize) -> Option<Packet> {
         let taken = self.late().nth(number);
         self.late = if number == 0 { self.late >> WIDTH } else { self.late & ((1 << WIDTH) - 1) };
         taken
     }
 
-    /// What was given up never arrives.
+    /// Drops the late requests, as when their connections break.
     pub fn break_off(&mut self) {
         self.late = 0;
     }
 
-    /// The client forgets what has not left.
+    /// Drops the requests that have not been sent.
     pub fn forget(&mut self) {
         self.waiting = [0; 2];
     }
 
-    /// Packets waiting to leave.
+    /// The queued packets that have not been sent.
     pub fn waiting(&self) -> impl Iterator<Item = Packet> {
         packets(self.row())
     }
 
-    /// Everything, in three words.
+    /// Packs the connection's state into three words, for hashing.
     pub fn words(&self) -> [u64; 3] {
         let slot = match self.slot {
             Slot::Idle => 0,
@@ -303,7 +302,7 @@ impl Link {
     }
 }
 
-/// Numbers of a model are small; one that is not is a mistake in a scenario's bounds.
+/// Narrows a value to `u8`. Panics if it does not fit, which means that a scenario's bounds are too large.
 pub(super) fn small(number: u64) -> u8 {
     debug_assert!(number <= MAX_NUMBER);
     u8::try_from(number).expect("numbers in a model stay below 256")
@@ -366,8 +365,7 @@ mod tests {
                 }
             }
         }
-        // A line without the second packet and without a late one is the same for all five second
-        // packets.
+        // A link with no queued or late packet is the same for all five values of `second`.
         assert_eq!(seen.len(), lines - 5 * 4 * 4);
     }
 }

@@ -1,9 +1,8 @@
-//! The world around the shipped machines: clients, connections, nodes, a guarded resource, and what
-//! can go wrong.
+//! The main model: clients, connections, nodes, a guarded resource and faults.
 //!
-//! Nothing of the protocol is written here. A client *is* a [`redfence_proto::Session`], a joiner is a
-//! [`redfence_proto::rejoin::Rejoin`], a node answers as [`redfence_proto::rejoin::node::Node`] does,
-//! and what is safe is said by [`redfence_proto::invariants`].
+//! A separate description of the protocol could differ from the code, so the model runs the shipped code. A
+//! client is a [`redfence_proto::Session`], a joiner is a [`redfence_proto::rejoin::Rejoin`], a node is a
+//! [`redfence_proto::rejoin::node::Node`], and [`redfence_proto::invariants`] defines safety.
 
 mod action;
 mod canon;
@@ -40,7 +39,7 @@ pub use takeover::Takeovers;
 
 use redfence_proto::session::Config;
 
-/// A world of `N` nodes and `C` clients.
+/// The main model with `N` nodes and `C` clients.
 #[derive(Clone, Debug)]
 pub struct World<const N: usize, const C: usize> {
     settings: Settings,
@@ -50,7 +49,7 @@ pub struct World<const N: usize, const C: usize> {
 // In optimized builds, rustc shares an instance of a generic function between crates only if it is
 // `inline(never)`. The attribute keeps the tests from compiling each world size a second time.
 impl<const N: usize, const C: usize> World<N, C> {
-    /// Builds a world.
+    /// Creates the model.
     ///
     /// # Panics
     /// If the settings are for another number of nodes or clients.
@@ -59,18 +58,18 @@ impl<const N: usize, const C: usize> World<N, C> {
         Self { settings, config: settings.config() }
     }
 
-    /// What it is built from.
+    /// The model's configuration.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Where it begins.
+    /// The initial state.
     #[inline(never)]
     pub fn start(&self) -> State<N, C> {
         State::new(&self.settings)
     }
 
-    /// What may happen, in a fixed order.
+    /// Appends the enabled actions, in a fixed order.
     #[inline(never)]
     pub fn enabled(&self, state: &State<N, C>, actions: &mut Vec<Action>) {
         action::enabled(&self.settings, &self.config, state, actions);
@@ -79,14 +78,14 @@ impl<const N: usize, const C: usize> World<N, C> {
         }
     }
 
-    /// What comes of it.
+    /// Returns the state after `action`.
     pub fn step(&self, state: &State<N, C>, action: Action) -> State<N, C> {
         let mut next = state.clone();
         self.change(state, action, &mut next);
         next
     }
 
-    /// The same where `next` is a copy of `state`.
+    /// Applies `action` to `next`, which must be a copy of `state`.
     #[inline(never)]
     fn change(&self, state: &State<N, C>, action: Action, next: &mut State<N, C>) {
         step::Stepper { settings: &self.settings, config: &self.config, state: next }.take(action);

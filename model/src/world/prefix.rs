@@ -14,7 +14,7 @@ use super::state::State;
 /// One or more steps of a prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Move {
-    /// This step.
+    /// A single action.
     Do(Action),
     /// These nodes execute a client's requests, and it receives the replies, until none is left.
     Serve(u8, &'static [u8]),
@@ -25,7 +25,7 @@ pub enum Move {
 }
 
 impl Move {
-    /// Its next step; `None` once it is complete.
+    /// The move's next action; `None` once the move is complete.
     pub(crate) fn next<const N: usize, const C: usize>(
         self,
         settings: &Settings,
@@ -66,7 +66,7 @@ pub(super) fn scripted<const N: usize, const C: usize>(
     settings.prefix.get(usize::from(state.cue))?.next(settings, state)
 }
 
-/// Moves on after a step.
+/// Advances the position in the prefix past the moves that are complete.
 pub(super) fn advance<const N: usize, const C: usize>(settings: &Settings, state: &mut State<N, C>) {
     let current = |state: &State<N, C>| settings.prefix.get(usize::from(state.cue)).copied();
     if matches!(current(state), Some(Move::Do(_))) {

@@ -1,4 +1,4 @@
-//! What is asked of a world.
+//! The properties of the main model.
 
 use redfence_proto::Owner;
 use redfence_proto::invariants;
@@ -9,7 +9,7 @@ use super::settings::{Fault, Settings, Topology};
 use super::state::{App, Client, ETERNAL, Node, Signer, State};
 use super::stateless::Stage;
 
-/// Whether a property is about every state or about some.
+/// Whether a property is an invariant or a reachability goal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
     /// True in every reachable state.
@@ -18,33 +18,32 @@ pub enum Kind {
     Sometimes,
 }
 
-/// A question with a name.
+/// An invariant or a reachability goal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Property {
-    /// Never two clients that consider themselves the holder at once: inside their validity, by
-    /// their own clocks.
+    /// No two clients have leases that are valid at once, each by its own clock.
     MutualExclusion,
     /// No accepted update is lost.
     NoLostUpdate,
     /// Tokens are unique, and a later holder's is larger.
     TokenOrder,
-    /// Who took over from another at every node they share has the larger token.
+    /// An attempt that was granted after another at all their common nodes has the larger token.
     TakeoverOrder,
-    /// No request ends another owner's key.
+    /// No request deletes or overwrites another owner's key.
     ReleaseSafety,
     /// No key outlives its TTL.
     Orphan,
-    /// No older holder writes after a newer one has come.
+    /// No older holder writes after a newer one has claimed the resource.
     LockOrder,
-    /// No lock is announced whose validity is over.
+    /// No acquisition returns a lease that has already expired.
     NoExpiredGrant,
     /// No lock is held again after its validity has ended.
     NoRevival,
-    /// No session wants to be woken again and again for nothing.
+    /// No session's timer keeps firing without time passing.
     NoWakeUpLoop,
-    /// Whoever considers itself the holder has its key at a quorum of nodes.
+    /// A client with a valid lease has its key at a quorum of nodes.
     QuorumLocked,
-    /// Nobody considers itself the holder for longer than the longest hold.
+    /// No lease stays valid beyond the maximum hold.
     HoldBounded,
     /// While a lease is valid, no quorum of one epoch would grant the lock to another owner. This stands
     /// for a rival that reaches all nodes at one moment.
@@ -55,25 +54,25 @@ pub enum Property {
     StaysReleased,
     /// One undisturbed rejoin would make all nodes vote in one epoch, without waiting.
     Recoverable,
-    /// Somebody wins.
+    /// A client holds the lock.
     Win,
     /// Every client has won at least once.
     AllWin,
     /// At least two acquisitions have won.
     SecondWin,
-    /// A confirm is asked for.
+    /// A client sends a confirm request.
     Confirm,
     /// The resource refuses a holder.
     FenceRefuses,
     /// An attempt fails.
     Failure,
-    /// Every client's last attempt has failed, and no key is anybody's.
+    /// Every client's last attempt has failed, and no node has a key.
     NobodyWins,
     /// A key is left though its attempt is over and its session has nothing more to do.
     KeyLeftBehind,
     /// A client that is dead still locks a quorum.
     DeadHolder,
-    /// A majority of the nodes is silent.
+    /// A majority of the nodes is in its restart delay.
     MajoritySilent,
     /// Every client waits, every node is locked, and nobody has a quorum.
     SplitVote,
@@ -82,9 +81,9 @@ pub enum Property {
     HeldPastTtl,
     /// A holder is inside its validity although the TTL of its acquisition has passed.
     Extended,
-    /// A client holds the lock in the last tick of the longest hold.
+    /// A client holds the lock in the last tick of the maximum hold.
     HeldToTheEnd,
-    /// A key is set again at a node that had forgotten it.
+    /// A holder's key was restored at a node that had lost it.
     Restored,
     /// All nodes vote in one epoch that a joiner has given them, and no joiner is at work.
     Joined,
@@ -105,11 +104,11 @@ pub enum Property {
 }
 
 impl Property {
-    /// What must always be true, whatever happens, if the lock is safe.
+    /// The safety invariants.
     pub const SAFETY: [Self; 5] =
         [Self::MutualExclusion, Self::NoLostUpdate, Self::TokenOrder, Self::ReleaseSafety, Self::Orphan];
 
-    /// Its name in scenarios and JSON.
+    /// The property's name in scenarios and JSON.
     pub fn name(self) -> String {
         self.as_str().into()
     }
@@ -159,7 +158,7 @@ impl Property {
         }
     }
 
-    /// About every state, or some.
+    /// Whether a property is an invariant or a reachability goal.
     pub const fn kind(self) -> Kind {
         match self {
             Self::MutualExclusion
@@ -182,7 +181,7 @@ impl Property {
         }
     }
 
-    /// Whether it is true here.
+    /// Evaluates the property in `state`.
     #[inline(never)]
     pub fn is_true<const N: usize, const C: usize>(self, settings: &Settings, state: &State<N, C>) -> bool {
         let clients = &state.clients[..C - settings.agents];

@@ -14,15 +14,15 @@ use super::step::UNLIMITED;
 /// The most nodes a world has.
 pub const MAX_NODES: usize = 5;
 
-/// Everything a world is built from. Two worlds with equal settings have equal states.
+/// The configuration of the main model, which determines its state space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// How many clients.
+    /// The number of clients.
     pub clients: usize,
-    /// So many of the clients, the last ones, acquire nothing: they run rounds by owner value on the
-    /// first lease of client A.
+    /// How many of the clients, the last ones, are agents. An agent never acquires: it extends, checks or
+    /// ends client A's first lease by its owner value.
     pub agents: usize,
     /// Client A may hand that lease over to the agents, and then neither extends nor releases it.
     pub portable: bool,
@@ -34,13 +34,13 @@ pub struct Settings {
     pub attempts: u8,
     /// Fenced or classic.
     pub mode: Mode,
-    /// Whether there is time, and how much.
+    /// How time is modelled.
     pub time: Time,
     /// What clients send as hint.
     pub hint: Hint,
     /// What the holder does with the lock.
     pub workload: Workload,
-    /// The number each node starts from.
+    /// The initial counter of each node.
     pub numbers: [u8; MAX_NODES],
     /// A caller may give up an attempt at any moment.
     pub abandon: bool,
@@ -59,23 +59,23 @@ pub struct Settings {
     pub raises_ttl: bool,
     /// Automatic extension.
     pub automatic: Option<Automatic>,
-    /// What becomes of a node that lost its data.
+    /// How a node recovers after losing its data.
     pub rejoin: Rejoin,
-    /// Who draws owner values.
+    /// How often a client generates a new owner value.
     pub owners: Owners,
     /// The topology: which node a client reaches under an address.
     pub topology: Topology,
     /// A key is set in one step and given its TTL in another.
     pub two_steps: bool,
-    /// All nodes begin new and empty.
+    /// All nodes begin without data or a vote, and need a bootstrap.
     pub fresh: bool,
     /// An operator vouches that a restart loses nothing, whether or not that is true.
     pub trusted: bool,
-    /// Those who join nodes, each once and whenever it likes.
+    /// The joiners. Each runs once, starting at any time.
     pub joiners: &'static [JoinTask],
-    /// A joiner sees all nodes as they are at one moment.
+    /// A joiner probes all nodes atomically.
     pub snapshots: bool,
-    /// Records do not say how many nodes every list has.
+    /// Node records omit the size of the cluster.
     pub unsaid: bool,
     /// A joiner reads a page of all nodes at one moment.
     pub atomic_reads: bool,
@@ -89,29 +89,30 @@ pub struct Settings {
     pub total_loss: bool,
     /// Joiners track the membership. Seats tell nodes apart, so this needs a [`plain`](Self::plain) world.
     pub roster: bool,
-    /// A client that goes on after a pause may hear an answer before it looks at its clock.
+    /// A resuming client may receive a reply before it reads its clock.
     pub late_wake: bool,
-    /// Keep in mind who took over from whom.
+    /// Records the order of grants at each node, for the `takeover-order` property.
     pub takeovers: bool,
     /// Which faults may happen, and how often each.
     pub faults: Faults,
-    /// Nodes and clients are alike: count states that differ only in their numbering once.
+    /// Enables symmetry reduction, which merges states that differ only in the numbering of nodes and
+    /// clients.
     pub symmetric: bool,
-    /// The mutant of the protocol that its machines and nodes have in them, if any.
+    /// The active mutant of the protocol, if any.
     pub mutants: Mutants,
 }
 
-/// Whether there is time.
+/// How time is modelled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Time {
-    /// A key may end at any moment; no client ever sees its validity end. Proves what needs no
+    /// A key may expire at any moment, and no client sees its lease expire. For properties that need no
     /// clock.
     Untimed,
-    /// One tick is a millisecond. Keys count down, clients look at their clocks.
+    /// One tick is a millisecond. Keys expire after their TTL, and clients read their clocks.
     Timed {
-        /// Life of a key, ticks.
+        /// The TTL of a key, in ticks.
         ttl: u8,
-        /// Drift that clients allow for, ticks.
+        /// The clients' margin for clock drift, in ticks.
         margin: u8,
         /// A node's clock may run so fast that a key ends this many ticks early. Drawn when the key
         /// is set.
@@ -127,25 +128,25 @@ pub enum Time {
 pub struct Automatic {
     /// From the beginning of one extension to that of the next.
     pub interval: u8,
-    /// The longest hold.
+    /// The maximum hold, after which extension stops.
     pub max_hold: u8,
 }
 
-/// What a client sends as hint: the lower bound for the number.
+/// How a client chooses its hint, the lower bound for the counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hint {
-    /// Nothing.
+    /// No hint.
     None,
-    /// One more than the largest number it has seen: what the product does.
+    /// One more than the largest counter that the client has seen, as in the library.
     Best,
-    /// Anything up to this number.
+    /// Any hint up to this value.
     Any(u8),
 }
 
 /// What a holder does with the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// Nothing: only the lock is looked at.
+    /// No resource is modelled.
     Nothing,
     /// Reads a value, computes, writes it back, once.
     Update(Guard),
@@ -154,60 +155,56 @@ pub enum Workload {
 /// What the guarded resource checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Guard {
-    /// Nothing.
+    /// The resource accepts every access.
     Open,
     /// The token of every write.
     Writes,
-    /// That a write comes from whoever has read last: a claim by a random value, without order.
+    /// That the writer is the last reader. A read claims the resource with a random, unordered value.
     Claim,
-    /// The token of every read and every write; a read raises the mark.
+    /// The token of every read and write. Reads also raise the recorded token.
     ReadsAndWrites,
 }
 
-/// The state-space reduction: which steps are left out because they cannot matter for what is
-/// asked.
+/// The state-space reduction: which steps are omitted because they cannot affect the checked properties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reduction {
     /// None: every step is taken.
     None,
-    /// After its last attempt a client leaves. What it has sent may still arrive; nobody waits for
-    /// the answers. So a session's own tidying up after its first release is not seen: it could
-    /// only end keys that nobody relies on.
+    /// A client's session is dropped after its last attempt. Its requests may still arrive, but replies are
+    /// ignored. This omits the cleanup after the first release, which could only delete keys that no lease
+    /// needs.
     Leave,
-    /// The same, and releases get lost. For untimed worlds without interest in releases: there a
-    /// key may end at any moment anyway, which is all that a release does.
+    /// Like `Leave`, and releases are dropped. For untimed scenarios that do not check releases: a key can
+    /// expire there at any moment, which has the same effect.
     LoseReleases,
-    /// The same, and a partial-order reduction: a step that no other party can observe is merged
-    /// with the one that it precedes. For untimed worlds that ask about tokens alone:
+    /// Like `LoseReleases`, with a partial-order reduction that merges an unobservable step into the next
+    /// one. For untimed scenarios that check only tokens:
     ///
-    /// * A key ends at the moment at which a request meets it: nothing else can tell when it ended.
-    /// * A grant that a node would refuse does not arrive while its attempt goes on. A refusal
-    ///   changes nothing at the node, and what the client learns from it can only end the attempt.
-    ///   Requests of an attempt that was given up may get lost.
-    /// * Answers are heard together with the one that makes the client act.
-    /// * A joiner that works alone, when nothing can be lost any more, begins, looks and claims as
-    ///   soon as it can: that concerns no client, and no client's step concerns it.
-    /// * A request that was on its way when its node was restarted may still arrive, as through a
-    ///   proxy that keeps connections. More can happen than where connections close.
-    /// * A client may begin its next attempt at any moment. So it does all that one does which
-    ///   failed or released.
+    /// * A key expires just before a request reads it, since nothing else can observe the expiry.
+    /// * A grant that a node would refuse is not delivered during its attempt. A refusal leaves the node
+    ///   unchanged, and can only end the attempt. Requests of an abandoned attempt may be lost.
+    /// * Replies are delivered together with the one that makes the client act.
+    /// * Once no data or request can be lost, a lone joiner begins, probes and claims as early as possible.
+    ///   Those steps commute with all steps of clients.
+    /// * A request in flight survives its node's restart, as through a proxy. This only adds behaviours.
+    /// * A client may begin its next attempt at any moment, which subsumes failing and releasing.
     /// * A joiner's copy takes no step; see [`Settings::abstracts_copies`].
-    /// * When no client can win any more, nothing happens any more.
+    /// * A run ends when no client can win any more.
     PartialOrder,
 }
 
-/// What becomes of a node that lost its data.
+/// How a node recovers after losing its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejoin {
-    /// It stays as it is: empty, which in fenced mode does not vote.
+    /// The node stays empty, so in fenced mode it does not vote.
     AsItIs,
-    /// It votes again at once, in the old epoch, with numbers from zero.
+    /// The node votes again at once, in the old epoch, with a counter of zero.
     AsIfNew,
-    /// As it is, but it is silent for this many ticks.
+    /// Like `AsIfNew`, after a restart delay of this many ticks.
     AfterSilence(u8),
 }
 
-/// Who draws owner values.
+/// How often a client generates a new owner value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Owners {
     /// A fresh one for each attempt, as the product does.
@@ -219,9 +216,9 @@ pub enum Owners {
 /// The topology: which node a client reaches under an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topology {
-    /// The node of that number, under its one address.
+    /// Each address reaches a different node.
     OneNodeEach,
-    /// The last two numbers are two addresses of one node.
+    /// The last two addresses reach the same node.
     OneNodeTwice,
     /// Each client has a list of three nodes of its own; two lists share one node.
     OwnLists,
@@ -229,10 +226,10 @@ pub enum Topology {
     Replaced,
 }
 
-/// Declares the faults once: field, name, what happens.
+/// Generates `Fault` and `Faults` from one list of fields, variants and names.
 macro_rules! faults {
     ($($(#[doc = $doc:literal])+ $field:ident $variant:ident $name:literal;)+) => {
-        /// A fault of the world outside the protocol.
+        /// A fault, or another optional event with a budget.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u8)]
         pub enum Fault { $($(#[doc = $doc])+ $variant,)+ }
@@ -241,7 +238,7 @@ macro_rules! faults {
             /// Every fault.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
 
-            /// Its name in scenarios, properties and JSON.
+            /// The fault's name in scenarios, properties and JSON.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)+ }
             }
@@ -260,14 +257,14 @@ macro_rules! faults {
             /// No fault.
             pub const NONE: Self = Self { $($field: 0,)+ };
 
-            /// The same, but with another count for one of them.
+            /// Sets the budget of one fault.
             #[must_use]
             pub const fn with(mut self, fault: Fault, count: u8) -> Self {
                 match fault { $(Fault::$variant => self.$field = count,)+ }
                 self
             }
 
-            /// As counters, in the order of [`Fault::ALL`].
+            /// The budgets, in the order of [`Fault::ALL`].
             pub const fn counts(&self) -> [u8; FAULTS] {
                 [$(self.$field,)+]
             }
@@ -281,13 +278,13 @@ macro_rules! faults {
 faults! {
     /// A client gives up waiting for a node; the request or the answer is lost, or arrives late.
     loss Loss "loss";
-    /// A node's clock jumps forward past the end of its key.
+    /// A node's clock jumps forward, past the expiry of its lock key.
     jump Jump "jump";
     /// A node's clock jumps back: its key lives longer.
     jump_back JumpBack "jump-back";
-    /// A client stops for a while; its clock goes on.
+    /// A client pauses while its clock keeps running.
     pause Pause "pause";
-    /// A client stops for a while, and so does its clock.
+    /// A client pauses, and its clock stops too.
     stop Stop "stopped-clock";
     /// A write is delayed in the network.
     delay Delay "delayed-write";
@@ -301,7 +298,7 @@ faults! {
     evict Evict "eviction";
     /// A node's record is evicted, and its lock key is not.
     unrecord Unrecord "record-eviction";
-    /// A client dies.
+    /// A client crashes.
     crash Crash "client-crash";
     /// A client's clock is set back by a TTL.
     clock_back ClockBack "client-clock-back";
@@ -309,11 +306,11 @@ faults! {
     extend Extend "extension";
     /// A request is sent twice: the second arrives at any later moment.
     repeat Repeat "repeated-request";
-    /// A resource of another slot gets a number above all before.
+    /// A lock in another hash slot raises that slot's counter above all others on a node.
     neighbour Neighbour "other-slot";
-    /// Another resource of the same slot is acquired: they share a number.
+    /// Another lock in the same hash slot is acquired at a node, which raises the shared counter.
     slot Slot "same-slot";
-    /// A joiner dies half-way; what it has sent may still arrive.
+    /// A joiner crashes. The requests that it has sent may still arrive.
     joiner_crash JoinerCrash "joiner-crash";
     /// A joiner gives up waiting for a node; its request may still arrive.
     joiner_loss JoinerLoss "joiner-loss";
@@ -386,13 +383,13 @@ impl Settings {
         ..Self::BASIC
     };
 
-    /// The same world without symmetry, to test that it changes no verdict.
+    /// Disables symmetry reduction.
     #[must_use]
     pub const fn plain(self) -> Self {
         Self { symmetric: false, ..self }
     }
 
-    /// What sessions go by.
+    /// The configuration of the clients' sessions.
     pub fn config(&self) -> Config {
         let (ttl, margin) = match self.time {
             Time::Untimed => (8, 0),
@@ -433,10 +430,10 @@ impl Settings {
 
     /// Whether a joiner's copy is replaced by its worst case for tokens.
     ///
-    /// A copy changes no counter and no epoch. It either stops the run, which may stop anywhere, or leaves
-    /// entries at a node that does not vote yet. Of these only a lock key lets anybody do more: its owner
-    /// can confirm there. So the copy always succeeds, and each admitted node has a key that belongs to
-    /// whoever confirms first.
+    /// A copy changes no counter or epoch. It either stops the join, which may stop at any step anyway, or
+    /// leaves entries at a non-voting node. Of those, only a lock key enables anything: its owner can confirm
+    /// there. So the copy always succeeds, and each admitted node has a key that belongs to the first client
+    /// to confirm.
     pub fn abstracts_copies(&self) -> bool {
         self.reduction >= Reduction::PartialOrder
     }

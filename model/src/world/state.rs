@@ -1,4 +1,4 @@
-//! What there is at one moment.
+//! The global state of the main model.
 
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::node::NodeState;
@@ -12,42 +12,42 @@ use super::settings::{FAULTS, MAX_NODES, Settings, Time, Topology};
 use super::stateless::{LEASE, Lease, Stage};
 use super::takeover::Takeovers;
 
-/// Remaining life of a key without a TTL.
+/// The value of [`Node::left`] for a key without a TTL.
 pub(super) const ETERNAL: u8 = u8::MAX;
 
-/// A node, small. [`NodeState`] is made from it for each request, and put back.
+/// A compact node, which is converted to a [`NodeState`] and back for each request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Node {
-    /// 0: none, the node is empty.
+    /// The node's epoch; 0 if it is non-voting.
     pub epoch: u8,
     /// The epoch of the joiner that has claimed it, 0 for none.
     pub joining: u8,
-    /// No number ever told here is larger; none: the node has no numbers.
+    /// An upper bound on all counters that the node has returned; `None` if it has no counters.
     pub high: Option<u8>,
-    /// The number of the resource's slot.
+    /// The counter of the lock's hash slot.
     pub number: u8,
-    /// What it has in common with the others.
+    /// The cluster-wide settings in the node record.
     pub terms: Common,
-    /// The server has been started again, and nobody has greeted it since.
+    /// The server has restarted, and no handshake has detected that yet.
     pub restarted: bool,
-    /// It has forgotten numbers that it told, and has not joined since.
+    /// The node has lost counter values that it had returned, and has not rejoined since.
     pub lost: bool,
-    /// Who signed the lock key: 0 for no key, else see [`Signer`].
+    /// The owner of the lock key, or [`Signer::NOBODY`].
     pub signer: Signer,
-    /// Remaining life of the key, ticks; 1 in an untimed world.
+    /// The key's remaining TTL in ticks; 1 in an untimed model.
     pub left: u8,
-    /// Ticks of silence to come.
+    /// The remaining restart delay, in ticks.
     pub silent: u8,
     /// Its tombstones, quarantine and seat.
     pub entries: Entries,
 }
 
-/// What all nodes of one cluster have in common, small.
+/// A compact form of the cluster-wide settings in a node record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Common {
-    /// Names the cluster, 0 for none.
+    /// The cluster's ID; 0 for none.
     pub cluster: u8,
-    /// How many nodes every list has.
+    /// The number of nodes in the cluster.
     pub nodes: u8,
     /// The longest TTL in use, ticks.
     pub longest: u8,
@@ -55,18 +55,19 @@ pub struct Common {
     pub trusted: bool,
 }
 
-/// An owner value: which client, which of its attempts.
+/// A compact owner value, which identifies a client and one of its attempts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Signer(u8);
 
 impl Signer {
-    /// Nobody.
+    /// No owner: the key does not exist.
     pub const NOBODY: Self = Self(0);
 
     /// The conflict value, which a rejoin writes where two owners may hold the lock.
     pub const CONFLICT: Self = Self(15);
 
-    /// Whoever confirms first; see [`Settings::abstracts_copies`].
+    /// A wildcard that the first client to confirm replaces; see
+    /// [`Settings::abstracts_copies`](super::Settings::abstracts_copies).
     pub const ANYBODY: Self = Self(14);
 
     /// The `attempt`-th attempt of `client`.
@@ -74,22 +75,22 @@ impl Signer {
         Self((client + 1) << 4 | attempt)
     }
 
-    /// Whether there is one.
+    /// Whether this differs from [`NOBODY`](Self::NOBODY).
     pub const fn is_somebody(self) -> bool {
         self.0 != 0
     }
 
-    /// Which client, if anybody.
+    /// The owning client; `None` for the special values.
     pub const fn client(self) -> Option<u8> {
         (self.0 >> 4).checked_sub(1)
     }
 
-    /// Which of its attempts.
+    /// The number of the client's attempt.
     pub const fn attempt(self) -> u8 {
         self.0 & 15
     }
 
-    /// As the protocol knows it.
+    /// Converts to the protocol's owner value.
     pub const fn owner(self) -> Owner {
         if self.0 == Self::CONFLICT.0 { Owner::CONFLICT } else { Owner::from_bits(self.0 as u128) }
     }
@@ -99,7 +100,7 @@ impl Signer {
         if owner == Owner::CONFLICT { Self::CONFLICT } else { Self(owner.to_bits() as u8) }
     }
 
-    /// The same attempt of the client that has this one's place.
+    /// Renumbers the client, for symmetry reduction.
     pub(super) fn placed(self, place: &[u8]) -> Self {
         self.client().map_or(self, |client| Self::new(place[usize::from(client)], self.attempt()))
     }
@@ -112,7 +113,7 @@ impl Signer {
 /// What a client is doing with the lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum App {
-    /// Not asked for it yet.
+    /// Has not requested the lock yet.
     #[default]
     Idle,
     /// Waiting for the lock.
@@ -121,7 +122,7 @@ pub enum App {
     Holding,
     /// Has read the value.
     Read,
-    /// Has looked at its validity, and is about to write.
+    /// Has checked its lease, and is about to write.
     Checked,
     /// Has sent the write.
     Sent,
@@ -129,48 +130,48 @@ pub enum App {
     Wrote,
     /// Was refused by the resource.
     Fenced,
-    /// Done, for this attempt.
+    /// Has finished this attempt.
     Over,
     /// Did not get the lock.
     Failed,
-    /// Dead.
+    /// The client has crashed.
     Dead,
     /// An agent waits for the outcome of its round.
     Acting,
 }
 
-/// Whether a client runs.
+/// Whether the client is running or paused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Pace {
-    /// It does.
+    /// The client is running.
     #[default]
     Running,
-    /// It is paused; its clock goes on.
+    /// The client is paused while its clock keeps running.
     Paused,
-    /// It is paused, and its clock with it.
+    /// The client is paused, and its clock has stopped too.
     Stopped,
 }
 
-/// One client: its session, and what it does with it.
+/// A client: its session, clock and application state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Client<const N: usize> {
-    /// The attempt in hand.
+    /// The session of the current attempt.
     pub session: Option<Session<N>>,
-    /// Attempts begun.
+    /// The number of attempts that the client has begun.
     pub attempt: u8,
-    /// Largest number that earlier attempts have seen.
+    /// The largest counter that earlier attempts have seen.
     pub best: u8,
-    /// Its clock since the attempt began, ticks; below zero while it has ticks to miss.
+    /// Ticks since the attempt began, by the client's clock. A slow clock starts below zero.
     pub clock: i8,
-    /// Whether it runs.
+    /// Whether the client is running or paused.
     pub pace: Pace,
-    /// What it does.
+    /// The application's progress.
     pub app: App,
     /// Its token in this attempt, 0 for none.
     pub token: u8,
     /// Largest token won when this attempt began.
     pub before: u8,
-    /// Somebody has written since it read.
+    /// Whether the value has been overwritten since this client read it.
     pub outdated: bool,
     /// Its latest extension or check began after the lease was ended by owner value.
     pub too_late: bool,
@@ -194,18 +195,18 @@ impl<const N: usize> Default for Client<N> {
 }
 
 impl<const N: usize> Client<N> {
-    /// The time its session is told.
+    /// The time that is passed to the session.
     pub fn now(&self) -> Timestamp {
         Timestamp::from_millis(u64::from(self.clock.max(0).unsigned_abs()))
     }
 
-    /// Whether it considers itself the holder: inside its validity, by its own clock.
+    /// Whether the client holds a lease that is valid by its own clock.
     pub fn in_validity(&self) -> bool {
         self.app != App::Dead
             && self.session.as_ref().and_then(Session::held).is_some_and(|(_, until)| self.now() < until)
     }
 
-    /// Whether its session says that it has the lock.
+    /// Whether the client's session reports the lock as held.
     pub fn holds(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.held().is_some())
     }
@@ -230,33 +231,32 @@ impl<const N: usize> Client<N> {
 /// The guarded resource: the largest token it has seen, 0 for none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Resource {
-    /// Largest token seen, or who claimed it last.
+    /// The largest token that the resource has seen, or the client that claimed it last.
     pub mark: u8,
-    /// Largest token of a holder that has claimed it; only where claims are the guard.
+    /// The largest token of a holder that has claimed the resource; only with `Guard::Claim`.
     pub claimed: u8,
 }
 
-/// Rules that were broken on the way here, one flag for each rule that looks at steps and not at
-/// states.
+/// Violations so far, one flag for each invariant that concerns transitions rather than states.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Breaches {
     /// Two acquisitions won with one token, or a later one with a smaller token.
     pub token: bool,
-    /// Who took over has the smaller token.
+    /// An attempt was granted after another at all their common nodes, but has no larger token.
     pub takeover: bool,
     /// An accepted update was lost.
     pub lost_update: bool,
-    /// A request ended another owner's key.
+    /// A request deleted or overwrote another owner's key.
     pub release: bool,
     /// A key was left to live longer than its TTL.
     pub orphan: bool,
-    /// An older holder wrote after a newer one had come.
+    /// An older holder wrote after a newer one had claimed the resource.
     pub order: bool,
-    /// A lock was announced whose validity was over.
+    /// An acquisition returned a lease that had already expired.
     pub expired_grant: bool,
     /// A lock whose validity had ended was held again.
     pub revival: bool,
-    /// A session wanted to be woken again and again, for nothing.
+    /// A session's timer kept firing without time passing.
     pub wake_up_loop: bool,
     /// A round won although it began after its lease was ended by owner value.
     pub finality: bool,
@@ -293,7 +293,7 @@ impl Breaches {
     }
 }
 
-/// The world at one moment.
+/// The state of all nodes, clients, connections and joiners.
 #[derive(PartialEq, Eq, Debug)]
 pub struct State<const N: usize, const C: usize> {
     /// The nodes.
@@ -304,33 +304,34 @@ pub struct State<const N: usize, const C: usize> {
     pub clients: [Client<N>; C],
     /// The connection of each client to each node.
     pub links: [[Link; N]; C],
-    /// Those who join nodes.
+    /// The joiners, which run bootstraps and rejoins.
     pub joiners: Vec<Joiner<N>>,
     /// The guarded resource.
     pub resource: Resource,
     /// Tokens won, one bit each.
     pub issued: u64,
-    /// Who took over from whom, where that is asked.
+    /// The order of grants, if [`Settings::takeovers`] is set.
     pub takeovers: Option<Box<Takeovers<N>>>,
-    /// Faults that may still happen.
+    /// The remaining budget of each fault.
     pub budget: [u8; FAULTS],
     /// Ticks that may still pass.
     pub ticks: u8,
     /// Moves of the prefix that are complete.
     pub cue: u8,
-    /// The lease that agents know.
+    /// The lease that agents act on.
     pub lease: Lease,
-    /// What has gone wrong.
+    /// The violations so far.
     pub breaches: Breaches,
-    /// Hash the canonical form.
+    /// Enables symmetry reduction, which merges states that differ only in the numbering of nodes and
+    /// clients.
     pub symmetric: bool,
-    /// In the canonical form, clients are renamed too.
+    /// Whether symmetry reduction also renumbers clients.
     pub alike: bool,
     /// How many of the clients are agents.
     pub agents: u8,
-    /// Which node a client means by a number.
+    /// Maps the clients' addresses to nodes.
     pub topology: Topology,
-    /// Of what is hashed and seldom changes.
+    /// Cached hashes of the clients and connections.
     pub digests: Digests<N, C>,
 }
 
@@ -358,7 +359,7 @@ impl<const N: usize, const C: usize> Clone for State<N, C> {
         }
     }
 
-    /// Part by part: a search does little else, and a whole state would be copied twice.
+    /// Copies field by field. This is the search's hot path, and the default would copy the state twice.
     fn clone_from(&mut self, other: &Self) {
         self.nodes = other.nodes;
         self.saved.clone_from(&other.saved);
@@ -382,7 +383,7 @@ impl<const N: usize, const C: usize> Clone for State<N, C> {
 }
 
 impl<const N: usize, const C: usize> State<N, C> {
-    /// Where it begins.
+    /// The initial state.
     pub fn new(settings: &Settings) -> Self {
         let node = |index: usize| {
             let number = settings.numbers[index.min(MAX_NODES - 1)];
@@ -414,13 +415,13 @@ impl<const N: usize, const C: usize> State<N, C> {
         state
     }
 
-    /// The node that a client means by this number.
+    /// The node that a client reaches at this position of its node list.
     pub fn meant(&self, client: usize, at: usize) -> usize {
         match self.topology {
             Topology::OneNodeEach => at,
             Topology::OneNodeTwice => at.min(N - 2),
             Topology::OwnLists => at + 2 * client,
-            // The last two change places; no request is sent to the last.
+            // Positions 2 and 3 are swapped; position 3 receives no requests.
             Topology::Replaced if client > 0 && at >= 2 => 5 - at,
             Topology::Replaced => at,
         }
@@ -442,8 +443,8 @@ impl<const N: usize, const C: usize> State<N, C> {
 
     /// The clients that consider themselves the holder, or were promised so by a stateless round.
     ///
-    /// A lease does not count once its release or break has been sent, unless a round has won that began
-    /// after the success of that.
+    /// A lease stops counting once its release or break is sent, unless a round that began after the release
+    /// or break succeeded has revived it.
     pub fn valid_holders(&self) -> impl Iterator<Item = usize> {
         let is_protected = self.lease.stage <= Stage::Granted || self.breaches.finality;
         (0..C).filter(move |&index| {
@@ -455,7 +456,7 @@ impl<const N: usize, const C: usize> State<N, C> {
 }
 
 impl Node {
-    /// One that votes, in the epoch in which nodes begin.
+    /// A voting node in the initial epoch, with this counter.
     pub fn member(settings: &Settings, number: u8) -> Self {
         let terms = Common {
             cluster: 1,
@@ -471,7 +472,7 @@ impl Node {
         self.left != ETERNAL
     }
 
-    /// As the reference knows it.
+    /// Converts the node to the state of the executable specification.
     pub fn reference(&self) -> NodeState {
         let number = u64::from;
         let Common { cluster, nodes, longest, trusted } = self.terms;
@@ -490,7 +491,7 @@ impl Node {
         }
     }
 
-    /// Takes over what the reference has become.
+    /// Updates the node from a state of the executable specification.
     pub fn take(&mut self, reference: &NodeState, time: Time) {
         let Record { epoch, joining, high, terms } = reference.record;
         self.lost &= epoch.is_none();
@@ -512,7 +513,7 @@ impl Node {
         };
     }
 
-    /// Lets the reference do something.
+    /// Applies `change` to the node, in the form of the executable specification.
     pub fn with(&mut self, time: Time, change: impl FnOnce(&mut NodeState)) {
         let mut reference = self.reference();
         change(&mut reference);

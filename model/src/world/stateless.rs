@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::settings::Fault;
 use super::state::Signer;
 
-/// The owner of the lease that agents know.
+/// The owner of the lease that agents act on.
 pub const LEASE: Signer = Signer::new(0, 1);
 
 /// A round by owner value.
@@ -29,7 +29,7 @@ pub enum Stateless {
 }
 
 impl Stateless {
-    /// The budget that it counts against.
+    /// The budget that this round counts against.
     pub const fn budget(self) -> Fault {
         match self {
             Self::Renew(_) => Fault::Renew,
@@ -58,22 +58,22 @@ impl Stateless {
     }
 }
 
-/// What callers have been told about the lease that agents know.
+/// The state of the agents' lease, as reported to callers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Lease {
-    /// How far it has come.
+    /// The phase of the lease's lifecycle.
     pub stage: Stage,
-    /// Ticks for which a stateless round, or the holder that handed it over, has promised it.
+    /// The remaining validity, in ticks, that an agent's round or the original holder has reported.
     pub promised: u8,
 }
 
-/// The life of a lease.
+/// The phase of the lease's lifecycle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Stage {
-    /// It has not been won, or there are no agents.
+    /// The lease has not been acquired, or there are no agents.
     #[default]
     Unknown,
-    /// Its owner value is known to the agents.
+    /// The lease was acquired, and the agents know its owner value.
     Granted,
     /// A release or a break has been sent, so its owner is unprotected.
     Ending,
@@ -82,12 +82,12 @@ pub enum Stage {
 }
 
 impl Lease {
-    /// Takes a promise for so many ticks from now.
+    /// Records that the lease was reported valid for this many more ticks.
     pub(super) fn promise(&mut self, ticks: i16) {
         self.promised = self.promised.max(u8::try_from(ticks).unwrap_or(0));
     }
 
-    /// A release or a break is sent: nothing that was promised holds any longer.
+    /// Voids the reported validity, because a release or a break was sent.
     pub(super) fn give_up(&mut self) {
         if self.stage == Stage::Granted {
             *self = Self { stage: Stage::Ending, promised: 0 };

@@ -1,4 +1,4 @@
-//! What an action does.
+//! Applies actions to the state of the main model.
 
 use std::cell::RefCell;
 
@@ -21,26 +21,22 @@ use super::stateless::{LEASE, Stage, Stateless};
 /// A count that is never used up.
 pub const UNLIMITED: u8 = u8::MAX;
 
-/// More often than this no session has something to do at one moment.
+/// A session whose timer fires more often than this at one instant is in a wake-up loop.
 const MAX_WAKES: usize = 6;
 
 thread_local! {
-    /// Outputs of the session at work: one list for all steps, so that a step allocates nothing.
+    /// A reusable buffer for session outputs, which saves an allocation per step.
     static OUTPUTS: RefCell<Vec<Output>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Takes one step.
+/// Applies one action to a state, in place.
 pub(super) struct Stepper<'a, const N: usize, const C: usize> {
-    /// What the world is built from.
     pub(super) settings: &'a Settings,
-    /// The same, as sessions know it.
     pub(super) config: &'a Config,
-    /// The moment that is changed.
     pub(super) state: &'a mut State<N, C>,
 }
 
 impl<const N: usize, const C: usize> Stepper<'_, N, C> {
-    /// Does it.
     pub(super) fn take(&mut self, action: Action) {
         match action {
             Action::Begin { client, hint, slow } => self.begin(client, hint, slow),
@@ -170,18 +166,17 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.state.nodes[usize::from(node)].with(self.settings.time, change);
     }
 
-    /// Somebody acquires another resource at a node: of the same slot, or of one that has the largest
-    /// number there.
+    /// Acquires another lock at a node, either in the same hash slot or in the one with the largest counter.
     fn acquire_another(&mut self, node: u8, of_the_slot: bool) {
         let (mutants, ttl) = (self.settings.mutants, self.config.ttl);
         self.change(node, |node| {
             let number = if of_the_slot { node.number } else { node.record.high.unwrap_or(0) };
             let mut other = NodeState { number, lock: None, ..*node };
             let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl, hint: 0 };
-            // The answer concerns nobody here.
+            // Only the effect on the node matters.
             let _ = execute_mutated(&mut other, request, mutants);
-            // Slots meet in the bound of all numbers alone, and through it in the floor of nodes that
-            // join.
+            // Slots share only the record's upper bound on all counters, which sets the floor of joining
+            // nodes.
             node.record = other.record;
             if of_the_slot {
                 node.number = other.number;
@@ -219,7 +214,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.settle(id);
     }
 
-    /// The holder's session ends without a release. What it has promised still counts.
+    /// Ends the holder's session without a release. The lease keeps its validity.
     fn hand_over(&mut self, id: u8) {
         let client = &mut self.state.clients[usize::from(id)];
         let held = client.session.take().and_then(|session| session.held());
@@ -231,7 +226,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.settle(id);
     }
 
-    /// Promises the lease until this time of the client's clock.
+    /// Records that the lease was reported valid until this time on the client's clock.
     fn promise(&mut self, id: u8, until: Timestamp) {
         let client = &self.state.clients[usize::from(id)];
         let is_revived = client.too_late && self.state.breaches.finality;
@@ -240,7 +235,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
     }
 
-    /// Tells a session something and does what it says.
+    /// Passes an input to a client's session, and applies its outputs.
     fn tell(&mut self, id: u8, input: Input) {
         let client = &mut self.state.clients[usize::from(id)];
         let (now, ended) = (client.now(), client.holds() && !client.in_validity());
@@ -283,7 +278,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
     }
 
-    /// What a session sends, as its host would send it.
+    /// Builds the packet for a session's request, and records what sending it means for the agents' lease.
     fn packet(&mut self, id: u8, round: Round, request: Request) -> Packet {
         let (client, lease) = (&mut self.state.clients[usize::from(id)], &mut self.state.lease);
         let session = client.session.as_ref().expect("the session that sends");
@@ -344,7 +339,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.tell(id, Input::Release);
     }
 
-    /// Answers that nobody waits for are gone, and what waited behind them leaves.
+    /// Discards finished sessions and replies that are no longer awaited, so that equivalent states merge.
     fn settle(&mut self, id: u8) {
         let index = usize::from(id);
         let client = &mut self.state.clients[index];
@@ -355,7 +350,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             false => client.is_idle() && last,
         };
         if self.settings.is_agent(index) {
-            // Its session goes on after the outcome: it restores keys, and completes a release.
+            // An agent's session continues after its outcome, to restore keys or complete a release.
             client.session.take_if(|session| session.is_done());
             if client.session.is_none() {
                 (client.clock, client.too_late) = (0, false);
@@ -382,8 +377,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
     }
 
-    /// A confirm whose key is gone does nothing, and a key that no confirm will ask for is as good
-    /// as gone.
+    /// Drops confirms whose key is gone, and keys that no confirm can reach. Neither can have an effect.
     fn forget_what_is_over(&mut self, id: u8) {
         let index = usize::from(id);
         for at in 0..N {
@@ -445,7 +439,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.settle(id);
     }
 
-    /// Does a request at a node.
+    /// Executes a request at a node.
     fn run(&mut self, id: u8, at: usize, packet: Packet, early: u8) -> Reply {
         let (by, Settings { mode, .. }) = (signer(self.settings, id, packet.attempt), *self.settings);
         let at = self.state.meant(usize::from(id), at);
@@ -651,7 +645,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         if self.state.ticks != UNLIMITED {
             self.state.ticks -= 1;
         }
-        // Past this no session waits for anything, however often it was extended.
+        // Clocks stop at `last`, after which no session has a timer. This keeps the state space finite.
         let longest = ttl.max(self.settings.extended_ttl);
         let held = self.settings.automatic.map_or(0, |automatic| automatic.max_hold);
         let last = held + (self.settings.faults.extend + 2) * longest + 3 * margin;
@@ -667,14 +661,14 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
     }
 
-    /// Wakes a session as long as it wants to be woken.
+    /// Fires a session's timer until it is no longer due.
     fn wake(&mut self, id: u8) {
         let due = |state: &State<N, C>, config: &Config| {
             let client = &state.clients[usize::from(id)];
             let at = client.session.as_ref().and_then(|session| session.poll_timeout(config));
             client.app != App::Dead && at.is_some_and(|at| at <= client.now())
         };
-        // A session that is never content would keep its host busy for ever.
+        // A timer that stays due would make the real driver spin.
         for _ in 0..MAX_WAKES {
             if !due(self.state, self.config) {
                 return;
@@ -692,7 +686,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.state.breaches.orphan |= invariants::no_orphan(u64::from(node.left), ttl).is_err();
     }
 
-    /// Another life of a server begins, with what it remembers.
+    /// Starts a new incarnation of a server with the node's current data.
     fn begin_life(&mut self, node: u8) {
         if self.settings.reduction < Reduction::PartialOrder {
             self.disconnect(node);
@@ -701,13 +695,13 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             return;
         }
         self.change(node, |node| node.restarted = true);
-        // Whatever is asked of it next, a greeting comes first: it might as well come now.
+        // A handshake precedes any further request, so it can be part of this step.
         if self.settings.mutants.name() != Some("ungreeted-votes") {
             self.done_for_joiner(usize::from(node), &Command::Probe);
         }
     }
 
-    /// Connections break: what had not arrived never will, and whoever waits sees an error.
+    /// Breaks a node's connections: messages in flight are lost, and their senders see an error.
     fn disconnect(&mut self, node: u8) {
         let at = usize::from(node);
         for id in (0u8..).take(C) {

@@ -1,7 +1,7 @@
-//! Who took over from whom: kept only where the order of tokens is asked for by it.
+//! Records the order of grants, for the `takeover-order` property.
 //!
-//! Two wins share a node. Where one was granted after the other at every node they share, it has
-//! taken over, and its token must be the larger one, whichever attempt began or won first.
+//! Any two winning attempts have a node in common. If one was granted after the other at all their common
+//! nodes, it has *taken over* and must have the larger token, whichever began or won first.
 
 use std::hash::{Hash, Hasher};
 
@@ -24,13 +24,13 @@ impl<const N: usize> Default for Takeovers<N> {
 }
 
 impl<const N: usize> Takeovers<N> {
-    /// A node has granted.
+    /// Records a grant at a node.
     pub(super) fn granted(&mut self, node: usize, to: Signer) {
         self.grants[node].retain(|other| *other != to);
         self.grants[node].push(to);
     }
 
-    /// An attempt has won. Says whether its token is in order with every other's.
+    /// Records a win, and returns whether its token is correctly ordered with all earlier ones.
     pub(super) fn won(&mut self, who: Signer, token: u8) -> bool {
         let in_order = |&(other, others): &(Signer, u8)| {
             let token_of = |token: u8| FencingToken::from_wire(u64::from(token));
@@ -55,12 +55,12 @@ impl<const N: usize> Takeovers<N> {
         right
     }
 
-    /// What happened at a node, with the clients by their places.
+    /// Hashes the grants at a node, with clients renumbered by `permutation`.
     pub(super) fn hash_node<H: Hasher>(&self, node: usize, place: &[u8], state: &mut H) {
         self.grants[node].iter().for_each(|signer| signer.placed(place).hash(state));
     }
 
-    /// The rest.
+    /// Hashes the wins, with clients renumbered by `permutation`.
     pub(super) fn hash_shared<H: Hasher>(&self, place: &[u8], state: &mut H) {
         let mut won: Vec<_> = self.won.iter().map(|(who, token)| (who.placed(place), *token)).collect();
         won.sort_unstable();

@@ -1,5 +1,4 @@
-//! A headless Chromium, driven over a pipe in its own protocol: one JSON object after another, each
-//! closed by a zero byte.
+//! Drives a headless Chromium with the DevTools protocol: NUL-terminated JSON objects over a pipe.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -8,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-/// Names under which it is installed.
+/// The executable names to try.
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
 /// The browser on the path, if there is one; `REDFENCE_CHROMIUM` names another.
@@ -32,7 +31,6 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts it.
     pub(crate) fn start(program: &str) -> Self {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
@@ -133,7 +131,7 @@ impl Browser {
         value.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until the page is there with all that belongs to it, and an expression is true.
+    /// Waits until the page has loaded and a JavaScript expression is true.
     #[track_caller]
     pub(crate) fn until(&mut self, expression: &str) {
         // Two minutes: a loaded machine searches for a while before it can draw.
@@ -216,7 +214,6 @@ impl Drop for Browser {
     }
 }
 
-/// Base64.
 fn decode(text: &str) -> Vec<u8> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let digits = text.bytes().filter_map(|byte| LETTERS.iter().position(|letter| *letter == byte));

@@ -1,8 +1,7 @@
-//! The page in a real browser: what is clicked and which keys are pressed is what a person would
-//! do.
+//! Tests the explorer in a real browser, with mouse and keyboard input.
 //!
-//! Without a Chromium the tests are ignored; with `REDFENCE_REQUIRE_LIVE=1` they fail
-//! then. `REDFENCE_SCREENSHOTS=FOLDER` saves a picture of what is seen, in light and dark.
+//! Without Chromium the tests are ignored, or fail if `REDFENCE_REQUIRE_LIVE=1`.
+//! `REDFENCE_SCREENSHOTS=FOLDER` saves screenshots in both colour schemes.
 
 #[path = "../support/server.rs"]
 mod server;
@@ -49,7 +48,7 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
         browser.until(&format!("document.querySelector('#state h2').innerText.endsWith('step {step}')"));
     };
 
-    // From the verdicts to a violation.
+    // Open a counterexample from the table of scenarios.
     browser.open(&page("/scenarios"));
     browser.picture("matrix");
     browser.click("#s3-empty-restart a.verdict.violated");
@@ -58,7 +57,7 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     assert_eq!(browser.value("document.querySelectorAll('svg.rf .harm-line').length"), 1);
     browser.picture("violation");
 
-    // Step by step, with keys, buttons and the slider; the address says where.
+    // Step with the keys, the buttons and the slider. The URL follows the current step.
     browser.press("ArrowLeft");
     stands(browser, "step 10 of 11");
     browser.press("Home");
@@ -99,7 +98,7 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     stands(browser, "step 9 of 11");
     browser.until("location.search === '?at=9'");
 
-    // Another action from there; the original stays in view.
+    // Fork with another action. The original trace stays visible.
     browser.click("button[name=previous]");
     stands(browser, "step 8 of 11");
     has_state(browser, 8);
@@ -111,7 +110,7 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     assert!(browser.text(".origin").contains("WIPE 0"), "the original trace is still in view");
     browser.picture("fork");
 
-    // Its address is all there is to it, also after going back and forth.
+    // The URL alone restores the fork, also after navigating back.
     let address = browser.value("location.href").as_str().expect("an address").to_owned();
     browser.value("history.back()");
     stands(browser, "step 8 of 11");
@@ -124,7 +123,7 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     assert_eq!(browser.value("document.querySelectorAll('.pair svg.rf').length"), 2);
     browser.picture("compare");
 
-    // A search, and its end.
+    // Start a search, and cancel it.
     browser.open(&page("/run?scenario=v2-five-nodes"));
     browser.click("form.run button");
     browser.until("document.querySelector('#progress[data-running=true]')");

@@ -1,5 +1,4 @@
-//! The search finds what stateright finds, in every small world: the same states, the same verdicts,
-//! shortest paths of the same length.
+//! The native search agrees with stateright on the states, verdicts and shortest paths of small scenarios.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,7 +22,8 @@ fn compare<Y: Specification>(name: &str, system: &Arc<Y>, targets: &[Y::Property
         theirs.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect());
     let mut ways = vec![Search::Shortest, Search::Length(2)];
     if path.is_none() {
-        // Depth first, the way to what is near may be very long.
+        // Compare depth-first searches only when exhaustive: they can take very long to find a shallow
+        // target.
         ways.extend([Search::Verdict(1), Search::Verdict(2)]);
     }
     for how in ways {
@@ -46,7 +46,7 @@ fn compare<Y: Specification>(name: &str, system: &Arc<Y>, targets: &[Y::Property
 }
 
 fn is_small(scenario: &Scenario) -> bool {
-    // Without a complete search its traces are short, or it is long.
+    // A scenario without a state count is small if its traces are short.
     let steps = scenario.expect.iter().filter_map(|expect| expect.steps).max();
     scenario.size == scenario::Size::Quick
         && scenario.states.map_or(steps.is_some_and(|steps| steps <= 11), |states| states <= SMALL)
@@ -58,7 +58,7 @@ fn stateright_finds_the_same_in_every_small_world() {
         let world = Arc::new(World::<N, C>::new(scenario.settings));
         let (everywhere, some): (Vec<Expect>, Vec<Expect>) =
             scenario.expect.iter().partition(|expect| expect.verdict.needs_all_states());
-        // What needs all states is asked at once.
+        // The properties that need an exhaustive search share one.
         let questions = some.into_iter().map(|expect| vec![expect]).chain([everywhere]);
         let questions: Vec<_> = questions.filter(|question| !question.is_empty()).collect();
         for question in &questions {
@@ -147,7 +147,7 @@ fn every_scenario_fits_into_one_stateright_model() {
     }
 }
 
-/// Rooms with up to three doors, which lead anywhere; another maze for each seed.
+/// A random directed graph, determined by its seed, with up to three edges from each vertex.
 #[derive(Clone, Copy, Debug)]
 struct Maze {
     seed: u64,
@@ -164,7 +164,7 @@ impl Maze {
         drawn
     }
 
-    /// How many steps away each room is that can be reached, nearest first.
+    /// Each reachable vertex with its distance from the start, nearest first.
     fn distances(&self) -> Vec<(u64, usize)> {
         let (mut found, mut seen) = (vec![(0, 0)], HashSet::from([0]));
         let (mut next, mut doors) = (0, Vec::new());
@@ -196,7 +196,7 @@ impl System for Maze {
     }
 }
 
-/// Small mazes: threads run out of work all the time, and the search must not end by it.
+/// In small graphs, threads often run out of work, which must not end the search early.
 #[test]
 fn every_room_of_every_maze_is_found_once_by_any_number_of_threads() {
     let (mut searches, mut rooms) = (0, 0);
@@ -230,7 +230,7 @@ fn every_room_of_every_maze_is_found_once_by_any_number_of_threads() {
 fn a_search_that_is_stopped_says_so_unless_it_was_complete() {
     let maze = Maze { seed: 1, rooms: 30_000 };
     let (all, mut cut) = (maze.distances().len() as u64, 0);
-    // The last limits exceed the number of rooms, so those searches are never stopped.
+    // The last limits exceed the number of vertices, so those searches are never stopped.
     for limit in (0..50).map(|step| step * all / 45) {
         for how in [Search::Verdict(2), Search::Length(2)] {
             let control = Control::default();

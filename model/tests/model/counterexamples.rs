@@ -1,5 +1,4 @@
-//! The counterexamples that are done again in other worlds, as files: each is what the model finds
-//! now.
+//! The committed counterexamples, which other suites replay, match what the model finds.
 //!
 //! `REDFENCE_UPDATE=1 cargo test -p redfence-model --test model counterexamples::` writes them anew; look
 //! at each before committing it. `tests/replay` drives them on real nodes.
@@ -8,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::shortest::shortest;
 
-/// Scenario and property of each.
+/// The scenario and property of each file.
 const FILES: &[(&str, &str)] = &[
     ("s1-clock-jump", "mutual-exclusion"),
     ("s3-empty-restart", "mutual-exclusion"),

@@ -1,4 +1,4 @@
-//! The documents say what the scenarios expect.
+//! The manual agrees with the scenarios.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

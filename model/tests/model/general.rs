@@ -1,5 +1,4 @@
-//! The order of tokens with clients that do anything: verdicts, exact numbers of states, exact
-//! lengths of shortest traces.
+//! Token order with arbitrary clients: verdicts, state counts and shortest trace lengths.
 //!
 //! Long searches: `cargo test --release -p redfence-model --test model general:: -- --ignored`.
 
@@ -27,7 +26,7 @@ const fn joined(wipes: u8, max: u8, tasks: &'static [JoinTask], twice: Twice) ->
     wiped(wipes, Rejoin::Joined { tasks, snapshots: false, twice }, max)
 }
 
-/// Each joiner looks at all nodes at one moment.
+/// Each joiner probes all nodes atomically.
 const fn at_once(wipes: u8, max: u8, tasks: &'static [JoinTask]) -> Settings {
     wiped(wipes, Rejoin::Joined { tasks, snapshots: true, twice: Twice::Never }, max)
 }
@@ -41,8 +40,7 @@ const fn clock(wipes: u8, clock: Clock, max: u8) -> Settings {
     wiped(wipes, Rejoin::Clock(clock), max)
 }
 
-/// Searches all states of the shipped protocol: tokens are in order in each, and there are this
-/// many.
+/// Asserts that token order holds, and that the state count matches both `states` and the manual.
 fn holds<const N: usize, const A: usize>(settings: Settings, states: u64) {
     let system = Arc::new(General::<N, A>::new(settings));
     let harm = |system: &General<N, A>, state: &_| {
@@ -57,7 +55,7 @@ fn holds<const N: usize, const A: usize>(settings: Settings, states: u64) {
     assert!(document().contains(&spaced(states)), "search-bounds.md does not say {}", spaced(states));
 }
 
-/// The shortest path to where a property is seen: broken, or reached.
+/// The shortest path to a violation or an instance of a property.
 fn shortest<const N: usize, const A: usize>(settings: Settings, property: Property) -> Option<Vec<Action>> {
     let always = matches!(property, Property::TokenOrder | Property::TakeoverOrder);
     let seen = move |system: &General<N, A>, state: &_| system.is_true(property, state) != always;
@@ -66,7 +64,7 @@ fn shortest<const N: usize, const A: usize>(settings: Settings, property: Proper
     found.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect())
 }
 
-/// The same on three nodes with two attempts, with a mutant in force, by its length.
+/// The length of the shortest such path with a mutant, for three nodes and two attempts.
 fn steps(mutant: &str, settings: Settings, property: Property) -> Option<usize> {
     let mutants = Mutants::named(mutant).expect("a mutant");
     shortest::<3, 2>(Settings { mutants, ..settings }, property).map(|path| path.len())
@@ -77,7 +75,7 @@ fn document() -> String {
     std::fs::read_to_string(path).expect("the document can be read")
 }
 
-/// As the document writes it: 1 067 085.
+/// Formats a number as the manual does: 1 067 085.
 fn spaced(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> =
@@ -123,7 +121,7 @@ fn tokens_are_in_order_with_any_number_of_clients_while_nodes_join() {
     holds::<3, 2>(among_others(joined(1, 2, TWO, Twice::Never)), 6_395_400);
 }
 
-/// What is wrong between two attempts needs no third one whose answers are counted.
+/// Two tracked attempts suffice to find a violation, if untracked ones can also change the nodes.
 #[test]
 fn two_among_others_find_what_three_find() {
     for mutant in ["grant-does-not-raise", "hint-assigned", "confirm-any-key", "confirm-lowers"] {
@@ -209,7 +207,7 @@ fn numbers_from_a_clock_above_every_number_are_in_order_to_four() {
     holds::<3, 2>(clock(2, Clock::EveryNumber, 4), 3_731_774);
 }
 
-/// The node had told a number with which nobody had won yet.
+/// The wiped node had returned a counter that was not yet a token.
 #[test]
 fn numbers_from_a_clock_above_every_token_repeat() {
     let settings = clock(1, Clock::EveryToken, 3);
@@ -235,7 +233,7 @@ fn what_is_interesting_happens() {
     assert_eq!(length(wiped(1, Rejoin::Never, 3), Property::JoinedNodeCounts), None, "it stays empty");
 }
 
-/// Numbers to 2 are enough to find them, in the same number of steps.
+/// Counters up to 2 are enough to find these mutants, in the same number of steps.
 #[test]
 fn mutants_of_nodes_are_found() {
     for max in [2, 3] {
@@ -297,7 +295,7 @@ fn wrong_rules_of_winning_are_found() {
     assert_eq!(found(Settings { rule: Rule::EpochIgnored, ..joined }), Some(8));
 }
 
-/// A key that ends of itself adds states and nothing else.
+/// Letting keys expire at any time adds states, but changes no verdict.
 #[test]
 fn when_a_key_ends_makes_no_difference() {
     let ends = Settings { ends: true, ..numbers_to(3) };
@@ -308,8 +306,7 @@ fn when_a_key_ends_makes_no_difference() {
     }
 }
 
-/// Walks every state as it is, and compares: states counted once are led by their steps to states
-/// counted once.
+/// Visits every state without symmetry reduction, and checks that symmetric states have symmetric successors.
 #[test]
 fn states_counted_once_have_the_same_future() {
     let worlds = [numbers_to(3), joined(1, 2, ONE, Twice::Admissions), clock(2, Clock::EveryNumber, 2)];

@@ -1,11 +1,11 @@
-//! The model meets what the simulation must meet.
+//! The model reaches the same coverage marks as the simulation.
 
 use redfence_model::scenario::marks::{Coverage, coverage};
 use redfence_model::scenario::{self, Scenario, Verdict};
 use redfence_model::world::{Kind, Property};
 use redfence_trace::marks::Mark;
 
-/// Scenarios whose expectations the other tests check, and `explore check --all`.
+/// Whether a scenario expects a violation or an instance of `property`. Other tests verify the expectations.
 fn is_met(all: &[Scenario], property: Property) -> bool {
     let wanted = match property.kind() {
         Kind::Always => Verdict::Violated,

@@ -28,7 +28,7 @@ fn every_mutant_is_caught() {
     assert_eq!(caught, all);
 }
 
-/// What is never seen, no scenario can say anything about.
+/// A property that no scenario expects would never be checked.
 #[test]
 fn every_property_is_met() {
     let all = everything();
@@ -42,7 +42,7 @@ fn every_property_is_met() {
     }
 }
 
-/// No verdict is worth anything if the fault never happened.
+/// A verdict is vacuous if the fault never occurs.
 #[test]
 fn every_fault_that_a_scenario_allows_happens() {
     fn each<const C: usize>(scenario: &Scenario) {

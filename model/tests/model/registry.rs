@@ -1,4 +1,4 @@
-//! The scenarios of the smaller models are found as the registry expects.
+//! The scenarios of the smaller models have their expected results.
 
 use std::collections::BTreeSet;
 
@@ -40,19 +40,19 @@ fn recovery() {
     stateright_decides("recovery", Size::Quick);
 }
 
-/// R19.
+/// Waiting for replicas (R19).
 #[test]
 fn failover() {
     stateright_decides("failover", Size::Quick);
 }
 
-/// R29.
+/// One vote per server (R29).
 #[test]
 fn servers() {
     stateright_decides("servers", Size::Quick);
 }
 
-/// R9.
+/// One recorded token per lock (R9).
 #[test]
 fn two_locks() {
     stateright_decides("two-locks", Size::Quick);

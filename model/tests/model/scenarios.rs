@@ -1,5 +1,5 @@
-//! Every quick scenario is found as expected: verdicts, exact numbers of states, exact lengths of
-//! shortest traces. Those that stateright decides in `claims` are not searched again.
+//! Every quick scenario has its expected verdicts, state count and shortest trace lengths. Those that
+//! stateright decides in `claims` are not searched again.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The page over a real socket: every route, and what happens to bad input.
+//! Tests the explorer's HTTP server: every route, and invalid input.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -35,7 +35,7 @@ impl Server {
         self.say(&format!("POST {path} HTTP/1.1\r\nHost: {}", self.address), body)
     }
 
-    /// Asks again as long as it is being searched.
+    /// Repeats a GET request until its search has finished.
     fn get_found(&self, path: &str) -> Reply {
         for _ in 0..600 {
             let reply = self.get(path);
@@ -272,8 +272,7 @@ fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
     assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
 }
 
-/// Which mutant is in force belongs to each scenario: searches under different ones do not get in
-/// each other's way.
+/// The active mutant is a setting of each scenario, so searches with different mutants can run concurrently.
 #[test]
 fn a_picture_of_a_mutant_does_not_wait_for_a_search_of_the_shipped_protocol() {
     let server = Server::start();

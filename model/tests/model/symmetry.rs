@@ -1,4 +1,4 @@
-//! Counting states that differ only in the numbering of nodes and clients once changes no verdict.
+//! Symmetry reduction and the other reductions change no verdict.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -46,8 +46,7 @@ fn what_is_left_out_changes_no_verdict() {
     }
 }
 
-/// With as few steps as possible the same is found as with every step: nothing wrong in the shipped
-/// protocol, and every mutant of the token protocol that the longer search finds.
+/// Partial-order reduction keeps the verdicts of the shipped protocol, and still catches the token mutants.
 #[test]
 fn fewer_steps_find_what_all_steps_find() {
     for name in ["v2-two-nodes", "v2-repeated-request", "v4b-empty-node-never-votes", "v7-takeover"] {
@@ -89,13 +88,12 @@ fn fewer_steps_find_what_all_steps_find() {
     assert!(compared >= 12, "{compared} mutants");
 }
 
-/// Of two states that are counted once only one is gone on from; what the other leads to must be
-/// found all the same.
+/// The search expands only one state per fingerprint, so all such states must have equivalent successors.
 #[test]
 fn states_with_one_fingerprint_lead_to_the_same() {
     let max = std::env::var("REDFENCE_SYMMETRY_STATES").map_or(6_000, |max| max.parse().expect("a number"));
     let mut compared = 0;
-    // Not with mutants: they may be partial to a node.
+    // Skip mutants, which may treat nodes asymmetrically.
     for scenario in scenario::all().into_iter().filter(|s| s.mutant().is_none() && s.settings.symmetric) {
         let settings = scenario.settings;
         compared += match (settings.nodes, settings.clients) {
@@ -111,7 +109,7 @@ fn states_with_one_fingerprint_lead_to_the_same() {
     assert!(compared > 100_000, "{compared} states were met under two numberings");
 }
 
-/// Goes on from any state met, in no order: near the beginning all is alike.
+/// Expands states in random order, because those near the initial state have little variety.
 fn compare_futures<const N: usize, const C: usize>(name: &str, world: &World<N, C>, max: usize) -> usize {
     let concrete = |state: &State<N, C>| State { symmetric: false, ..state.clone() }.fingerprint();
     let mut futures: HashMap<u64, (State<N, C>, BTreeSet<u64>)> = HashMap::new();

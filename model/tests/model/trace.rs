@@ -1,4 +1,4 @@
-//! Runs as data: paths by number, messages, validities and keys.
+//! Tests the recording of traces: paths, messages, leases and keys.
 
 use redfence_model::check::Control;
 use redfence_model::scenario::{self, Scenario};
@@ -95,7 +95,7 @@ fn messages_go_forward_and_a_grant_is_asked_before_it_is_told() {
     assert!(writes.count() >= 1);
 }
 
-/// Goes on with the first action whose sentence says this.
+/// Extends `path` with the first enabled action whose description contains `text`.
 fn choose(scenario: &Scenario, path: &mut Vec<usize>, says: &str) {
     let choices = trace::choices(scenario, path).expect("possible");
     let found = choices.iter().find(|choice| choice.sentence.contains(says));

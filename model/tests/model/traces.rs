@@ -1,5 +1,5 @@
-//! Known ways to go wrong, step by step: each trace runs on the shipped code, every step is
-//! possible, and the last one does the harm.
+//! Replays known dangerous schedules on the shipped code. Every step must be enabled, and only the last may
+//! violate token order.
 
 use redfence_model::world::{
     Action, Faults, Hint, JoinTask, JoinerAction, Property, Reduction, Rejoin, Settings, Signer, State,
@@ -23,7 +23,7 @@ const TWO: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3)];
 const A: u8 = 0;
 const B: u8 = 1;
 
-/// A trace being told.
+/// A run that a test drives step by step.
 struct Tale<const N: usize> {
     world: World<N, 2>,
     state: State<N, 2>,
@@ -36,7 +36,7 @@ impl<const N: usize> Tale<N> {
         Self { world, state }
     }
 
-    /// With this mutant in force.
+    /// Starts a run with the named mutant.
     fn mutated(mutant: &str, settings: Settings) -> Self {
         Self::new(Settings { mutants: Mutants::named(mutant).expect("a mutant"), ..settings })
     }
@@ -54,7 +54,7 @@ impl<const N: usize> Tale<N> {
         self.step(Action::Begin { client, hint: 0, slow: 0 })
     }
 
-    /// The node does what the client asks; the answer is on its way.
+    /// The node executes the client's request. The reply stays in flight.
     fn does(&mut self, client: u8, node: u8) -> &mut Self {
         match self.state.nodes[usize::from(node)].signer {
             Signer::ANYBODY => self.step(Action::ExecuteEnded { client, node }),
@@ -66,7 +66,7 @@ impl<const N: usize> Tale<N> {
         self.step(Action::Deliver { client, node })
     }
 
-    /// The node grants, the client hears it, and the number is this one.
+    /// Executes a grant, asserts the node's counter, and delivers the reply.
     fn grants(&mut self, node: u8, client: u8, number: u8) -> &mut Self {
         self.does(client, node);
         assert_eq!(self.state.nodes[usize::from(node)].number, number, "node {node}");
@@ -77,7 +77,7 @@ impl<const N: usize> Tale<N> {
         self.step(Action::Expire(node))
     }
 
-    /// The joiner begins, and looks at every node.
+    /// Starts the joiner, and probes every node.
     fn looks(&mut self, joiner: u8) -> &mut Self {
         self.step(Action::Joiner(joiner, JoinerAction::Begin)).looks_again(joiner)
     }
@@ -87,7 +87,7 @@ impl<const N: usize> Tale<N> {
         self.asks(joiner, &nodes)
     }
 
-    /// What the joiner asks of these nodes arrives, one after the other. A copy runs undisturbed.
+    /// Delivers the joiner's requests to these nodes in order. Any copying of leases runs to completion.
     fn asks(&mut self, joiner: u8, nodes: &[u8]) -> &mut Self {
         nodes.iter().for_each(|&node| {
             self.step(Action::Joiner(joiner, JoinerAction::Ask(node)));
@@ -116,7 +116,7 @@ impl<const N: usize> Tale<N> {
         self.state.clients[usize::from(client)].token
     }
 
-    /// The harm is done, and these are the tokens.
+    /// Asserts that A and B have these tokens, and that token order is violated.
     fn breaks(&self, tokens: [u8; 2]) {
         assert_eq!([self.token(A), self.token(B)], tokens);
         assert!(!self.holds(), "no harm was done: {:?}", self.state);
@@ -143,7 +143,7 @@ fn a_wiped_node_that_votes_repeats_a_token() {
     tale.starts(B).grants(0, B, 1).grants(2, B, 1).breaks([1, 1]);
 }
 
-/// A node that was wiped joins, and a client wins with what it said before.
+/// A wiped node rejoins, and a client then tries to win with that node's earlier vote.
 fn a_node_that_joins(mutant: Option<&str>) -> Tale<3> {
     let settings = faults(Faults { wipe: 1, ..Faults::NONE });
     let settings = Settings { joiners: ONE, numbers: [1, 0, 0, 0, 0], ..settings };
@@ -175,15 +175,14 @@ fn the_same_with_a_new_epoch_is_harmless() {
 fn a_number_above_the_one_asked_for_is_no_confirmation() {
     let mut tale = Tale::<3>::mutated("larger-confirms", TOKENS);
     tale.starts(A).does(A, 0).ends(0).grants(1, A, 1).starts(B).grants(0, B, 2).does(B, 2).ends(2);
-    // A asks all to rise to 2.
+    // A sends a confirm of counter 2.
     tale.grants(2, A, 2).does(A, 1).ends(1).hears(A, 1);
     assert_eq!(tale.token(A), 2);
-    // B asks all to rise to 2, and then hears of 3.
+    // B sends a confirm of counter 2, and then receives a vote for 3.
     tale.hears(B, 2).grants(1, B, 3).breaks([2, 2]);
 }
 
-/// Version 1 of the protocol repeated a token here: of two runs at once on five nodes, the one with
-/// the smaller epoch ends while the other is half-way.
+/// Of two concurrent joins on five nodes, the one with the smaller epoch ends while the other is half done.
 #[test]
 fn two_joiners_at_once_on_five_nodes_keep_the_order() {
     let settings = Settings {
@@ -198,7 +197,7 @@ fn two_joiners_at_once_on_five_nodes_keep_the_order() {
     tale.step(Action::Wipe(4)).asks(slow, &[0]).starts(A).grants(0, A, 3).step(Action::Wipe(0));
     tale.looks(quick).asks(quick, &[0, 4]).looks_again(quick).asks(quick, &[1, 2, 3, 0, 4]);
     assert_eq!(tale.epochs(), [2; 5]);
-    // Its raises name an epoch that these nodes have left.
+    // The slow joiner's raises name an epoch that these nodes have left.
     tale.asks(slow, &[1, 2, 3]);
     assert_eq!(tale.epochs(), [2; 5]);
     tale.grants(1, A, 1).grants(2, A, 1);
@@ -209,8 +208,8 @@ fn two_joiners_at_once_on_five_nodes_keep_the_order() {
     assert!(tale.holds());
 }
 
-/// A raise arrives at node 2 after its node has joined again. Node 1 has told A a number in the epoch
-/// of that raise, and has forgotten it.
+/// A raise arrives at node 2 after that node has rejoined. Node 1 has voted for A in the epoch of the raise,
+/// and then lost its data.
 fn a_late_raise(mutant: Option<&str>) -> Tale<3> {
     let mutants = mutant.map_or(Mutants::NONE, |name| Mutants::named(name).expect("a mutant"));
     let settings = Settings {
@@ -223,7 +222,7 @@ fn a_late_raise(mutant: Option<&str>) -> Tale<3> {
     let (late, other) = (0, 1);
     tale.step(Action::Restart(0)).looks(late).asks(late, &[0]).looks_again(late).asks(late, &[1]);
     tale.starts(A).grants(1, A, 2).step(Action::Wipe(1));
-    // Too few nodes vote: node 2 leaves its epoch as well, and all start above what they know.
+    // Too few nodes vote, so node 2 also leaves its epoch, and all bootstrap above their counters.
     tale.looks(other)
         .looks_again(other)
         .asks(other, &[2])
@@ -256,8 +255,7 @@ fn a_late_raise_that_names_no_epoch_repeats_a_token() {
     }
 }
 
-/// A raise that the network doubles: the second arrives after its node was wiped and brought back by
-/// another run. Version 1 repeated a token here.
+/// A duplicate raise arrives after its node was wiped and readmitted by another join.
 #[test]
 fn a_raise_that_arrives_again_after_a_wipe_is_refused() {
     let settings =
@@ -273,7 +271,7 @@ fn a_raise_that_arrives_again_after_a_wipe_is_refused() {
     assert_eq!(tale.epochs(), [2; 5], "the node has left the epoch that the raise names");
 }
 
-/// Two clients' first starts; the second's claims are late. Version 1 repeated a token here.
+/// Two clients bootstrap, and the claims of the second arrive late.
 #[test]
 fn a_first_start_that_arrives_after_its_node_was_wiped_is_harmless() {
     let wipe = faults(Faults { wipe: 1, ..Faults::NONE });
@@ -322,7 +320,7 @@ fn a_claim_ends_with_the_life_of_its_server() {
     tale.breaks([2, 2]);
 }
 
-/// A FORGET of a run that saw a first start half-way arrives when all nodes have joined.
+/// A joiner that began a bootstrap sends a `Forget`, which arrives after all nodes have joined a new epoch.
 #[test]
 fn a_node_forgets_only_the_epoch_that_was_seen() {
     for (mutant, epochs) in [(None, [3; 3]), (Some("forget-any-epoch"), [3, 3, 0])] {

@@ -1,4 +1,4 @@
-//! The page in a process of its own.
+//! Runs `explore serve` in a child process.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -12,7 +12,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts it on a free port, with extra arguments.
+    /// Starts the server on a free port, with extra arguments.
     pub(crate) fn with(arguments: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_explore"))
             .args(["serve", "--port", "0"])

@@ -1,4 +1,4 @@
-//! What is different between two moments.
+//! Compares two states of a trace.
 
 use super::{Change, Client, Key, Moment, RESOURCE};
 
@@ -45,7 +45,7 @@ impl Moment {
 }
 
 impl Moment {
-    /// What is different in `after`, one line for each lane.
+    /// Describes the differences from `after`, one line per changed lane.
     pub fn differences(&self, after: &Self) -> Vec<String> {
         self.lines()
             .into_iter()

@@ -1,8 +1,7 @@
-//! A run as data: who did what, which messages were on their way, who considered itself the holder,
-//! and whose keys lived.
+//! The trace format: a run's steps, messages, leases and lock keys.
 //!
-//! The format is described in `docs/reference/traces.md`. It knows of no host: the model, a simulation or a
-//! run on real nodes writes it, and the explorer draws it.
+//! The format is described in `docs/reference/traces.md`. The model, the simulation and the live tests all
+//! write it, and the explorer draws it.
 
 mod difference;
 mod renamed;
@@ -19,53 +18,53 @@ pub const SCHEMA: &str = "redfence.trace/1";
 /// The lane of the guarded resource.
 pub const RESOURCE: &str = "resource";
 
-/// A run.
+/// A recorded run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Trace {
-    /// [`SCHEMA`].
+    /// The format's identifier, [`SCHEMA`].
     pub schema: String,
-    /// Which scenario, simulation or run.
+    /// The name of the scenario, simulation or live run.
     pub scenario: String,
-    /// What that shows, in one sentence.
+    /// What the scenario demonstrates, in one sentence.
     pub shows: String,
-    /// The mutant of the protocol that was in force.
+    /// The active mutant of the protocol, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(alias = "edit")]
     pub mutant: Option<String>,
-    /// What was assumed, in words.
+    /// The run's assumptions, as text.
     pub assumptions: Vec<Assumption>,
     /// The assumptions that a replay needs, as data; only in traces of the model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
-    /// How time is counted.
+    /// The trace's time unit, TTL and drift margin.
     pub clock: Clock,
-    /// Everybody who takes part, in the order in which they are drawn.
+    /// The participants, in drawing order.
     pub lanes: Vec<Lane>,
-    /// Where it begins.
+    /// The initial state.
     pub start: Moment,
-    /// What happened, in order.
+    /// The steps, in order.
     pub steps: Vec<Step>,
-    /// What was sent, in the order of sending.
+    /// The messages, in the order of sending.
     pub messages: Vec<Message>,
 }
 
-/// One assumption.
+/// A named assumption of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Assumption {
-    /// About what.
+    /// The topic, such as `faults`.
     pub name: String,
     /// What is assumed.
     pub value: String,
 }
 
-/// How time is counted.
+/// The trace's time unit, TTL and drift margin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Clock {
     /// The unit of all times in the trace.
     pub unit: Unit,
-    /// Life of a key.
+    /// The TTL of a lock key.
     pub ttl: Option<u64>,
-    /// What holders take off for drift.
+    /// The margin that holders subtract from the TTL for clock drift.
     pub margin: Option<u64>,
 }
 
@@ -73,53 +72,53 @@ pub struct Clock {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unit {
-    /// There is no time: a key may end at any moment.
+    /// The run is untimed: a key may expire at any moment.
     None,
-    /// The model's.
+    /// One tick of the model's clock.
     Tick,
     /// For simulations and live runs.
     Microsecond,
 }
 
-/// One who takes part.
+/// A participant in a run, drawn as one column of the diagram.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lane {
-    /// By what everything else in the trace names it.
+    /// The name by which the rest of the trace refers to this lane.
     pub id: String,
-    /// What it is.
+    /// The participant's role.
     pub kind: LaneKind,
 }
 
-/// What takes part.
+/// The participant's role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LaneKind {
-    /// Wants the lock.
+    /// A client that competes for the lock.
     Client,
-    /// Keeps keys.
+    /// A node that stores lock keys.
     Node,
-    /// Starts nodes or brings them back.
+    /// A joiner, which runs a bootstrap or a rejoin.
     Operator,
     /// What the lock protects.
     Resource,
 }
 
-/// All there is at one moment.
+/// The state of all participants between two steps.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Moment {
-    /// Time since the beginning, by a clock that is right.
+    /// The true time since the start of the run.
     pub at: u64,
     /// The clients.
     pub clients: Vec<Client>,
     /// The nodes.
     pub nodes: Vec<Node>,
-    /// Those who start nodes or bring them back.
+    /// The joiners, which run bootstraps and rejoins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operators: Vec<Operator>,
-    /// What the lock protects, if anybody looks at it.
+    /// The protected resource, if the run has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<Resource>,
-    /// Properties of the scenario that are about every moment and are false here.
+    /// The scenario's invariants that are false in this state.
     #[serde(deserialize_with = "renamed::properties")]
     pub violated: Vec<String>,
 }
@@ -127,137 +126,137 @@ pub struct Moment {
 /// A client at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Client {
-    /// Its lane.
+    /// The ID of the client's lane.
     pub lane: String,
-    /// All of it in a few words.
+    /// A short summary of the client's state.
     pub words: String,
-    /// What it is doing, in words.
+    /// The client's current activity, as text.
     pub does: String,
-    /// Attempts begun.
+    /// The number of attempts that the client has begun.
     pub attempt: u64,
-    /// Its token in this attempt.
+    /// The token of the current attempt.
     pub token: Option<u64>,
-    /// Its own clock since the attempt began.
+    /// The time since the attempt began, by the client's clock.
     pub clock: i64,
     /// `running`, `paused` or `stopped` (its clock stands still too).
     pub pace: String,
-    /// Its session says that it has the lock.
+    /// Whether the client's session reports the lock as held.
     pub holds: bool,
-    /// It is inside its validity, by its own clock.
+    /// Whether the client holds a lease that is valid by its own clock.
     #[serde(alias = "believes")]
     pub in_validity: bool,
-    /// For how long still, by its own clock; nothing where there is no time.
+    /// The remaining validity by the client's clock; `None` in an untimed run.
     #[serde(alias = "belief_left")]
     pub validity_left: Option<u64>,
-    /// Somebody has written since it read.
+    /// Whether the value has been overwritten since this client read it.
     pub outdated: bool,
 }
 
 /// A node at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Node {
-    /// Its lane.
+    /// The ID of the node's lane.
     pub lane: String,
-    /// All of it in a few words.
+    /// A short summary of the node's state.
     pub words: String,
     /// The lock key, if there is one.
     pub key: Option<Key>,
-    /// Its number: the counter, or the number of one that does not exist.
+    /// The node's counter, or the value at which a missing counter starts.
     pub number: u64,
-    /// Largest number it ever gave or took.
+    /// The largest counter value that the node has returned or accepted.
     pub largest: u64,
-    /// Its epoch; none if it is empty.
+    /// The node's epoch; `None` if it is non-voting.
     pub epoch: Option<u64>,
-    /// Claimed for this epoch by somebody who brings it back.
+    /// The epoch for which a joiner has claimed the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<u64>,
-    /// Answers nobody for this long.
+    /// The remaining restart delay, during which the node answers no request.
     pub silent: u64,
 }
 
 /// A lock key at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Key {
-    /// Lane of the client that signed it.
+    /// The lane of the client that owns the key.
     pub client: String,
-    /// In which of its attempts.
+    /// The attempt that set the key.
     pub attempt: u64,
-    /// How long it will live; nothing where there is no time, or if it has no TTL.
+    /// The remaining TTL; `None` in an untimed run, or if the key has no TTL.
     pub left: Option<u64>,
 }
 
-/// An operator at one moment.
+/// The state of a joiner.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Operator {
-    /// Its lane.
+    /// The ID of the joiner's lane.
     pub lane: String,
-    /// What it is doing, in words.
+    /// The joiner's current activity, as text.
     pub does: String,
 }
 
 /// The guarded resource at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Resource {
-    /// The largest token it has seen, or who claimed it last.
+    /// The largest token that the resource has seen, or the client that claimed it last.
     pub mark: u64,
 }
 
-/// One step.
+/// One step of a trace, and the state after it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// Counted from 1.
+    /// The step's number, counted from 1.
     pub number: usize,
     /// Which of the possible actions it was, by index; only in traces of the model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<usize>,
-    /// The same as data, for those who do the trace again elsewhere; only in traces of the model.
+    /// The serialized action, for replays; only in traces of the model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub does: Option<serde_json::Value>,
-    /// What happened, in words.
+    /// A description of the step.
     pub sentence: String,
-    /// Whether it is a fault of the world.
+    /// Whether the step is an injected fault.
     pub fault: bool,
-    /// What is worth marking.
+    /// The events to highlight in the diagram.
     pub marks: Vec<Mark>,
     /// Fields that are different afterwards.
     pub changes: Vec<Change>,
-    /// Properties of the scenario about some moment that are true for the first time.
+    /// The `sometimes` properties that this step satisfies for the first time.
     #[serde(deserialize_with = "renamed::properties")]
     pub reached: Vec<String>,
-    /// All there is afterwards; what is violated there is in it.
+    /// The state after the step, including the violated invariants.
     pub after: Moment,
 }
 
-/// Something worth marking at a step.
+/// An event that the diagram highlights.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mark {
-    /// On whose lane.
+    /// The lane on which the event is drawn.
     pub lane: String,
-    /// What kind of thing.
+    /// The kind of event.
     pub kind: MarkKind,
-    /// A few words.
+    /// The event's label.
     pub text: String,
 }
 
-/// What is worth marking.
+/// The kind of event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MarkKind {
-    /// A fault of the world.
+    /// An injected fault.
     Fault,
     /// A client begins an attempt.
     Begins,
-    /// A client has the lock.
+    /// A client acquires the lock.
     Wins,
     /// An attempt fails.
     Fails,
     /// A client's validity is over, or it has released.
     Ends,
-    /// A key ends.
+    /// A lock key expires or is deleted.
     KeyEnds,
-    /// The resource refuses.
+    /// The resource rejects a read or a write.
     Refused,
-    /// An update is lost, or another harm is done.
+    /// An invariant is violated, as by a lost update.
     #[serde(alias = "damage")]
     Violation,
 }
@@ -265,40 +264,39 @@ pub enum MarkKind {
 /// A field that is different after a step.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// Whose.
+    /// The lane that the field belongs to.
     pub lane: String,
-    /// Which field of the moment.
+    /// The field's name.
     pub field: String,
-    /// Before, as text.
+    /// The old value, as text.
     pub before: String,
-    /// Afterwards, as text.
+    /// The new value, as text.
     pub after: String,
 }
 
-/// A message.
+/// A request or a reply between two lanes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Message {
     /// Lane of the sender.
     pub from: String,
     /// Lane of the receiver.
     pub to: String,
-    /// What it says, short.
+    /// A short description of the content.
     pub label: String,
-    /// Whether it answers another.
+    /// Whether the message is a reply.
     pub answer: bool,
-    /// The step at which it leaves; 0 for the beginning.
+    /// The step at which the message is sent; 0 if before the first step.
     pub sent: usize,
-    /// The step at which it arrives; nothing if it is lost, ignored, or still on its way at the
-    /// end.
+    /// The step at which the message arrives; `None` if it is lost, ignored, or still in flight at the end.
     pub arrives: Option<usize>,
-    /// The step at which it is lost, or arrives where nobody waits for it any more.
+    /// The step at which the message is lost, or is ignored by its receiver.
     pub lost: Option<usize>,
-    /// The sender gave it up or sent it twice, and it is on its own.
+    /// Whether this is an abandoned or duplicate request, whose reply the sender does not await.
     pub late: bool,
 }
 
 impl Trace {
-    /// The moment after this many steps.
+    /// The state after this many steps.
     pub fn moment(&self, steps: usize) -> &Moment {
         match steps.checked_sub(1).and_then(|index| self.steps.get(index)) {
             None => &self.start,
@@ -306,17 +304,17 @@ impl Trace {
         }
     }
 
-    /// All moments, from the start.
+    /// All states, beginning with the initial one.
     pub fn moments(&self) -> impl Iterator<Item = &Moment> {
         std::iter::once(&self.start).chain(self.steps.iter().map(|step| &step.after))
     }
 
-    /// The first step after which a property of every moment is false.
+    /// The first step after which an invariant is false.
     pub fn first_violation(&self) -> Option<usize> {
         self.moments().position(|moment| !moment.violated.is_empty())
     }
 
-    /// The actions of which it is made; nothing if it is not of the model.
+    /// The action index of each step; `None` unless the model recorded the trace.
     pub fn path(&self) -> Option<Vec<usize>> {
         self.steps.iter().map(|step| step.action).collect()
     }

@@ -1,17 +1,17 @@
-//! What a replay must know of a scenario, as data.
+//! The settings of a scenario that a replay needs.
 
 use serde::{Deserialize, Serialize};
 
-/// What was assumed of the lock and of what it protects.
+/// The lock protocol and the fence that a scenario assumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
-    /// How the lock works.
+    /// The variant of the lock protocol.
     pub protocol: Protocol,
     /// What the guarded resource checks.
     pub fence: Fence,
 }
 
-/// How the lock works.
+/// The variant of the lock protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Protocol {
@@ -25,9 +25,9 @@ pub enum Protocol {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fence {
-    /// None of them, or nobody accesses the resource.
+    /// No access is checked, or the run has no resource.
     None,
-    /// It compares no token: it accepts writes only from the client that claimed it last.
+    /// The resource ignores tokens, and accepts writes only from the client that claimed it last.
     LastClaim,
     /// Writes only.
     Writes,

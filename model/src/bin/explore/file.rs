@@ -1,4 +1,4 @@
-//! Traces from files: the model's, a simulation's, a live run's.
+//! Reads and validates trace files.
 
 use std::path::Path;
 
@@ -30,8 +30,7 @@ fn parse(text: &str) -> Result<Trace, String> {
     check(&trace).map(|()| trace)
 }
 
-/// What the types do not say: steps are counted from 1, and messages leave and arrive at steps that
-/// exist.
+/// Checks that steps are numbered from 1, and that messages refer only to existing steps.
 fn check(trace: &Trace) -> Result<(), String> {
     for (index, step) in trace.steps.iter().enumerate() {
         if step.number != index + 1 {

@@ -1,4 +1,4 @@
-//! `explore`: what holds, under which assumptions, and how the rest goes wrong.
+//! `explore`: checks the scenarios, and shows their counterexamples.
 
 mod check;
 mod file;
@@ -52,7 +52,8 @@ enum Command {
     Serve(Serve),
     /// Write the lessons as HTML files that need no server.
     ///
-    /// Writes DIR/NAME.html for each lesson, and the first lesson also as DIR/index.html. Nothing is searched.
+    /// Writes DIR/NAME.html for each lesson, and the first lesson also as DIR/index.html. Nothing is
+    /// searched.
     Lessons(lessons::Lessons),
     /// List the scenarios of every model, with what each shows.
     List {
@@ -99,7 +100,7 @@ enum Command {
     },
 }
 
-/// Wrong names on the command line.
+/// The exit status for invalid arguments.
 const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
@@ -123,7 +124,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints a line; nobody reading any more is no error.
+/// Prints a line. Exits successfully if stdout cannot be written, as after a closed pipe.
 fn say(text: &str) {
     use std::io::Write;
     if writeln!(std::io::stdout(), "{text}").is_err() {

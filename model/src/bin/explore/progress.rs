@@ -1,4 +1,4 @@
-//! How far a search is, on a terminal.
+//! Shows the progress of a search on a terminal.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) struct ProgressLine {
 }
 
 impl ProgressLine {
-    /// Shows the progress of the searches under this control.
+    /// Starts showing the progress of the searches that use `control`.
     pub(crate) fn start(title: String, control: &Control) -> Self {
         let done = Arc::new(AtomicBool::new(false));
         let (ended, progress) = (done.clone(), control.progress.clone());

@@ -1,4 +1,4 @@
-//! What the design rests on.
+//! Scenarios for the claims that the design relies on.
 
 use super::{
     FENCED, TOKENS, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,

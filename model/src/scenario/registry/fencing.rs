@@ -1,4 +1,4 @@
-//! F1 to F6: tokens and fences that do not fence.
+//! F1 to F6: fencing designs that fail.
 
 use super::{FENCED, TOKENS, expect, faults, guard, holds, long, numbers, reached, scenario, violated};
 use crate::scenario::{Scenario, Verdict};

@@ -1,8 +1,7 @@
-//! How a lock is held and given back with the settings that programs use: automatic extension up to
-//! the longest hold, extensions by another TTL, timeouts shorter than the TTL, repeated releases.
+//! Scenarios of holding and releasing with realistic settings: automatic extension up to the maximum hold,
+//! extensions with another TTL, timeouts shorter than the TTL, and repeated releases.
 //!
-//! One client is enough where the question is whether its keys live as long as it believes: while
-//! they lock a quorum, nobody else can have one.
+//! Most need only one client: while its keys occupy a quorum, no other client can acquire the lock.
 
 use super::joins::{ONE, TWO, joined};
 use super::mutants::with;
@@ -27,7 +26,7 @@ const fn timed(ttl: u8, margin: u8) -> Time {
 /// One holder of a fenced lock.
 const ALONE: Settings = Settings { clients: 1, workload: Workload::Nothing, ..FENCED };
 
-/// It extends by itself, and waits for nodes for less than a TTL.
+/// A holder with automatic extension, and a node timeout below the TTL.
 const AUTOMATIC: Settings = Settings {
     time: timed(3, 0),
     node_timeout: 1,
@@ -35,7 +34,7 @@ const AUTOMATIC: Settings = Settings {
     ..faults(ALONE, LOSS)
 };
 
-/// Two clients, for whom the same is true.
+/// Two clients that compete for a fenced lock.
 const PAIR: Settings = Settings { clients: 2, time: timed(2, 0), ..ALONE };
 
 /// A holder extends by hand, and asks for this TTL.
@@ -43,7 +42,7 @@ const fn by_hand(extended_ttl: u8) -> Settings {
     Settings { extended_ttl, ..faults(ALONE, EXTENSION) }
 }
 
-/// An extension to one tick would be a check.
+/// Extends to two ticks, because the model encodes a check as an extension to one.
 const SHORTER: Settings = Settings { time: timed(3, 0), ..by_hand(2) };
 
 pub(super) fn scenarios() -> Vec<Scenario> {

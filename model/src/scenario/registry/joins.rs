@@ -1,7 +1,7 @@
-//! Nodes that lost their data, that restarted or that are new, and those who join them (`R10`).
+//! Scenarios in which nodes join after a data loss, a restart or their creation (`R10`).
 //!
-//! `j1` one joiner, `j2` several at once, `j3` first starts, `j4` lists of different sizes, `j5` locks
-//! that a node forgot. A joiner may stop anywhere in all of them: what it asks may never arrive.
+//! `j1` has one joiner, `j2` concurrent joiners, `j3` bootstraps, `j4` node lists of different sizes, and
+//! `j5` lost lock keys. A joiner can always stop at any step, since its requests may never arrive.
 
 use super::mutants::with;
 use super::{REDUCED, broken, faults, holds, long, numbers, open, reached, scenario, violated};
@@ -15,14 +15,14 @@ const WIPE: Faults = Faults { wipe: 1, ..NONE };
 /// Two attempts of one client, the second at any moment after the first began.
 const LONE: Settings = Settings { hint: Hint::None, clients: 1, attempts: 2, ..REDUCED };
 
-/// One node ahead of the others: the least that makes a repeated token possible.
+/// Initial counters with the smallest difference that allows a repeated token.
 const AHEAD: [u8; 5] = [1, 0, 0, 0, 0];
 
 pub(super) const ONE: &[JoinTask] = &[JoinTask::new(2)];
 pub(super) const TWO: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3)];
 pub(super) const THREE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3), JoinTask::new(4)];
 const ALIKE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(2)];
-/// With the first two nodes only.
+/// A joiner that lists only the first two nodes.
 const SHORT: &[JoinTask] = &[JoinTask { list: 0b011, ..JoinTask::new(2) }];
 
 pub(super) const fn joined(joiners: &'static [JoinTask], all: Faults) -> Settings {
@@ -41,7 +41,7 @@ const fn fresh(settings: Settings) -> Settings {
     Settings { fresh: true, ..settings }
 }
 
-/// With time: two clients that only hold the lock.
+/// A timed model with two clients and no resource.
 const TIMED: Settings = Settings {
     time: Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 },
     workload: Workload::Nothing,

@@ -1,8 +1,8 @@
 //! Leases across restarts (`R11`, `R15`, `R21`, `R22`): copying, stateless rounds, breaks, the quarantine
 //! and replaced nodes.
 //!
-//! Most begin with a lease that is held, and have no rival: `no-free-quorum` stands for one. Each mutant
-//! is searched in the world that shows the shipped rule to be safe.
+//! Most begin with a held lease and have no rival, which `no-free-quorum` replaces. Each mutant uses the
+//! settings of the scenario that shows the shipped rule to be safe.
 
 use super::joins::{ONE, THREE, TWO};
 use super::mutants::with;
@@ -389,7 +389,7 @@ fn bootstraps() -> Vec<Scenario> {
         },
         ..faults(lost, Faults { wipe: 4, ..NONE })
     };
-    // A is granted in two epochs, and has not heard of the second grant when B wins.
+    // A is granted in two epochs, and has not received the second grant when B wins.
     let late = Settings {
         clients: 2,
         joiners: TWO,

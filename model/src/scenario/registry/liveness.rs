@@ -1,8 +1,7 @@
-//! L1 to L6: the lock is not to be had.
+//! L1 to L6: liveness failures, in which the lock is unavailable.
 //!
-//! Stateright cannot decide "eventually" on graphs with cycles or joins, so these are shown as what
-//! can be reached within the bounds; that a healed system makes progress again is left to the
-//! simulation.
+//! stateright cannot decide `eventually` where paths cycle or merge, so these failures are reachability
+//! goals. The simulation checks that the system makes progress again after it heals.
 
 use super::{faults, reached_in, scenario, unreached, violated};
 use crate::scenario::Scenario;
@@ -14,8 +13,8 @@ use crate::world::{Faults, Reduction, Rejoin, Settings, Time};
 const CLASSIC: Settings = Settings::CLASSIC;
 const NONE: Faults = Faults::NONE;
 
-/// One client, and all that it does, to the last straggler. Without time, so that no session stops
-/// caring because a request has been under way for longer than a TTL.
+/// One client without reductions, so that all its cleanup is modelled. The model is untimed, because a
+/// session stops tracking a request that has been in flight for longer than a TTL.
 pub(super) const TIDY: Settings =
     Settings { clients: 1, reduction: Reduction::None, time: Time::Untimed, abandon: true, ..CLASSIC };
 

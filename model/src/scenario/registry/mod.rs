@@ -1,9 +1,9 @@
-//! Every scenario.
+//! The scenarios of the main model.
 //!
-//! Named after the rows of the failure list: `s` safety, `l` liveness, `f` fencing, `v` variants of
-//! the token protocol, `j` nodes that join, `r` leases across restarts, `fact` what the design rests on; `-repaired` marks the same world with what
-//! removes the failure. Numbers are exact: a change of any of them is a change of the protocol or
-//! of the model.
+//! A name's prefix gives its group: `s` safety, `l` liveness, `f` fencing, `v` variants of the token
+//! protocol, `j` joins, `r` leases across restarts, `fact` design claims. The suffix `-repaired` adds the fix
+//! to a failing scenario. State counts and trace lengths are exact, and change only with the protocol or the
+//! model.
 
 mod facts;
 mod fencing;
@@ -19,7 +19,7 @@ mod tokens;
 use super::{Expect, Scenario, Size, Verdict};
 use crate::world::{Faults, Guard, Property, Reduction, Settings, Time, Workload};
 
-/// All of them, in the order in which they are told, also those that nobody has seen the end of.
+/// All scenarios, including the open ones, in the manual's order.
 pub fn everything() -> Vec<Scenario> {
     let mut all = Vec::new();
     all.extend(facts::scenarios());
@@ -59,8 +59,8 @@ const fn unreached(property: Property) -> Expect {
     expect(property, Verdict::Unreached, None)
 }
 
-/// A scenario; `states` 0 if no property needs a complete search. A `sometimes` for each fault
-/// allowed is added: no verdict is worth anything if the fault never happened.
+/// Builds a scenario; `states` is 0 if no property needs an exhaustive search. Each limited fault gets a
+/// `sometimes` property, since a verdict is vacuous if the fault never occurs.
 fn scenario(
     name: &'static str,
     shows: &'static str,
@@ -81,23 +81,23 @@ fn scenario(
     Scenario { name, shows, settings, expect, states, size: Size::Quick }
 }
 
-/// A world in which a token repeats, too far from the beginning to look for the shortest way.
+/// A scenario that violates token order, too deep in the search to pin the shortest trace.
 fn broken(name: &'static str, shows: &'static str, settings: Settings) -> Scenario {
     scenario(name, shows, settings, 0, &[expect(Property::TokenOrder, Verdict::Violated, None)])
 }
 
-/// The same, too long for `cargo test`.
+/// Marks a scenario as too long for `cargo test`.
 fn long(scenario: Scenario) -> Scenario {
     Scenario { size: Size::Full, ..scenario }
 }
 
-/// The same, too large to be searched to the end: what is expected has not been shown.
+/// Marks a scenario as too large to search exhaustively, so that its expectations are unverified.
 fn open(scenario: Scenario) -> Scenario {
     Scenario { size: Size::Open, states: None, ..scenario }
 }
 
-/// Only the lock is looked at, nobody releases or gives up: the world of tokens. A client that
-/// waits for ever does all that one that gives up does.
+/// The base for token scenarios: no resource, releases or abandoned attempts. A client that waits forever
+/// subsumes one that gives up.
 const TOKENS: Settings = Settings {
     workload: Workload::Nothing,
     reduction: Reduction::LoseReleases,
@@ -106,7 +106,7 @@ const TOKENS: Settings = Settings {
     ..Settings::BASIC
 };
 
-/// The same with as few steps as possible.
+/// `TOKENS` with partial-order reduction.
 const REDUCED: Settings = Settings { reduction: Reduction::PartialOrder, ..TOKENS };
 
 /// The fenced protocol with time, the resource fenced on reads and writes.

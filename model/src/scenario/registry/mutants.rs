@@ -28,7 +28,7 @@ const TWO_TICKS: Time = Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 };
 const WITHOUT_NODE_2: &[Move] =
     &[begin(A), Move::Serve(A, &[0, 1]), Move::Do(Action::GiveUp { client: A, node: 2 })];
 
-/// With this mutant in force.
+/// Activates the named mutant in a scenario.
 pub(super) fn with(mutant: &'static str, scenario: Scenario) -> Scenario {
     let mutants = Mutants::named(mutant).expect("a mutant that exists");
     Scenario { settings: Settings { mutants, ..scenario.settings }, ..scenario }
@@ -38,7 +38,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     [classic(), extensions(), tokens(), harmless()].concat()
 }
 
-/// Mutants that change nothing that matters: what the checker must not complain about.
+/// Mutants that preserve token order, for which the checker must report no violation.
 fn harmless() -> Vec<Scenario> {
     vec![
         with(

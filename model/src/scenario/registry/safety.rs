@@ -1,4 +1,4 @@
-//! S1 to S11: two holders, or a lost update, by faults of the world.
+//! S1 to S11: faults that cause two holders or a lost update.
 
 use super::{FENCED, drift, faults, guard, holds, long, reached, scenario, violated};
 use crate::scenario::Scenario;

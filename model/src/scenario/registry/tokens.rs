@@ -96,7 +96,7 @@ fn hints_and_repeats() -> Vec<Scenario> {
     ]
 }
 
-/// The order of tokens by who took over from whom.
+/// Scenarios for the `takeover-order` property.
 fn takeovers() -> Vec<Scenario> {
     let watched = Settings { takeovers: true, ..NO_HINT };
     let again = Settings { attempts: 2, ..watched };

@@ -1,4 +1,4 @@
-//! The page that answers a request which cannot be answered otherwise.
+//! Error responses, rendered as HTML pages.
 
 use axum::extract::rejection::{FormRejection, PathRejection};
 use axum::http::StatusCode;
@@ -8,29 +8,26 @@ use redfence_model::trace::Error;
 
 use super::pages;
 
-/// An error page.
 #[derive(Debug)]
 pub(super) struct PageError {
     status: StatusCode,
     text: String,
-    /// Names like the one that does not exist, with their addresses.
+    /// Similar names with their URLs, for a name that was not found.
     near: Vec<(String, String)>,
-    /// The page will be there soon: it loads itself again.
+    /// The error is temporary, so the page reloads itself.
     again: bool,
 }
 
 impl PageError {
-    /// With this status and this text.
     pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), near: Vec::new(), again: false }
     }
 
-    /// Not now, but soon.
+    /// Creates an error whose page reloads until the result is available.
     pub(super) fn soon(status: StatusCode, text: impl Into<String>) -> Self {
         Self { again: true, ..Self::new(status, text) }
     }
 
-    /// Whether it is worth asking again.
     pub(super) fn is_soon(&self) -> bool {
         self.again
     }

@@ -1,7 +1,7 @@
-//! `explore serve`: the page.
+//! `explore serve`: the explorer's web server.
 //!
-//! Everything is rendered here and read without a script; states are computed from the path in the
-//! address. Scripts add the stepper's controls and save page loads. Nothing is asked of any other host.
+//! Pages are rendered on the server and are readable without JavaScript; states are computed from the path in
+//! the URL. Scripts add the stepper's controls and save page loads. Nothing is loaded from other hosts.
 
 mod error;
 mod pages;
@@ -42,9 +42,9 @@ struct AppState {
     files: Vec<File>,
 }
 
-/// A trace that somebody brings.
+/// A trace that was given with `--trace`.
 pub(crate) struct File {
-    /// Where it is from.
+    /// The file's path.
     pub(crate) name: String,
     pub(crate) trace: Trace,
 }
@@ -52,11 +52,11 @@ pub(crate) struct File {
 type Parameters = Query<HashMap<String, String>>;
 type Answer = Result<Response, PageError>;
 
-/// Only what this page itself brings is ever loaded.
+/// The content security policy, which allows resources from this server only.
 const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// Serves until told to stop.
+/// Serves the explorer until `stop` is set.
 pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
@@ -71,7 +71,7 @@ pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> Exit
             crate::say(&format!("http://{address}/file/{}   {}", index + 1, file.name));
         }
         let shared = Arc::new(AppState { paths: Paths::default(), runs: Runs::default(), files });
-        // Nothing is lost when an answer is cut off: told to stop, it stops.
+        // The server has no persistent state, so it needs no graceful shutdown.
         tokio::select! {
             served = async { axum::serve(listener, router(shared)).await } => served,
             () = stopped(stop.clone()) => Ok(()),
@@ -131,7 +131,7 @@ async fn asset(kind: &'static str, text: &'static str) -> Response {
     ([(CONTENT_TYPE, format!("{kind}; charset=utf-8"))], text).into_response()
 }
 
-/// Only this machine, by its own name; and no other page may start anything here.
+/// Rejects requests whose `Host` is not local, and cross-origin requests other than GET.
 async fn guard(request: Request, next: Next) -> Response {
     let headers = request.headers();
     let refused = !is_local(headers) || (request.method() != "GET" && is_foreign(headers));
@@ -165,7 +165,7 @@ async fn wrong_method(request: Request) -> PageError {
     PageError::new(StatusCode::METHOD_NOT_ALLOWED, format!("{method} is not allowed at {path}"))
 }
 
-/// Work that may take a while, off the threads that answer.
+/// Runs a slow handler on the blocking thread pool.
 async fn work(job: impl FnOnce() -> Answer + Send + 'static) -> Answer {
     tokio::task::spawn_blocking(job).await.unwrap_or_else(|_| {
         Err(PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "this page is broken; please report it"))

@@ -1,4 +1,4 @@
-//! Shortest paths, each searched once.
+//! A cache of shortest paths, which are searched on demand in background threads.
 
 #![allow(clippy::disallowed_methods, reason = "how long a search may take is no part of any state")]
 
@@ -15,30 +15,28 @@ use tokio::time::Instant;
 
 use super::error::PageError;
 
-/// How long a page waits for its search before it says how far that is.
+/// How long a page waits for its search before it reports progress instead.
 pub(super) const A_MOMENT: Duration = Duration::from_millis(900);
-/// How long a picture or a file waits.
+/// How long an export or a comparison waits for its search.
 pub(super) const TO_THE_END: Duration = Duration::from_secs(90);
 
-/// Searches at one time.
+/// The limit on concurrent searches.
 const MAX_RUNS: usize = 2;
 /// Bounds of one search.
 const MAX_STATES: u64 = 8_000_000;
 const LONGEST: Duration = Duration::from_secs(90);
-/// A search that nobody asks for any more ends.
+/// A search stops after `MAX_IDLE_POLLS` of these intervals without a request for its result.
 const PERIOD: Duration = Duration::from_millis(100);
 const UNWATCHED: u32 = 300;
-/// How long it is said that a search took too long, before it is tried again: the machine may have
-/// had other things to do.
+/// How long a timeout stays cached. The search is then retried, since the machine may have been busy.
 const NOT_NOW: Duration = Duration::from_secs(5);
 
-/// Asks again while the answer is that it will be there soon: a page loads itself again then, a
-/// picture or a file cannot.
+/// Retries `request` while its error is temporary. Unlike a page, a download cannot reload itself.
 pub(super) fn patiently<T>(ask: impl Fn() -> Result<T, PageError>) -> Result<T, PageError> {
     let begun = Instant::now();
     loop {
         match ask() {
-            // Whoever says so has waited already.
+            // No sleep is needed: `request` waits before it returns a temporary error.
             Err(error) if error.is_soon() && begun.elapsed() < TO_THE_END => {}
             answer => return answer,
         }
@@ -47,7 +45,7 @@ pub(super) fn patiently<T>(ask: impl Fn() -> Result<T, PageError>) -> Result<T, 
 
 type Name = (&'static str, &'static str);
 
-/// What is known, and what is being searched.
+/// The results of completed searches, and the searches in progress.
 #[derive(Clone, Default)]
 pub(super) struct Paths {
     cache: Arc<Cache>,
@@ -65,8 +63,7 @@ enum Entry {
         unwatched: u32,
     },
     Found(Option<Vec<usize>>),
-    /// Not within the bounds. Out of states it stays so; out of time it is searched again for
-    /// whoever asks later.
+    /// The search reached its state limit, which is final, or its time limit, which is cached for a while.
     TooLong {
         states: u64,
         until: Option<Instant>,
@@ -86,8 +83,8 @@ impl Cache {
 }
 
 impl Paths {
-    /// The shortest path to a violation or an instance of the property, if there is one; waits so
-    /// long for it.
+    /// The shortest path to a violation or an instance of the property, if there is one. Waits up to
+    /// `timeout` for the search to start, and as long again for its result.
     pub(super) fn shortest(
         &self,
         scenario: &registry::Entry,
@@ -179,13 +176,13 @@ impl Cache {
                 let until = (states <= MAX_STATES).then(|| Instant::now() + NOT_NOW);
                 entries.insert(name, Entry::TooLong { states, until });
             }
-            // Not now, or it broke: whoever asks again gets another search.
+            // The search was abandoned or panicked. The next request starts a new one.
             Ok(Err(_)) | Err(_) => {}
         }
         self.news.notify_all();
     }
 
-    /// Ends the search when it is out of bounds, or when nobody asks for it.
+    /// Stops the search when it exceeds a limit, or when requests for its result have ceased.
     fn watch(&self, name: Name, control: &Control) {
         let mut periods = 0;
         loop {
@@ -194,7 +191,7 @@ impl Cache {
             let mut entries = self.entries();
             let Some(Entry::Searching { unwatched, .. }) = entries.get_mut(&name) else { return };
             *unwatched += 1;
-            // Whoever waits for it says so when woken.
+            // Waiting requests wake up and reset `idle_polls`.
             self.news.notify_all();
             let far = control.progress.states.load(Ordering::Relaxed) > MAX_STATES;
             if far || PERIOD * periods > LONGEST || *unwatched >= UNWATCHED {

@@ -1,4 +1,4 @@
-//! A search started from the page: one at a time, bounded, watched.
+//! Runs the searches that the user starts in the browser, one at a time and within limits.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -15,13 +15,13 @@ use super::error::PageError;
 use super::{story, variant};
 use crate::json::{CheckedScenario, outcome};
 
-/// How often a run is looked at.
+/// How often a run is checked against its limits.
 const PERIOD: Duration = Duration::from_millis(50);
-/// A run that nobody has looked at for this long ends.
+/// A run stops if its status has not been requested for this long.
 const UNWATCHED: Duration = Duration::from_secs(30);
-/// A run ends before the process is larger than this.
+/// A run stops when the process's resident memory exceeds this.
 const MAX_KIB: u64 = 4 << 20;
-/// What a run gets if nobody says otherwise, and what it can get.
+/// The default and the maximum of each limit.
 const STATES: (u64, u64) = (5_000_000, 50_000_000);
 const SECONDS: (u64, u64) = (120, 3_600);
 
@@ -44,13 +44,13 @@ struct Run {
     max: Duration,
     took: Duration,
     unwatched: Duration,
-    /// States at each of the latest looks, for the rate.
+    /// Recent samples of the state count, from which the rate is computed.
     lately: Vec<u64>,
     ended: Option<&'static str>,
     done: bool,
 }
 
-/// What there is to see.
+/// The status of the latest run, as `/run/progress` returns it.
 #[derive(Serialize)]
 pub(super) struct Look {
     schema: &'static str,
@@ -63,7 +63,7 @@ pub(super) struct Look {
     pub(super) seconds: f64,
     pub(super) most_states: u64,
     pub(super) most_seconds: u64,
-    /// Why it ended before its time.
+    /// Why the run stopped early.
     pub(super) ended: Option<&'static str>,
     pub(super) outcome: Option<CheckedScenario>,
 }
@@ -73,7 +73,7 @@ impl Runs {
         lock(&self.now)
     }
 
-    /// What all runs of this process have found.
+    /// The latest outcome of each scenario that this process has searched.
     pub(super) fn outcomes(&self) -> BTreeMap<&'static str, Outcome> {
         self.now().outcomes.clone()
     }
@@ -116,14 +116,14 @@ impl Runs {
         Ok(())
     }
 
-    /// Ends the run.
+    /// Stops the current run, if any.
     pub(super) fn cancel(&self) {
         if let Some(run) = self.now().run.as_mut().filter(|run| !run.done) {
             run.end("cancelled");
         }
     }
 
-    /// How far it is. Who looks keeps it running.
+    /// Returns the run's status, and resets its idle timeout.
     pub(super) fn look(&self) -> Look {
         let mut now = self.now();
         let Now { run, outcomes } = &mut *now;
@@ -217,7 +217,7 @@ fn search(now: &Mutex<Now>, scenario: &Scenario, control: &Control) {
     }
 }
 
-/// Looks after the run under this control; whether it still needs it.
+/// Enforces the limits of the run that uses `control`. Returns whether that run is still active.
 fn watch(now: &mut Now, control: &Control) -> bool {
     let mine = |run: &&mut Run| !run.done && Arc::ptr_eq(&run.control.stop, &control.stop);
     let Some(run) = now.run.as_mut().filter(mine) else { return false };

@@ -1,4 +1,4 @@
-//! What an address of a trace means.
+//! Converts between traces and their URLs.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::error::PageError;
 use super::paths::Paths;
 use super::variant;
 
-/// Longer paths are refused.
+/// Paths with more steps are refused.
 const LONGEST: usize = 1_000;
 
-/// A path through a scenario, and why it is looked at.
+/// A path through a scenario, with its trace and how it was selected.
 pub(super) struct Story {
     pub(super) scenario: Scenario,
     pub(super) path: Vec<usize>,
@@ -26,13 +26,13 @@ pub(super) struct Story {
 /// Where a path comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// It is a shortest one.
+    /// The shortest path to a violation or an instance of this property.
     Shortest(Property),
-    /// It was chosen step by step, perhaps beginning with a shortest one.
+    /// A path chosen step by step, possibly forked from the shortest path for this property.
     Chosen(Option<Property>),
 }
 
-/// In which form a trace is handed out.
+/// The file format of an exported trace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Export {
     Json,
@@ -41,7 +41,7 @@ pub(super) enum Export {
 }
 
 impl Export {
-    /// By its name in an address.
+    /// Parses the format's name in a URL.
     pub(super) fn named(name: &str) -> Result<Self, PageError> {
         match name {
             "json" => Ok(Self::Json),
@@ -78,7 +78,7 @@ impl Story {
         Self::new(scenario, path, Source::Shortest(property))
     }
 
-    /// The path that an address spells out.
+    /// Builds the trace whose steps a URL lists.
     pub(super) fn chosen(name: &str, query: &HashMap<String, String>) -> Result<Self, PageError> {
         let scenario = scenario(name)?;
         let from = query.get("from").map(|from| property(&scenario, from)).transpose()?;
@@ -86,24 +86,24 @@ impl Story {
         Self::new(scenario, path, Source::Chosen(from))
     }
 
-    /// The trace that this one was forked from, if it was and that is known by now.
+    /// The trace that this one was forked from, if any, provided that its search has finished.
     pub(super) fn origin(&self, paths: &Paths) -> Option<Self> {
         let Source::Chosen(Some(property)) = self.source else { return None };
         Self::shortest(paths, self.scenario.name, &property.name(), super::paths::A_MOMENT).ok()
     }
 
-    /// This path.
+    /// Replays `path` to record its trace.
     pub(super) fn new(scenario: Scenario, path: Vec<usize>, source: Source) -> Result<Self, PageError> {
         let trace = trace::record(&scenario, &path)?;
         Ok(Self { scenario, path, source, trace })
     }
 
-    /// How many steps it has.
+    /// The number of steps.
     pub(super) fn len(&self) -> usize {
         self.path.len()
     }
 
-    /// The address of this story after so many steps.
+    /// The URL of this trace at step `at`.
     pub(super) fn at(&self, at: usize) -> String {
         let name = self.scenario.name;
         match self.source {
@@ -112,7 +112,7 @@ impl Story {
         }
     }
 
-    /// The address of this story up to a moment, and then another action.
+    /// The URL of the fork that takes `action` after step `at`.
     pub(super) fn fork(&self, at: usize, action: usize) -> String {
         self.chosen_at(&[&self.path[..at], &[action]].concat(), at + 1)
     }
@@ -122,7 +122,7 @@ impl Story {
         format!("/path/{}?steps={}&at={at}{from}", self.scenario.name, spelled(path))
     }
 
-    /// The property it is or was about.
+    /// The property of this shortest trace, or of the one that it was forked from.
     pub(super) fn property(&self) -> Option<Property> {
         match self.source {
             Source::Shortest(property) => Some(property),
@@ -130,7 +130,7 @@ impl Story {
         }
     }
 
-    /// The address of the story in another form.
+    /// The URL that exports this trace.
     pub(super) fn export(&self, form: &str) -> String {
         let name = self.scenario.name;
         match self.source {
@@ -139,7 +139,7 @@ impl Story {
         }
     }
 
-    /// How the comparison names it.
+    /// The value that identifies this trace in a `/compare` URL.
     pub(super) fn reference(&self) -> String {
         match self.source {
             Source::Shortest(property) => format!("{}/{}", self.scenario.name, property.name()),
@@ -148,7 +148,7 @@ impl Story {
     }
 }
 
-/// A path as it is spelled in addresses; `-` for the empty one.
+/// Formats a path for a URL; `-` is the empty path.
 pub(super) fn spelled(path: &[usize]) -> String {
     match path {
         [] => "-".into(),
@@ -156,7 +156,7 @@ pub(super) fn spelled(path: &[usize]) -> String {
     }
 }
 
-/// A path spelled in an address.
+/// Parses a path from a URL.
 pub(super) fn steps(text: &str) -> Result<Vec<usize>, PageError> {
     if text.is_empty() || text == "-" {
         return Ok(Vec::new());
@@ -175,7 +175,7 @@ pub(super) fn steps(text: &str) -> Result<Vec<usize>, PageError> {
     Ok(path)
 }
 
-/// Which moment an address asks for.
+/// Parses the `at` parameter, which selects a step.
 pub(super) fn at(query: &HashMap<String, String>) -> Result<Option<usize>, PageError> {
     let number = |text: &String| {
         text.parse().map_err(|_| {
@@ -185,7 +185,7 @@ pub(super) fn at(query: &HashMap<String, String>) -> Result<Option<usize>, PageE
     query.get("at").map(number).transpose()
 }
 
-/// The scenario of this name, with what the name says is changed.
+/// Finds a scenario, and applies any overrides in its name, such as `~pause=1`.
 pub(super) fn scenario(name: &str) -> Result<Scenario, PageError> {
     if let Some((base, changes)) = name.split_once(variant::MARK) {
         return variant::changed(scenario(base)?, changes);

@@ -12,20 +12,19 @@ use redfence_model::world::{Fault, Property, Settings, Time, UNLIMITED};
 
 use super::error::PageError;
 
-/// Between the name of the scenario and each change.
+/// Precedes each override in a scenario's name.
 pub(super) const MARK: char = '~';
 
-/// Names live as long as the process, as those of all scenarios do; there are not more than this
-/// many.
+/// Scenario names are `'static`, so those of variants are leaked. This bounds the leak.
 const MAX_NAMES: usize = 1_000;
 static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 
-/// Something that can be changed.
+/// A fault count or a bound that the user can override.
 #[derive(Clone, Copy)]
 pub(super) struct Knob {
-    /// Its name in addresses and forms.
+    /// The setting's name in URLs and forms.
     pub(super) name: &'static str,
-    /// The largest value this page takes.
+    /// The largest value that is accepted.
     pub(super) max: u8,
     turns: Turns,
 }
@@ -39,7 +38,7 @@ enum Turns {
     Slow,
 }
 
-/// Everything that can be changed.
+/// All settings that can be overridden.
 pub(super) fn knobs() -> Vec<Knob> {
     let bounds = [
         Knob { name: "attempts", max: 2, turns: Turns::Attempts },
@@ -51,7 +50,7 @@ pub(super) fn knobs() -> Vec<Knob> {
     bounds.into_iter().chain(Fault::ALL.iter().map(fault)).collect()
 }
 
-/// What a form asks for: the scenario, changed where a field has another value than it.
+/// Applies the form fields whose values differ from those of `base`.
 pub(super) fn wanted(base: &Scenario, form: &HashMap<String, String>) -> Result<Scenario, PageError> {
     let given = |knob: &Knob| {
         let former = || form.iter().find(|(name, _)| current_name(name) == knob.name).map(|(_, text)| text);
@@ -70,7 +69,7 @@ pub(super) fn wanted(base: &Scenario, form: &HashMap<String, String>) -> Result<
     }
 }
 
-/// The scenario with these changes.
+/// Applies overrides such as `pause=1~margin=2`. The result has no expected verdicts.
 pub(super) fn changed(base: Scenario, changes: &str) -> Result<Scenario, PageError> {
     let mut settings = base.settings;
     for change in changes.split(MARK) {
@@ -129,7 +128,7 @@ fn kept(name: String) -> Result<&'static str, PageError> {
 }
 
 impl Turns {
-    /// The value now; nothing where there is none.
+    /// The current value; `None` for a clock setting in an untimed scenario.
     fn now(self, settings: &Settings) -> Option<u8> {
         match (self, settings.time) {
             (Self::Count(fault), _) => Some(settings.faults.counts()[fault as usize]),
@@ -141,7 +140,7 @@ impl Turns {
         }
     }
 
-    /// The settings with another value.
+    /// Returns `settings` with this setting changed to `value`.
     fn turned(self, settings: Settings, value: u8) -> Result<Settings, String> {
         let time = match (self, settings.time) {
             (Self::Count(fault), _) => {

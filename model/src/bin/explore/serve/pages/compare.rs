@@ -12,8 +12,8 @@ use super::super::paths::{Paths, TO_THE_END};
 use super::super::story::{Source, Story, scenario, steps};
 use super::shell;
 
-/// The page: `a` is `SCENARIO/PROPERTY` or `SCENARIO/STEPS`; `b` is the same, or a scenario in
-/// which the steps of `a` are taken.
+/// Renders the comparison. The parameter `a` is `SCENARIO/PROPERTY` or `SCENARIO/STEPS`; `b` is the same, or
+/// a scenario in which to replay the steps of `a`.
 pub(in super::super) fn page(paths: &Paths, query: &HashMap<String, String>) -> Result<Markup, PageError> {
     let named = |name: &str| {
         let missing = format!("`{name}` is missing: /compare?a=SCENARIO/PROPERTY&b=SCENARIO");
@@ -69,7 +69,7 @@ fn told(paths: &Paths, reference: &str) -> Result<Story, PageError> {
     Story::shortest(paths, name, what, TO_THE_END)
 }
 
-/// The first step with another action or another outcome. Counters and tokens alone are no difference.
+/// The first step whose action or outcome differs. Counter and token values are ignored.
 fn difference(one: &Story, two: &Story) -> Option<usize> {
     let max = one.len().max(two.len());
     let essence = |story: &Story, index: usize| {

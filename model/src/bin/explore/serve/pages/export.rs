@@ -1,4 +1,4 @@
-//! A trace to take away.
+//! Exports a trace as JSON, SVG or HTML.
 
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
@@ -14,7 +14,7 @@ use super::stepper::{self, Pane, stepper};
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; base-uri 'none'; \
                       frame-ancestors 'none'; sandbox allow-scripts";
 
-/// The file.
+/// Returns the trace as a file in the requested format.
 pub(in super::super) fn answer(story: &Story, export: Export) -> Result<Response, PageError> {
     let (kind, end, text) = match export {
         Export::Svg => ("image/svg+xml", "svg", svg(&story.trace, Options::default())),
@@ -31,7 +31,7 @@ pub(in super::super) fn answer(story: &Story, export: Export) -> Result<Response
     Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, name)], policy, text).into_response())
 }
 
-/// One file that needs nothing else.
+/// Renders the trace as a self-contained HTML file.
 fn alone(story: &Story) -> String {
     let trace = &story.trace;
     let title = format!("{}: {}", trace.scenario, trace.shows);

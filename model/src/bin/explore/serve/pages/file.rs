@@ -1,5 +1,4 @@
-//! A trace from a file: the diagram, where it stands, what is different. What else could have
-//! happened is not known.
+//! The page of a trace file. It offers no alternative steps, because there is no model to compute them.
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
@@ -10,7 +9,7 @@ use super::shell;
 use super::stepper::{Addressed, Pane, stepper};
 use super::story::{as_table, assumptions, differences, whole_state};
 
-/// The page of one of the files, after so many steps; by default after the last.
+/// Renders a trace file at step `at`, by default the last.
 pub(in super::super) fn page(files: &[File], number: usize, at: Option<usize>) -> Result<Markup, PageError> {
     let file = number.checked_sub(1).and_then(|index| files.get(index)).ok_or_else(|| {
         let count = files.len();

@@ -1,5 +1,4 @@
-//! Every scenario with what is expected of it, repairs beside what they repair, and the
-//! debate.
+//! The table of scenarios and their expected verdicts, and the claims of the Redlock debate.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +8,10 @@ use redfence_model::world::Property;
 
 use super::shell;
 
-/// The columns: what must always hold if the lock is safe.
+/// The safety invariants, each of which has its own column.
 const COLUMNS: [Property; 5] = Property::SAFETY;
 
-/// Parts of the table: title, and what the names in it begin with.
+/// The table's sections: a title, and the name prefixes of its scenarios.
 const PARTS: [(&str, &[&str]); 7] = [
     (
         "Faults of nodes and clients",
@@ -29,10 +28,10 @@ const PARTS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// The document that has the debate as a table.
+/// The manual's page that tabulates the claims of the Redlock debate.
 const LIMITATIONS: &str = include_str!("../../../../../../docs/reference/redlock-failures.md");
 
-/// The page.
+/// Renders the table, marking the verdicts that this process has checked.
 pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
     let all = scenario::all();
     shell(
@@ -58,7 +57,7 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
     )
 }
 
-/// Scenarios of a part, each repair after what it repairs.
+/// The scenarios of a section. A repair is flagged, and follows the scenario that it repairs.
 fn rows<'a>(all: &'a [Scenario], prefixes: &[&str]) -> Vec<(bool, &'a Scenario)> {
     let here: Vec<&Scenario> = all
         .iter()
@@ -155,7 +154,7 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
     }
 }
 
-/// What nobody has seen the end of.
+/// Lists the scenarios that are too large to search exhaustively.
 fn open() -> Markup {
     let open: Vec<Scenario> =
         scenario::everything().into_iter().filter(|scenario| scenario.size == Size::Open).collect();

@@ -1,4 +1,4 @@
-//! The pages.
+//! The explorer's pages, and the HTML frame that they share.
 
 pub(super) mod compare;
 pub(super) mod export;

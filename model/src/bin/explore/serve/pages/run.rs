@@ -7,7 +7,7 @@ use super::super::run::Look;
 use super::super::variant;
 use super::shell;
 
-/// The page.
+/// Renders the search form and the status of the latest search.
 pub(in super::super) fn page(look: &Look, chosen: Option<&Scenario>) -> Markup {
     let name = chosen.map(|scenario| scenario.name).or(look.scenario);
     shell(
@@ -43,7 +43,7 @@ pub(in super::super) fn page(look: &Look, chosen: Option<&Scenario>) -> Markup {
     )
 }
 
-/// What can be changed: nothing unless a number is given.
+/// The form fields that override faults and bounds. An empty field keeps the scenario's value.
 fn changes(name: &str) -> Markup {
     let now: Vec<(&str, &str)> =
         name.split(variant::MARK).filter_map(|change| change.split_once('=')).collect();

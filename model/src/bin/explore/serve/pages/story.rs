@@ -1,4 +1,4 @@
-//! One trace: the diagram, where it stands, what is different, what else could happen.
+//! The page of one trace: its diagram, the current state, and the alternative next steps.
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
@@ -12,8 +12,7 @@ use super::matrix::repairs;
 use super::shell;
 use super::stepper::{self, Addressed, Pane, stepper};
 
-/// The page, after so many steps; by default after the last. A fork shows also the trace it was
-/// forked from.
+/// Renders the trace at step `at`, by default the last. A fork also shows the trace that it came from.
 pub(in super::super) fn page(
     story: &Story,
     at: Option<usize>,
@@ -226,7 +225,7 @@ fn field_label(field: &str) -> &str {
     }
 }
 
-/// The diagram as a table.
+/// The table of steps, in a collapsed section.
 pub(super) fn as_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Markup {
     html! {
         details class="table-form" {
@@ -236,7 +235,7 @@ pub(super) fn as_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String)
     }
 }
 
-/// The diagram as a table: for reading without it.
+/// A table of the steps, as a text alternative to the diagram.
 pub(in super::super) fn table(
     trace: &Trace,
     at: Option<usize>,
