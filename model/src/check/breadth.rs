@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
-use super::System;
 use super::expand::{Expander, Work};
+use super::system::System;
 
 /// States that a thread takes at a time.
 const CHUNK: usize = 256;

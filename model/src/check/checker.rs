@@ -7,28 +7,10 @@ use std::time::Duration;
 
 use stateright::{HasDiscoveries, Model};
 
-use super::{Control, Search, SearchOutcome, System, Trace, search_dyn};
+use super::control::Control;
+use super::native::{Search, SearchOutcome, search_dyn};
+use super::system::{Specification, Trace};
 use crate::LockModel;
-use crate::world::Kind;
-
-/// A [`System`] with named properties.
-pub trait Specification: System {
-    /// A predicate on states.
-    type Property: Copy + Send + Sync + 'static;
-
-    /// The property's unique name.
-    fn name(property: Self::Property) -> &'static str;
-    /// Whether the property is an invariant or a reachability goal.
-    fn kind(property: Self::Property) -> Kind;
-    /// Evaluates the property in one state.
-    fn satisfies(&self, property: Self::Property, state: &Self::State) -> bool;
-
-    /// Whether `state` is a counterexample to an `always` property, or an example of a `sometimes`
-    /// property.
-    fn is_discovery(&self, property: Self::Property, state: &Self::State) -> bool {
-        self.satisfies(property, state) == (Self::kind(property) == Kind::Sometimes)
-    }
-}
 
 /// The model checker that runs a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize)]

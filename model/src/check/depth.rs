@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use super::System;
 use super::expand::{Expander, Work};
+use super::system::System;
 
 /// A discovered state that has not been expanded.
 struct Open<Y: System> {

@@ -5,8 +5,9 @@ use std::sync::{Mutex, PoisonError};
 
 use ahash::RandomState;
 
+use super::control::Control;
+use super::system::System;
 use super::visited::{BLOCK, Slots, Visited};
-use super::{Control, System};
 
 /// The state of a search that all its threads share.
 pub(super) struct Work<'a, Y: System> {

@@ -1,8 +1,7 @@
 //! Computes the coordinates of a diagram's elements.
 
-use super::Options;
-use super::parts::shown;
-use crate::trace::{LaneKind, Moment, Trace};
+use super::options::Options;
+use crate::trace::{LaneKind, Moment, Trace, Unit};
 
 /// Width of the column of sentences.
 const TEXT: i32 = 348;
@@ -291,6 +290,11 @@ fn wrap(sentence: &str, letters: usize) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Converts microseconds to milliseconds for display. Ticks are unchanged.
+pub(super) fn shown(trace: &Trace, span: u64) -> u64 {
+    if trace.clock.unit == Unit::Microsecond { span / 1_000 } else { span }
 }
 
 #[cfg(test)]

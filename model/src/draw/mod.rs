@@ -5,6 +5,7 @@
 
 mod layout;
 mod legend;
+mod options;
 mod parts;
 
 use std::ops::Range;
@@ -13,19 +14,7 @@ use maud::{Markup, PreEscaped, html};
 
 use crate::trace::Trace;
 use layout::{Layout, NAMES};
-
-/// How a trace is drawn.
-#[derive(Clone, Copy, Default)]
-pub struct Options<'a> {
-    /// The moment to highlight: after this many steps.
-    pub at: Option<usize>,
-    /// Where a click on a step leads.
-    pub link: Option<&'a dyn Fn(usize) -> String>,
-    /// Omits the steps' sentences, so that two diagrams fit side by side.
-    pub bare: bool,
-    /// Replaces the default title, which is the scenario's name and description.
-    pub title: Option<&'a str>,
-}
+pub use options::Options;
 
 /// Renders the diagram as a standalone SVG document.
 pub fn svg(trace: &Trace, options: Options<'_>) -> String {

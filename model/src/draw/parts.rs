@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 
-use super::Options;
-use super::layout::{Layout, colour, newly};
+use super::layout::{Layout, colour, newly, shown};
+use super::options::Options;
 use crate::trace::{Fence, LaneKind, Mark, MarkKind, Message, RESOURCE, STORED_VALUE, Step, Trace, Unit};
 
 /// Names of the lanes.
@@ -105,11 +105,6 @@ fn time(trace: &Trace, at: u64) -> String {
         Unit::Microsecond => format!("{} ms", shown(trace, at)),
         Unit::None | Unit::Tick => format!("t = {at}"),
     }
-}
-
-/// Converts microseconds to milliseconds for display. Ticks are unchanged.
-pub(super) fn shown(trace: &Trace, span: u64) -> u64 {
-    if trace.clock.unit == Unit::Microsecond { span / 1_000 } else { span }
 }
 
 /// A band where there is more than one holder.

@@ -1,10 +1,10 @@
 //! The properties of the model of arbitrary clients.
 
-use redfence_proto::FencingToken;
-use redfence_proto::invariants;
+use redfence_proto::{FencingToken, invariants};
 
+use super::settings::Rule;
 use super::state::numbers;
-use super::{General, Rule, State};
+use super::{General, State};
 
 /// An invariant or a reachability goal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,9 +5,8 @@ use std::hash::{Hash, Hasher};
 use redfence_proto::rejoin::Command;
 use redfence_proto::{ByNode, NodeId, Quorum, Request, Stand};
 
+use super::settings::{MAX_NUMBER, Settings};
 use crate::world::{self, Joiner, JoinerAction, Node, each_order, mix};
-
-use super::{MAX_NUMBER, Settings};
 
 /// The number of bits that one epoch occupies in a set of votes.
 const NUMBERS: u64 = MAX_NUMBER as u64 + 1;

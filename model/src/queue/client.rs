@@ -4,7 +4,7 @@ use redfence_proto::queue::{AcquireFailure, Campaign, Config, Enqueued, Event, F
 use redfence_proto::session::{LostReason, ReleaseOutcome};
 use redfence_proto::{FencingToken, Timestamp};
 
-use super::at;
+use super::settings::at;
 
 /// A client that competes for the lock.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

@@ -3,12 +3,13 @@
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Liveness, WaitMode};
 
+use super::Property;
 use super::Property::{
     AllWin, Confirms, Contended, Expired, Extended, GivenUp, LateRenewal, LossFinal, LossTold,
     MutualExclusion, NothingLeft, PlaceLost, ProvenLoss, ServedAfterDeath, TakenOver, TurnSeen, Unavailable,
     UnknownRelease, ValidityExhausted, WatchFailed, Win,
 };
-use super::{Faults, Property, Settings};
+use super::settings::{Faults, Settings};
 use crate::scenario::Verdict;
 
 /// A named configuration of the model, with its expected results.

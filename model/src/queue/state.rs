@@ -5,7 +5,7 @@ use redfence_proto::queue::{Enqueued, Fault, WaitMode};
 use redfence_trace::queue::{Place, ReferenceQueue};
 
 use super::client::{Client, Turn};
-use super::{Faults, Settings, TICK};
+use super::settings::{Faults, Settings, TICK};
 
 /// The state of the service and the clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

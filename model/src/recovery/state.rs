@@ -1,11 +1,17 @@
 //! The state of the model, and the steps of its servers, attempts and joins.
 
-use redfence_proto::{FencingToken, NodeId, NodeSet, Owner};
+use std::hash::Hash;
+
+use redfence_proto::rejoin::{Command, History, Rejoin};
+use redfence_proto::session::Event;
+use redfence_proto::{
+    FencingToken, Input, NodeId, NodeSet, Owner, Reply, Round, Session, Timestamp, invariants,
+};
 
 use super::attempt::{Attempt, Delivery};
 use super::join::Join;
 use super::server::Server;
-use super::setup::{Beginning, Budget, CLIENTS, Network, RecoveryModel};
+use super::setup::{Beginning, Budget, CLIENTS, Network, RecoveryModel, Subject};
 use super::shared::Shared;
 
 /// The servers, the clients' machines, and what the properties need of the history.
@@ -110,5 +116,182 @@ impl State {
             let operation = server.late.remove(index);
             server.perform(operation, model.mutants);
         });
+    }
+}
+
+/// The steps of the clients' attempts.
+impl State {
+    pub(super) fn holds(&self, client: usize) -> bool {
+        self.attempts[client].as_ref().is_some_and(|attempt| attempt.holds())
+    }
+
+    pub(super) fn acquire(&mut self, model: &RecoveryModel, client: usize, owner: Owner) {
+        let (config, now, mut outputs) = (model.config(), Timestamp::ORIGIN, Vec::new());
+        let session = Session::new(&config, owner, 0, now, &mut outputs);
+        let before = self.tokens.into_iter().flatten().max();
+        let overlaps_join = model.subject == Subject::Release && self.is_joining();
+        let mut attempt = Attempt { session, now, requests: Vec::new(), before, overlaps_join };
+        attempt.send(&config, outputs);
+        self.attempts[client] = Some(Shared::new(attempt));
+    }
+
+    /// Runs an attempt whose requests arrive only at these nodes, and returns whether it has won.
+    pub(super) fn acquire_at_once(
+        &mut self,
+        model: &RecoveryModel,
+        client: usize,
+        owner: Owner,
+        nodes: NodeSet,
+    ) -> bool {
+        self.acquire(model, client, owner);
+        while let Some(attempt) = &self.attempts[client]
+            && let Some(node) = nodes.iter().find(|node| attempt.request(node.index()).is_some())
+        {
+            let is_reachable = model.server(client, node.index()).is_some();
+            let delivery = if is_reachable { Delivery::Answered } else { Delivery::Refused };
+            self.deliver(model, client, node.index(), delivery);
+        }
+        self.holds(client)
+    }
+
+    pub(super) fn deliver(&mut self, model: &RecoveryModel, client: usize, node: usize, delivery: Delivery) {
+        let request = self.attempts[client].as_ref().and_then(|attempt| attempt.request(node));
+        let Some((round, operation)) = request else { return };
+        let reply = model.server(client, node).map_or(Reply::Refused, |server| {
+            self.servers[server].change(|server| {
+                server
+                    .late
+                    .extend(matches!(delivery, Delivery::Resent | Delivery::TimedOut).then_some(operation));
+                match delivery {
+                    Delivery::Answered | Delivery::Resent => server.perform(operation, model.mutants),
+                    Delivery::TimedOut => Reply::Unknown,
+                    Delivery::Refused => Reply::Refused,
+                }
+            })
+        });
+        if delivery == Delivery::Resent {
+            self.drive(model, client, |_| Input::resent(NodeId::new(node)));
+        }
+        // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a
+        // join.
+        let asks = self.attempts[client].as_ref().is_some_and(|attempt| {
+            attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
+        });
+        if round == Round::Release && asks {
+            self.drive(model, client, |_| Input::new_epoch(NodeId::new(node)));
+        }
+        let overlaps = round == Round::Grant && model.subject == Subject::Release && self.is_joining();
+        self.drive(model, client, |attempt| {
+            attempt.overlaps_join |= overlaps;
+            attempt.requests.remove(attempt.requests.partition_point(|request| request.0 < node));
+            Input::Reply { node: NodeId::new(node), round, reply }
+        });
+    }
+
+    fn is_joining(&self) -> bool {
+        self.joins.iter().any(Option::is_some)
+    }
+
+    pub(super) fn release(&mut self, model: &RecoveryModel, client: usize) {
+        self.drive(model, client, |_| Input::Release);
+    }
+
+    pub(super) fn wake(&mut self, model: &RecoveryModel, client: usize) {
+        self.drive(model, client, |attempt| {
+            attempt.now = attempt.timer(&model.config()).map_or(attempt.now, |at| at.max(attempt.now));
+            Input::Wake
+        });
+    }
+
+    /// Ends an attempt, and deletes its keys on all servers.
+    pub(super) fn expire(&mut self, client: usize) {
+        let Some(attempt) = self.attempts[client].take() else { return };
+        for server in &mut self.servers {
+            if server.node.state.lock.is_some_and(|(owner, _)| owner == attempt.session.owner()) {
+                server.change(|server| server.node.state.expire());
+            }
+        }
+    }
+
+    /// Passes one input to a session, and acts on its events.
+    fn drive(&mut self, model: &RecoveryModel, client: usize, input: impl FnOnce(&mut Attempt) -> Input) {
+        let Some(attempt) = &mut self.attempts[client] else { return };
+        let before = attempt.before;
+        let events = attempt.change(|attempt| {
+            let input = input(attempt);
+            attempt.handle(&model.config(), input)
+        });
+        for event in events {
+            match event {
+                Event::Acquired { token: Some(token), .. } => {
+                    let is_issued = self.tokens.contains(&Some(token));
+                    self.misordered |= invariants::token_order(token, is_issued, before).is_err();
+                    self.tokens[client] = Some(token);
+                }
+                Event::Failed(_) if model.subject == Subject::Safety => self.expire(client),
+                Event::Lost(_) => self.release(model, client),
+                _ => {}
+            }
+        }
+        self.attempts[client].take_if(|attempt| attempt.session.is_done() && attempt.requests.is_empty());
+    }
+}
+
+/// The steps of the clients' joins.
+impl State {
+    /// Begins a join with its first probe, and returns whether it has anything to do.
+    pub(super) fn begin_join(&mut self, model: &RecoveryModel, client: usize) -> bool {
+        let epoch = self.joins.iter().flatten().map(|join| join.epoch).fold(self.last_epoch, u64::max) + 1;
+        let (rejoin, step) = Rejoin::new(model.join_settings(client, epoch), Timestamp::ORIGIN);
+        let counts = matches!(model.subject, Subject::Epochs(_));
+        let mut join = Join { rejoin, epoch, asked: NodeSet::EMPTY, counts };
+        join.follow(model, client, step);
+        let nodes = join.asked;
+        self.joins[client] = Some(Shared::new(join));
+        self.ask(model, client, nodes);
+        self.joins[client].is_some()
+    }
+
+    /// Runs a join to its end, and returns whether it had anything to do.
+    pub(super) fn join_at_once(&mut self, model: &RecoveryModel, client: usize) -> bool {
+        let is_needed = self.begin_join(model, client);
+        self.finish_join(model, client);
+        is_needed
+    }
+
+    pub(super) fn finish_join(&mut self, model: &RecoveryModel, client: usize) {
+        while let Some(join) = &self.joins[client] {
+            self.ask(model, client, join.asked);
+        }
+    }
+
+    /// These nodes execute their commands, and the join receives the responses.
+    pub(super) fn ask(&mut self, model: &RecoveryModel, client: usize, nodes: NodeSet) {
+        let Some(mut join) = self.joins[client].take() else { return };
+        join.change(|join| nodes.iter().for_each(|node| self.exchange(model, client, join, node)));
+        self.joins[client] = Some(join).filter(|join| !join.asked.is_empty());
+    }
+
+    fn exchange(&mut self, model: &RecoveryModel, client: usize, join: &mut Join, node: NodeId) {
+        let server = &mut self.servers[model.server(client, node.index()).expect("a reachable node")];
+        let (command, before) = (join.command(node.index()), server.epoch());
+        let response = server.change(|server| server.execute(&command, join.rejoin.lineage(), model.mutants));
+        let seen = server.epoch().max(server.node.state.record.joining);
+        self.last_epoch = self.last_epoch.max(seen.unwrap_or(0));
+        if server.epoch() != before {
+            self.changes += u8::from(std::mem::take(&mut join.counts));
+        }
+        if command == Command::Probe {
+            join.rejoin.learn(node, History { lineage: server.lineage.clone(), same_process: false });
+        }
+        join.handle(model, client, node, response);
+    }
+
+    /// After a fault, only the joins that begin later count.
+    pub(super) fn reset_changes(&mut self) {
+        self.changes = 0;
+        for join in self.joins.iter_mut().flatten().filter(|join| join.counts) {
+            join.change(|join| join.counts = false);
+        }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use super::entry::{Entry, Subject};
+use super::finding::Finding;
 use super::search::Searchable;
-use super::{Entry, Finding, Subject};
 use crate::check::{Checker, Control, Search};
 use crate::scenario::{self, Verdict, now};
 use crate::world::Kind;

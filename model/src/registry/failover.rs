@@ -2,8 +2,9 @@
 
 use redfence_proto::replication::Wait;
 
+use super::entry::{Entry, Model};
+use super::finding::Finding;
 use super::search::adapt;
-use super::{Entry, Finding, Model};
 use crate::failover::{FailoverModel, Sight, describe};
 use crate::scenario::Verdict;
 

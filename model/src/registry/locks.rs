@@ -1,7 +1,8 @@
 //! Scenarios of the queue, of arbitrary clients and of the semaphore.
 
+use super::entry::{Entry, Model, QUEUE};
+use super::finding::Finding;
 use super::search::{Described, adapt};
-use super::{Entry, Finding, Model, QUEUE};
 use crate::check::Specification;
 use crate::general::{self, Clock, General, Rejoin, Rule, Settings, Twice};
 use crate::queue::{self, Contenders, Slot};

@@ -2,8 +2,9 @@
 
 use redfence_proto::memory::update::Bounds;
 
+use super::entry::{Entry, Model, wrong_rule};
+use super::finding::{Finding, only};
 use super::search::{Described, Named, adapt};
-use super::{Entry, Finding, Model, only, wrong_rule};
 use crate::check::Specification;
 use crate::two_locks::{self, TwoLocksModel};
 use crate::update_queue::{self, UpdateQueueModel};

@@ -4,7 +4,9 @@
 //! and add a function that returns its entries to [`everything`].
 
 mod check;
+mod entry;
 mod failover;
+mod finding;
 mod locks;
 mod meaning;
 mod memory;
@@ -14,80 +16,12 @@ mod search;
 mod servers;
 mod waitlist;
 
-use std::sync::Arc;
-
-use crate::check::{Checker, Control, Search};
-use crate::scenario::{self, Scenario, Size, Verdict, similar};
-use crate::trace::{self, Clock, Error, Moment, SCHEMA, Step, Trace, Unit};
-use crate::world::Kind;
+use crate::scenario::{self, similar};
+use crate::trace;
 pub use check::Outcome;
+pub use entry::{Entry, LOCK, Model, QUEUE};
+pub use finding::Finding;
 pub use meaning::meaning;
-use search::Searchable;
-
-/// One of the models in this crate.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Model {
-    /// The model's name in JSON.
-    pub name: &'static str,
-    /// The model's heading in the explorer and the manual.
-    pub title: &'static str,
-    /// A one-sentence description of the model.
-    pub about: &'static str,
-}
-
-/// The main model, [`world`](crate::world).
-pub const LOCK: Model =
-    Model { name: "lock", title: "Redlock", about: "Clients, nodes, rejoins and a resource, under faults." };
-
-/// The model of [`queue`](crate::queue).
-pub const QUEUE: Model = Model {
-    name: "queue",
-    title: "etcd and ZooKeeper queues",
-    about: "Contenders for a lock in the queue of a consensus service.",
-};
-
-/// A scenario of any model, with what is expected of it.
-#[derive(Clone)]
-pub struct Entry {
-    /// The model that the scenario configures.
-    pub model: Model,
-    /// The scenario's name, which is unique across models.
-    pub name: &'static str,
-    /// What the scenario demonstrates, in one sentence.
-    pub shows: &'static str,
-    /// How long the scenario's search takes.
-    pub size: Size,
-    /// The mutant of the protocol crate that is active. A model's own wrong rules are assumptions.
-    pub mutant: Option<&'static str>,
-    /// The name and value of each assumption.
-    pub assumptions: Vec<(&'static str, String)>,
-    /// The name and value of each bound.
-    pub bounds: Vec<(&'static str, String)>,
-    /// The expected verdicts.
-    pub expect: Vec<Finding>,
-    /// The exact number of states, where it is pinned.
-    pub states: Option<u64>,
-    subject: Subject,
-}
-
-#[derive(Clone)]
-enum Subject {
-    Lock(Box<Scenario>),
-    Other(Arc<dyn Searchable>),
-}
-
-/// A verdict on a property, expected or found.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// The property's name.
-    pub property: &'static str,
-    /// Whether it is an invariant or a reachability goal.
-    pub kind: Kind,
-    /// The verdict.
-    pub verdict: Verdict,
-    /// The length of the shortest trace, where it is pinned or was searched for.
-    pub steps: Option<usize>,
-}
 
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
@@ -117,157 +51,4 @@ pub fn find(name: &str) -> Result<Entry, Vec<&'static str>> {
     let (name, all) = (trace::current_name(name), everything());
     let found = all.iter().find(|entry| entry.name == name).cloned();
     found.ok_or_else(|| similar(name, all.iter().map(|entry| entry.name)))
-}
-
-impl Entry {
-    /// The scenario, if it is one of the main model. Only those can be drawn.
-    pub fn scenario(&self) -> Option<&Scenario> {
-        match &self.subject {
-            Subject::Lock(scenario) => Some(scenario),
-            Subject::Other(_) => None,
-        }
-    }
-
-    /// The expectation for the property with this name.
-    pub fn property(&self, name: &str) -> Option<Finding> {
-        self.expect.iter().copied().find(|expect| expect.property == trace::current_name(name))
-    }
-
-    /// The default property to trace: the first that is violated, else the first that is reached.
-    pub fn main_property(&self) -> Option<Finding> {
-        let first = |verdict| self.expect.iter().find(|expect| expect.verdict == verdict);
-        first(Verdict::Violated).or(first(Verdict::Reached)).or(self.expect.first()).copied()
-    }
-
-    /// A shortest path to a violation or an instance of a property, as indices of enabled actions.
-    /// `None` if there is no such path, or no such property.
-    pub fn shortest(&self, property: &'static str, control: &Control) -> Result<Option<Vec<usize>>, Error> {
-        match &self.subject {
-            Subject::Lock(scenario) => {
-                let expect = scenario.expect.iter().find(|expect| expect.property.as_str() == property);
-                expect.map_or(Ok(None), |expect| trace::shortest(scenario, expect.property, control))
-            }
-            Subject::Other(_) if self.property(property).is_none() => Ok(None),
-            Subject::Other(model) => {
-                let found = model.find(Checker::Native, Search::Shortest, control, &[property], &[]);
-                if found.cut { Err(Error::Ended) } else { Ok(found.path) }
-            }
-        }
-    }
-
-    /// The trace of a path. Outside the main model it has sentences and verdicts, but no lanes or messages.
-    pub fn record(&self, path: &[usize]) -> Result<Trace, Error> {
-        let model = match &self.subject {
-            Subject::Lock(scenario) => return trace::record(scenario, path),
-            Subject::Other(model) => model,
-        };
-        let (mut steps, mut seen) = (Vec::new(), Vec::new());
-        for ((sentence, discovered), &action) in model.replay(path)?.into_iter().zip(path) {
-            let of = |kind: Kind| -> Vec<String> {
-                let fits = |expect: &&Finding| expect.kind == kind && discovered.contains(&expect.property);
-                self.expect.iter().filter(fits).map(|expect| expect.property.to_owned()).collect()
-            };
-            let reached: Vec<String> =
-                of(Kind::Sometimes).into_iter().filter(|name| !seen.contains(name)).collect();
-            seen.extend(reached.iter().cloned());
-            steps.push(Step {
-                number: steps.len() + 1,
-                action: Some(action),
-                does: None,
-                sentence,
-                fault: false,
-                marks: Vec::new(),
-                changes: Vec::new(),
-                reached,
-                after: Moment { violated: of(Kind::Always), ..Moment::default() },
-            });
-        }
-        let assumption =
-            |(name, value): &(&str, String)| trace::Assumption { name: (*name).into(), value: value.clone() };
-        Ok(Trace {
-            schema: SCHEMA.into(),
-            scenario: self.name.into(),
-            shows: self.shows.into(),
-            mutant: self.mutant.map(Into::into),
-            assumptions: self.assumptions.iter().map(assumption).collect(),
-            settings: None,
-            clock: Clock { unit: Unit::None, ttl: None, margin: None },
-            lanes: Vec::new(),
-            start: Moment::default(),
-            steps,
-            messages: Vec::new(),
-        })
-    }
-
-    /// A quick entry without a state count.
-    fn new(
-        model: Model,
-        (name, shows): (&'static str, &'static str),
-        assumes: String,
-        system: impl Searchable + 'static,
-        expect: Vec<Finding>,
-    ) -> Self {
-        Self {
-            model,
-            name,
-            shows,
-            size: Size::Quick,
-            mutant: None,
-            assumptions: vec![(model.name, assumes)],
-            bounds: Vec::new(),
-            expect,
-            states: None,
-            subject: Subject::Other(Arc::new(system)),
-        }
-    }
-
-    fn with_states(self, states: u64) -> Self {
-        Self { states: Some(states), ..self }
-    }
-}
-
-impl Finding {
-    fn violated(property: &'static str, steps: Option<usize>) -> Self {
-        Self { property, kind: Kind::Always, verdict: Verdict::Violated, steps }
-    }
-
-    /// An invariant holds, or a goal is reached.
-    fn satisfied(property: &'static str, kind: Kind) -> Self {
-        let verdict = if kind == Kind::Always { Verdict::Holds } else { Verdict::Reached };
-        Self { property, kind, verdict, steps: None }
-    }
-}
-
-impl From<scenario::Expect> for Finding {
-    fn from(scenario::Expect { property, verdict, steps }: scenario::Expect) -> Self {
-        Self { property: property.as_str(), kind: property.kind(), verdict, steps }
-    }
-}
-
-impl From<Scenario> for Entry {
-    fn from(scenario: Scenario) -> Self {
-        Self {
-            model: LOCK,
-            name: scenario.name,
-            shows: scenario.shows,
-            size: scenario.size,
-            mutant: scenario.mutant(),
-            assumptions: scenario::assumptions(&scenario.settings),
-            bounds: scenario::bounds(&scenario.settings),
-            expect: scenario.expect.iter().copied().map(Finding::from).collect(),
-            states: scenario.states,
-            subject: Subject::Lock(Box::new(scenario)),
-        }
-    }
-}
-
-/// The assumption that names a model's wrong rule.
-fn wrong_rule(mutant: Option<impl std::fmt::Debug>) -> String {
-    mutant.map_or(String::new(), |mutant| format!("; wrong rule `{mutant:?}`"))
-}
-
-/// Expects these violations and nothing else, if there are any.
-fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
-    (!violated.is_empty())
-        .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
 }

@@ -5,8 +5,9 @@ use redfence_proto::Timestamp;
 use redfence_proto::leadership::{Input, Reading};
 use redfence_proto::rwlock::{self as entry, Access};
 
+use super::entry::{Entry, Model, wrong_rule};
+use super::finding::only;
 use super::search::adapt;
-use super::{Entry, Model, only, wrong_rule};
 use crate::leadership::{self, LeadershipModel};
 use crate::rwlock::shared_gate;
 use crate::scenario::Size;

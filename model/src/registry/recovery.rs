@@ -2,8 +2,9 @@
 
 use redfence_proto::mutant::{Mutant, Mutants};
 
+use super::entry::{Entry, Model};
+use super::finding::Finding;
 use super::search::adapt;
-use super::{Entry, Finding, Model};
 use crate::recovery::{Beginning, Budget, Network, RecoveryModel, Subject, UNLIMITED, describe};
 use crate::scenario::Size;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use stateright::Expectation;
 
-use super::Finding;
+use super::finding::Finding;
 use crate::check::{Checker, Control, Search, Specification, System};
 use crate::trace::Error;
 use crate::world::Kind;

@@ -1,7 +1,8 @@
 //! Scenarios of addresses that reach another node's server (R29).
 
+use super::entry::{Entry, Model, wrong_rule};
+use super::finding::only;
 use super::search::adapt;
-use super::{Entry, Model, only, wrong_rule};
 use crate::servers::{Action, Host, ONE_VOTE};
 
 const SERVERS: Model = Model {

@@ -1,7 +1,8 @@
 //! Scenarios of the wait list.
 
+use super::entry::{Entry, Model, wrong_rule};
+use super::finding::Finding;
 use super::search::adapt;
-use super::{Entry, Finding, Model, wrong_rule};
 use crate::scenario::Size;
 use crate::waitlist::Fault::{self, Cancel, Expiry, Kill, LostList, LostNotice, Pause};
 use crate::waitlist::Start::{self, Free, Held, ThreeHeads};

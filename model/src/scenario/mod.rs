@@ -4,101 +4,21 @@
 //! number of states where the search is complete, and the exact length of the shortest trace where
 //! there is one. Anything else found is an error.
 
+mod definition;
 mod describe;
 pub mod marks;
 mod registry;
 mod run;
 
+pub use definition::{Expect, Scenario, Size, Verdict};
 pub use describe::{assumptions, bounds, replayed};
 pub use registry::everything;
 pub use run::{Outcome, PropertyOutcome, check, check_with};
 pub(crate) use run::{now, with_world};
 
-use crate::world::{Property, Settings};
-
-/// A named configuration of the model, with its expected results.
-#[derive(Clone, Debug)]
-pub struct Scenario {
-    /// The name, which begins with the ID of the failure that it demonstrates, such as `s1`.
-    pub name: &'static str,
-    /// What the scenario demonstrates, in one sentence.
-    pub shows: &'static str,
-    /// The model's configuration.
-    pub settings: Settings,
-    /// The expected verdicts.
-    pub expect: Vec<Expect>,
-    /// Exact number of states of the complete search, up to symmetry; `None` if nothing needs a
-    /// complete search.
-    pub states: Option<u64>,
-    /// How long the scenario's search takes.
-    pub size: Size,
-}
-
-impl Scenario {
-    /// The name of the active mutant, if any.
-    pub fn mutant(&self) -> Option<&'static str> {
-        self.settings.mutants.name()
-    }
-}
-
 /// All scenarios except the [`Size::Open`] ones, in the manual's order.
 pub fn all() -> Vec<Scenario> {
     everything().into_iter().filter(|scenario| scenario.size != Size::Open).collect()
-}
-
-/// How long the scenario's search takes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Size {
-    /// Seconds: part of `cargo test`.
-    Quick,
-    /// Longer: part of `explore check --all` only.
-    Full,
-    /// Too large for any search to have completed, so it has no verdict. It can still be searched by name.
-    Open,
-}
-
-/// What is expected of one property.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Expect {
-    /// The property.
-    pub property: Property,
-    /// The verdict.
-    pub verdict: Verdict,
-    /// Length of the shortest trace, for `Violated` and where it is worth knowing for `Reached`.
-    pub steps: Option<usize>,
-}
-
-/// What a search says about a property.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Verdict {
-    /// True in every reachable state.
-    Holds,
-    /// False in some reachable state.
-    Violated,
-    /// True in some reachable state.
-    Reached,
-    /// True in no reachable state.
-    Unreached,
-    /// The search was cancelled before it reached a verdict.
-    Unknown,
-}
-
-impl Verdict {
-    /// The verdict's name in JSON.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Holds => "holds",
-            Self::Violated => "violated",
-            Self::Reached => "reached",
-            Self::Unreached => "unreached",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    /// Whether this verdict requires an exhaustive search.
-    pub const fn needs_all_states(self) -> bool {
-        matches!(self, Self::Holds | Self::Unreached)
-    }
 }
 
 /// The scenario with this name, or names that are like it.

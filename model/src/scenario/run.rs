@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Expect, Scenario, Verdict};
+use super::definition::{Expect, Scenario, Verdict};
 use crate::check::{Checker, Control, Search, SearchOutcome};
 use crate::world::{Kind, Property, World};
 

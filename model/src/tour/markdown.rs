@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use super::{INTRODUCTION, Lesson, Run, Scene, TITLE, explanation, legend, lessons, numbers};
+use super::lesson::{Lesson, Scene};
+use super::{INTRODUCTION, Run, TITLE, explanation, legend, lessons, numbers};
 use crate::draw::{Options, svg};
 use crate::trace::Error;
 

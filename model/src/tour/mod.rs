@@ -3,17 +3,18 @@
 //! Nothing is searched. A [`Scene`] is a few steps with a caption, and with the facts that the caption
 //! states, which `tests/model/tour.rs` checks against the trace.
 
+mod lesson;
 mod markdown;
 mod redlock;
 mod rejoin;
 
 use std::ops::RangeInclusive;
 
-pub use markdown::files;
-
 use crate::scenario;
 use crate::trace::{self, Error, Fence, Moment, RESOURCE, Trace, Unit};
-use crate::world::{Action, Move, Property};
+use crate::world::Move;
+pub use lesson::{Claim, Lesson, Scene, Side};
+pub use markdown::files;
 
 /// The tour's title.
 pub const TITLE: &str = "A tour of Redlock's failures";
@@ -38,65 +39,6 @@ pub const INTRODUCTION: [&str; 3] = [
 /// The lessons, in order.
 pub fn lessons() -> impl Iterator<Item = &'static Lesson> {
     redlock::LESSONS.iter().chain(rejoin::LESSONS)
-}
-
-/// A failure and its repair.
-#[derive(Debug)]
-pub struct Lesson {
-    /// The lesson's name in URLs and file names.
-    pub name: &'static str,
-    /// The lesson's heading.
-    pub title: &'static str,
-    /// The situation. Code is between backticks.
-    pub setting: &'static str,
-    /// The property that the failure violates, and the repair keeps.
-    pub property: Property,
-    /// The scenes with which both sides begin.
-    pub opening: &'static [Scene],
-    /// The failure, then the repair.
-    pub sides: [Side; 2],
-    /// What to conclude. Code is between backticks.
-    pub conclusion: &'static str,
-}
-
-/// One of the two designs in a lesson.
-#[derive(Debug)]
-pub struct Side {
-    /// The design's heading.
-    pub title: &'static str,
-    /// The scenario in which the schedule runs.
-    pub scenario: &'static str,
-    /// The scenes after the opening.
-    pub ending: &'static [Scene],
-}
-
-/// A caption, its steps, and what it states about them.
-#[derive(Debug)]
-pub struct Scene(pub &'static str, pub &'static [Move], pub &'static [Claim]);
-
-/// A fact that a caption states. Unless noted, it is about the state after the scene.
-#[derive(Clone, Copy, Debug)]
-pub enum Claim {
-    /// The sentence of one of the scene's steps contains this.
-    Step(&'static str),
-    /// Exactly these clients have a valid lease, as in `"AB"`.
-    Holders(&'static str),
-    /// The owner of each node's key, as in `"AA-"`.
-    Keys(&'static str),
-    /// The remaining TTL of each node's key, in ticks.
-    Lives([u64; 3]),
-    /// Each node's counter.
-    Counters([u64; 3]),
-    /// Each node's epoch, or 0 if it does not vote.
-    Epochs([u64; 3]),
-    /// This client has this token.
-    Token(u8, u64),
-    /// This client is paused.
-    Paused(u8),
-    /// The stored value.
-    Value(u64),
-    /// The largest token that the resource has recorded.
-    Mark(u64),
 }
 
 /// One side of a lesson, executed.
@@ -249,10 +191,3 @@ fn listed(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     if items.is_empty() { NONE.into() } else { items.join(",\u{a0}") }
 }
-
-const A: u8 = 0;
-const B: u8 = 1;
-const ALL: &[u8] = &[0, 1, 2];
-const TICK: Move = Move::Do(Action::Tick);
-const A_BEGINS: Move = Move::Do(Action::Begin { client: A, hint: 0, slow: 0 });
-const B_BEGINS: Move = Move::Do(Action::Begin { client: B, hint: 0, slow: 0 });

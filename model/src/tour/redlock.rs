@@ -1,7 +1,7 @@
 //! Lessons about Redlock itself: pauses, fences, clocks, restarts and tokens.
 
-use super::Claim::{Counters, Epochs, Holders, Keys, Lives, Mark, Paused, Step, Token, Value};
-use super::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
+use super::lesson::Claim::{Counters, Epochs, Holders, Keys, Lives, Mark, Paused, Step, Token, Value};
+use super::lesson::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
 use crate::world::Action::{Begin, Check, Execute, Expire, Jump, Pause, Read, Resume, Wipe, Write};
 use crate::world::Move::{Do, Serve};
 use crate::world::Property::{MutualExclusion, NoLostUpdate, TokenOrder};

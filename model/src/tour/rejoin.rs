@@ -1,7 +1,7 @@
 //! Lessons about the rejoin: five schedules that have two holders if one rule is removed.
 
-use super::Claim::{Epochs, Holders, Keys, Lives, Step};
-use super::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
+use super::lesson::Claim::{Epochs, Holders, Keys, Lives, Step};
+use super::lesson::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
 use crate::world::Action::{self, Die, Extend, GiveUp, HandOver, Joiner, Restart, Rollback, Save, Wipe};
 use crate::world::JoinerAction::{Ask, Begin, Look};
 use crate::world::Move::{self, Do, Join, JoinUntilWrite, Serve};

@@ -9,7 +9,7 @@ use redfence_proto::{NodeId, NodeSet, Timestamp};
 
 use super::network::{Message, Network, Outcome};
 use super::node::Member;
-use super::{Mutant, QUORUM};
+use super::settings::{Mutant, QUORUM};
 
 /// Timestamps saturate, so at this time every timer is due and no state depends on a duration.
 const NOW: Timestamp = Timestamp::from_micros(u64::MAX);

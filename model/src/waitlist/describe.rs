@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use super::Lane;
+use super::action::Action;
 use super::network::Kind;
-use super::{Action, Lane};
+use super::settings::CLIENTS;
 
-const NAMES: [char; super::CLIENTS] = ['A', 'B', 'C'];
+const NAMES: [char; CLIENTS] = ['A', 'B', 'C'];
 
 impl fmt::Display for Lane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,147 +5,22 @@
 //! flight, in any order. The exception is that a running waiter which was called polls before its turn
 //! expires. A subscription takes effect at once.
 
+mod action;
 mod client;
 mod describe;
 mod network;
 mod node;
+mod order;
 mod property;
+mod settings;
 mod state;
 
-use redfence_proto::{NodeId, Quorum};
 use stateright::{Model, Property};
 
+pub use action::Action;
 pub use network::Lane;
+pub use settings::{Fault, Mutant, Protection, Start, Timing, WaitlistModel};
 pub use state::State;
-
-const QUORUM: Quorum = Quorum::of(3);
-const CLIENTS: usize = 3;
-
-/// The bounds of one search.
-#[derive(Clone, Copy, Debug)]
-pub struct WaitlistModel {
-    /// The initial state.
-    pub start: Start,
-    /// How many acquisitions each client may begin after the initial state.
-    pub rounds: [u8; CLIENTS],
-    /// The clients whose ACL denies the lists.
-    pub denied: [bool; CLIENTS],
-    /// The orders in which messages arrive.
-    pub timing: Timing,
-    /// The kinds of fault that can occur.
-    pub faults: &'static [Fault],
-    /// How many faults can occur in one run.
-    pub fault_budget: u8,
-    /// For how long `bounded-overtaking` protects a waiter.
-    pub protection: Protection,
-    /// How many later acquisitions may be served before a protected waiter, for each fault so far.
-    pub overtakes_per_fault: u8,
-    /// A wrong rule, or none.
-    pub mutant: Option<Mutant>,
-}
-
-/// The initial state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Start {
-    /// The lock is free, and nobody waits.
-    Free,
-    /// The first client holds the lock on every node.
-    Held,
-    /// Three clients are entering the lists, and each has the turn at a different node.
-    ThreeHeads,
-}
-
-/// The orders in which messages arrive. Each [`Lane`] keeps its own order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Timing {
-    /// Requests arrive in any order. Replies and notices arrive at once.
-    AnyRequestOrder,
-    /// Messages arrive in the order of sending, but this many times a lane is delayed arbitrarily.
-    Delays(u8),
-}
-
-/// For how long a waiter is protected, once its ticket is on a quorum. An acquisition that begins during
-/// that time counts as later.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protection {
-    /// Until it is served.
-    UntilServed,
-    /// Until a fault, or a grant to its own attempt, leaves its ticket on less than a quorum. The protection
-    /// begins anew when the ticket is on a quorum again.
-    WhileOnQuorum,
-}
-
-/// A kind of fault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fault {
-    /// A notice is not delivered.
-    LostNotice,
-    /// A waiter stops, and no longer listens.
-    Kill,
-    /// A waiter stops between attempts and keeps its connection. It may resume.
-    Pause,
-    /// A waiter gives up.
-    Cancel,
-    /// A node loses its list and its turn.
-    LostList,
-    /// The holder stops, so its keys expire without a release.
-    Expiry,
-    /// A waiter is notified that a lease of its own process has ended, before the nodes know, or although
-    /// another client holds the lock.
-    EarlyHint,
-}
-
-/// Wrong rules that the search must catch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mutant {
-    /// A node grants a free lock during another waiter's turn.
-    NoGate,
-    /// A waiter that has the turn on a quorum holds the lock, without waiting for the grants.
-    TurnIsLock,
-    /// A waiter takes a new ticket whenever it polls, as it does after a failed attempt.
-    FreshTicket,
-    /// A waiter relies on notices alone.
-    NoPolling,
-    /// A winner does not leave the nodes that refused it.
-    StaysWhereRefused,
-    /// A winner does not leave the nodes where its attempt may have overtaken a poll.
-    StaysWhereOvertaken,
-}
-
-/// One step. A number identifies a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
-    /// The client begins with an attempt.
-    Try(usize),
-    /// The client begins by entering the lists.
-    Enter(usize),
-    /// The holder releases the lock.
-    Release(usize),
-    /// The first message of a lane arrives.
-    Deliver(Lane),
-    /// Other messages may overtake those of this lane, until it is empty.
-    Delay(Lane),
-    /// The waiter's timer fires.
-    Wake(usize),
-    /// The turn at a node expires.
-    ExpireTurn(NodeId),
-    /// The key of a stopped client expires.
-    ExpireKey(NodeId),
-    /// A paused waiter continues.
-    Resume(usize),
-    /// [`Fault::LostNotice`], for the first message of a lane.
-    Lose(Lane),
-    /// [`Fault::Kill`] or [`Fault::Expiry`].
-    Kill(usize),
-    /// [`Fault::Pause`].
-    Pause(usize),
-    /// [`Fault::Cancel`].
-    Cancel(usize),
-    /// [`Fault::LostList`].
-    LoseList(NodeId),
-    /// [`Fault::EarlyHint`].
-    Hint(usize),
-}
 
 impl Model for WaitlistModel {
     type State = State;

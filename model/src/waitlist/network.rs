@@ -4,8 +4,8 @@ use redfence_proto::acquisition::Rank;
 use redfence_proto::waitlist::{Notice, Reply};
 use redfence_proto::{NodeId, NodeSet};
 
-use super::Timing;
 use super::node::Member;
+use super::settings::Timing;
 
 /// Messages of one kind between a client and a node. They arrive in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

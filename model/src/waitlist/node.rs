@@ -5,7 +5,7 @@ use std::time::Duration;
 use redfence_proto::waitlist::Notice;
 use redfence_proto::waitlist::node::{self, Entry, Store};
 
-use super::CLIENTS;
+use super::settings::CLIENTS;
 
 /// The remaining TTL of every key and turn. It only affects timers, which are abstract.
 const REMAINING: Duration = Duration::from_secs(1);

@@ -4,11 +4,12 @@ use redfence_proto::acquisition::{Input, Rank};
 use redfence_proto::waitlist::{Reply, node};
 use redfence_proto::{NodeId, NodeSet};
 
+use super::action::Action;
 use super::client::{Client, Stage};
 use super::network::{Kind, Lane, Message, Network};
 use super::node::{Node, Script};
-use super::property::Order;
-use super::{Action, CLIENTS, Fault, Mutant, Protection, QUORUM, Start, Timing, WaitlistModel};
+use super::order::Order;
+use super::settings::{CLIENTS, Fault, Mutant, Protection, QUORUM, Start, Timing, WaitlistModel};
 
 /// The nodes, the clients, and the messages between them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -10,50 +10,14 @@
 
 use std::hash::{Hash, Hasher};
 
-use ahash::{AHasher, RandomState};
+use ahash::AHasher;
 use redfence_proto::{ByNode, NodeId};
 
+use super::digests::{Digests, mix};
 use super::entries::Entries;
-use super::state::{Client, Common, Node, Resource, State};
+use super::node::{Common, Node};
+use super::state::{Client, Resource, State};
 use super::stateless::Lease;
-
-fn hasher() -> AHasher {
-    use std::hash::BuildHasher;
-    const KEYS: RandomState = RandomState::with_seeds(0x9E37_79B9, 0x7F4A_7C15, 0xF39C_C060, 0x5CED_C834);
-    KEYS.build_hasher()
-}
-
-pub(crate) fn mix(feed: impl FnOnce(&mut AHasher)) -> u64 {
-    let mut hasher = hasher();
-    feed(&mut hasher);
-    hasher.finish()
-}
-
-/// Digests of clients and connections, kept up to date by each step.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Digests<const N: usize, const C: usize> {
-    clients: [u64; C],
-    /// The digest of a client's connection to a node, and of what its session knows of that node.
-    cells: [[u64; N]; C],
-}
-
-impl<const N: usize, const C: usize> Default for Digests<N, C> {
-    fn default() -> Self {
-        Self { clients: [0; C], cells: [[0; N]; C] }
-    }
-}
-
-impl<const N: usize, const C: usize> Digests<N, C> {
-    /// A sort key for a client that is independent of the numbering of nodes.
-    fn rank(&self, index: usize) -> u64 {
-        let mut cells = self.cells[index];
-        cells.sort_unstable();
-        mix(|h| {
-            h.write_u64(self.clients[index]);
-            cells.iter().for_each(|&cell| h.write_u64(cell));
-        })
-    }
-}
 
 impl<const N: usize, const C: usize> State<N, C> {
     /// Recomputes the digests of the parts that differ from `before`, or all digests if it is `None`.

@@ -3,10 +3,11 @@
 use redfence_proto::rejoin::{self, Command, Entry};
 use redfence_proto::{Request, Session};
 
-use super::action::Action;
-use super::joiner::JoinerAction;
+use super::action::{Action, JoinerAction};
 use super::link::{Answer, Ask, Link, Packet, Slot};
-use super::state::{App, Client, Node, Pace, Signer, State};
+use super::node::Node;
+use super::owner::Signer;
+use super::state::{App, Client, Pace, State};
 use super::stateless::{Stage, Stateless};
 
 /// The client's name.

@@ -1,14 +1,10 @@
 //! What a node has besides its lock key and counters: tombstones, the quarantine and its seat.
 
-use redfence_proto::mutant::Mutants;
-use redfence_proto::node::perform;
-use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
-use redfence_proto::rejoin::{self, Command, Response, Seat, Seating};
-use redfence_proto::{Owner, Reply, Request, Ttl};
+use redfence_proto::rejoin::{self, Seat, Seating};
 
 use super::link::small;
-use super::settings::{MAX_NODES, Settings, Time};
-use super::state::{Node, Signer};
+use super::owner::Signer;
+use super::settings::{MAX_NODES, Time};
 
 /// Attempts of one client that can have a tombstone, counted from 0.
 const ATTEMPTS: u8 = 4;
@@ -53,13 +49,13 @@ impl Entries {
         Self { seat: 0, roster: [0; MAX_NODES], ..self }
     }
 
-    fn seating(self) -> Option<Seating> {
+    pub(super) fn seating(self) -> Option<Seating> {
         let seat = usize::from(self.seat.checked_sub(1)?);
         let roster = self.roster.into_iter().take_while(|seat| *seat != 0);
         Some(Seating { seat, roster: roster.map(unpack).collect() })
     }
 
-    fn of(node: &rejoin::node::Node, time: Time) -> Self {
+    pub(super) fn of(node: &rejoin::node::Node, time: Time) -> Self {
         let mut entries = Self {
             tombstones: bits(node.tombstones.keys().map(|owner| Signer::from_owner(*owner))),
             // In an untimed model the quarantine may end at once, and until then it would only refuse grants.
@@ -94,46 +90,4 @@ fn bits(owners: impl Iterator<Item = Signer>) -> u16 {
         let client = owner.client().filter(|_| owner.attempt() < ATTEMPTS);
         bits | 1 << (client.expect("a tombstone of an early attempt") * ATTEMPTS + owner.attempt())
     })
-}
-
-impl Node {
-    /// Executes a session's operation, using the node's executable specification.
-    pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
-        self.as_whole(settings.time, |node| {
-            perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
-        })
-    }
-
-    /// Executes a rejoin's command, using the node's executable specification.
-    pub fn obey(&mut self, settings: &Settings, command: &Command) -> Response {
-        let page = if settings.page == 0 { usize::MAX } else { settings.page.into() };
-        self.as_whole(settings.time, |node| node.execute(command, page, settings.mutants))
-    }
-
-    /// The epoch in which the node would grant the lock to a new owner. This runs the specification, so that
-    /// mutants take effect.
-    pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
-        let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
-        match perform(&mut self.whole(), Operation::Request(request), mutants) {
-            Ok(Reply::Mine(stand)) => Some(stand.epoch),
-            _ => None,
-        }
-    }
-
-    fn whole(&self) -> rejoin::node::Node {
-        let mut node = rejoin::node::Node::new(self.reference());
-        (node.quarantine, node.seating) = (self.entries.quarantine.into(), self.entries.seating());
-        for owner in self.entries.ended() {
-            node.tombstones.insert(owner.owner(), (Ending::Released, TOMBSTONE_MARGIN));
-        }
-        node
-    }
-
-    fn as_whole<T>(&mut self, time: Time, change: impl FnOnce(&mut rejoin::node::Node) -> T) -> T {
-        let mut node = self.whole();
-        let result = change(&mut node);
-        self.take(&node.state, time);
-        self.entries = Entries::of(&node, time);
-        result
-    }
 }

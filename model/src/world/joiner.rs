@@ -7,58 +7,9 @@ use std::time::Duration;
 use redfence_proto::join::{Plan, Start, Step};
 use redfence_proto::rejoin::{self, Command, DEFAULT_CAP, Page, Rejoin, Response};
 use redfence_proto::{ByNode, NodeId, NodeSet, Quorum, Timestamp, Ttl};
-use serde::{Deserialize, Serialize};
 
-use super::canon::mix;
-use super::settings::Settings;
-
-/// The parameters of a joiner.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct JoinTask {
-    /// The new epoch that the joiner chooses. Nodes begin in epoch 1.
-    pub epoch: u8,
-    /// A bootstrap by this joiner starts the counters above this value.
-    pub floor: u8,
-    /// The joiner's node list as a bit mask; 0 means all nodes.
-    pub list: u8,
-}
-
-/// A step of a joiner or of one of its requests.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum JoinerAction {
-    /// The joiner starts, and sends its probes.
-    Begin,
-    /// This node executes the joiner's request, and the reply arrives.
-    Ask(u8),
-    /// Like `Ask`, but a duplicate of the request may arrive later.
-    AskTwice(u8),
-    /// The request to this node times out, but may still arrive.
-    GiveUp(u8),
-    /// All nodes answer a probe or a read atomically, if the scenario enables that.
-    Look,
-    /// An abandoned or duplicate request arrives at this node.
-    ArriveLate(u8),
-    /// A joiner crashes. The requests that it has sent may still arrive.
-    Die,
-}
-
-impl JoinTask {
-    /// A joiner that lists all nodes and chooses this epoch.
-    pub const fn new(epoch: u8) -> Self {
-        Self { epoch, floor: 0, list: 0 }
-    }
-
-    /// The nodes in the joiner's list, in a cluster of `count` nodes.
-    pub fn nodes(self, count: usize) -> impl Iterator<Item = usize> {
-        (0..count).filter(move |node| self.list == 0 || self.list >> node & 1 == 1)
-    }
-
-    /// The node's position in the joiner's list.
-    fn id(self, node: usize) -> Option<NodeId> {
-        self.nodes(node + 1).position(|listed| listed == node).map(NodeId::new)
-    }
-}
+use super::digests::mix;
+use super::settings::{JoinTask, Settings};
 
 /// One joiner. Most steps leave it unchanged, so states share it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,6 +79,11 @@ impl<const N: usize> Joiner<N> {
     /// Whether the joiner is reading the nodes' entries.
     pub fn is_reading(&self) -> bool {
         self.calls().any(|call| matches!(call, Command::Read { .. }))
+    }
+
+    /// Whether all pending requests are executed in one step.
+    pub(super) fn is_round_atomic(&self, settings: &Settings) -> bool {
+        settings.snapshots && self.is_looking() || settings.atomic_reads && self.is_reading()
     }
 
     /// All requests that have not reached their nodes.

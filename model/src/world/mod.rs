@@ -8,9 +8,14 @@ mod action;
 mod canon;
 mod delivery;
 mod describe;
+mod digests;
+mod enabled;
 mod entries;
+mod faults;
 mod joiner;
 mod link;
+mod node;
+mod owner;
 mod prefix;
 mod property;
 mod settings;
@@ -19,25 +24,27 @@ mod stateless;
 mod step;
 mod takeover;
 
-pub use action::Action;
-pub use canon::Digests;
-pub(crate) use canon::{each_order, mix};
+use redfence_proto::session::Config;
+
+pub use action::{Action, JoinerAction, Move};
+pub(crate) use canon::each_order;
 pub use describe::{asked, client_words, commanded, doing, heard, joiner_name, name, node_words, sentence};
+pub use digests::Digests;
+pub(crate) use digests::mix;
 pub use entries::Entries;
-pub use joiner::{JoinTask, Joiner, JoinerAction};
+pub use faults::{FAULTS, Fault, Faults, UNLIMITED};
+pub use joiner::Joiner;
 pub use link::{Answer, Ask, Link, Packet, Slot};
-pub use prefix::Move;
+pub use node::{Common, Node};
+pub use owner::Signer;
 pub use property::{Kind, Property};
 pub use settings::{
-    Automatic, FAULTS, Fault, Faults, Guard, Hint, MAX_NODES, Owners, Reduction, Rejoin, Settings, Time,
-    Topology, Workload,
+    Automatic, Guard, Hint, JoinTask, MAX_NODES, Owners, Reduction, Rejoin, Settings, Time, Topology,
+    Workload,
 };
-pub use state::{App, Breaches, Client, Common, Node, Pace, Resource, Signer, State};
+pub use state::{App, Breaches, Client, Pace, Resource, State};
 pub use stateless::{LEASE, Lease, Stage, Stateless};
-pub use step::UNLIMITED;
 pub use takeover::Takeovers;
-
-use redfence_proto::session::Config;
 
 /// The main model with `N` nodes and `C` clients.
 #[derive(Clone, Debug)]
@@ -72,7 +79,7 @@ impl<const N: usize, const C: usize> World<N, C> {
     /// Appends the enabled actions, in a fixed order.
     #[inline(never)]
     pub fn enabled(&self, state: &State<N, C>, actions: &mut Vec<Action>) {
-        action::enabled(&self.settings, &self.config, state, actions);
+        enabled::enabled(&self.settings, &self.config, state, actions);
         if let Some(scripted) = prefix::scripted(&self.settings, state) {
             actions.retain(|action| *action == scripted);
         }

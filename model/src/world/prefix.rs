@@ -5,24 +5,10 @@
 
 use redfence_proto::rejoin::Command;
 
-use super::action::Action;
-use super::joiner::JoinerAction;
+use super::action::{Action, JoinerAction, Move};
 use super::link::Slot;
 use super::settings::Settings;
 use super::state::State;
-
-/// One or more steps of a prefix.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Move {
-    /// A single action.
-    Do(Action),
-    /// These nodes execute a client's requests, and it receives the replies, until none is left.
-    Serve(u8, &'static [u8]),
-    /// A joiner runs to its end.
-    Join(u8),
-    /// A joiner runs until it has sent a write with entries.
-    JoinUntilWrite(u8),
-}
 
 impl Move {
     /// The move's next action; `None` once the move is complete.
@@ -47,7 +33,7 @@ impl Move {
                 let action = match () {
                     () if !joiner.has_begun() => JoinerAction::Begin,
                     () if self != Self::Join(id) && joiner.calls().any(writes) => return None,
-                    () if settings.asks_at_once(joiner) => JoinerAction::Look,
+                    () if joiner.is_round_atomic(settings) => JoinerAction::Look,
                     () => {
                         JoinerAction::Ask((0u8..).take(N).find(|node| joiner.call((*node).into()).is_some())?)
                     }

@@ -1,12 +1,14 @@
 //! The properties of the main model.
 
-use redfence_proto::Owner;
-use redfence_proto::invariants;
+use redfence_proto::{Owner, invariants};
 
-use super::joiner::{JoinTask, Joiner};
+use super::faults::Fault;
+use super::joiner::Joiner;
 use super::link::{Answer, Ask, Slot};
-use super::settings::{Fault, Settings, Topology};
-use super::state::{App, Client, ETERNAL, Node, Signer, State};
+use super::node::{ETERNAL, Node};
+use super::owner::Signer;
+use super::settings::{JoinTask, Settings, Topology};
+use super::state::{App, Client, State};
 use super::stateless::Stage;
 
 /// Whether a property is an invariant or a reachability goal.

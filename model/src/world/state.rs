@@ -1,114 +1,15 @@
 //! The global state of the main model.
 
-use redfence_proto::message::{Record, Terms};
-use redfence_proto::node::NodeState;
-use redfence_proto::{Owner, Session, Timestamp};
+use redfence_proto::{Session, Timestamp};
 
-use super::canon::Digests;
-use super::entries::Entries;
+use super::digests::Digests;
+use super::faults::FAULTS;
 use super::joiner::Joiner;
 use super::link::{Link, small};
-use super::settings::{FAULTS, MAX_NODES, Settings, Time, Topology};
+use super::node::Node;
+use super::settings::{MAX_NODES, Settings, Topology};
 use super::stateless::{LEASE, Lease, Stage};
 use super::takeover::Takeovers;
-
-/// The value of [`Node::left`] for a key without a TTL.
-pub(super) const ETERNAL: u8 = u8::MAX;
-
-/// A compact node, which is converted to a [`NodeState`] and back for each request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Node {
-    /// The node's epoch; 0 if it is non-voting.
-    pub epoch: u8,
-    /// The epoch of the joiner that has claimed it, 0 for none.
-    pub joining: u8,
-    /// An upper bound on all counters that the node has returned; `None` if it has no counters.
-    pub high: Option<u8>,
-    /// The counter of the lock's hash slot.
-    pub number: u8,
-    /// The cluster-wide settings in the node record.
-    pub terms: Common,
-    /// The server has restarted, and no handshake has detected that yet.
-    pub restarted: bool,
-    /// The node has lost counter values that it had returned, and has not rejoined since.
-    pub lost: bool,
-    /// The owner of the lock key, or [`Signer::NOBODY`].
-    pub signer: Signer,
-    /// The key's remaining TTL in ticks; 1 in an untimed model.
-    pub left: u8,
-    /// The remaining restart delay, in ticks.
-    pub silent: u8,
-    /// Its tombstones, quarantine and seat.
-    pub entries: Entries,
-}
-
-/// A compact form of the cluster-wide settings in a node record.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub struct Common {
-    /// The cluster's ID; 0 for none.
-    pub cluster: u8,
-    /// The number of nodes in the cluster.
-    pub nodes: u8,
-    /// The longest TTL in use, ticks.
-    pub longest: u8,
-    /// An operator vouches that a restart loses nothing.
-    pub trusted: bool,
-}
-
-/// A compact owner value, which identifies a client and one of its attempts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Signer(u8);
-
-impl Signer {
-    /// No owner: the key does not exist.
-    pub const NOBODY: Self = Self(0);
-
-    /// The conflict value, which a rejoin writes where two owners may hold the lock.
-    pub const CONFLICT: Self = Self(15);
-
-    /// A wildcard that the first client to confirm replaces; see
-    /// [`Settings::abstracts_copies`](super::Settings::abstracts_copies).
-    pub const ANYBODY: Self = Self(14);
-
-    /// The `attempt`-th attempt of `client`.
-    pub const fn new(client: u8, attempt: u8) -> Self {
-        Self((client + 1) << 4 | attempt)
-    }
-
-    /// Whether this differs from [`NOBODY`](Self::NOBODY).
-    pub const fn is_somebody(self) -> bool {
-        self.0 != 0
-    }
-
-    /// The owning client; `None` for the special values.
-    pub const fn client(self) -> Option<u8> {
-        (self.0 >> 4).checked_sub(1)
-    }
-
-    /// The number of the client's attempt.
-    pub const fn attempt(self) -> u8 {
-        self.0 & 15
-    }
-
-    /// Converts to the protocol's owner value.
-    pub const fn owner(self) -> Owner {
-        if self.0 == Self::CONFLICT.0 { Owner::CONFLICT } else { Owner::from_bits(self.0 as u128) }
-    }
-
-    pub(super) fn from_owner(owner: Owner) -> Self {
-        #[allow(clippy::cast_possible_truncation)]
-        if owner == Owner::CONFLICT { Self::CONFLICT } else { Self(owner.to_bits() as u8) }
-    }
-
-    /// Renumbers the client, for symmetry reduction.
-    pub(super) fn placed(self, place: &[u8]) -> Self {
-        self.client().map_or(self, |client| Self::new(place[usize::from(client)], self.attempt()))
-    }
-
-    pub(super) const fn bits(self) -> u8 {
-        self.0
-    }
-}
 
 /// What a client is doing with the lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -452,71 +353,5 @@ impl<const N: usize, const C: usize> State<N, C> {
             let is_known = index == 0 && client.attempt == LEASE.attempt();
             client.in_validity() && (is_protected || !is_known) || index == 0 && self.lease.promised > 0
         })
-    }
-}
-
-impl Node {
-    /// A voting node in the initial epoch, with this counter.
-    pub fn member(settings: &Settings, number: u8) -> Self {
-        let terms = Common {
-            cluster: 1,
-            nodes: if settings.unsaid { 0 } else { small(settings.config().quorum.nodes() as u64) },
-            longest: small(settings.config().ttl.as_millis()),
-            trusted: settings.trusted,
-        };
-        Self { epoch: 1, high: Some(number), number, terms, ..Self::default() }
-    }
-
-    /// Whether its key, if there is one, has a TTL.
-    pub fn has_ttl(&self) -> bool {
-        self.left != ETERNAL
-    }
-
-    /// Converts the node to the state of the executable specification.
-    pub fn reference(&self) -> NodeState {
-        let number = u64::from;
-        let Common { cluster, nodes, longest, trusted } = self.terms;
-        let terms =
-            Terms { cluster: number(cluster), nodes, longest: number(longest), trusts_restarts: trusted };
-        NodeState {
-            record: Record {
-                epoch: (self.epoch > 0).then_some(number(self.epoch)),
-                joining: (self.joining > 0).then_some(number(self.joining)),
-                high: self.high.map(number),
-                terms: (cluster > 0).then_some(terms),
-            },
-            number: number(self.number),
-            lock: self.signer.is_somebody().then(|| (self.signer.owner(), number(self.left))),
-            restarted: self.restarted,
-        }
-    }
-
-    /// Updates the node from a state of the executable specification.
-    pub fn take(&mut self, reference: &NodeState, time: Time) {
-        let Record { epoch, joining, high, terms } = reference.record;
-        self.lost &= epoch.is_none();
-        self.epoch = epoch.map_or(0, small);
-        self.joining = joining.map_or(0, small);
-        self.high = high.map(small);
-        self.number = small(reference.number);
-        self.terms = terms.map_or(Common::default(), |terms| Common {
-            cluster: small(terms.cluster),
-            nodes: terms.nodes,
-            longest: small(terms.longest),
-            trusted: terms.trusts_restarts,
-        });
-        self.restarted = reference.restarted;
-        (self.signer, self.left) = match (reference.lock, time) {
-            (None, _) => (Signer::NOBODY, 0),
-            (Some((owner, _)), Time::Untimed) => (Signer::from_owner(owner), 1),
-            (Some((owner, left)), Time::Timed { .. }) => (Signer::from_owner(owner), small(left)),
-        };
-    }
-
-    /// Applies `change` to the node, in the form of the executable specification.
-    pub fn with(&mut self, time: Time, change: impl FnOnce(&mut NodeState)) {
-        let mut reference = self.reference();
-        change(&mut reference);
-        self.take(&reference, time);
     }
 }

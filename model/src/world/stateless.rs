@@ -8,8 +8,8 @@ use redfence_proto::session::Config;
 use redfence_proto::{Output, Session, Timestamp, Ttl};
 use serde::{Deserialize, Serialize};
 
-use super::settings::Fault;
-use super::state::Signer;
+use super::faults::Fault;
+use super::owner::Signer;
 
 /// The owner of the lease that agents act on.
 pub const LEASE: Signer = Signer::new(0, 1);

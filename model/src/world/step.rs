@@ -2,24 +2,24 @@
 
 use std::cell::RefCell;
 
-use redfence_proto::invariants;
 use redfence_proto::node::{NodeState, execute_mutated};
 use redfence_proto::operation::Operation;
 use redfence_proto::rejoin::{Command, Response};
 use redfence_proto::session::{Config, Event, Mode, ReleaseOutcome};
-use redfence_proto::{FencingToken, Input, NodeId, Output, Owner, Reply, Request, Round, Session, Timestamp};
+use redfence_proto::{
+    FencingToken, Input, NodeId, Output, Owner, Reply, Request, Round, Session, Timestamp, invariants,
+};
 
-use super::action::Action;
+use super::action::{Action, JoinerAction};
 use super::delivery::Deliveries;
 use super::entries::Entries;
-use super::joiner::JoinerAction;
+use super::faults::{Fault, UNLIMITED};
 use super::link::{Answer, Ask, Packet, Slot, small};
-use super::settings::{Fault, Guard, Hint, Owners, Reduction, Rejoin, Settings, Time, Workload};
-use super::state::{App, Client, ETERNAL, Node, Pace, Signer, State};
+use super::node::{ETERNAL, Node};
+use super::owner::Signer;
+use super::settings::{Guard, Hint, Owners, Reduction, Rejoin, Settings, Time, Workload};
+use super::state::{App, Client, Pace, State};
 use super::stateless::{LEASE, Stage, Stateless};
-
-/// A count that is never used up.
-pub const UNLIMITED: u8 = u8::MAX;
 
 /// A session whose timer fires more often than this at one instant is in a wake-up loop.
 const MAX_WAKES: usize = 6;

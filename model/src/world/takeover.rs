@@ -5,10 +5,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use redfence_proto::FencingToken;
-use redfence_proto::invariants;
+use redfence_proto::{FencingToken, invariants};
 
-use super::state::Signer;
+use super::owner::Signer;
 
 /// The order of the grants at each node, and the attempts that have won.
 #[derive(Clone, PartialEq, Eq, Debug)]

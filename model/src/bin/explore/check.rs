@@ -12,8 +12,9 @@ use redfence_model::report;
 use redfence_model::scenario::Size;
 
 use crate::json::{self, CheckedScenario};
+use crate::lookup::named;
+use crate::output::{USAGE, print_json, say};
 use crate::progress::ProgressLine;
-use crate::{USAGE, named, print_json, say};
 
 #[derive(clap::Args)]
 pub(crate) struct Check {

@@ -5,6 +5,13 @@ use std::path::Path;
 use redfence_model::trace::{SCHEMA, Trace};
 use serde_json::Value;
 
+/// A trace that was given with `--trace`.
+pub(crate) struct File {
+    /// The file's path.
+    pub(crate) name: String,
+    pub(crate) trace: Trace,
+}
+
 /// Reads a trace, or says what is wrong with the file.
 pub(crate) fn read(path: &Path) -> Result<Trace, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string());

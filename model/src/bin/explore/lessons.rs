@@ -4,6 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use crate::output;
+
 #[derive(clap::Args)]
 pub(crate) struct Lessons {
     /// Directory to write to. It is created if necessary, and other files in it are kept.
@@ -18,10 +20,10 @@ impl Lessons {
     pub(crate) fn write(&self) -> ExitCode {
         match self.write_files() {
             Ok(()) => {
-                crate::say(&format!("wrote the lessons; open {}", self.dir.join("index.html").display()));
+                output::say(&format!("wrote the lessons; open {}", self.dir.join("index.html").display()));
                 ExitCode::SUCCESS
             }
-            Err(error) => crate::failed(&*error),
+            Err(error) => output::failed(&*error),
         }
     }
 

@@ -4,6 +4,8 @@ mod check;
 mod file;
 mod json;
 mod lessons;
+mod lookup;
+mod output;
 mod progress;
 mod semaphore;
 mod serve;
@@ -13,11 +15,12 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use redfence_model::check::Control;
-use redfence_model::draw;
-use redfence_model::registry::{self, Entry, Finding};
-use redfence_model::report;
-use redfence_model::scenario::{self, Size, similar};
-use redfence_model::trace;
+use redfence_model::registry;
+use redfence_model::scenario::{self, Size};
+use redfence_model::{draw, trace};
+
+use lookup::{chosen, named};
+use output::{USAGE, failed, print_json, say};
 
 /// Model-check the lock protocol, and show Redlock's failures as counterexample traces.
 ///
@@ -100,9 +103,6 @@ enum Command {
     },
 }
 
-/// The exit status for invalid arguments.
-const USAGE: u8 = 2;
-
 fn main() -> ExitCode {
     let control = Control::default();
     let stop = control.stop.clone();
@@ -124,14 +124,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints a line. Exits successfully if stdout cannot be written, as after a closed pipe.
-fn say(text: &str) {
-    use std::io::Write;
-    if writeln!(std::io::stdout(), "{text}").is_err() {
-        std::process::exit(0);
-    }
-}
-
 fn list(json: bool) -> ExitCode {
     let all = registry::everything();
     if json {
@@ -147,48 +139,6 @@ fn list(json: bool) -> ExitCode {
         say(&format!("{:width$}  {}{size}", scenario.name, scenario.shows));
     }
     ExitCode::SUCCESS
-}
-
-fn print_json(document: &impl serde::Serialize) -> ExitCode {
-    match serde_json::to_string_pretty(document) {
-        Ok(text) => say(&text),
-        Err(error) => {
-            eprintln!("explore: {error}");
-            return ExitCode::FAILURE;
-        }
-    }
-    ExitCode::SUCCESS
-}
-
-fn named(name: &str) -> Result<Entry, ExitCode> {
-    registry::find(name).map_err(|near| {
-        unknown("scenario", name, &near, "`explore list` shows all");
-        ExitCode::from(USAGE)
-    })
-}
-
-fn unknown(what: &str, name: &str, near: &[&str], otherwise: &str) {
-    match near {
-        [] => eprintln!("explore: no {what} named `{name}`; {otherwise}"),
-        near => eprintln!("explore: no {what} named `{name}`; did you mean {}?", near.join(", ")),
-    }
-}
-
-/// The property that the user named, or the scenario's main one.
-fn chosen(entry: &Entry, property: Option<&str>) -> Result<Finding, ExitCode> {
-    let (name, all): (_, Vec<&str>) =
-        (entry.name, entry.expect.iter().map(|expect| expect.property).collect());
-    let found = property.map_or_else(|| entry.main_property(), |property| entry.property(property));
-    let Some(found) = found else {
-        let property = property.unwrap_or_default();
-        let near = similar(property, all.iter().copied());
-        unknown(&format!("property of {name}"), property, &near, &format!("it has {}", all.join(", ")));
-        return Err(ExitCode::from(USAGE));
-    };
-    if property.is_none() && all.len() > 1 {
-        eprintln!("explore: tracing {}; {name} has {}", found.property, all.join(", "));
-    }
-    Ok(found)
 }
 
 fn print_trace(
@@ -263,17 +213,12 @@ fn draw_file(file: &Path, svg: Option<&Path>) -> ExitCode {
 fn serve_page(serve: Serve, control: &Control) -> ExitCode {
     let read = |path: &PathBuf| {
         let name = path.display().to_string();
-        from_file(path).map(|trace| serve::File { name, trace })
+        from_file(path).map(|trace| file::File { name, trace })
     };
     match serve.traces.iter().map(read).collect() {
         Ok(files) => serve::serve(serve.port, files, &control.stop),
         Err(code) => code,
     }
-}
-
-fn failed(error: &dyn std::error::Error) -> ExitCode {
-    eprintln!("explore: {error}");
-    ExitCode::FAILURE
 }
 
 fn report(docs: &Path, check: bool, unsearched: bool, control: &Control) -> ExitCode {

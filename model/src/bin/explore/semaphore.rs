@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use redfence_model::semaphore::{Design, PERMITS, Verdict};
 
-use crate::say;
+use crate::output::say;
 
 pub(crate) fn print() -> ExitCode {
     say(&format!("3 nodes, 3 clients, {PERMITS} permits"));

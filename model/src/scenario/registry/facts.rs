@@ -1,6 +1,6 @@
 //! Scenarios for the claims that the design relies on.
 
-use super::{
+use super::builders::{
     FENCED, TOKENS, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,
 };
 use crate::scenario::Scenario;

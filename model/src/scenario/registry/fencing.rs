@@ -1,6 +1,8 @@
 //! F1 to F6: fencing designs that fail.
 
-use super::{FENCED, TOKENS, expect, faults, guard, holds, long, numbers, reached, scenario, violated};
+use super::builders::{
+    FENCED, TOKENS, expect, faults, guard, holds, long, numbers, reached, scenario, violated,
+};
 use crate::scenario::{Scenario, Verdict};
 use crate::world::Property::{AllWin, FenceRefuses, LockOrder, NoLostUpdate, TokenOrder};
 use crate::world::{Faults, Guard, Hint, Reduction, Rejoin, Settings};

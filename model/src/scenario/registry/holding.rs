@@ -3,11 +3,10 @@
 //!
 //! Most need only one client: while its keys occupy a quorum, no other client can acquire the lock.
 
-use super::joins::{ONE, TWO, joined};
-use super::mutants::with;
-use super::{
-    FENCED, broken, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated,
+use super::builders::{
+    FENCED, broken, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated, with,
 };
+use super::joins::{ONE, TWO, joined};
 use crate::scenario::Scenario;
 use crate::world::Property::{
     AllWin, Extended, HeldToTheEnd, HoldBounded, Joined, KeyLeftBehind, MutualExclusion, NoLostUpdate,

@@ -3,8 +3,9 @@
 //! `j1` has one joiner, `j2` concurrent joiners, `j3` bootstraps, `j4` node lists of different sizes, and
 //! `j5` lost lock keys. A joiner can always stop at any step, since its requests may never arrive.
 
-use super::mutants::with;
-use super::{REDUCED, broken, faults, holds, long, numbers, open, reached, scenario, violated};
+use super::builders::{
+    REDUCED, broken, faults, holds, long, numbers, open, reached, scenario, violated, with,
+};
 use crate::scenario::Scenario;
 use crate::world::Property::{AllWin, Joined, MutualExclusion, SecondWin, TokenOrder};
 use crate::world::{Faults, Hint, JoinTask, Reduction, Settings, Time, Workload};

@@ -4,9 +4,8 @@
 //! Most begin with a held lease and have no rival, which `no-free-quorum` replaces. Each mutant uses the
 //! settings of the scenario that shows the shipped rule to be safe.
 
+use super::builders::{FENCED, faults, holds, long, reached, scenario, violated, with};
 use super::joins::{ONE, THREE, TWO};
-use super::mutants::with;
-use super::{FENCED, faults, holds, long, reached, scenario, violated};
 use crate::scenario::Scenario;
 use crate::world::Move::{Do, Join, Serve};
 use crate::world::Property::{

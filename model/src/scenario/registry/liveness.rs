@@ -3,7 +3,7 @@
 //! stateright cannot decide `eventually` where paths cycle or merge, so these failures are reachability
 //! goals. The simulation checks that the system makes progress again after it heals.
 
-use super::{faults, reached_in, scenario, unreached, violated};
+use super::builders::{faults, reached_in, scenario, unreached, violated};
 use crate::scenario::Scenario;
 use crate::world::Property::{
     DeadHolder, Failure, HeldPastTtl, KeyLeftBehind, MajoritySilent, NobodyWins, Orphan, SplitVote, Win,

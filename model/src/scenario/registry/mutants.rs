@@ -1,12 +1,12 @@
 //! Mutants of the protocol: each must be caught, with its shortest trace.
 
-use redfence_proto::mutant::Mutants;
 use redfence_proto::session::Mode;
 
-use super::leases::{A, begin};
-use super::{
+use super::builders::{
     FENCED, TOKENS, drift, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated,
+    with,
 };
+use super::leases::{A, begin};
 use crate::scenario::Scenario;
 use crate::world::Property::{
     AllWin, KeyLeftBehind, MutualExclusion, NoExpiredGrant, NoRevival, NoWakeUpLoop, NobodyWins, Orphan,
@@ -27,12 +27,6 @@ const TWO_TICKS: Time = Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 };
 /// Client A wins, and its request to node 2 may never arrive.
 const WITHOUT_NODE_2: &[Move] =
     &[begin(A), Move::Serve(A, &[0, 1]), Move::Do(Action::GiveUp { client: A, node: 2 })];
-
-/// Activates the named mutant in a scenario.
-pub(super) fn with(mutant: &'static str, scenario: Scenario) -> Scenario {
-    let mutants = Mutants::named(mutant).expect("a mutant that exists");
-    Scenario { settings: Settings { mutants, ..scenario.settings }, ..scenario }
-}
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     [classic(), extensions(), tokens(), harmless()].concat()

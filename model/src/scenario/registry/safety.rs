@@ -1,6 +1,6 @@
 //! S1 to S11: faults that cause two holders or a lost update.
 
-use super::{FENCED, drift, faults, guard, holds, long, reached, scenario, violated};
+use super::builders::{FENCED, drift, faults, guard, holds, long, reached, scenario, violated};
 use crate::scenario::Scenario;
 use crate::world::Property::{AllWin, FenceRefuses, MutualExclusion, NoLostUpdate, TokenOrder, Win};
 use crate::world::{Faults, Guard, Rejoin, Settings};

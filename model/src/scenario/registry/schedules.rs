@@ -3,10 +3,9 @@
 //! Each is searched twice from the same prefix: with the mutant that removes the rule against it, and as
 //! shipped. A rival that acquires step by step takes part in all of them.
 
+use super::builders::{holds, reached, scenario, violated, with};
 use super::joins::{ONE, TWO};
 use super::leases::{A, ALL, B, HELD, agent, begin, hand_over, wipe};
-use super::mutants::with;
-use super::{holds, reached, scenario, violated};
 use crate::scenario::{Expect, Scenario};
 use crate::world::Move::{Do, Join, JoinUntilWrite, Serve};
 use crate::world::Property::{AllWin, Ended, Finality, Joined, MutualExclusion, TokenOrder, Win};

@@ -1,6 +1,6 @@
 //! Variants of the token protocol, with no clock at all.
 
-use super::{REDUCED, faults, holds, long, numbers, open, reached, scenario, violated};
+use super::builders::{REDUCED, faults, holds, long, numbers, open, reached, scenario, violated};
 use crate::scenario::Scenario;
 use crate::world::Property::{AllWin, Confirm, SecondWin, TakeoverOrder, TokenOrder};
 use crate::world::{Faults, Hint, Owners, Rejoin, Settings, UNLIMITED};

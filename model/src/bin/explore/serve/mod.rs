@@ -27,8 +27,9 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use maud::Markup;
-use redfence_model::trace::Trace;
 
+use crate::file::File;
+use crate::output;
 use error::PageError;
 pub(crate) use pages::tour::files as lesson_files;
 use paths::Paths;
@@ -40,13 +41,6 @@ struct AppState {
     paths: Paths,
     runs: Runs,
     files: Vec<File>,
-}
-
-/// A trace that was given with `--trace`.
-pub(crate) struct File {
-    /// The file's path.
-    pub(crate) name: String,
-    pub(crate) trace: Trace,
 }
 
 type Parameters = Query<HashMap<String, String>>;
@@ -66,9 +60,9 @@ pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> Exit
     let served = runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        crate::say(&format!("http://{address}/   (Ctrl-C ends it)"));
+        output::say(&format!("http://{address}/   (Ctrl-C ends it)"));
         for (index, file) in files.iter().enumerate() {
-            crate::say(&format!("http://{address}/file/{}   {}", index + 1, file.name));
+            output::say(&format!("http://{address}/file/{}   {}", index + 1, file.name));
         }
         let shared = Arc::new(AppState { paths: Paths::default(), runs: Runs::default(), files });
         // The server has no persistent state, so it needs no graceful shutdown.

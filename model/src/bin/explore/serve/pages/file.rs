@@ -3,11 +3,11 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 
-use super::super::File;
 use super::super::error::PageError;
 use super::shell;
 use super::stepper::{Addressed, Pane, stepper};
 use super::story::{as_table, assumptions, differences, whole_state};
+use crate::file::File;
 
 /// Renders a trace file at step `at`, by default the last.
 pub(in super::super) fn page(files: &[File], number: usize, at: Option<usize>) -> Result<Markup, PageError> {

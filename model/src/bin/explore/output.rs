@@ -1,0 +1,30 @@
+//! Output and exit statuses that the subcommands share.
+
+use std::process::ExitCode;
+
+/// The exit status for invalid arguments.
+pub(crate) const USAGE: u8 = 2;
+
+/// Prints a line. Exits successfully if stdout cannot be written, as after a closed pipe.
+pub(crate) fn say(text: &str) {
+    use std::io::Write;
+    if writeln!(std::io::stdout(), "{text}").is_err() {
+        std::process::exit(0);
+    }
+}
+
+pub(crate) fn print_json(document: &impl serde::Serialize) -> ExitCode {
+    match serde_json::to_string_pretty(document) {
+        Ok(text) => say(&text),
+        Err(error) => {
+            eprintln!("explore: {error}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+pub(crate) fn failed(error: &dyn std::error::Error) -> ExitCode {
+    eprintln!("explore: {error}");
+    ExitCode::FAILURE
+}

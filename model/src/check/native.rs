@@ -1,0 +1,125 @@
+//! The entry point of the native search.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::control::Control;
+use super::expand::{Counts, Work};
+use super::system::{System, Trace};
+use super::visited::Visited;
+use super::{breadth, depth};
+
+/// The outcome of a search.
+#[derive(Clone, Debug)]
+pub struct SearchOutcome<Y: System> {
+    /// A path to a target state, if one was found.
+    pub path: Option<Trace<Y>>,
+    /// Different states found, up to symmetry.
+    pub states: u64,
+    /// States generated, including duplicates.
+    pub generated: u64,
+    /// Length of the longest path searched.
+    pub depth: u64,
+    /// Whether the search was cancelled before it completed or found a target.
+    pub cut: bool,
+}
+
+/// The search strategy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Search {
+    /// Breadth first, one thread: the path found is a shortest one, and always the same.
+    Shortest,
+    /// Breadth first on this many threads: finds a shortest path, but not always the same one.
+    Length(usize),
+    /// Depth first, on this many threads: for verdicts.
+    Verdict(usize),
+}
+
+/// Searches for a state where `target` is true.
+///
+/// # Panics
+/// If states remain unexpanded although the search was not cancelled, which would invalidate its verdict.
+pub fn search<Y: System>(
+    system: &Arc<Y>,
+    how: Search,
+    control: &Control,
+    target: impl Fn(&Y, &Y::State) -> bool + Send + Sync + 'static,
+) -> SearchOutcome<Y> {
+    search_dyn(&**system, how, control, &target)
+}
+
+/// The body of [`search`], compiled once per system instead of once per closure and crate.
+#[inline(never)]
+pub(super) fn search_dyn<Y: System>(
+    system: &Y,
+    how: Search,
+    control: &Control,
+    target: &(dyn Fn(&Y, &Y::State) -> bool + Sync),
+) -> SearchOutcome<Y> {
+    let threads = match how {
+        Search::Shortest => 1,
+        Search::Length(threads) | Search::Verdict(threads) => threads,
+    };
+    let (over, counts) = (AtomicBool::new(false), Mutex::new(Counts::default()));
+    let visited = Visited::new(threads);
+    let work = Work { system, target, control, visited, over, counts };
+    let start = system.start();
+    work.begin(&start);
+    let steps = match how {
+        _ if target(system, &start) => Some(Vec::new()),
+        Search::Shortest | Search::Length(_) => breadth::search(&work, threads, start),
+        Search::Verdict(_) => depth::search(&work, threads, start),
+    };
+    let Counts { states, expanded, generated, depth } =
+        work.counts.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let path = steps.map(|steps| Trace::of(system, steps));
+    let cut = path.is_none() && expanded < states;
+    assert!(!cut || control.stop.load(Ordering::Relaxed), "{expanded} of {states} states were expanded");
+    SearchOutcome { path, states, generated, depth, cut }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+    use std::thread::ThreadId;
+
+    use super::*;
+
+    /// Three counters that grow one by one. Notes which thread has expanded how many states.
+    #[derive(Default)]
+    struct Counters(Mutex<HashMap<ThreadId, u64>>);
+
+    const SIDE: u8 = 80;
+
+    impl System for Counters {
+        type State = [u8; 3];
+        type Action = usize;
+
+        fn start(&self) -> [u8; 3] {
+            [0; 3]
+        }
+
+        fn enabled(&self, state: &[u8; 3], actions: &mut Vec<usize>) {
+            *self.0.lock().unwrap().entry(std::thread::current().id()).or_default() += 1;
+            actions.extend((0..3).filter(|&at| state[at] < SIDE - 1));
+        }
+
+        fn step(&self, state: &[u8; 3], action: usize) -> [u8; 3] {
+            // Simulate the cost of a step of the real models.
+            (0..300u64).for_each(|number| _ = std::hint::black_box(number));
+            let mut next = *state;
+            next[action] += 1;
+            next
+        }
+    }
+
+    #[test]
+    fn both_threads_have_a_part_in_a_search() {
+        let counters = Arc::new(Counters::default());
+        let found = search(&counters, Search::Verdict(2), &Control::default(), |_, _| false);
+        assert_eq!(found.states, u64::from(SIDE).pow(3));
+        let expanded: Vec<u64> = counters.0.lock().unwrap().values().copied().collect();
+        let least = expanded.iter().min().filter(|_| expanded.len() == 2);
+        assert!(least.is_some_and(|&least| least > found.states / 20), "{expanded:?}");
+    }
+}

@@ -1,0 +1,41 @@
+//! Verdicts on properties that are identified by name.
+
+use crate::scenario::{self, Verdict};
+use crate::world::Kind;
+
+/// A verdict on a property, expected or found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Finding {
+    /// The property's name.
+    pub property: &'static str,
+    /// Whether it is an invariant or a reachability goal.
+    pub kind: Kind,
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The length of the shortest trace, where it is pinned or was searched for.
+    pub steps: Option<usize>,
+}
+
+impl Finding {
+    pub(super) fn violated(property: &'static str, steps: Option<usize>) -> Self {
+        Self { property, kind: Kind::Always, verdict: Verdict::Violated, steps }
+    }
+
+    /// An invariant holds, or a goal is reached.
+    pub(super) fn satisfied(property: &'static str, kind: Kind) -> Self {
+        let verdict = if kind == Kind::Always { Verdict::Holds } else { Verdict::Reached };
+        Self { property, kind, verdict, steps: None }
+    }
+}
+
+impl From<scenario::Expect> for Finding {
+    fn from(scenario::Expect { property, verdict, steps }: scenario::Expect) -> Self {
+        Self { property: property.as_str(), kind: property.kind(), verdict, steps }
+    }
+}
+
+/// Expects these violations and nothing else, if there are any.
+pub(super) fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
+    (!violated.is_empty())
+        .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
+}

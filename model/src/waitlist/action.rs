@@ -1,0 +1,40 @@
+//! The actions of the wait list model.
+
+use redfence_proto::NodeId;
+
+use super::network::Lane;
+
+/// One step. A number identifies a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// The client begins with an attempt.
+    Try(usize),
+    /// The client begins by entering the lists.
+    Enter(usize),
+    /// The holder releases the lock.
+    Release(usize),
+    /// The first message of a lane arrives.
+    Deliver(Lane),
+    /// Other messages may overtake those of this lane, until it is empty.
+    Delay(Lane),
+    /// The waiter's timer fires.
+    Wake(usize),
+    /// The turn at a node expires.
+    ExpireTurn(NodeId),
+    /// The key of a stopped client expires.
+    ExpireKey(NodeId),
+    /// A paused waiter continues.
+    Resume(usize),
+    /// [`Fault::LostNotice`], for the first message of a lane.
+    Lose(Lane),
+    /// [`Fault::Kill`] or [`Fault::Expiry`].
+    Kill(usize),
+    /// [`Fault::Pause`].
+    Pause(usize),
+    /// [`Fault::Cancel`].
+    Cancel(usize),
+    /// [`Fault::LostList`].
+    LoseList(NodeId),
+    /// [`Fault::EarlyHint`].
+    Hint(usize),
+}

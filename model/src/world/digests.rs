@@ -1,0 +1,43 @@
+//! The hash function for states, and the hashes that a state caches.
+
+use std::hash::Hasher;
+
+use ahash::{AHasher, RandomState};
+
+fn hasher() -> AHasher {
+    use std::hash::BuildHasher;
+    const KEYS: RandomState = RandomState::with_seeds(0x9E37_79B9, 0x7F4A_7C15, 0xF39C_C060, 0x5CED_C834);
+    KEYS.build_hasher()
+}
+
+pub(crate) fn mix(feed: impl FnOnce(&mut AHasher)) -> u64 {
+    let mut hasher = hasher();
+    feed(&mut hasher);
+    hasher.finish()
+}
+
+/// Digests of clients and connections, kept up to date by each step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Digests<const N: usize, const C: usize> {
+    pub(super) clients: [u64; C],
+    /// The digest of a client's connection to a node, and of what its session knows of that node.
+    pub(super) cells: [[u64; N]; C],
+}
+
+impl<const N: usize, const C: usize> Default for Digests<N, C> {
+    fn default() -> Self {
+        Self { clients: [0; C], cells: [[0; N]; C] }
+    }
+}
+
+impl<const N: usize, const C: usize> Digests<N, C> {
+    /// A sort key for a client that is independent of the numbering of nodes.
+    pub(super) fn rank(&self, index: usize) -> u64 {
+        let mut cells = self.cells[index];
+        cells.sort_unstable();
+        mix(|h| {
+            h.write_u64(self.clients[index]);
+            cells.iter().for_each(|&cell| h.write_u64(cell));
+        })
+    }
+}

@@ -1,0 +1,162 @@
+//! A compact node, and its conversion to and from the executable specification.
+
+use redfence_proto::message::{Record, Terms};
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::{NodeState, perform};
+use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
+use redfence_proto::rejoin::{self, Command, Response};
+use redfence_proto::{Owner, Reply, Request, Ttl};
+
+use super::entries::Entries;
+use super::link::small;
+use super::owner::Signer;
+use super::settings::{Settings, Time};
+
+/// The value of [`Node::left`] for a key without a TTL.
+pub(super) const ETERNAL: u8 = u8::MAX;
+
+/// A compact node, which is converted to a [`NodeState`] and back for each request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Node {
+    /// The node's epoch; 0 if it is non-voting.
+    pub epoch: u8,
+    /// The epoch of the joiner that has claimed it, 0 for none.
+    pub joining: u8,
+    /// An upper bound on all counters that the node has returned; `None` if it has no counters.
+    pub high: Option<u8>,
+    /// The counter of the lock's hash slot.
+    pub number: u8,
+    /// The cluster-wide settings in the node record.
+    pub terms: Common,
+    /// The server has restarted, and no handshake has detected that yet.
+    pub restarted: bool,
+    /// The node has lost counter values that it had returned, and has not rejoined since.
+    pub lost: bool,
+    /// The owner of the lock key, or [`Signer::NOBODY`].
+    pub signer: Signer,
+    /// The key's remaining TTL in ticks; 1 in an untimed model.
+    pub left: u8,
+    /// The remaining restart delay, in ticks.
+    pub silent: u8,
+    /// Its tombstones, quarantine and seat.
+    pub entries: Entries,
+}
+
+/// A compact form of the cluster-wide settings in a node record.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Common {
+    /// The cluster's ID; 0 for none.
+    pub cluster: u8,
+    /// The number of nodes in the cluster.
+    pub nodes: u8,
+    /// The longest TTL in use, ticks.
+    pub longest: u8,
+    /// An operator vouches that a restart loses nothing.
+    pub trusted: bool,
+}
+
+impl Node {
+    /// A voting node in the initial epoch, with this counter.
+    pub fn member(settings: &Settings, number: u8) -> Self {
+        let terms = Common {
+            cluster: 1,
+            nodes: if settings.unsaid { 0 } else { small(settings.config().quorum.nodes() as u64) },
+            longest: small(settings.config().ttl.as_millis()),
+            trusted: settings.trusted,
+        };
+        Self { epoch: 1, high: Some(number), number, terms, ..Self::default() }
+    }
+
+    /// Whether its key, if there is one, has a TTL.
+    pub fn has_ttl(&self) -> bool {
+        self.left != ETERNAL
+    }
+
+    /// Converts the node to the state of the executable specification.
+    pub fn reference(&self) -> NodeState {
+        let number = u64::from;
+        let Common { cluster, nodes, longest, trusted } = self.terms;
+        let terms =
+            Terms { cluster: number(cluster), nodes, longest: number(longest), trusts_restarts: trusted };
+        NodeState {
+            record: Record {
+                epoch: (self.epoch > 0).then_some(number(self.epoch)),
+                joining: (self.joining > 0).then_some(number(self.joining)),
+                high: self.high.map(number),
+                terms: (cluster > 0).then_some(terms),
+            },
+            number: number(self.number),
+            lock: self.signer.is_somebody().then(|| (self.signer.owner(), number(self.left))),
+            restarted: self.restarted,
+        }
+    }
+
+    /// Updates the node from a state of the executable specification.
+    pub fn take(&mut self, reference: &NodeState, time: Time) {
+        let Record { epoch, joining, high, terms } = reference.record;
+        self.lost &= epoch.is_none();
+        self.epoch = epoch.map_or(0, small);
+        self.joining = joining.map_or(0, small);
+        self.high = high.map(small);
+        self.number = small(reference.number);
+        self.terms = terms.map_or(Common::default(), |terms| Common {
+            cluster: small(terms.cluster),
+            nodes: terms.nodes,
+            longest: small(terms.longest),
+            trusted: terms.trusts_restarts,
+        });
+        self.restarted = reference.restarted;
+        (self.signer, self.left) = match (reference.lock, time) {
+            (None, _) => (Signer::NOBODY, 0),
+            (Some((owner, _)), Time::Untimed) => (Signer::from_owner(owner), 1),
+            (Some((owner, left)), Time::Timed { .. }) => (Signer::from_owner(owner), small(left)),
+        };
+    }
+
+    /// Applies `change` to the node, in the form of the executable specification.
+    pub fn with(&mut self, time: Time, change: impl FnOnce(&mut NodeState)) {
+        let mut reference = self.reference();
+        change(&mut reference);
+        self.take(&reference, time);
+    }
+
+    /// Executes a session's operation, using the node's executable specification.
+    pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
+        self.as_whole(settings.time, |node| {
+            perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
+        })
+    }
+
+    /// Executes a rejoin's command, using the node's executable specification.
+    pub fn obey(&mut self, settings: &Settings, command: &Command) -> Response {
+        let page = if settings.page == 0 { usize::MAX } else { settings.page.into() };
+        self.as_whole(settings.time, |node| node.execute(command, page, settings.mutants))
+    }
+
+    /// The epoch in which the node would grant the lock to a new owner. This runs the specification, so that
+    /// mutants take effect.
+    pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
+        let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
+        match perform(&mut self.whole(), Operation::Request(request), mutants) {
+            Ok(Reply::Mine(stand)) => Some(stand.epoch),
+            _ => None,
+        }
+    }
+
+    fn whole(&self) -> rejoin::node::Node {
+        let mut node = rejoin::node::Node::new(self.reference());
+        (node.quarantine, node.seating) = (self.entries.quarantine.into(), self.entries.seating());
+        for owner in self.entries.ended() {
+            node.tombstones.insert(owner.owner(), (Ending::Released, TOMBSTONE_MARGIN));
+        }
+        node
+    }
+
+    fn as_whole<T>(&mut self, time: Time, change: impl FnOnce(&mut rejoin::node::Node) -> T) -> T {
+        let mut node = self.whole();
+        let result = change(&mut node);
+        self.take(&node.state, time);
+        self.entries = Entries::of(&node, time);
+        result
+    }
+}
