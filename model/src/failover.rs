@@ -17,8 +17,8 @@ use stateright::{Model, Property};
 
 const TTL: Ttl = Ttl::from_millis(2).expect("a valid TTL");
 const LAST_TICK: Timestamp = Timestamp::from_millis(3);
-const OLD: usize = 0;
-const NEW: usize = 1;
+const OLD_PRIMARY: usize = 0;
+const NEW_PRIMARY: usize = 1;
 
 /// The deployment that is searched.
 #[derive(Clone, Copy, Debug)]
@@ -52,12 +52,12 @@ pub struct State {
     now: Timestamp,
     phase: Phase,
     /// The replica receives the old primary's writes.
-    attached: bool,
+    replica_attached: bool,
     nodes: [NodeState; 2],
     /// Each value is the set of clients that have written it. A separate store is the first.
     stores: [Guarded<u8>; 2],
     /// When a client first found the new primary without a vote.
-    stamp: Option<Timestamp>,
+    non_voting_since: Option<Timestamp>,
     clients: [Client; 2],
     /// The tokens that count, in the order in which they were granted.
     grants: Vec<(usize, u64)>,
@@ -69,7 +69,7 @@ pub struct State {
 enum Phase {
     Steady,
     /// The Sentinels report a failover in progress.
-    Begun,
+    FailingOver,
     Promoted,
     /// The Sentinels name the new primary.
     Announced,
@@ -116,16 +116,16 @@ pub enum Action {
 }
 
 impl State {
-    fn named(&self) -> Option<usize> {
+    fn announced_primary(&self) -> Option<usize> {
         match self.phase {
-            Phase::Steady => Some(OLD),
-            Phase::Begun | Phase::Promoted => None,
-            Phase::Announced => Some(NEW),
+            Phase::Steady => Some(OLD_PRIMARY),
+            Phase::FailingOver | Phase::Promoted => None,
+            Phase::Announced => Some(NEW_PRIMARY),
         }
     }
 
     fn offsets(&self, server: usize) -> &'static [u64] {
-        if server == OLD && self.attached { &[0] } else { &[] }
+        if server == OLD_PRIMARY && self.replica_attached { &[0] } else { &[] }
     }
 
     /// A wall clock that advances between any two grants, and is ahead of the counters.
@@ -147,9 +147,10 @@ impl State {
 
 impl FailoverModel {
     fn replicate(&self, state: &mut State) {
-        state.nodes[NEW] = NodeState { restarted: self.sight == Sight::Incarnation, ..state.nodes[OLD] };
+        state.nodes[NEW_PRIMARY] =
+            NodeState { restarted: self.sight == Sight::Incarnation, ..state.nodes[OLD_PRIMARY] };
         if self.shared_store {
-            state.stores[NEW] = state.stores[OLD].clone();
+            state.stores[NEW_PRIMARY] = state.stores[OLD_PRIMARY].clone();
         }
     }
 
@@ -158,18 +159,20 @@ impl FailoverModel {
         let (now, clock) = (state.now, state.clock());
         let node = &mut state.nodes[server];
         execute(node, Request::Greet { longest: TTL }).ok()?;
-        if node.record.epoch.is_none() && *state.stamp.get_or_insert(now) + TTL.as_duration() <= now {
+        if node.record.epoch.is_none()
+            && *state.non_voting_since.get_or_insert(now) + TTL.as_duration() <= now
+        {
             let terms = Terms { cluster: 1, nodes: 1, longest: TTL.as_millis(), trusts_restarts: false };
             execute(node, Request::Claim { epoch: 2 }).ok()?;
             execute(node, Request::Admit { epoch: 2, floor: clock.max(node.number), terms }).ok()?;
         }
         let hint = if self.sight == Sight::ClockBound { clock } else { 0 };
-        let Ok(Reply::Mine(stand)) = execute(node, Request::Acquire { owner: owner(client), ttl: TTL, hint })
+        let Ok(Reply::Mine(vote)) = execute(node, Request::Acquire { owner: owner(client), ttl: TTL, hint })
         else {
             return None;
         };
-        state.grants.push((client, stand.number));
-        Some(Effect::Lease { token: stand.number, until: valid_until(now, TTL, Drift::NONE) })
+        state.grants.push((client, vote.number));
+        Some(Effect::Lease { token: vote.number, until: valid_until(now, TTL, Drift::NONE) })
     }
 
     fn request(&self, state: &mut State, client: usize) -> Option<()> {
@@ -195,13 +198,13 @@ impl FailoverModel {
         };
         match effect {
             Some(effect) if self.shared_store => state.clients[client].pending = Some((effect, false)),
-            Some(effect) => count(state, client, effect),
+            Some(effect) => acknowledge(state, client, effect),
             None => state.clients[client].done = true,
         }
         Some(())
     }
 
-    fn settle(&self, state: &mut State, client: usize) -> Option<()> {
+    fn finish_wait(&self, state: &mut State, client: usize) -> Option<()> {
         let (server, mut replication) = state.clients[client].connection?;
         let (effect, fell_short) = state.clients[client].pending.take()?;
         let offsets = state.offsets(server);
@@ -210,7 +213,7 @@ impl FailoverModel {
         }
         let verdict = match fell_short {
             false => replication.judge(offsets.len() as u32),
-            true if state.named() == Some(server) || self.skips_confirmation => {
+            true if state.announced_primary() == Some(server) || self.skips_confirmation => {
                 replication.confirmed(offsets, Some(0));
                 Verdict::Proceed
             }
@@ -218,7 +221,7 @@ impl FailoverModel {
         };
         state.clients[client].connection = Some((server, replication));
         match verdict {
-            Verdict::Proceed => count(state, client, effect),
+            Verdict::Proceed => acknowledge(state, client, effect),
             Verdict::Confirm => state.clients[client].pending = Some((effect, true)),
             Verdict::Refuse => state.clients[client].done = true,
         }
@@ -230,7 +233,7 @@ impl FailoverModel {
 pub(crate) fn describe(before: &State, action: Action, after: &State) -> String {
     let name = |client: usize| ["A", "B"][client];
     let server = |client: usize| match after.clients[client].connection {
-        Some((NEW, _)) => "the new primary",
+        Some((NEW_PRIMARY, _)) => "the new primary",
         _ => "the old primary",
     };
     match action {
@@ -238,7 +241,7 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         Action::Replicate => "the replica catches up".into(),
         Action::Lag => "the replica stops receiving writes".into(),
         Action::Failover => match after.phase {
-            Phase::Steady | Phase::Begun => "a failover begins".into(),
+            Phase::Steady | Phase::FailingOver => "a failover begins".into(),
             Phase::Promoted => "the replica is promoted".into(),
             Phase::Announced => "the Sentinels name the new primary".into(),
         },
@@ -269,7 +272,7 @@ fn owner(client: usize) -> Owner {
     Owner::from_bits(client as u128 + 1)
 }
 
-fn count(state: &mut State, client: usize, effect: Effect) {
+fn acknowledge(state: &mut State, client: usize, effect: Effect) {
     match effect {
         Effect::Lease { token, until } => state.clients[client].lease = Some((token, until)),
         Effect::Value(value) => state.clients[client].value = Some(value),
@@ -285,10 +288,10 @@ impl Model for FailoverModel {
         let mut state = State {
             now: Timestamp::ORIGIN,
             phase: Phase::Steady,
-            attached: true,
+            replica_attached: true,
             nodes: [NodeState::member(1, 0); 2],
             stores: [Guarded::starting_at(0), Guarded::starting_at(0)],
-            stamp: None,
+            non_voting_since: None,
             clients: Default::default(),
             grants: Vec::new(),
             written: 0,
@@ -299,8 +302,8 @@ impl Model for FailoverModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend((state.now < LAST_TICK).then_some(Action::Tick));
-        actions.extend(state.attached.then_some(Action::Replicate));
-        actions.extend((state.attached && self.replica_can_lag).then_some(Action::Lag));
+        actions.extend(state.replica_attached.then_some(Action::Replicate));
+        actions.extend((state.replica_attached && self.replica_can_lag).then_some(Action::Lag));
         actions.extend((state.phase < Phase::Announced).then_some(Action::Failover));
         for (at, client) in state.clients.iter().enumerate().filter(|(_, client)| !client.done) {
             actions.push(match client {
@@ -324,14 +327,14 @@ impl Model for FailoverModel {
                 next.nodes.iter_mut().for_each(|node| node.advance(1));
             }
             Action::Replicate => self.replicate(&mut next),
-            Action::Lag => next.attached = false,
+            Action::Lag => next.replica_attached = false,
             Action::Failover => match state.phase {
-                Phase::Steady => next.phase = Phase::Begun,
-                Phase::Begun => (next.phase, next.attached) = (Phase::Promoted, false),
+                Phase::Steady => next.phase = Phase::FailingOver,
+                Phase::FailingOver => (next.phase, next.replica_attached) = (Phase::Promoted, false),
                 _ => next.phase = Phase::Announced,
             },
             Action::Connect(client) => {
-                let (server, mut replication) = (state.named()?, Replication::new(self.wait));
+                let (server, mut replication) = (state.announced_primary()?, Replication::new(self.wait));
                 if replication.observe(state.offsets(server)) == Verdict::Confirm {
                     replication.confirmed(state.offsets(server), None);
                 }
@@ -348,7 +351,7 @@ impl Model for FailoverModel {
                 (client.extended, client.pending) =
                     (true, (reply == Ok(Reply::Extended)).then_some((effect, false)));
             }
-            Action::Settle(client) => self.settle(&mut next, client)?,
+            Action::Settle(client) => self.finish_wait(&mut next, client)?,
         }
         Some(next)
     }
@@ -365,7 +368,11 @@ impl Model for FailoverModel {
                 state.has_token_order(|earlier, later| earlier < later)
             }),
             Property::always("no-lost-update", |model: &Self, state: &State| {
-                let current = if model.shared_store && state.phase >= Phase::Promoted { NEW } else { OLD };
+                let current = if model.shared_store && state.phase >= Phase::Promoted {
+                    NEW_PRIMARY
+                } else {
+                    OLD_PRIMARY
+                };
                 state.stores[current].value().is_some_and(|value| value & state.written == state.written)
             }),
             Property::sometimes("a-holder-on-each-server", |_, state: &State| {
@@ -375,7 +382,7 @@ impl Model for FailoverModel {
                         .iter()
                         .any(|c| c.connection.is_some_and(|(at, _)| at == server) && c.lease.is_some())
                 };
-                served_by(OLD) && served_by(NEW)
+                served_by(OLD_PRIMARY) && served_by(NEW_PRIMARY)
             }),
         ]
     }

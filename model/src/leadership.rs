@@ -43,19 +43,19 @@ pub struct State {
     observer: Observer,
     newest_reported: u64,
     /// The property that the last step broke.
-    broken: Option<&'static str>,
+    violated: Option<&'static str>,
     led_again: bool,
-    told_of_vacancy: bool,
+    reported_vacancy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Candidate {
     machine: Candidacy,
     /// The application has not resigned since it last campaigned.
-    wants: bool,
+    is_campaigning: bool,
     /// The lock was granted, and the machine does not know yet.
-    has_mail: bool,
-    works: bool,
+    has_unseen_grant: bool,
+    is_working: bool,
     has_lost: bool,
 }
 
@@ -84,32 +84,32 @@ impl LeadershipModel {
         let led = candidate.machine.step() == Step::Lead;
         candidate.machine.handle(input);
         match input {
-            Input::Campaign | Input::Resign => candidate.wants = input == Input::Campaign,
-            Input::Granted { .. } => candidate.has_mail = false,
+            Input::Campaign | Input::Resign => candidate.is_campaigning = input == Input::Campaign,
+            Input::Granted { .. } => candidate.has_unseen_grant = false,
             Input::Lost if self.has(Mutant::GivesUp) => candidate.machine.handle(Input::Resign),
             Input::Lost => candidate.has_lost = true,
             Input::Released if valid => {
                 state.holder = None;
-                state.broken = candidate.works.then_some("work-ends-before-release");
+                state.violated = candidate.is_working.then_some("work-ends-before-release");
             }
             Input::WorkEnded | Input::Released => {}
         }
         if !led && candidate.machine.step() == Step::Lead {
-            let overlaps = candidate.works.then_some("work-ends-before-next-term");
-            state.broken = overlaps.or((!valid).then_some("term-starts-valid"));
+            let overlaps = candidate.is_working.then_some("work-ends-before-next-term");
+            state.violated = overlaps.or((!valid).then_some("term-starts-valid"));
             state.led_again |= candidate.has_lost;
-            candidate.works = true;
+            candidate.is_working = true;
         }
     }
 
     fn read(&self, state: &mut State, now: Timestamp, reading: Reading) {
         match state.observer.handle(now, reading) {
             Some(Change::Leader(token)) => {
-                state.broken = (token.get() < state.newest_reported).then_some("terms-reported-in-order");
+                state.violated = (token.get() < state.newest_reported).then_some("terms-reported-in-order");
                 state.newest_reported = token.get();
             }
             Some(Change::NoLeader) if self.has(Mutant::ForgetsTerms) => state.observer = Observer::default(),
-            Some(Change::NoLeader) => state.told_of_vacancy |= state.newest_reported > 0,
+            Some(Change::NoLeader) => state.reported_vacancy |= state.newest_reported > 0,
             None => {}
         }
     }
@@ -129,15 +129,15 @@ impl Model for LeadershipModel {
             let (valid, step) = (state.holder == Some(index), candidate.machine.step());
             let is_free = state.holder.is_none() && state.granted < self.grants;
             let handle = |input| Action::Handle(index, input);
-            actions.push(handle(if candidate.wants { Input::Resign } else { Input::Campaign }));
-            actions.extend((candidate.works && step != Step::Lead).then_some(Action::Finish(index)));
+            actions.push(handle(if candidate.is_campaigning { Input::Resign } else { Input::Campaign }));
+            actions.extend((candidate.is_working && step != Step::Lead).then_some(Action::Finish(index)));
             actions.extend(match step {
-                _ if candidate.has_mail => {
+                _ if candidate.has_unseen_grant => {
                     Some(handle(Input::Granted { valid: valid || self.has(Mutant::TrustsGrant) }))
                 }
                 Step::Acquire if is_free => Some(Action::Grant(index)),
                 Step::Lead if !valid => Some(handle(Input::Lost)),
-                Step::StopWork if !candidate.works || self.has(Mutant::SkipsWait) => {
+                Step::StopWork if !candidate.is_working || self.has(Mutant::SkipsWait) => {
                     Some(handle(Input::WorkEnded))
                 }
                 Step::Release => Some(handle(Input::Released)),
@@ -151,14 +151,14 @@ impl Model for LeadershipModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let mut next = State { broken: None, ..state.clone() };
+        let mut next = State { violated: None, ..state.clone() };
         match action {
             Action::Grant(index) => {
                 (next.holder, next.granted) = (Some(index), state.granted + 1);
-                next.candidates[index].has_mail = true;
+                next.candidates[index].has_unseen_grant = true;
             }
             Action::Expire => next.holder = None,
-            Action::Finish(index) => next.candidates[index].works = false,
+            Action::Finish(index) => next.candidates[index].is_working = false,
             Action::Handle(index, input) => self.handle(&mut next, index, input),
             Action::Read(now, reading) => self.read(&mut next, now, reading),
         }
@@ -166,27 +166,31 @@ impl Model for LeadershipModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        macro_rules! unbroken {
+        macro_rules! never_violated {
             ($name:literal) => {
-                Property::always($name, |_, state: &State| state.broken != Some($name))
+                Property::always($name, |_, state: &State| state.violated != Some($name))
             };
         }
         vec![
-            unbroken!("term-starts-valid"),
-            unbroken!("work-ends-before-release"),
-            unbroken!("work-ends-before-next-term"),
-            unbroken!("terms-reported-in-order"),
+            never_violated!("term-starts-valid"),
+            never_violated!("work-ends-before-release"),
+            never_violated!("work-ends-before-next-term"),
+            never_violated!("terms-reported-in-order"),
             Property::always("keeps-campaigning", |_, state: &State| {
-                state.candidates.iter().all(|one| !one.wants || one.machine.step() != Step::Idle)
+                state
+                    .candidates
+                    .iter()
+                    .all(|candidate| !candidate.is_campaigning || candidate.machine.step() != Step::Idle)
             }),
             Property::always("idle-holds-nothing", |_, state: &State| {
                 let holder = state.holder.map(|index| state.candidates[index]);
-                holder.is_none_or(|one| {
-                    one.has_mail || !matches!(one.machine.step(), Step::Idle | Step::Acquire)
+                holder.is_none_or(|candidate| {
+                    candidate.has_unseen_grant
+                        || !matches!(candidate.machine.step(), Step::Idle | Step::Acquire)
                 })
             }),
             Property::sometimes("leads-again-after-a-loss", |_, state: &State| state.led_again),
-            Property::sometimes("no-leader-is-reported", |_, state: &State| state.told_of_vacancy),
+            Property::sometimes("no-leader-is-reported", |_, state: &State| state.reported_vacancy),
         ]
     }
 }

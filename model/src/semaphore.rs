@@ -41,7 +41,7 @@ enum Stage {
     #[default]
     Idle,
     /// Requests this permit, or any permit. The client is admitted while a quorum has granted it.
-    Asking(Option<usize>),
+    Requesting(Option<usize>),
     Releasing,
 }
 
@@ -59,7 +59,7 @@ pub enum Action {
 impl State {
     /// The names of the clients that each node has granted.
     pub fn grants(&self) -> [Vec<&'static str>; 3] {
-        self.nodes.map(|places| places.iter().flatten().map(|client| NAMES[*client]).collect())
+        self.nodes.map(|permits| permits.iter().flatten().map(|client| NAMES[*client]).collect())
     }
 
     /// The names of the admitted clients.
@@ -76,24 +76,24 @@ impl State {
     }
 
     /// The permit that a node would grant to this client.
-    fn place(&self, client: usize, node: NodeId) -> Option<usize> {
-        let places = &self.nodes[node.index()];
+    fn grantable_permit(&self, client: usize, node: NodeId) -> Option<usize> {
+        let permits = &self.nodes[node.index()];
         match self.clients[client] {
-            Stage::Asking(Some(permit)) => places[permit].is_none().then_some(permit),
-            _ => places.iter().position(Option::is_none),
+            Stage::Requesting(Some(permit)) => permits[permit].is_none().then_some(permit),
+            _ => permits.iter().position(Option::is_none),
         }
     }
 
     /// The permits that a survey can advise, with at most one node silent.
-    fn advised(&self) -> Vec<usize> {
+    fn advised_permits(&self) -> Vec<usize> {
         let mut permits = Vec::new();
         for silent in QUORUM.all().iter().map(NodeSet::only).chain([NodeSet::EMPTY]) {
             let mut survey = Survey::new(SIZE, QUORUM);
             for node in QUORUM.all().without(silent).iter() {
-                let sighting =
-                    |place: Option<usize>| place.map_or(Sighting::Free, |_| Sighting::Taken(Some(SIZE)));
+                let permit_state =
+                    |holder: Option<usize>| holder.map_or(Sighting::Free, |_| Sighting::Taken(Some(SIZE)));
                 let queue = Sighting::Free;
-                survey.note(self.nodes[node.index()].map(sighting).into_iter().chain([queue]).collect());
+                survey.note(self.nodes[node.index()].map(permit_state).into_iter().chain([queue]).collect());
             }
             for chance in [0.0, 1.0] {
                 if let Advice::Take(permit) = survey.advice(false, chance) {
@@ -120,11 +120,13 @@ impl Model for Design {
             let granted = state.granted(client);
             match (self, stage) {
                 (Self::Locks, Stage::Idle) => {
-                    actions.extend(state.advised().into_iter().map(|permit| Action::Choose(client, permit)));
+                    actions.extend(
+                        state.advised_permits().into_iter().map(|permit| Action::Choose(client, permit)),
+                    );
                 }
-                (_, Stage::Idle | Stage::Asking(_)) => {
+                (_, Stage::Idle | Stage::Requesting(_)) => {
                     let open = QUORUM.all().without(granted).iter();
-                    let free = open.filter(|node| state.place(client, *node).is_some());
+                    let free = open.filter(|node| state.grantable_permit(client, *node).is_some());
                     actions.extend(free.map(|node| Action::Grant(client, node)));
                 }
                 (_, Stage::Releasing) => {}
@@ -136,15 +138,15 @@ impl Model for Design {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = state.clone();
         match action {
-            Action::Choose(client, permit) => next.clients[client] = Stage::Asking(Some(permit)),
+            Action::Choose(client, permit) => next.clients[client] = Stage::Requesting(Some(permit)),
             Action::Grant(client, node) => {
-                next.nodes[node.index()][state.place(client, node)?] = Some(client);
+                next.nodes[node.index()][state.grantable_permit(client, node)?] = Some(client);
                 if state.clients[client] == Stage::Idle {
-                    next.clients[client] = Stage::Asking(None);
+                    next.clients[client] = Stage::Requesting(None);
                 }
             }
             Action::Release(client, node) => {
-                *next.nodes[node.index()].iter_mut().find(|place| **place == Some(client))? = None;
+                *next.nodes[node.index()].iter_mut().find(|holder| **holder == Some(client))? = None;
                 next.clients[client] =
                     if next.granted(client).is_empty() { Stage::Idle } else { Stage::Releasing };
             }

@@ -48,7 +48,7 @@ struct Connection {
     server: usize,
     identity: Identity,
     is_open: bool,
-    is_asked: bool,
+    has_request: bool,
 }
 
 /// One step. The first number is the node.
@@ -67,9 +67,14 @@ pub enum Action {
 }
 
 impl Host {
-    fn counts(self, state: &State, node: usize, Connection { identity, is_asked, .. }: Connection) -> bool {
+    fn counts(
+        self,
+        state: &State,
+        node: usize,
+        Connection { identity, has_request, .. }: Connection,
+    ) -> bool {
         let required = state.servers.required(NodeId::new(node));
-        is_asked
+        has_request
             && (identity.counts() || self == Self::Unidentified && identity == Identity::Unknown)
             && state.round.is_some_and(|round| round.include(required) || self == Self::IgnoresDepartures)
     }
@@ -112,11 +117,14 @@ impl Model for Host {
         match action {
             Action::Begin => {
                 next.round = Some(state.servers.departures());
-                next.connections.iter_mut().flatten().for_each(|one| one.is_asked = one.is_open);
+                next.connections
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|connection| connection.has_request = connection.is_open);
             }
             Action::Connect(node, server) => {
-                let (identity, is_asked) = (Identity::Unknown, state.round.is_some());
-                next.connections[node].push(Connection { server, identity, is_open: true, is_asked });
+                let (identity, has_request) = (Identity::Unknown, state.round.is_some());
+                next.connections[node].push(Connection { server, identity, is_open: true, has_request });
             }
             Action::Break(node) => next.connections[node].last_mut()?.is_open = false,
             Action::Handshake(node, index) => {

@@ -14,7 +14,7 @@ pub const NO_DEADLOCK: &str = "no-deadlock";
 pub const ALL_OR_NONE: &str = "all-or-none";
 
 /// The locks that each client names. One is repeated.
-const NAMED: [&[usize]; 3] = [&[0, 1], &[1, 2, 1], &[2, 0]];
+const REQUESTED_LOCKS: [&[usize]; 3] = [&[0, 1], &[1, 2, 1], &[2, 0]];
 
 /// The correct driver of the state machine, or a variant of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub struct State {
     locks: [Option<usize>; 3],
     clients: [Option<Client>; 3],
     /// A caller was given a lease that had ended.
-    misled: bool,
+    returned_expired_lease: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -70,11 +70,15 @@ pub enum Action {
 
 impl Host {
     fn locks(self, client: usize) -> Vec<usize> {
-        if self == Self::Unordered { NAMED[client][..2].to_vec() } else { order(NAMED[client].to_vec()) }
+        if self == Self::Unordered {
+            REQUESTED_LOCKS[client][..2].to_vec()
+        } else {
+            order(REQUESTED_LOCKS[client].to_vec())
+        }
     }
 
     /// The lock that a client waits for.
-    fn wanted(self, state: &State, index: usize) -> Option<usize> {
+    fn awaited_lock(self, state: &State, index: usize) -> Option<usize> {
         let client = state.clients[index].filter(|client| !client.pending && client.tried.is_none())?;
         let Step::Acquire(position) = client.chain.step() else { return None };
         Some(self.locks(index)[position])
@@ -89,7 +93,9 @@ impl Host {
 
     /// Whether following the holders of the awaited locks leads into a cycle.
     fn is_deadlocked(self, state: &State, index: usize) -> bool {
-        (0..NAMED.len()).try_fold(index, |index, _| state.locks[self.wanted(state, index)?]).is_some()
+        (0..REQUESTED_LOCKS.len())
+            .try_fold(index, |index, _| state.locks[self.awaited_lock(state, index)?])
+            .is_some()
     }
 }
 
@@ -114,7 +120,7 @@ impl Model for Host {
                         .extend(state.locks[lock].is_none().then_some(Action::Answer(index, position, true)));
                 }
             }
-            if self.wanted(state, index).is_some_and(|lock| state.locks[lock].is_none()) {
+            if self.awaited_lock(state, index).is_some_and(|lock| state.locks[lock].is_none()) {
                 actions.push(Action::Acquire(index));
             }
             let is_interrupted = ended(self.valid(state, index)).is_some();
@@ -150,7 +156,7 @@ impl Model for Host {
                 }
             }
             Action::Acquire(index) => {
-                next.locks[self.wanted(state, index)?] = Some(index);
+                next.locks[self.awaited_lock(state, index)?] = Some(index);
                 let client = next.clients[index].as_mut()?;
                 (client.acquired, client.pending) = (client.acquired + 1, true);
             }
@@ -159,8 +165,9 @@ impl Model for Host {
                 let was_granted = client.chain.step() == Step::Grant;
                 client.chain.advance(self.valid(state, index).into_iter());
                 client.pending = false;
-                let holds_all = NAMED[index].iter().all(|lock| state.locks[*lock] == Some(index));
-                next.misled |= !was_granted && client.chain.step() == Step::Grant && !holds_all;
+                let holds_all = REQUESTED_LOCKS[index].iter().all(|lock| state.locks[*lock] == Some(index));
+                next.returned_expired_lease |=
+                    !was_granted && client.chain.step() == Step::Grant && !holds_all;
             }
             Action::Leave(index) => {
                 next.clients[index] = None;
@@ -174,9 +181,9 @@ impl Model for Host {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(NO_DEADLOCK, |host: &Self, state: &State| {
-                !(0..NAMED.len()).any(|index| host.is_deadlocked(state, index))
+                !(0..REQUESTED_LOCKS.len()).any(|index| host.is_deadlocked(state, index))
             }),
-            Property::always(ALL_OR_NONE, |_, state: &State| !state.misled),
+            Property::always(ALL_OR_NONE, |_, state: &State| !state.returned_expired_lease),
             Property::sometimes("granted", |_, state: &State| {
                 state.clients.iter().flatten().any(|client| client.chain.step() == Step::Grant)
             }),

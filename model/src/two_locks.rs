@@ -51,14 +51,14 @@ pub enum Mutant {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Write {
     /// The version that it was computed from.
-    base: u64,
+    base_version: u64,
     versioned: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Holder {
     /// The version that the holder last read or wrote.
-    base: Option<u64>,
+    base_version: Option<u64>,
     /// Its latest refused write.
     refused: Option<Write>,
     /// Whether one of its writes was refused because of the token.
@@ -97,7 +97,7 @@ pub enum Action {
 }
 
 impl TwoLocksModel {
-    fn is(&self, mutant: Mutant) -> bool {
+    fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
@@ -126,11 +126,11 @@ impl TwoLocksModel {
 
     /// Whether a successor of this holder has read the key.
     fn is_late(&self, state: &State, who: usize) -> bool {
-        self.successors(who).any(|other| state.holders[other].base.is_some())
+        self.successors(who).any(|other| state.holders[other].base_version.is_some())
     }
 
     /// Checks the store's decision on a read, or on a write that was computed from the current version.
-    fn judge(&self, state: &mut State, who: usize, admitted: bool) {
+    fn check_decision(&self, state: &mut State, who: usize, admitted: bool) {
         let late = self.is_late(state, who);
         state.late_holder_admitted |= admitted && late;
         state.needless_refusal |= !admitted && !late && self.is_newest(who) && !state.holders[who].fenced;
@@ -140,49 +140,50 @@ impl TwoLocksModel {
         let (fence, before) = (self.fence(who), state.fencing.clone());
         let admitted = state.fencing.read(fence, Reading::Plain, 0).is_ok();
         let was_stale = before.mark(fence.lock).is_some_and(|mark| mark.stale && mark.token == fence.token);
-        if self.is(Mutant::ReadLeavesNoMark) || (self.is(Mutant::ReadKeepsStale) && was_stale) {
+        if self.has_mutant(Mutant::ReadLeavesNoMark) || (self.has_mutant(Mutant::ReadKeepsStale) && was_stale)
+        {
             state.fencing = before;
         }
-        self.judge(state, who, admitted);
+        self.check_decision(state, who, admitted);
         if admitted {
-            state.holders[who].base = Some(state.version);
+            state.holders[who].base_version = Some(state.version);
         }
     }
 
     fn admit(&self, state: &mut State, who: usize, write: Option<Write>) -> Result<(), Refusal> {
         let conditions = Conditions {
             fence: Some(self.fence(who)),
-            expected: write.filter(|write| write.versioned).map(|write| write.base),
+            expected: write.filter(|write| write.versioned).map(|write| write.base_version),
             check_only: write.is_none(),
             yields: false,
         };
         let before = state.fencing.clone();
         let key = Participant { fencing: &mut state.fencing, version: state.version, conditions };
         let verdict = fencing::admit(&mut [key], 0).map_err(|(_, refusal)| refusal);
-        if verdict.is_err() && self.is(Mutant::RefusalKeepsMark) {
+        if verdict.is_err() && self.has_mutant(Mutant::RefusalKeepsMark) {
             state.fencing = before;
         }
         verdict
     }
 
     fn write(&self, state: &mut State, who: usize, versioned: bool) {
-        let Some(base) = state.holders[who].base else { return };
-        let write = Write { base, versioned };
+        let Some(base_version) = state.holders[who].base_version else { return };
+        let write = Write { base_version, versioned };
         state.writes += 1;
         let verdict = self.admit(state, who, Some(write));
-        if base == state.version {
-            self.judge(state, who, verdict.is_ok());
+        if base_version == state.version {
+            self.check_decision(state, who, verdict.is_ok());
         }
         if let Err(refusal) = verdict {
             state.holders[who].refused = Some(write);
             state.holders[who].fenced |= matches!(refusal, Refusal::Fenced(_));
             return;
         }
-        state.update_lost |= invariants::no_lost_update(base, state.version).is_err();
+        state.update_lost |= invariants::no_lost_update(base_version, state.version).is_err();
         state.version += 1;
-        (state.holders[who].base, state.holders[who].wrote) = (Some(state.version), true);
+        (state.holders[who].base_version, state.holders[who].wrote) = (Some(state.version), true);
         state.fencing.note_write(self.fence(who));
-        if self.is(Mutant::NoStaleFlag) {
+        if self.has_mutant(Mutant::NoStaleFlag) {
             let marks = state.fencing.marks().iter().map(|mark| Mark { stale: false, ..mark.clone() });
             state.fencing = Fencing::new(marks.collect(), None);
         }
@@ -200,7 +201,7 @@ impl Model for TwoLocksModel {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (who, holder) in state.holders.iter().enumerate() {
             actions.push(Action::Read(who));
-            if holder.base.is_some() {
+            if holder.base_version.is_some() {
                 actions.extend([Action::Check(who), Action::Renew(who)]);
                 if state.writes < self.writes {
                     actions.extend([Action::Write(who), Action::VersionedWrite(who)]);
@@ -214,13 +215,16 @@ impl Model for TwoLocksModel {
         let mut next = state.clone();
         match action {
             Action::Read(who) => self.read(&mut next, who),
-            Action::Check(who) if self.is(Mutant::CheckIsRead) => {
+            Action::Check(who) if self.has_mutant(Mutant::CheckIsRead) => {
                 _ = next.fencing.read(self.fence(who), Reading::Plain, 0);
             }
             Action::Check(who) => _ = self.admit(&mut next, who, None),
             Action::Renew(who) => {
-                let reading =
-                    if self.is(Mutant::RenewalIsRead) { Reading::Reserving } else { Reading::Renewing };
+                let reading = if self.has_mutant(Mutant::RenewalIsRead) {
+                    Reading::Reserving
+                } else {
+                    Reading::Renewing
+                };
                 _ = next.fencing.read(self.fence(who), reading(0), 0);
             }
             Action::Write(who) => self.write(&mut next, who, false),
@@ -257,7 +261,7 @@ impl Model for TwoLocksModel {
             Property::sometimes("write-after-conflict", |_, state: &State| {
                 let recovered = |holder: &Holder| {
                     let conflict = holder.refused.is_some_and(|write| write.versioned) && !holder.fenced;
-                    conflict && holder.wrote && holder.base == Some(state.version)
+                    conflict && holder.wrote && holder.base_version == Some(state.version)
                 };
                 state.holders.iter().any(recovered)
             }),
@@ -268,15 +272,20 @@ impl Model for TwoLocksModel {
 /// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     let write = |who: usize, kind: &str| {
-        let (name, base) = (client(who), before.holders[who].base.unwrap_or_default());
+        let (name, base_version) = (client(who), before.holders[who].base_version.unwrap_or_default());
         if after.version == before.version {
-            format!("{name}'s {kind}, computed from version {base}, is refused")
+            format!("{name}'s {kind}, computed from version {base_version}, is refused")
         } else {
-            format!("{name}'s {kind}, computed from version {base}, is applied as version {}", after.version)
+            format!(
+                "{name}'s {kind}, computed from version {base_version}, is applied as version {}",
+                after.version
+            )
         }
     };
     match action {
-        Action::Read(who) if after.holders[who].base != Some(after.version) || after.needless_refusal => {
+        Action::Read(who)
+            if after.holders[who].base_version != Some(after.version) || after.needless_refusal =>
+        {
             format!("{}'s read is refused", client(who))
         }
         Action::Read(who) => format!("{} reads version {}", client(who), after.version),

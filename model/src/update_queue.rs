@@ -2,7 +2,7 @@
 //!
 //! A request takes effect in one step, and its reply arrives in another. Tasks can be cancelled or stop
 //! waiting, another process can write or take the lock, and an unanswered write can arrive at any later time.
-//! The clock stands still: the queue's time limits only make it pass less on, or end a wait.
+//! The clock stands still: the queue's time limits could only restrict a handover, or end a wait.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,12 +48,12 @@ pub struct State {
     /// The value and the token that the previous task offers to its successor.
     offer: (u64, Option<u64>),
     /// The latest token, and the tasks that have used it.
-    issued: u64,
-    users: u32,
+    latest_token: u64,
+    lease_users: u32,
     /// Whether this process holds the lock, with that token.
     held: bool,
     version: u64,
-    seen: u64,
+    max_seen_token: u64,
     delayed: BTreeSet<Write>,
     faults: u8,
     lost_update: bool,
@@ -125,9 +125,11 @@ impl Task {
 
 impl State {
     fn read(&mut self, token: Option<u64>) -> Event {
-        self.seen = self.seen.max(token.unwrap_or(0));
+        self.max_seen_token = self.max_seen_token.max(token.unwrap_or(0));
         match token {
-            Some(token) if token < self.seen => Event::Fenced(FencingToken::from_wire(self.seen)),
+            Some(token) if token < self.max_seen_token => {
+                Event::Fenced(FencingToken::from_wire(self.max_seen_token))
+            }
             _ => Event::Version(self.version),
         }
     }
@@ -144,7 +146,7 @@ impl State {
     }
 
     /// The task's write, if one is on its way to the store.
-    fn writing(&self, index: usize) -> Option<Write> {
+    fn pending_write(&self, index: usize) -> Option<Write> {
         let task = &self.tasks[index];
         let (Phase::Running, Step::Write { expected }) = (task.phase, task.update.step()) else {
             return None;
@@ -153,7 +155,7 @@ impl State {
     }
 
     fn release(&mut self, token: Option<u64>) {
-        self.held &= token != Some(self.issued);
+        self.held &= token != Some(self.latest_token);
     }
 }
 
@@ -183,7 +185,7 @@ impl UpdateQueueModel {
                 (task.phase, task.inherited) = (Phase::Running, inherited);
                 task.token = token.take_if(|_| inherited.lease);
                 task.input = if inherited.value { value } else { task.input };
-                state.users += u32::from(task.token == Some(state.issued));
+                state.lease_users += u32::from(task.token == Some(state.latest_token));
                 state.release(token);
                 self.advance(state, index);
             }
@@ -199,12 +201,12 @@ impl UpdateQueueModel {
             (_, Step::Read) => state.tasks[index].phase = Phase::Answered(state.read(token)),
             (_, Step::Verify) => state.tasks[index].phase = Phase::Answered(state.read(None)),
             (_, Step::Write { .. }) => {
-                state.tasks[index].phase = Phase::Answered(state.write(state.writing(index)?));
+                state.tasks[index].phase = Phase::Answered(state.write(state.pending_write(index)?));
             }
             (_, Step::Acquire) => {
-                (state.issued, state.users, state.held) = (state.issued + 1, 1, true);
-                state.tasks[index].token = Some(state.issued);
-                self.handle(state, index, Event::Acquired(Some(FencingToken::from_wire(state.issued))));
+                (state.latest_token, state.lease_users, state.held) = (state.latest_token + 1, 1, true);
+                state.tasks[index].token = Some(state.latest_token);
+                self.handle(state, index, Event::Acquired(Some(FencingToken::from_wire(state.latest_token))));
             }
             (_, Step::Compute) => self.handle(state, index, Event::Computed),
             (_, Step::Release) => {
@@ -270,7 +272,7 @@ impl Model for UpdateQueueModel {
             let step = (task.phase == Phase::Running).then_some(task.update.step());
             let waits =
                 task.phase == Phase::Waiting && task.ticket != state.queue.as_ref().and_then(Queue::first);
-            let is_stale = task.token.is_some_and(|token| token < state.issued);
+            let is_stale = task.token.is_some_and(|token| token < state.latest_token);
             possible.extend([
                 (Action::Perform(index), !(waits || step == Some(Step::Acquire) && state.held)),
                 (Action::Keep(index), step == Some(Step::Compute)),
@@ -278,7 +280,7 @@ impl Model for UpdateQueueModel {
                     Action::Fault(index, Event::Failed),
                     matches!(step, Some(Step::Compute | Step::Write { .. })),
                 ),
-                (Action::Fault(index, Event::Unanswered), state.writing(index).is_some()),
+                (Action::Fault(index, Event::Unanswered), state.pending_write(index).is_some()),
                 (
                     Action::Fault(index, Event::LeaseEnded),
                     is_stale && step.is_some_and(Step::ends_with_lease),
@@ -300,7 +302,7 @@ impl Model for UpdateQueueModel {
             Action::Perform(index) => self.perform(&mut state, index)?,
             Action::Keep(index) => self.handle(&mut state, index, Event::Kept),
             Action::Fault(index, event) => {
-                state.delayed.extend(before.writing(index).filter(|_| event == Event::Unanswered));
+                state.delayed.extend(before.pending_write(index).filter(|_| event == Event::Unanswered));
                 self.handle(&mut state, index, event);
             }
             Action::StopWaiting(index) => {
@@ -308,7 +310,7 @@ impl Model for UpdateQueueModel {
                 self.leave(&mut state, index);
             }
             Action::Cancel(index) => {
-                state.delayed.extend(before.writing(index));
+                state.delayed.extend(before.pending_write(index));
                 state.release(before.tasks[index].token);
                 (state.tasks[index].phase, state.tasks[index].token) = (Phase::Cancelled, None);
                 self.leave(&mut state, index);
@@ -316,7 +318,8 @@ impl Model for UpdateQueueModel {
             Action::Arrive(write) => _ = state.write(write),
             Action::OtherWrite => state.version += 1,
             Action::EndLease => {
-                (state.issued, state.seen, state.held) = (before.issued + 1, before.issued + 1, false)
+                (state.latest_token, state.max_seen_token, state.held) =
+                    (before.latest_token + 1, before.latest_token + 1, false)
             }
         }
         Some(state)
@@ -349,7 +352,9 @@ impl Model for UpdateQueueModel {
             Property::always("lock-released", |_, state: &State| {
                 !state.held || !state.tasks.iter().all(Task::has_ended)
             }),
-            Property::always("bounded-lease", |model: &Self, state: &State| state.users <= model.updates),
+            Property::always("bounded-lease", |model: &Self, state: &State| {
+                state.lease_users <= model.updates
+            }),
             Property::always("no-deadlock", |model: &Self, state: &State| {
                 let mut actions = Vec::new();
                 model.actions(state, &mut actions);
@@ -365,10 +370,10 @@ impl Model for UpdateQueueModel {
 
 /// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
-    let (index, deed) = match action {
+    let (index, description) = match action {
         Action::OtherWrite => return format!("another process writes version {}", after.version),
         Action::EndLease => {
-            return format!("the lease ends, and another process reads with token {}", after.seen);
+            return format!("the lease ends, and another process reads with token {}", after.max_seen_token);
         }
         Action::Arrive(write) => return format!("the unanswered write of {} arrives", client(write.task)),
         Action::Call => (before.tasks.len(), format!("joins the queue at version {}", after.version)),
@@ -378,12 +383,12 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         Action::Fault(index, _) => (index, "meets an error".into()),
         Action::StopWaiting(index) => (index, "stops waiting for its turn".into()),
         Action::Cancel(index) => (index, "is cancelled".into()),
-        Action::Perform(index) => (index, performed(&before.tasks[index], &after.tasks[index])),
+        Action::Perform(index) => (index, describe_performed(&before.tasks[index], &after.tasks[index])),
     };
-    format!("{} {deed}", client(index))
+    format!("{} {description}", client(index))
 }
 
-fn performed(before: &Task, after: &Task) -> String {
+fn describe_performed(before: &Task, after: &Task) -> String {
     let lease = if after.inherited.lease { " under the previous lease" } else { "" };
     match (before.phase, before.update.step(), after.phase) {
         (Phase::Waiting, ..) if after.inherited.value => {

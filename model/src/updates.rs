@@ -57,18 +57,18 @@ pub struct State {
     /// The client's token, until it releases.
     token: Option<u64>,
     /// The lock's latest token. The client's lease has ended if its own is smaller.
-    issued: u64,
+    latest_token: u64,
     delayed: BTreeSet<Write>,
     version: u64,
-    seen: u64,
+    max_seen_token: u64,
     /// Each application of the update: the version that it produced, and the run.
     applied: Vec<(u64, u8)>,
     writes: u8,
     faults: u8,
     /// Whether a write went unanswered.
-    doubted: bool,
+    has_unanswered_write: bool,
     /// Whether the store has dropped the update's operation by age.
-    dropped: bool,
+    operation_id_expired: bool,
 }
 
 /// A transition of the model.
@@ -97,20 +97,20 @@ impl State {
     }
 
     fn lease_ended(&self) -> bool {
-        self.token.is_some_and(|token| token < self.issued)
+        self.token.is_some_and(|token| token < self.latest_token)
     }
 
     fn read(&mut self, token: Option<u64>) -> Event {
-        if token.is_some_and(|token| token < self.seen) {
-            return Event::Fenced(FencingToken::from_wire(self.seen));
+        if token.is_some_and(|token| token < self.max_seen_token) {
+            return Event::Fenced(FencingToken::from_wire(self.max_seen_token));
         }
-        self.seen = token.unwrap_or(self.seen);
+        self.max_seen_token = token.unwrap_or(self.max_seen_token);
         Event::Version(self.version)
     }
 
     fn write(&mut self, write: Write, window: u64) -> Event {
         if let Some(&(version, _)) = self.applied.iter().find(|(at, _)| self.version < at + window)
-            && !self.dropped
+            && !self.operation_id_expired
         {
             return Event::Applied(version);
         }
@@ -126,9 +126,9 @@ impl State {
     fn perform(&mut self, window: u64) -> Event {
         match self.update.step() {
             Step::Acquire => {
-                self.issued += 1;
-                self.token = Some(self.issued);
-                Event::Acquired(Some(FencingToken::from_wire(self.issued)))
+                self.latest_token += 1;
+                self.token = Some(self.latest_token);
+                Event::Acquired(Some(FencingToken::from_wire(self.latest_token)))
             }
             Step::Read => self.read(self.token),
             Step::Verify => self.read(None),
@@ -151,12 +151,12 @@ impl State {
         self.faults += u8::from(matches!(event, Event::Unanswered | Event::Unavailable | Event::Reserved));
         let Step::Write { expected } = self.update.step() else { return event };
         if matches!(event, Event::Unanswered | Event::LeaseEnded) {
-            self.doubted = true;
+            self.has_unanswered_write = true;
             self.delayed.insert(Write { expected, token: self.token, run: self.runs });
         }
         match (mutant, event) {
             (Some(Mutant::DropWrite), Event::LeaseEnded) => {
-                Event::Fenced(FencingToken::from_wire(self.issued))
+                Event::Fenced(FencingToken::from_wire(self.latest_token))
             }
             (Some(Mutant::ReservationAsConflict), Event::Reserved) => Event::Version(self.version),
             _ => event,
@@ -178,15 +178,15 @@ impl Model for UpdateModel {
             update: Update::new(Bounds { window, ..self.bounds }),
             runs: 0,
             token: None,
-            issued: 0,
+            latest_token: 0,
             delayed: BTreeSet::new(),
             version: 0,
-            seen: 0,
+            max_seen_token: 0,
             applied: Vec::new(),
             writes: 0,
             faults: 0,
-            doubted: false,
-            dropped: false,
+            has_unanswered_write: false,
+            operation_id_expired: false,
         }]
     }
 
@@ -203,9 +203,9 @@ impl Model for UpdateModel {
         let current = step == Step::Write { expected: state.version };
         let possible = [
             (Action::Perform, true),
-            (Action::Expire, !state.applied.is_empty() && !state.dropped),
-            (Action::EndLease, state.token == Some(state.issued)),
-            (Action::ShowToken, state.lease_ended() && state.seen < state.issued),
+            (Action::Expire, !state.applied.is_empty() && !state.operation_id_expired),
+            (Action::EndLease, state.token == Some(state.latest_token)),
+            (Action::ShowToken, state.lease_ended() && state.max_seen_token < state.latest_token),
             (Action::Fault(Event::LeaseEnded), state.lease_ended() && (step.ends_with_lease() || writes)),
             (Action::Fault(Event::Failed), requests || matches!(step, Step::Acquire | Step::Compute)),
             (Action::Fault(Event::Kept), step == Step::Compute),
@@ -218,7 +218,7 @@ impl Model for UpdateModel {
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut state = state.clone();
-        if state.dropped && self.mutant != Some(Mutant::IgnoreAge) {
+        if state.operation_id_expired && self.mutant != Some(Mutant::IgnoreAge) {
             state.update.note_write_age(REMEMBERED_FOR);
         }
         match action {
@@ -233,9 +233,9 @@ impl Model for UpdateModel {
             // The write stays in the network, which covers any number of copies.
             Action::Arrive(write) => _ = state.write(write, self.bounds.window),
             Action::OtherWrite => (state.writes, state.version) = (state.writes + 1, state.version + 1),
-            Action::EndLease => state.issued += 1,
-            Action::ShowToken => state.seen = state.issued,
-            Action::Expire => state.dropped = true,
+            Action::EndLease => state.latest_token += 1,
+            Action::ShowToken => state.max_seen_token = state.latest_token,
+            Action::Expire => state.operation_id_expired = true,
         }
         Some(state)
     }
@@ -245,7 +245,7 @@ impl Model for UpdateModel {
             Property::always("at-most-once", |_, state: &State| state.applied.len() <= 1),
             Property::always("true-outcome", |_, state: &State| match state.outcome() {
                 None => true,
-                Some(Outcome::Unknown) => state.doubted,
+                Some(Outcome::Unknown) => state.has_unanswered_write,
                 Some(Outcome::Applied(version)) => state.applied == [(version, state.runs)],
                 Some(Outcome::TokensBehind { .. }) => false,
                 Some(_) => state.applied.is_empty(),
@@ -274,7 +274,7 @@ pub fn describe(before: &State, action: Action, after: &State, window: u64) -> S
         }
         Event::Applied(version) => format!("is recognized as already applied in version {version}"),
         Event::Version(version) => format!("is refused, because the version is {version}"),
-        _ => format!("is refused, because the store has seen token {}", before.seen),
+        _ => format!("is refused, because the store has seen token {}", before.max_seen_token),
     };
     let request = match step {
         Step::Acquire => "the client's acquisition".into(),
@@ -285,7 +285,7 @@ pub fn describe(before: &State, action: Action, after: &State, window: u64) -> S
     };
     let sentence = match (action, step) {
         (Action::Perform, Step::Acquire) => {
-            format!("the client acquires the lock with token {}", after.issued)
+            format!("the client acquires the lock with token {}", after.latest_token)
         }
         (Action::Perform, Step::Compute) => "the client's function computes a new value".into(),
         (Action::Perform, Step::Release) => "the client releases the lock".into(),
@@ -307,8 +307,10 @@ pub fn describe(before: &State, action: Action, after: &State, window: u64) -> S
             format!("the unanswered write that expects version {} arrives, and {answer}", write.expected)
         }
         (Action::OtherWrite, _) => format!("another client writes version {}", after.version),
-        (Action::EndLease, _) => format!("the lease ends, and another client gets token {}", after.issued),
-        (Action::ShowToken, _) => format!("the new holder reads with token {}", after.seen),
+        (Action::EndLease, _) => {
+            format!("the lease ends, and another client gets token {}", after.latest_token)
+        }
+        (Action::ShowToken, _) => format!("the new holder reads with token {}", after.max_seen_token),
         (Action::Expire, _) => {
             "so much time passes that the store forgets the applied write's operation ID".into()
         }

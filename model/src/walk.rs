@@ -29,13 +29,13 @@ pub struct WalkOutcome {
 
 /// The SplitMix64 pseudorandom generator.
 #[derive(Clone, Copy, Debug)]
-struct Dice(u64);
+struct SplitMix64(u64);
 
 /// A disruptive action is accepted once in this many draws. Such actions are almost always enabled, so a
 /// uniform choice would rarely let a client acquire the lock.
-const RARE: usize = 16;
+const DISRUPTION_ODDS: usize = 16;
 
-fn ends_something(action: Action) -> bool {
+fn is_disruptive(action: Action) -> bool {
     matches!(
         action,
         Action::Expire(_)
@@ -51,12 +51,12 @@ fn ends_something(action: Action) -> bool {
     )
 }
 
-impl Dice {
+impl SplitMix64 {
     /// Picks a random action. `actions` must not be empty.
     fn choose(&mut self, actions: &[Action]) -> Action {
         loop {
             let action = actions[self.below(actions.len())];
-            if !ends_something(action) || self.below(RARE) == 0 {
+            if !is_disruptive(action) || self.below(DISRUPTION_ODDS) == 0 {
                 return action;
             }
         }
@@ -80,10 +80,10 @@ pub fn walk<const N: usize, const C: usize>(
     steps: usize,
     properties: &[Property],
 ) -> WalkOutcome {
-    let mut seen = WalkOutcome::default();
+    let mut outcome = WalkOutcome::default();
     let mut actions = Vec::new();
     for seed in seeds {
-        let mut dice = Dice(seed);
+        let mut rng = SplitMix64(seed);
         let mut state = world.start();
         for step in 1..=steps {
             actions.clear();
@@ -91,15 +91,15 @@ pub fn walk<const N: usize, const C: usize>(
             if actions.is_empty() {
                 break;
             }
-            state = world.step(&state, dice.choose(&actions));
-            seen.steps += 1;
+            state = world.step(&state, rng.choose(&actions));
+            outcome.steps += 1;
             let violated = properties.iter().find(|property| !property.is_true(world.settings(), &state));
             if let Some(&property) = violated {
-                seen.wrong = Some(Wrong { seed, steps: step, property });
-                return seen;
+                outcome.wrong = Some(Wrong { seed, steps: step, property });
+                return outcome;
             }
         }
-        seen.contended += u64::from(state.issued.count_ones() >= 2);
+        outcome.contended += u64::from(state.issued.count_ones() >= 2);
     }
-    seen
+    outcome
 }

@@ -43,9 +43,9 @@ struct Writer {
     /// The index of the current update.
     update: u8,
     /// The version that the current update is computed from.
-    base: Option<u64>,
+    base_version: Option<u64>,
     /// A write that was given up, with the version that it was computed from.
-    stale: Option<(u8, u64)>,
+    abandoned_write: Option<(u8, u64)>,
     /// The store has rejected this writer's token.
     fenced: bool,
 }
@@ -62,7 +62,7 @@ pub struct State {
     pub update_lost: bool,
     /// An update was applied twice.
     pub done_twice: bool,
-    done: Vec<Operation>,
+    applied: Vec<Operation>,
 }
 
 /// A transition of the model. A number identifies a writer.
@@ -94,7 +94,7 @@ impl State {
 
     /// The number of updates that were applied.
     pub fn updates(&self) -> usize {
-        self.done.len()
+        self.applied.len()
     }
 }
 
@@ -104,18 +104,18 @@ impl Writers {
     }
 
     /// Executes a write, records any violation, and returns the store's reply.
-    fn write(&self, state: &mut State, who: usize, update: u8, base: u64) -> Written<()> {
+    fn write(&self, state: &mut State, who: usize, update: u8, base_version: u64) -> Written<()> {
         let shown = self.0.shown[who];
-        let operation = Operation((who as u128) << 8 | u128::from(update));
+        let operation_id = Operation((who as u128) << 8 | u128::from(update));
         let before = state.value.version();
-        let expected = shown.version.then_some(base);
-        let written = state.value.write((), self.token(who, shown.writes), expected, operation);
+        let expected = shown.version.then_some(base_version);
+        let written = state.value.write((), self.token(who, shown.writes), expected, operation_id);
         if state.value.version() != before {
-            state.update_lost |= invariants::no_lost_update(base, before).is_err();
-            state.done_twice |= state.done.contains(&operation);
-            state.done.push(operation);
+            state.update_lost |= invariants::no_lost_update(base_version, before).is_err();
+            state.done_twice |= state.applied.contains(&operation_id);
+            state.applied.push(operation_id);
             // Sorting merges states that differ only in the order of updates.
-            state.done.sort();
+            state.applied.sort();
         }
         written
     }
@@ -135,13 +135,13 @@ impl System for Writers {
             forgets,
             update_lost: false,
             done_twice: false,
-            done: Vec::new(),
+            applied: Vec::new(),
         }
     }
 
     fn enabled(&self, state: &State, actions: &mut Vec<Action>) {
         for (who, writer) in state.writers.iter().enumerate() {
-            match writer.base {
+            match writer.base_version {
                 _ if writer.fenced => {}
                 None if writer.update < self.0.updates => actions.push(Action::Read(who)),
                 None => {}
@@ -150,12 +150,12 @@ impl System for Writers {
                     if state.lost > 0 {
                         actions.push(Action::Unheard(who));
                     }
-                    if state.given_up > 0 && writer.stale.is_none() {
+                    if state.given_up > 0 && writer.abandoned_write.is_none() {
                         actions.push(Action::GiveUp(who));
                     }
                 }
             }
-            if writer.stale.is_some() {
+            if writer.abandoned_write.is_some() {
                 actions.push(Action::Late(who));
             }
         }
@@ -171,15 +171,17 @@ impl System for Writers {
                 let token = self.token(who, self.0.shown[who].reads);
                 let writer = &mut next.writers[who];
                 match next.value.read(token) {
-                    Read::Value { version, .. } | Read::Missing { version } => writer.base = Some(version),
+                    Read::Value { version, .. } | Read::Missing { version } => {
+                        writer.base_version = Some(version)
+                    }
                     Read::Fenced { .. } => writer.fenced = true,
                 }
             }
             Action::Write(who) => {
-                let Writer { update, base, .. } = next.writers[who];
-                let written = self.write(&mut next, who, update, base.unwrap_or_default());
+                let Writer { update, base_version, .. } = next.writers[who];
+                let written = self.write(&mut next, who, update, base_version.unwrap_or_default());
                 let writer = &mut next.writers[who];
-                writer.base = None;
+                writer.base_version = None;
                 match written {
                     Written::Applied { .. } => writer.update += 1,
                     // The writer will read again, and recompute the same update.
@@ -188,14 +190,15 @@ impl System for Writers {
                 }
             }
             Action::Unheard(who) => {
-                let Writer { update, base, .. } = next.writers[who];
+                let Writer { update, base_version, .. } = next.writers[who];
                 next.lost -= 1;
-                self.write(&mut next, who, update, base.unwrap_or_default());
+                self.write(&mut next, who, update, base_version.unwrap_or_default());
             }
             Action::GiveUp(who) => {
                 next.given_up -= 1;
                 let writer = &mut next.writers[who];
-                writer.stale = writer.base.take().map(|base| (writer.update, base));
+                writer.abandoned_write =
+                    writer.base_version.take().map(|base_version| (writer.update, base_version));
                 writer.update += 1;
             }
             Action::Forget => {
@@ -203,8 +206,8 @@ impl System for Writers {
                 next.value = Guarded::default();
             }
             Action::Late(who) => {
-                if let Some((update, base)) = next.writers[who].stale.take() {
-                    self.write(&mut next, who, update, base);
+                if let Some((update, base_version)) = next.writers[who].abandoned_write.take() {
+                    self.write(&mut next, who, update, base_version);
                 }
             }
         }
@@ -214,15 +217,15 @@ impl System for Writers {
 
 /// Describes a step for a trace.
 pub fn describe(before: &State, action: Action, after: &State) -> String {
-    let result = |base: Option<u64>| {
-        let (base, version) = (base.unwrap_or_default(), after.value.version());
+    let result = |base_version: Option<u64>| {
+        let (base_version, version) = (base_version.unwrap_or_default(), after.value.version());
         if version == before.value.version() {
-            format!("computed from version {base} changes nothing")
+            format!("computed from version {base_version} changes nothing")
         } else {
-            format!("computed from version {base} is applied as version {version}")
+            format!("computed from version {base_version} is applied as version {version}")
         }
     };
-    let write = |who: usize| format!("{}'s write {}", client(who), result(before.writers[who].base));
+    let write = |who: usize| format!("{}'s write {}", client(who), result(before.writers[who].base_version));
     match action {
         Action::Read(who) | Action::Write(who) if after.writers[who].fenced => {
             format!("the store rejects {}'s token", client(who))
@@ -232,8 +235,8 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         Action::Unheard(who) => write(who) + ", and the reply is lost",
         Action::GiveUp(who) => format!("{} abandons its write, which may still arrive", client(who)),
         Action::Late(who) => {
-            let base = before.writers[who].stale.map(|(_, base)| base);
-            format!("{}'s abandoned write {}", client(who), result(base))
+            let base_version = before.writers[who].abandoned_write.map(|(_, base_version)| base_version);
+            format!("{}'s abandoned write {}", client(who), result(base_version))
         }
         Action::Forget => "the store evicts the value, and with it the version and the largest token".into(),
     }

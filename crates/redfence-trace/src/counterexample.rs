@@ -78,8 +78,8 @@ impl Counterexample {
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         let settings = trace.settings.unwrap_or_else(|| panic!("{}: no settings", file.display()));
         let action = |step: &crate::trace::Step| {
-            let does = step.does.clone().unwrap_or_else(|| panic!("{name}, step {}: no action", step.number));
-            serde_json::from_value(does).unwrap_or_else(|error| {
+            let json = step.does.clone().unwrap_or_else(|| panic!("{name}, step {}: no action", step.number));
+            serde_json::from_value(json).unwrap_or_else(|error| {
                 panic!("{name}, step {}: cannot be done outside the model: {error}", step.number)
             })
         };
@@ -95,9 +95,9 @@ mod tests {
 
     #[test]
     fn every_step_of_a_file_is_an_action() {
-        let read = Counterexample::load("fact4-fence-on-writes-no-lost-update");
-        assert_eq!(read.settings, Settings { protocol: Protocol::Fenced, fence: Fence::Writes });
-        assert_eq!(read.actions.len(), read.trace.steps.len());
-        assert_eq!(read.actions[0], Action::Begin { client: 0 });
+        let loaded = Counterexample::load("fact4-fence-on-writes-no-lost-update");
+        assert_eq!(loaded.settings, Settings { protocol: Protocol::Fenced, fence: Fence::Writes });
+        assert_eq!(loaded.actions.len(), loaded.trace.steps.len());
+        assert_eq!(loaded.actions[0], Action::Begin { client: 0 });
     }
 }

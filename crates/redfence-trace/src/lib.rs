@@ -3,7 +3,7 @@
 //! - [`trace`]: the format in which the model, the simulation and live tests record a run.
 //! - [`counterexample`]: reads the model's committed counterexamples for replay.
 //! - [`marks`]: the situations that the model and the simulation must cover.
-//! - [`queue`]: a reference implementation of an etcd or ZooKeeper lock queue.
+//! - [`queue`]: the executable specification of an etcd or ZooKeeper lock queue.
 //!
 //! This crate must not depend on `redfence`: every edit to the library would then rebuild the model.
 

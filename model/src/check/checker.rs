@@ -32,19 +32,19 @@ impl Checker {
     pub fn find<Y: Specification>(
         self,
         system: &Arc<Y>,
-        how: Search,
+        strategy: Search,
         control: &Control,
         targets: &[Y::Property],
         observed: &[Y::Property],
     ) -> (SearchOutcome<Y>, Vec<Y::Property>) {
         if self == Self::Native {
-            return native(&**system, how, control, targets, observed);
+            return native(&**system, strategy, control, targets, observed);
         }
         let builder = LockModel::new(system.clone(), [targets, observed].concat())
             .stopped_by(control.stop.clone())
             .checker()
             .finish_when(HasDiscoveries::AnyOf(targets.iter().map(|&target| Y::name(target)).collect()));
-        match how {
+        match strategy {
             // With several threads, stateright's breadth-first search does not go level by level.
             Search::Shortest | Search::Length(_) => {
                 finish(&mut builder.spawn_bfs(), &**system, control, targets, observed)
@@ -58,13 +58,13 @@ impl Checker {
 
 fn native<Y: Specification>(
     system: &Y,
-    how: Search,
+    strategy: Search,
     control: &Control,
     targets: &[Y::Property],
     observed: &[Y::Property],
 ) -> (SearchOutcome<Y>, Vec<Y::Property>) {
     let flags: Vec<_> = observed.iter().map(|&property| (property, AtomicBool::new(false))).collect();
-    let outcome = search_dyn(system, how, control, &|system, state| {
+    let outcome = search_dyn(system, strategy, control, &|system, state| {
         for (property, seen) in &flags {
             if !seen.load(Ordering::Relaxed) && system.is_discovery(*property, state) {
                 seen.store(true, Ordering::Relaxed);
@@ -95,7 +95,7 @@ fn finish<Y: Specification>(
     let seen =
         observed.iter().copied().filter(|&property| discoveries.contains_key(Y::name(property))).collect();
     let path = targets.iter().find_map(|&target| discoveries.remove(Y::name(target)));
-    let path = path.map(|path| Trace::of(system, path.into_actions()));
+    let path = path.map(|path| Trace::replay(system, path.into_actions()));
     let cut = path.is_none() && control.stop.load(Ordering::Relaxed);
     (SearchOutcome { path, states, generated: checker.state_count() as u64, depth, cut }, seen)
 }

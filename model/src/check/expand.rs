@@ -7,10 +7,10 @@ use ahash::RandomState;
 
 use super::control::Control;
 use super::system::System;
-use super::visited::{BLOCK, Slots, Visited};
+use super::visited::{BLOCK_SIZE, Table, Visited};
 
 /// The state of a search that all its threads share.
-pub(super) struct Work<'a, Y: System> {
+pub(super) struct SearchContext<'a, Y: System> {
     pub(super) system: &'a Y,
     /// Recognizes the states that end the search.
     pub(super) target: &'a (dyn Fn(&Y, &Y::State) -> bool + Sync),
@@ -34,7 +34,7 @@ pub(super) struct Counts {
     pub(super) depth: u64,
 }
 
-impl<Y: System> Work<'_, Y> {
+impl<Y: System> SearchContext<'_, Y> {
     /// Whether the search has finished or was cancelled.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed) || self.control.stop.load(Ordering::Relaxed)
@@ -42,14 +42,14 @@ impl<Y: System> Work<'_, Y> {
 
     /// Records the initial state as visited.
     pub(super) fn begin(&self, start: &Y::State) {
-        let slots = self.visited.with_room();
+        let slots = self.visited.lock_for_inserts();
         slots.insert(fingerprint(start));
-        slots.added(1);
-        self.count(Counts { states: 1, generated: 1, ..Counts::default() });
+        slots.record_inserts(1);
+        self.add_counts(Counts { states: 1, generated: 1, ..Counts::default() });
     }
 
     /// Adds one thread's counts to the totals, and publishes them as progress.
-    fn count(&self, new: Counts) {
+    fn add_counts(&self, new: Counts) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.states += new.states;
         counts.expanded += new.expanded;
@@ -70,7 +70,7 @@ fn fingerprint(state: &impl std::hash::Hash) -> u64 {
 
 /// One thread's reusable buffers and unpublished counts.
 pub(super) struct Expander<'a, Y: System> {
-    work: &'a Work<'a, Y>,
+    context: &'a SearchContext<'a, Y>,
     actions: Vec<Y::Action>,
     /// The successor for each action. Further elements are stale, and kept for reuse.
     next: Vec<Y::State>,
@@ -79,20 +79,20 @@ pub(super) struct Expander<'a, Y: System> {
 }
 
 impl<'a, Y: System> Expander<'a, Y> {
-    pub(super) fn new(work: &'a Work<'a, Y>) -> Self {
+    pub(super) fn new(context: &'a SearchContext<'a, Y>) -> Self {
         let (actions, next, fingerprints) = (Vec::new(), Vec::new(), Vec::new());
-        Self { work, actions, next, fingerprints, counts: Counts::default() }
+        Self { context, actions, next, fingerprints, counts: Counts::default() }
     }
 
     /// Calls `emit` for each unvisited successor of `state`. Returns `true` as soon as it has emitted a
     /// target.
     pub(super) fn expand(
         &mut self,
-        slots: &Slots,
+        slots: &Table,
         state: &Y::State,
-        mut pass: impl FnMut(Y::Action, Y::State),
+        mut emit: impl FnMut(Y::Action, Y::State),
     ) -> bool {
-        let Work { system, target, .. } = *self.work;
+        let SearchContext { system, target, .. } = *self.context;
         self.actions.clear();
         self.fingerprints.clear();
         system.enabled(state, &mut self.actions);
@@ -105,12 +105,12 @@ impl<'a, Y: System> Expander<'a, Y> {
         }
         self.counts.expanded += 1;
         self.counts.generated += self.actions.len() as u64;
-        slots.fetch(&self.fingerprints);
+        slots.prefetch(&self.fingerprints);
         let next = self.next.iter().zip(&self.fingerprints);
         for (action, (next, &fingerprint)) in self.actions.drain(..).zip(next) {
             if slots.insert(fingerprint) {
                 self.counts.states += 1;
-                pass(action, next.clone());
+                emit(action, next.clone());
                 if target(system, next) {
                     return true;
                 }
@@ -121,13 +121,13 @@ impl<'a, Y: System> Expander<'a, Y> {
 
     /// Whether the thread must release the visited set, so that the set can grow.
     pub(super) fn is_block_done(&self) -> bool {
-        self.counts.states.max(self.counts.expanded) >= BLOCK
+        self.counts.states.max(self.counts.expanded) >= BLOCK_SIZE
     }
 
     /// Adds this thread's counts to the shared totals.
-    pub(super) fn note(&mut self, slots: &Slots, depth: usize) {
+    pub(super) fn publish_counts(&mut self, slots: &Table, depth: usize) {
         let counts = Counts { depth: depth as u64, ..std::mem::take(&mut self.counts) };
-        slots.added(counts.states);
-        self.work.count(counts);
+        slots.record_inserts(counts.states);
+        self.context.add_counts(counts);
     }
 }

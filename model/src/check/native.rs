@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::control::Control;
-use super::expand::{Counts, Work};
+use super::expand::{Counts, SearchContext};
 use super::system::{System, Trace};
 use super::visited::Visited;
 use super::{breadth, depth};
@@ -41,38 +41,38 @@ pub enum Search {
 /// If states remain unexpanded although the search was not cancelled, which would invalidate its verdict.
 pub fn search<Y: System>(
     system: &Arc<Y>,
-    how: Search,
+    strategy: Search,
     control: &Control,
     target: impl Fn(&Y, &Y::State) -> bool + Send + Sync + 'static,
 ) -> SearchOutcome<Y> {
-    search_dyn(&**system, how, control, &target)
+    search_dyn(&**system, strategy, control, &target)
 }
 
 /// The body of [`search`], compiled once per system instead of once per closure and crate.
 #[inline(never)]
 pub(super) fn search_dyn<Y: System>(
     system: &Y,
-    how: Search,
+    strategy: Search,
     control: &Control,
     target: &(dyn Fn(&Y, &Y::State) -> bool + Sync),
 ) -> SearchOutcome<Y> {
-    let threads = match how {
+    let threads = match strategy {
         Search::Shortest => 1,
         Search::Length(threads) | Search::Verdict(threads) => threads,
     };
     let (over, counts) = (AtomicBool::new(false), Mutex::new(Counts::default()));
     let visited = Visited::new(threads);
-    let work = Work { system, target, control, visited, over, counts };
+    let context = SearchContext { system, target, control, visited, over, counts };
     let start = system.start();
-    work.begin(&start);
-    let steps = match how {
+    context.begin(&start);
+    let steps = match strategy {
         _ if target(system, &start) => Some(Vec::new()),
-        Search::Shortest | Search::Length(_) => breadth::search(&work, threads, start),
-        Search::Verdict(_) => depth::search(&work, threads, start),
+        Search::Shortest | Search::Length(_) => breadth::search(&context, threads, start),
+        Search::Verdict(_) => depth::search(&context, threads, start),
     };
     let Counts { states, expanded, generated, depth } =
-        work.counts.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let path = steps.map(|steps| Trace::of(system, steps));
+        context.counts.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let path = steps.map(|steps| Trace::replay(system, steps));
     let cut = path.is_none() && expanded < states;
     assert!(!cut || control.stop.load(Ordering::Relaxed), "{expanded} of {states} states were expanded");
     SearchOutcome { path, states, generated, depth, cut }
@@ -89,7 +89,7 @@ mod tests {
     #[derive(Default)]
     struct Counters(Mutex<HashMap<ThreadId, u64>>);
 
-    const SIDE: u8 = 80;
+    const VALUES_PER_COUNTER: u8 = 80;
 
     impl System for Counters {
         type State = [u8; 3];
@@ -101,7 +101,7 @@ mod tests {
 
         fn enabled(&self, state: &[u8; 3], actions: &mut Vec<usize>) {
             *self.0.lock().unwrap().entry(std::thread::current().id()).or_default() += 1;
-            actions.extend((0..3).filter(|&at| state[at] < SIDE - 1));
+            actions.extend((0..3).filter(|&at| state[at] < VALUES_PER_COUNTER - 1));
         }
 
         fn step(&self, state: &[u8; 3], action: usize) -> [u8; 3] {
@@ -114,12 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn both_threads_have_a_part_in_a_search() {
+    fn both_threads_share_the_work_of_a_search() {
         let counters = Arc::new(Counters::default());
         let found = search(&counters, Search::Verdict(2), &Control::default(), |_, _| false);
-        assert_eq!(found.states, u64::from(SIDE).pow(3));
+        assert_eq!(found.states, u64::from(VALUES_PER_COUNTER).pow(3));
         let expanded: Vec<u64> = counters.0.lock().unwrap().values().copied().collect();
-        let least = expanded.iter().min().filter(|_| expanded.len() == 2);
-        assert!(least.is_some_and(|&least| least > found.states / 20), "{expanded:?}");
+        let min = expanded.iter().min().filter(|_| expanded.len() == 2);
+        assert!(min.is_some_and(|&min| min > found.states / 20), "{expanded:?}");
     }
 }

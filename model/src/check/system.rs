@@ -34,7 +34,7 @@ pub struct Trace<Y: System> {
 
 impl<Y: System> Trace<Y> {
     /// Replays `actions` from the initial state.
-    pub(super) fn of(system: &Y, actions: Vec<Y::Action>) -> Self {
+    pub(super) fn replay(system: &Y, actions: Vec<Y::Action>) -> Self {
         let start = system.start();
         let mut steps: Vec<(Y::Action, Y::State)> = Vec::new();
         for action in actions {

@@ -4,25 +4,25 @@ use super::options::Options;
 use crate::trace::{LaneKind, Moment, Trace, Unit};
 
 /// Width of the column of sentences.
-const TEXT: i32 = 348;
+const SENTENCE_WIDTH: i32 = 348;
 /// The width of that column if it has only step numbers.
-const BARE: i32 = 44;
+const STEP_NUMBER_WIDTH: i32 = 44;
 /// Characters per line of a sentence, in regular and in bold type.
-const LETTERS: usize = 50;
-const BOLD: usize = 44;
-const CLIENT: i32 = 84;
-const NODE: i32 = 92;
-const HEAD: i32 = 92;
+const LINE_CHARS: usize = 50;
+const BOLD_LINE_CHARS: usize = 44;
+const CLIENT_LANE_WIDTH: i32 = 84;
+const NODE_LANE_WIDTH: i32 = 92;
+const HEADER_HEIGHT: i32 = 92;
 /// The part of `HEADER_HEIGHT` that holds the lane headings.
-pub(super) const NAMES: i32 = 38;
+pub(super) const LANE_HEADING_HEIGHT: i32 = 38;
 /// The space below the last step, into which unfinished bars extend.
-const TAIL: i32 = 46;
-const LINE: i32 = 15;
+const TAIL_HEIGHT: i32 = 46;
+const LINE_HEIGHT: i32 = 15;
 /// The height of a line of the title, and the width of ten of its letters.
-pub(super) const TITLE_LINE: i32 = 18;
-const TITLE_LETTERS: i32 = 83;
+pub(super) const TITLE_LINE_HEIGHT: i32 = 18;
+const TITLE_TEN_CHARS_WIDTH: i32 = 83;
 /// The width that the legend needs.
-const LEGEND: i32 = 830;
+const LEGEND_WIDTH: i32 = 830;
 
 /// A range of steps. `to` is `None` if the range lasts to the end of the trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub(super) struct Span {
 }
 
 /// The steps during which a client's lease is valid.
-pub(super) struct Validity {
+pub(super) struct ValiditySpan {
     pub(super) client: usize,
     pub(super) span: Span,
     /// The nodes that have had a key of this client by the start of the lease.
@@ -69,7 +69,7 @@ pub(super) struct Layout {
     rows: Vec<(i32, i32)>,
     /// The text of each step, line by line.
     pub(super) texts: Vec<Vec<String>>,
-    pub(super) validities: Vec<Validity>,
+    pub(super) validities: Vec<ValiditySpan>,
     pub(super) keys: Vec<KeySpan>,
     /// Moments at which there is more than one holder.
     pub(super) overlaps: Vec<Span>,
@@ -79,13 +79,13 @@ pub(super) struct Layout {
 
 impl Layout {
     pub(super) fn new(trace: &Trace, Options { bare, title, .. }: Options<'_>) -> Self {
-        let left = if bare { BARE } else { TEXT };
+        let left = if bare { STEP_NUMBER_WIDTH } else { SENTENCE_WIDTH };
         let mut x = left;
         let lanes: Vec<(String, i32)> = trace
             .lanes
             .iter()
             .map(|lane| {
-                let width = if lane.kind == LaneKind::Node { NODE } else { CLIENT };
+                let width = if lane.kind == LaneKind::Node { NODE_LANE_WIDTH } else { CLIENT_LANE_WIDTH };
                 x += width;
                 (lane.id.clone(), x - width / 2)
             })
@@ -94,25 +94,25 @@ impl Layout {
         let texts: Vec<Vec<String>> = trace
             .steps
             .iter()
-            .map(|step| wrap(&step.sentence, if step.fault { BOLD } else { LETTERS }))
+            .map(|step| wrap(&step.sentence, if step.fault { BOLD_LINE_CHARS } else { LINE_CHARS }))
             .collect();
-        let width = if bare { x + 56 } else { LEGEND.max(x + 56) };
-        let letters = usize::try_from((width - 24) * 10 / TITLE_LETTERS).unwrap_or(0);
-        let title = wrap(title.unwrap_or(&format!("{}: {}", trace.scenario, trace.shows)), letters);
+        let width = if bare { x + 56 } else { LEGEND_WIDTH.max(x + 56) };
+        let max_chars = usize::try_from((width - 24) * 10 / TITLE_TEN_CHARS_WIDTH).unwrap_or(0);
+        let title = wrap(title.unwrap_or(&format!("{}: {}", trace.scenario, trace.shows)), max_chars);
         let more_lines = i32::try_from(title.len() - 1).unwrap_or(0);
-        let head = if bare { NAMES } else { HEAD + more_lines * TITLE_LINE };
+        let head = if bare { LANE_HEADING_HEIGHT } else { HEADER_HEIGHT + more_lines * TITLE_LINE_HEIGHT };
         let mut y = head + 28;
         let mut rows = vec![(head, y)];
         for (step, text) in trace.steps.iter().zip(&texts) {
-            let harms = newly(trace.moment(step.number - 1), &step.after).count();
-            let lines = i32::try_from(text.len() + harms).unwrap_or(i32::MAX / LINE);
-            let row = if bare { 30 } else { (lines * LINE + 11).max(30) };
+            let violations = new_violations(trace.moment(step.number - 1), &step.after).count();
+            let lines = i32::try_from(text.len() + violations).unwrap_or(i32::MAX / LINE_HEIGHT);
+            let row = if bare { 30 } else { (lines * LINE_HEIGHT + 11).max(30) };
             rows.push((y, y + row));
             y += row;
         }
         let mut layout = Self {
             width,
-            height: y + TAIL + 24,
+            height: y + TAIL_HEIGHT + 24,
             bare,
             left,
             right: x,
@@ -139,7 +139,7 @@ impl Layout {
     }
 
     /// The left and right edges of the area with the lanes.
-    pub(super) fn across(&self) -> (i32, i32) {
+    pub(super) fn x_range(&self) -> (i32, i32) {
         (self.left, self.right)
     }
 
@@ -151,7 +151,7 @@ impl Layout {
 
     /// Upper and lower edge of a step's row.
     pub(super) fn row(&self, step: usize) -> (i32, i32) {
-        self.rows.get(step).copied().unwrap_or((HEAD, HEAD))
+        self.rows.get(step).copied().unwrap_or((HEADER_HEIGHT, HEADER_HEIGHT))
     }
 
     /// The y coordinate at which the lanes end.
@@ -160,7 +160,7 @@ impl Layout {
     }
 
     /// Upper and lower end of a bar.
-    pub(super) fn ends(&self, span: Span) -> (i32, i32) {
+    pub(super) fn y_range(&self, span: Span) -> (i32, i32) {
         (self.y(span.from), span.to.map_or(self.bottom() - 12, |step| self.y(step)))
     }
 
@@ -204,22 +204,24 @@ impl Layout {
         let mut keys = Vec::new();
         for (node, lane) in self.nodes.iter().enumerate() {
             let key = |moment: &Moment| {
-                let keeper = moment.nodes.iter().find(|keeper| keeper.lane == *lane)?;
-                keeper.key.as_ref().map(|key| (key.client.clone(), key.attempt))
+                let node_state = moment.nodes.iter().find(|node_state| node_state.lane == *lane)?;
+                node_state.key.as_ref().map(|key| (key.client.clone(), key.attempt))
             };
             for ((owner, _), span) in spans(trace, key) {
                 let Some(client) = self.clients.iter().position(|client| *client == owner) else { continue };
                 let last = trace.moment(trace.steps.len());
-                let keeper = last.nodes.iter().find(|keeper| keeper.lane == *lane);
-                let left = keeper.and_then(|keeper| keeper.key.as_ref()?.left).filter(|_| span.to.is_none());
-                let left = left.map(|left| shown(trace, left));
+                let node_state = last.nodes.iter().find(|node_state| node_state.lane == *lane);
+                let left = node_state
+                    .and_then(|node_state| node_state.key.as_ref()?.left)
+                    .filter(|_| span.to.is_none());
+                let left = left.map(|left| display_time(trace, left));
                 keys.push(KeySpan { node, client, span, left });
             }
         }
         keys
     }
 
-    fn validities_of(&self, trace: &Trace) -> Vec<Validity> {
+    fn validities_of(&self, trace: &Trace) -> Vec<ValiditySpan> {
         let mut validities = Vec::new();
         for (client, lane) in self.clients.iter().enumerate() {
             let of = |moment: &Moment| moment.clients.iter().find(|client| client.lane == *lane).cloned();
@@ -230,8 +232,8 @@ impl Layout {
                 nodes.dedup();
                 let last = of(trace.moment(trace.steps.len()));
                 let left = last.and_then(|client| client.validity_left).filter(|_| span.to.is_none());
-                let left = left.map(|left| shown(trace, left));
-                validities.push(Validity { client, span, nodes, left });
+                let left = left.map(|left| display_time(trace, left));
+                validities.push(ValiditySpan { client, span, nodes, left });
             }
         }
         validities
@@ -244,7 +246,7 @@ pub(super) fn colour(client: usize) -> &'static str {
 }
 
 /// Properties that are violated afterwards and were not before.
-pub(super) fn newly<'a>(before: &'a Moment, after: &'a Moment) -> impl Iterator<Item = &'a String> {
+pub(super) fn new_violations<'a>(before: &'a Moment, after: &'a Moment) -> impl Iterator<Item = &'a String> {
     after.violated.iter().filter(|name| !before.violated.contains(name))
 }
 
@@ -267,20 +269,20 @@ fn spans<K: PartialEq>(trace: &Trace, value: impl Fn(&Moment) -> Option<K>) -> V
 }
 
 fn overlaps(trace: &Trace) -> Vec<Span> {
-    let two = |moment: &Moment| {
+    let has_two_holders = |moment: &Moment| {
         (moment.clients.iter().filter(|client| client.in_validity).count() > 1
             && moment.violated.iter().any(|name| name == "mutual-exclusion"))
         .then_some(())
     };
-    spans(trace, two).into_iter().map(|((), span)| span).collect()
+    spans(trace, has_two_holders).into_iter().map(|((), span)| span).collect()
 }
 
 /// Wraps a sentence at word boundaries.
-fn wrap(sentence: &str, letters: usize) -> Vec<String> {
+fn wrap(sentence: &str, max_chars: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in sentence.split_whitespace() {
         let Some(line) = lines.last_mut() else { break };
-        if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > letters {
+        if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > max_chars {
             lines.push(word.into());
         } else {
             if !line.is_empty() {
@@ -293,7 +295,7 @@ fn wrap(sentence: &str, letters: usize) -> Vec<String> {
 }
 
 /// Converts microseconds to milliseconds for display. Ticks are unchanged.
-pub(super) fn shown(trace: &Trace, span: u64) -> u64 {
+pub(super) fn display_time(trace: &Trace, span: u64) -> u64 {
     if trace.clock.unit == Unit::Microsecond { span / 1_000 } else { span }
 }
 
@@ -305,8 +307,8 @@ mod tests {
     fn a_long_sentence_is_broken_between_words() {
         let sentence =
             "B hears from node 0: granted, number 2; B asks all nodes to rise to 2, and waits for them";
-        let lines = wrap(sentence, LETTERS);
-        assert!(lines.len() == 2 && lines.iter().all(|line| line.chars().count() <= LETTERS), "{lines:?}");
+        let lines = wrap(sentence, LINE_CHARS);
+        assert!(lines.len() == 2 && lines.iter().all(|line| line.chars().count() <= LINE_CHARS), "{lines:?}");
         assert_eq!(lines.join(" "), sentence);
     }
 }

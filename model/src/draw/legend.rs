@@ -2,22 +2,24 @@
 
 use maud::{Markup, html};
 
-use super::layout::{Layout, TITLE_LINE};
+use super::layout::{Layout, TITLE_LINE_HEIGHT};
 use crate::trace::{Trace, Unit};
 
 /// The space for a symbol, and the approximate width of a letter of its explanation.
-const SYMBOL: usize = 21;
-const LETTER: usize = 6;
+const SYMBOL_WIDTH: usize = 21;
+const CHAR_WIDTH: usize = 6;
 const GAP: usize = 12;
 
 /// Title and legend.
 pub(super) fn heading(trace: &Trace, layout: &Layout) -> Markup {
-    let offset = |line: usize| i32::try_from(line).unwrap_or(0) * TITLE_LINE;
+    let offset = |line: usize| i32::try_from(line).unwrap_or(0) * TITLE_LINE_HEIGHT;
     html! {
         @for (index, line) in layout.title.iter().enumerate() {
             text class="title" x="12" y=(22 + offset(index)) { (line) }
         }
-        g transform=(format!("translate(12 {})", 34 + offset(layout.title.len() - 1))) { (legend(trace, layout)) }
+        g transform=(format!("translate(12 {})", 34 + offset(layout.title.len() - 1))) {
+            (legend(trace, layout))
+        }
     }
 }
 
@@ -39,9 +41,11 @@ fn legend(trace: &Trace, layout: &Layout) -> Markup {
     let mut entries = Vec::new();
     for (_, text, symbol) in symbols.into_iter().filter(|(is_used, ..)| *is_used) {
         entries.push(html! {
-            g transform=(format!("translate({x} 0)")) { (symbol) text class="faint" x=(SYMBOL) y="11" { (text) } }
+            g transform=(format!("translate({x} 0)")) {
+                (symbol) text class="faint" x=(SYMBOL_WIDTH) y="11" { (text) }
+            }
         });
-        x += SYMBOL + text.len() * LETTER + GAP;
+        x += SYMBOL_WIDTH + text.len() * CHAR_WIDTH + GAP;
     }
     let time = match trace.clock.unit {
         Unit::None => "no clocks: keys may expire at any time",

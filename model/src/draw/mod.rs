@@ -13,7 +13,7 @@ use std::ops::Range;
 use maud::{Markup, PreEscaped, html};
 
 use crate::trace::Trace;
-use layout::{Layout, NAMES};
+use layout::{LANE_HEADING_HEIGHT, Layout};
 pub use options::Options;
 
 /// Renders the diagram as a standalone SVG document.
@@ -27,10 +27,10 @@ pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
     let layout = Layout::new(trace, options);
     let content = html! {
         title { (layout.title.join(" ")) }
-        desc { (described(trace)) }
-        (paper(&layout))
+        desc { (description(trace)) }
+        (background(&layout))
         @if !options.bare { (legend::heading(trace, &layout)) }
-        (parts::names(trace, &layout))
+        (parts::lane_headings(trace, &layout))
         (steps(trace, &layout, options))
     };
     slice(&layout, "rf", role(options), 0..layout.height, &content)
@@ -43,13 +43,14 @@ pub fn picture(trace: &Trace, options: Options<'_>) -> Markup {
 pub fn sliced(trace: &Trace, options: Options<'_>) -> Markup {
     let layout = Layout::new(trace, options);
     let (start, _) = layout.row(0);
-    let body = html! { desc { (described(trace)) } (paper(&layout)) (steps(trace, &layout, options)) };
+    let top = start - LANE_HEADING_HEIGHT;
+    let body = html! { desc { (description(trace)) } (background(&layout)) (steps(trace, &layout, options)) };
     html! {
         div class="slices" style=(format!("--width: {}px", layout.width)) {
             @if !options.bare {
-                (slice(&layout, "rf", "group", 0..start - NAMES, &legend::heading(trace, &layout)))
+                (slice(&layout, "rf", "group", 0..top, &legend::heading(trace, &layout)))
             }
-            (slice(&layout, "rf headings", "group", start - NAMES..start, &parts::names(trace, &layout)))
+            (slice(&layout, "rf headings", "group", top..start, &parts::lane_headings(trace, &layout)))
             (slice(&layout, "rf rows", role(options), start..layout.height, &body))
         }
     }
@@ -68,7 +69,7 @@ fn role(options: Options<'_>) -> &'static str {
     if options.link.is_some() { "group" } else { "img" }
 }
 
-fn paper(layout: &Layout) -> Markup {
+fn background(layout: &Layout) -> Markup {
     html! {
         style { (PreEscaped(include_str!("style.css"))) }
         rect class="paper" width=(layout.width) height=(layout.height) {}
@@ -82,7 +83,7 @@ fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
         (parts::lanes(trace, layout))
         svg class="spans" width=(layout.width) height=(layout.height) {
             (parts::ticks(trace, layout))
-            (parts::harm(layout))
+            (parts::overlaps(layout))
             (parts::pauses(layout))
             (parts::keys(layout))
             (parts::validities(layout))
@@ -93,7 +94,7 @@ fn steps(trace: &Trace, layout: &Layout, options: Options<'_>) -> Markup {
 }
 
 /// The diagram's description for screen readers.
-fn described(trace: &Trace) -> String {
+fn description(trace: &Trace) -> String {
     let lanes: Vec<&str> = trace.lanes.iter().map(|lane| lane.id.as_str()).collect();
     let end = match trace.first_violation() {
         None => "nothing is violated".into(),

@@ -2,14 +2,14 @@
 
 use maud::{Markup, html};
 
-use super::layout::{Layout, colour, newly, shown};
+use super::layout::{Layout, colour, display_time, new_violations};
 use super::options::Options;
 use crate::trace::{Fence, LaneKind, Mark, MarkKind, Message, RESOURCE, STORED_VALUE, Step, Trace, Unit};
 
 /// Names of the lanes.
-pub(super) fn names(trace: &Trace, layout: &Layout) -> Markup {
+pub(super) fn lane_headings(trace: &Trace, layout: &Layout) -> Markup {
     let (clients, nodes) = layout.size();
-    let (left, right) = layout.across();
+    let (left, right) = layout.x_range();
     let (base, _) = layout.row(0);
     html! {
         line class="rule" x1=(12) x2=(right) y1=(base - 6) y2=(base - 6) {}
@@ -70,11 +70,11 @@ fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Markup {
     }
     let step = &trace.steps[number - 1];
     let lines = &layout.texts[number - 1];
-    let harms: Vec<&String> = newly(trace.moment(number - 1), &step.after).collect();
+    let violations: Vec<&String> = new_violations(trace.moment(number - 1), &step.after).collect();
     if layout.bare {
         return html! { text class="faint" x="30" y=(layout.y(number) + 4) text-anchor="end" { (number) } };
     }
-    let count = i32::try_from(lines.len() + harms.len()).unwrap_or(1);
+    let count = i32::try_from(lines.len() + violations.len()).unwrap_or(1);
     let first = layout.y(number) - (count - 1) * 15 / 2 + 4;
     let y = |line: usize| first + i32::try_from(line).unwrap_or(0) * 15;
     html! {
@@ -82,37 +82,39 @@ fn sentence(trace: &Trace, layout: &Layout, number: usize) -> Markup {
         @for (index, line) in lines.iter().enumerate() {
             text class=[step.fault.then_some("fault-text")] x="40" y=(y(index)) { (line) }
         }
-        @for (index, harm) in harms.iter().enumerate() {
-            text class="harm-text" x="40" y=(y(lines.len() + index)) { "\u{2717} violates " (harm) }
+        @for (index, violation) in violations.iter().enumerate() {
+            text class="harm-text" x="40" y=(y(lines.len() + index)) { "\u{2717} violates " (violation) }
         }
     }
 }
 
 /// A dashed line for each moment at which time passes.
 pub(super) fn ticks(trace: &Trace, layout: &Layout) -> Markup {
-    let (left, right) = layout.across();
+    let (left, right) = layout.x_range();
     let passes = |number: usize| trace.moment(number).at > trace.moment(number - 1).at;
     html! {
         @for number in (1..=trace.steps.len()).filter(|number| passes(*number)) {
             line class="tick" x1=(left) x2=(right) y1=(layout.y(number)) y2=(layout.y(number)) {}
-            text class="faint" x=(right + 6) y=(layout.y(number) + 4) { (time(trace, trace.moment(number).at)) }
+            text class="faint" x=(right + 6) y=(layout.y(number) + 4) {
+                (time(trace, trace.moment(number).at))
+            }
         }
     }
 }
 
 fn time(trace: &Trace, at: u64) -> String {
     match trace.clock.unit {
-        Unit::Microsecond => format!("{} ms", shown(trace, at)),
+        Unit::Microsecond => format!("{} ms", display_time(trace, at)),
         Unit::None | Unit::Tick => format!("t = {at}"),
     }
 }
 
 /// A band where there is more than one holder.
-pub(super) fn harm(layout: &Layout) -> Markup {
-    let (left, right) = layout.across();
+pub(super) fn overlaps(layout: &Layout) -> Markup {
+    let (left, right) = layout.x_range();
     html! {
         @for span in &layout.overlaps {
-            @let (top, bottom) = layout.ends(*span);
+            @let (top, bottom) = layout.y_range(*span);
             rect class="harm" x=(left) width=(right - left) y=(top) height=(bottom - top) {}
         }
     }
@@ -122,7 +124,7 @@ pub(super) fn harm(layout: &Layout) -> Markup {
 pub(super) fn pauses(layout: &Layout) -> Markup {
     html! {
         @for (client, span) in &layout.pauses {
-            @let (top, bottom) = layout.ends(*span);
+            @let (top, bottom) = layout.y_range(*span);
             rect class="paused" x=(layout.client_x(*client) - 14) y=(top) width="28" height=(bottom - top) rx="3" {}
         }
     }
@@ -141,7 +143,7 @@ pub(super) fn lanes(trace: &Trace, layout: &Layout) -> Markup {
 pub(super) fn keys(layout: &Layout) -> Markup {
     html! {
         @for key in &layout.keys {
-            @let (top, bottom) = layout.ends(key.span);
+            @let (top, bottom) = layout.y_range(key.span);
             @let x = layout.key_x(key.node, key.client);
             g class=(colour(key.client)) {
                 rect class="bar" x=(x - 4) y=(top) width="8" height=(bottom - top) {}
@@ -155,7 +157,7 @@ pub(super) fn keys(layout: &Layout) -> Markup {
 pub(super) fn validities(layout: &Layout) -> Markup {
     html! {
         @for validity in &layout.validities {
-            @let (top, bottom) = layout.ends(validity.span);
+            @let (top, bottom) = layout.y_range(validity.span);
             @let own = layout.client_x(validity.client);
             g class=(colour(validity.client)) {
                 rect class="bar" x=(own - 8) y=(top) width="16" height=(bottom - top) rx="3" {}
@@ -192,7 +194,7 @@ fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
     };
     let owner = [&message.from, &message.to].map(|lane| layout.colour(lane)).concat();
     let top = layout.y(message.sent);
-    let way = if to > from { 1 } else { -1 };
+    let direction = if to > from { 1 } else { -1 };
     let late = if message.late { "line late" } else { "line" };
     let end = message.arrives.or(message.lost).map(|step| layout.y(step));
     html! {
@@ -200,11 +202,11 @@ fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
             title { (message.from) " to " (message.to) ": " (label) }
             @match (message.arrives, end) {
                 (Some(_), Some(y)) => {
-                    line class=(late) x1=(from) y1=(top) x2=(to - way * 2) y2=(y) {}
-                    (head(from, top, to, y))
+                    line class=(late) x1=(from) y1=(top) x2=(to - direction * 2) y2=(y) {}
+                    (arrowhead(from, top, to, y))
                     @if to_resource(layout, message) {
-                        @let wide = width(label) * 9 / 10;
-                        rect class="pill" x=(to - 16 - wide) y=(y - 15) width=(wide + 4) height="14" rx="3" {}
+                        @let label_width = width(label) * 9 / 10;
+                        rect class="pill" x=(to - 16 - label_width) y=(y - 15) width=(label_width + 4) height="14" rx="3" {}
                         text class="faint" x=(to - 14) y=(y - 4) text-anchor="end" { (label) }
                     }
                 }
@@ -214,7 +216,7 @@ fn arrow(layout: &Layout, message: &Message, label: &str) -> Markup {
                     path class="line" d=(format!("M {} {} l 8 8 m 0 -8 l -8 8", x - 4, y - 4)) {}
                 }
                 _ => {
-                    line class="line open" x1=(from) y1=(top) x2=(from + way * 34) y2=(top + 14) {}
+                    line class="line open" x1=(from) y1=(top) x2=(from + direction * 34) y2=(top + 14) {}
                 }
             }
         }
@@ -227,7 +229,7 @@ fn to_resource(layout: &Layout, message: &Message) -> bool {
 }
 
 /// The head of an arrow, turned along it.
-fn head(from: i32, top: i32, to: i32, bottom: i32) -> Markup {
+fn arrowhead(from: i32, top: i32, to: i32, bottom: i32) -> Markup {
     let (dx, dy) = (f64::from(to - from), f64::from(bottom - top));
     let angle = dy.atan2(dx).to_degrees().round();
     html! {
@@ -248,37 +250,37 @@ pub(super) fn marks(trace: &Trace, layout: &Layout) -> Markup {
 }
 
 fn mark_at(layout: &Layout, mark: &Mark, y: i32) -> Markup {
-    let (left, right) = layout.across();
+    let (left, right) = layout.x_range();
     let Some(x) = layout.x(&mark.lane) else {
         return html! {
             line class="harm-line" x1=(left) x2=(right) y1=(y) y2=(y) {}
-            (said(left + 6, y - 9, &mark.text, "mark harm-text"))
+            (text_label(left + 6, y - 9, &mark.text, "mark harm-text"))
         };
     };
     html! {
         @match mark.kind {
             MarkKind::Fault => {
                 path class="fault outlined" d=(format!("M {} {} l 9 -16 l 9 16 z", x - 9, y + 7)) {}
-                (said(x + 17, y, &mark.text, "mark fault-text"))
+                (text_label(x + 17, y, &mark.text, "mark fault-text"))
             }
             MarkKind::Wins => g class=(layout.colour(&mark.lane)) {
                 circle class="bar" cx=(x) cy=(y) r="6" {}
-                (said(x + 12, y + 15, &mark.text, "mark"))
+                (text_label(x + 12, y + 15, &mark.text, "mark"))
             },
             MarkKind::Begins => g class=(layout.colour(&mark.lane)) { circle class="bar" cx=(x) cy=(y) r="4" {} },
             MarkKind::Fails | MarkKind::Ends => g class=(layout.colour(&mark.lane)) {
                 path class="line" d=(format!("M {} {} h 16", x - 8, y)) {}
-                (said(x + 12, y + 15, &mark.text, "mark"))
+                (text_label(x + 12, y + 15, &mark.text, "mark"))
             },
             MarkKind::KeyEnds => {}
             MarkKind::Refused => {
                 circle class="harm-line" cx=(x) cy=(y) r="7" {}
                 path class="harm-line" d=(format!("M {} {} l 10 -10", x - 5, y + 5)) {}
-                (said(x + 11, y, &mark.text, "mark"))
+                (text_label(x + 11, y, &mark.text, "mark"))
             }
             MarkKind::Violation => {
                 path class="harm-line" d=(format!("M {} {} l 14 14 m 0 -14 l -14 14", x - 7, y - 7)) {}
-                (said(x - 8 - width(&mark.text), y + 15, &mark.text, "mark harm-text"))
+                (text_label(x - 8 - width(&mark.text), y + 15, &mark.text, "mark harm-text"))
             }
         }
     }
@@ -289,14 +291,14 @@ fn value(layout: &Layout, step: &Step) -> Markup {
     html! {
         @for change in step.changes.iter().filter(|change| change.field == STORED_VALUE) {
             @if let Some(x) = layout.x(&change.lane) {
-                (said(x + 12, layout.y(step.number), &format!("value {} \u{2192} {}", change.before, change.after), "mark"))
+                (text_label(x + 12, layout.y(step.number), &format!("value {} \u{2192} {}", change.before, change.after), "mark"))
             }
         }
     }
 }
 
 /// A label on an opaque background.
-fn said(x: i32, y: i32, text: &str, class: &str) -> Markup {
+fn text_label(x: i32, y: i32, text: &str, class: &str) -> Markup {
     html! {
         rect class="pill" x=(x - 2) y=(y - 8) width=(width(text) + 4) height="15" rx="3" {}
         text class=(class) x=(x) y=(y + 4) { (text) }

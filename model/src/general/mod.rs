@@ -88,7 +88,7 @@ pub struct General<const N: usize, const A: usize> {
 
 impl<const N: usize, const A: usize> General<N, A> {
     /// The attempt index that all untracked attempts share.
-    const SOMEBODY_ELSE: u8 = A as u8;
+    const UNTRACKED_ATTEMPT: u8 = A as u8;
 
     /// Creates the model.
     ///
@@ -118,58 +118,60 @@ impl<const N: usize, const A: usize> General<N, A> {
 
     /// Returns the node's new state and its vote; `None` if it refuses, or its counter would exceed the
     /// bound.
-    fn asked(&self, node: &Node, attempt: u8, action: Action) -> Option<(Node, Stand)> {
+    fn execute(&self, node: &Node, attempt: u8, action: Action) -> Option<(Node, Stand)> {
         let owner = Signer::new(attempt, 0).owner();
-        let mut reference = node.reference();
+        let mut specification = node.reference();
         let request = match action {
             Action::Grant { hint, .. } | Action::Other { hint, .. } => {
                 if !self.settings.ends {
-                    reference.expire();
+                    specification.expire();
                 }
                 Request::Acquire { owner, ttl: Ttl::MAX, hint: u64::from(hint) }
             }
             Action::Confirm { number, .. } => Request::Confirm { owner, number: u64::from(number) },
             _ => return None,
         };
-        let done = execute_mutated(&mut reference, request, self.settings.mutants);
-        let Ok(Reply::Mine(stand)) = done else { return None };
+        let result = execute_mutated(&mut specification, request, self.settings.mutants);
+        let Ok(Reply::Mine(vote)) = result else { return None };
         let mut after = *node;
-        after.take(&reference, Time::Untimed);
-        (stand.number <= u64::from(self.settings.max)).then_some((after, stand))
+        after.take(&specification, Time::Untimed);
+        (vote.number <= u64::from(self.settings.max)).then_some((after, vote))
     }
 
     /// Appends the requests of an attempt that change the node or return a new vote.
     fn requests(&self, state: &State<N, A>, attempt: u8, node: u8, actions: &mut Vec<Action>) {
         let at = usize::from(node);
-        let numbers = 0..=self.settings.max;
-        let grants = numbers.clone().map(|hint| Action::Grant { attempt, node, hint });
-        let confirms = numbers.map(|number| Action::Confirm { attempt, node, number });
+        let counters = 0..=self.settings.max;
+        let grants = counters.clone().map(|hint| Action::Grant { attempt, node, hint });
+        let confirms = counters.map(|number| Action::Confirm { attempt, node, number });
         let mut known: [Option<(Node, Stand)>; 2 * MAX_NUMBER as usize + 2] = [None; _];
-        for (action, place) in grants.chain(confirms).zip(0..) {
-            let Some(outcome) = self.asked(&state.nodes[at], attempt, action) else { continue };
-            let (after, stand) = outcome;
-            let nothing_new = after == state.nodes[at] && state.has_heard(attempt, node, stand);
+        for (action, index) in grants.chain(confirms).zip(0..) {
+            let Some(outcome) = self.execute(&state.nodes[at], attempt, action) else { continue };
+            let (after, vote) = outcome;
+            let nothing_new = after == state.nodes[at] && state.has_vote(attempt, node, vote);
             // Keep only one of the requests that have the same outcome.
-            if nothing_new || known[..place].contains(&Some(outcome)) {
+            if nothing_new || known[..index].contains(&Some(outcome)) {
                 continue;
             }
-            known[place] = Some(outcome);
+            known[index] = Some(outcome);
             actions.push(action);
         }
     }
 
     /// The node's state after a grant to an untracked attempt.
-    fn given_away(&self, state: &State<N, A>, action: Action) -> Option<Node> {
+    fn after_untracked_grant(&self, state: &State<N, A>, action: Action) -> Option<Node> {
         let Action::Other { node, .. } = action else { return None };
-        Some(self.asked(&state.nodes[usize::from(node)], Self::SOMEBODY_ELSE, action)?.0)
+        Some(self.execute(&state.nodes[usize::from(node)], Self::UNTRACKED_ATTEMPT, action)?.0)
     }
 
     /// Appends one grant to an untracked attempt for each distinct effect on the node. Confirms are omitted,
     /// since they raise the counter no further than a grant can.
-    fn requests_of_others(&self, state: &State<N, A>, node: u8, actions: &mut Vec<Action>) {
+    fn untracked_grants(&self, state: &State<N, A>, node: u8, actions: &mut Vec<Action>) {
         let mut known = vec![state.nodes[usize::from(node)]];
         for action in (0..=self.settings.max).map(|hint| Action::Other { node, hint }) {
-            if let Some(after) = self.given_away(state, action).filter(|after| !known.contains(after)) {
+            if let Some(after) =
+                self.after_untracked_grant(state, action).filter(|after| !known.contains(after))
+            {
                 known.push(after);
                 actions.push(action);
             }
@@ -177,12 +179,12 @@ impl<const N: usize, const A: usize> General<N, A> {
     }
 
     /// Appends the expiries, data losses, restarts and recoveries of nodes.
-    fn mishaps(&self, state: &State<N, A>, actions: &mut Vec<Action>) {
+    fn node_faults(&self, state: &State<N, A>, actions: &mut Vec<Action>) {
         for (at, node) in state.nodes.iter().zip(0u8..) {
             if self.settings.ends && at.signer.is_somebody() {
                 actions.push(Action::End(node));
             }
-            if state.wipes > 0 && *at != Node::default() && state.may_forget(node) {
+            if state.wipes > 0 && *at != Node::default() && state.may_lose_data(node) {
                 actions.push(Action::Wipe(node));
             }
             if state.restarts > 0 && (at.epoch > 0 || at.joining > 0) {
@@ -198,17 +200,17 @@ impl<const N: usize, const A: usize> General<N, A> {
         let Rejoin::Joined { twice, snapshots, .. } = self.settings.rejoin else { return };
         for (joiner, id) in state.joiners.iter().zip(0u8..) {
             let mut add = |action| actions.push(Action::Joiner(id, action));
-            if !joiner.has_begun() && state.calls_for_a_join() {
+            if !joiner.has_begun() && state.needs_join() {
                 add(JoinerAction::Begin);
             }
-            let at_once = snapshots && joiner.is_looking();
-            if at_once {
+            let is_atomic = snapshots && joiner.is_looking();
+            if is_atomic {
                 add(JoinerAction::Look);
             }
             for (index, node) in (0..N).zip(0u8..) {
-                if let Some(request) = joiner.call(index).filter(|_| !at_once) {
+                if let Some(request) = joiner.call(index).filter(|_| !is_atomic) {
                     add(JoinerAction::Ask(node));
-                    if twice.includes(request) && joiner.has_room(index) {
+                    if twice.includes(request) && joiner.has_late_capacity(index) {
                         add(JoinerAction::AskTwice(node));
                     }
                 }
@@ -219,16 +221,16 @@ impl<const N: usize, const A: usize> General<N, A> {
         }
     }
 
-    fn hear(&self, state: &mut State<N, A>, attempt: u8, node: u8, action: Action) {
+    fn apply_request(&self, state: &mut State<N, A>, attempt: u8, node: u8, action: Action) {
         let at = usize::from(node);
-        let Some((after, stand)) = self.asked(&state.nodes[at], attempt, action) else { return };
+        let Some((after, vote)) = self.execute(&state.nodes[at], attempt, action) else { return };
         if !state.has_begun(attempt) {
             state.before[usize::from(attempt)] = self.largest_token(state);
         }
         state.nodes[at] = after;
-        state.answer(attempt, node, stand);
+        state.record_vote(attempt, node, vote);
         if matches!(action, Action::Grant { .. }) {
-            state.granted(attempt, node);
+            state.record_grant(attempt, node);
         }
     }
 
@@ -260,13 +262,13 @@ impl<const N: usize, const A: usize> General<N, A> {
         }
     }
 
-    fn take(&self, state: &mut State<N, A>, action: Action) {
+    fn apply(&self, state: &mut State<N, A>, action: Action) {
         match action {
             Action::Grant { attempt, node, .. } | Action::Confirm { attempt, node, .. } => {
-                self.hear(state, attempt, node, action);
+                self.apply_request(state, attempt, node, action);
             }
             Action::Other { node, .. } => {
-                if let Some(after) = self.given_away(state, action) {
+                if let Some(after) = self.after_untracked_grant(state, action) {
                     state.nodes[usize::from(node)] = after;
                 }
             }
@@ -282,7 +284,7 @@ impl<const N: usize, const A: usize> General<N, A> {
             Action::Joiner(joiner, action) => state.join(&self.world, joiner, action),
         }
         if state.wipes == 0 && state.restarts == 0 {
-            state.hurry(&self.world);
+            state.advance_lone_joiner(&self.world);
         }
     }
 }
@@ -311,15 +313,15 @@ impl<const N: usize, const A: usize> System for General<N, A> {
             }
         }
         if self.settings.others {
-            (0u8..).take(N).for_each(|node| self.requests_of_others(state, node, actions));
+            (0u8..).take(N).for_each(|node| self.untracked_grants(state, node, actions));
         }
-        self.mishaps(state, actions);
+        self.node_faults(state, actions);
         self.joiner_steps(state, actions);
     }
 
     fn step(&self, state: &State<N, A>, action: Action) -> State<N, A> {
         let mut next = state.clone();
-        self.take(&mut next, action);
+        self.apply(&mut next, action);
         next
     }
 }

@@ -3,7 +3,7 @@
 use redfence_proto::{FencingToken, invariants};
 
 use super::settings::Rule;
-use super::state::numbers;
+use super::state::counters;
 use super::{General, State};
 
 /// An invariant or a reachability goal.
@@ -25,8 +25,8 @@ pub enum Property {
 
 /// The counter values in a set of votes, in ascending order.
 fn tokens(answers: u64) -> impl Iterator<Item = u8> {
-    let numbers = numbers(answers);
-    (0..8).filter(move |number| numbers & 1 << number != 0)
+    let counters = counters(answers);
+    (0..8).filter(move |number| counters & 1 << number != 0)
 }
 
 const fn token(number: u8) -> FencingToken {
@@ -45,7 +45,7 @@ impl<const N: usize, const A: usize> General<N, A> {
             }
             Property::Win => won.iter().any(|won| *won != 0),
             Property::AllWin => won.iter().all(|won| *won != 0),
-            Property::JoinedNodeCounts => (0..A).any(|attempt| counts_joined(state, &won, attempt)),
+            Property::JoinedNodeCounts => (0..A).any(|attempt| wins_in_joined_epoch(state, &won, attempt)),
         }
     }
 
@@ -55,8 +55,8 @@ impl<const N: usize, const A: usize> General<N, A> {
     }
 
     /// The votes as the winning rule compares them: [`Rule::EpochIgnored`] drops their epochs.
-    fn counted(&self, answers: u64) -> u64 {
-        if self.settings.rule == Rule::EpochIgnored { numbers(answers) } else { answers }
+    fn comparable_votes(&self, answers: u64) -> u64 {
+        if self.settings.rule == Rule::EpochIgnored { counters(answers) } else { answers }
     }
 
     /// For each attempt, the set of votes that enough nodes have returned. Each bit is a win.
@@ -64,26 +64,27 @@ impl<const N: usize, const A: usize> General<N, A> {
         let needed = self.needed();
         state.answers.map(|answers| {
             // Element n is the set of votes that at least n nodes have returned.
-            let mut by = [0; 8];
-            by[0] = u64::MAX;
+            let mut at_least = [0; 8];
+            at_least[0] = u64::MAX;
             for answers in answers {
                 for nodes in (1..=needed).rev() {
-                    by[nodes] |= by[nodes - 1] & self.counted(answers);
+                    at_least[nodes] |= at_least[nodes - 1] & self.comparable_votes(answers);
                 }
             }
-            by[needed]
+            at_least[needed]
         })
     }
 
     /// Whether `later` has the larger token at every node that granted it after `first` and voted for both
     /// wins.
     fn took_over(&self, state: &State<N, A>, won: &[u64; A], first: usize, later: usize) -> bool {
-        let counted =
-            |attempt: usize, at: usize| tokens(won[attempt] & self.counted(state.answers[attempt][at]));
+        let comparable_votes = |attempt: usize, at: usize| {
+            tokens(won[attempt] & self.comparable_votes(state.answers[attempt][at]))
+        };
         (0..N).filter(|at| state.is_granted_after(first, later, *at)).all(|at| {
-            match (counted(first, at).last(), counted(later, at).next()) {
-                (Some(largest), Some(least)) => {
-                    invariants::token_order(token(least), false, Some(token(largest))).is_ok()
+            match (comparable_votes(first, at).last(), comparable_votes(later, at).next()) {
+                (Some(largest), Some(min)) => {
+                    invariants::token_order(token(min), false, Some(token(largest))).is_ok()
                 }
                 _ => true,
             }
@@ -96,7 +97,7 @@ fn is_new_and_larger<const N: usize, const A: usize>(
     won: &[u64; A],
     attempt: usize,
 ) -> bool {
-    let others = (0..A).filter(|other| *other != attempt).fold(0, |all, other| all | numbers(won[other]));
+    let others = (0..A).filter(|other| *other != attempt).fold(0, |all, other| all | counters(won[other]));
     let before = state.before[attempt];
     let before = (before > 0).then_some(token(before));
     tokens(won[attempt]).all(|number| {
@@ -106,11 +107,11 @@ fn is_new_and_larger<const N: usize, const A: usize>(
 }
 
 /// Whether all nodes returned a winning vote outside the initial epoch, which occupies the lowest byte.
-fn counts_joined<const N: usize, const A: usize>(
+fn wins_in_joined_epoch<const N: usize, const A: usize>(
     state: &State<N, A>,
     won: &[u64; A],
     attempt: usize,
 ) -> bool {
-    let told_by_all = state.answers[attempt].iter().fold(won[attempt], |all, answers| all & answers);
-    told_by_all >> 8 != 0
+    let unanimous = state.answers[attempt].iter().fold(won[attempt], |all, answers| all & answers);
+    unanimous >> 8 != 0
 }

@@ -6,10 +6,10 @@ use redfence_proto::rejoin::Command;
 use redfence_proto::{ByNode, NodeId, Quorum, Request, Stand};
 
 use super::settings::{MAX_NUMBER, Settings};
-use crate::world::{self, Joiner, JoinerAction, Node, each_order, mix};
+use crate::world::{self, Joiner, JoinerAction, Node, for_each_tied_order, hash_with};
 
 /// The number of bits that one epoch occupies in a set of votes.
-const NUMBERS: u64 = MAX_NUMBER as u64 + 1;
+const BITS_PER_EPOCH: u64 = MAX_NUMBER as u64 + 1;
 
 /// A set of attempts is a bit mask of this width.
 const MAX_ATTEMPTS: usize = 8;
@@ -25,7 +25,7 @@ pub struct State<const N: usize, const A: usize> {
     pub before: [u8; A],
     /// For each attempt and node, a bit mask of the attempts granted there up to and including its latest
     /// grant.
-    pub(super) earlier: [[u8; N]; A],
+    pub(super) granted_before: [[u8; N]; A],
     /// The joiners, which run bootstraps and rejoins.
     pub joiners: Vec<Joiner<N>>,
     /// How often a node may still lose its data.
@@ -43,7 +43,7 @@ impl<const N: usize, const A: usize> State<N, A> {
             nodes: [node; N],
             answers: [[0; N]; A],
             before: [0; A],
-            earlier: [[0; N]; A],
+            granted_before: [[0; N]; A],
             joiners,
             wipes: settings.wipes,
             restarts: settings.restarts,
@@ -57,36 +57,36 @@ impl<const N: usize, const A: usize> State<N, A> {
         self.answers[usize::from(attempt)] != [0; N]
     }
 
-    pub(super) fn has_heard(&self, attempt: u8, node: u8, stand: Stand) -> bool {
-        self.answers[usize::from(attempt)][usize::from(node)] & bit(stand) != 0
+    pub(super) fn has_vote(&self, attempt: u8, node: u8, vote: Stand) -> bool {
+        self.answers[usize::from(attempt)][usize::from(node)] & vote_bit(vote) != 0
     }
 
-    pub(super) fn answer(&mut self, attempt: u8, node: u8, stand: Stand) {
-        self.answers[usize::from(attempt)][usize::from(node)] |= bit(stand);
+    pub(super) fn record_vote(&mut self, attempt: u8, node: u8, vote: Stand) {
+        self.answers[usize::from(attempt)][usize::from(node)] |= vote_bit(vote);
     }
 
-    pub(super) fn granted(&mut self, attempt: u8, node: u8) {
+    pub(super) fn record_grant(&mut self, attempt: u8, node: u8) {
         let (index, at) = (usize::from(attempt), usize::from(node));
         for other in 0..A {
-            let was_granted = self.earlier[other][at] & 1 << other;
-            self.earlier[index][at] |= was_granted;
+            let was_granted = self.granted_before[other][at] & 1 << other;
+            self.granted_before[index][at] |= was_granted;
         }
-        self.earlier[index][at] |= 1 << attempt;
+        self.granted_before[index][at] |= 1 << attempt;
     }
 
     /// Whether every grant to `later` came after every one to `first` at this node.
     pub(super) fn is_granted_after(&self, first: usize, later: usize, at: usize) -> bool {
-        self.earlier[later][at] & 1 << first != 0 && self.earlier[first][at] & 1 << later == 0
+        self.granted_before[later][at] & 1 << first != 0 && self.granted_before[first][at] & 1 << later == 0
     }
 
     /// Whether a node is non-voting or the epochs differ. Otherwise a rejoin would end at once.
-    pub(super) fn calls_for_a_join(&self) -> bool {
+    pub(super) fn needs_join(&self) -> bool {
         let one = self.nodes[0].epoch;
         self.nodes.iter().any(|node| node.epoch == 0 || node.epoch != one)
     }
 
     /// Whether this node may lose its data. Joins assume that a quorum of nodes has kept its counters.
-    pub(super) fn may_forget(&self, node: u8) -> bool {
+    pub(super) fn may_lose_data(&self, node: u8) -> bool {
         let others = self.nodes.iter().zip(0u8..).filter(|(at, other)| *other != node && !at.lost);
         self.joiners.is_empty() || Quorum::of(N).is_reached_by(others.count())
     }
@@ -95,14 +95,17 @@ impl<const N: usize, const A: usize> State<N, A> {
         let joiner = &mut self.joiners[usize::from(id)];
         match action {
             JoinerAction::Begin => joiner.begin(world),
-            JoinerAction::Ask(node) => self.ask(world, id, node),
+            JoinerAction::Ask(node) => self.deliver_joiner_request(world, id, node),
             JoinerAction::Look => {
-                let asked = (0u8..).take(N).filter(|&node| joiner.call(usize::from(node)).is_some());
-                asked.collect::<Vec<_>>().into_iter().for_each(|node| self.ask(world, id, node));
+                let probed = (0u8..).take(N).filter(|&node| joiner.call(usize::from(node)).is_some());
+                probed
+                    .collect::<Vec<_>>()
+                    .into_iter()
+                    .for_each(|node| self.deliver_joiner_request(world, id, node));
             }
             JoinerAction::AskTwice(node) => {
                 joiner.repeat(usize::from(node));
-                self.ask(world, id, node);
+                self.deliver_joiner_request(world, id, node);
             }
             JoinerAction::ArriveLate(node) => {
                 if let Some(command) = joiner.take_stale(usize::from(node)) {
@@ -114,22 +117,22 @@ impl<const N: usize, const A: usize> State<N, A> {
         }
     }
 
-    fn ask(&mut self, world: &world::Settings, joiner: u8, node: u8) {
+    fn deliver_joiner_request(&mut self, world: &world::Settings, joiner: u8, node: u8) {
         let (index, at) = (usize::from(joiner), usize::from(node));
         let Some(command) = self.joiners[index].call(at) else { return };
         let response = self.nodes[at].obey(world, command);
-        self.joiners[index].hear(world, at, response);
+        self.joiners[index].receive(world, at, response);
     }
 
     /// Lets a lone joiner begin, probe and claim at once, since clients cannot observe when it does.
-    pub(super) fn hurry(&mut self, world: &world::Settings) {
+    pub(super) fn advance_lone_joiner(&mut self, world: &world::Settings) {
         loop {
             let mut open = self.joiners.iter().zip(0u8..).filter(|(joiner, _)| !joiner.is_over());
             let Some((joiner, id)) = open.next().filter(|(joiner, _)| !joiner.has_stale()) else { return };
             if open.next().is_some() {
                 return;
             }
-            let unseen = |command: &Command| {
+            let is_unobservable = |command: &Command| {
                 matches!(
                     command,
                     Command::Probe
@@ -137,10 +140,10 @@ impl<const N: usize, const A: usize> State<N, A> {
                 )
             };
             let next = match joiner.has_begun() {
-                false => self.calls_for_a_join().then_some(JoinerAction::Begin),
+                false => self.needs_join().then_some(JoinerAction::Begin),
                 true => (0..N)
                     .zip(0u8..)
-                    .find(|(at, _)| joiner.call(*at).is_some_and(unseen))
+                    .find(|(at, _)| joiner.call(*at).is_some_and(is_unobservable))
                     .map(|(_, node)| JoinerAction::Ask(node)),
             };
             let Some(action) = next else { return };
@@ -150,44 +153,46 @@ impl<const N: usize, const A: usize> State<N, A> {
 
     /// The state's hash without symmetry reduction.
     pub fn plain(&self) -> u64 {
-        self.numbered(&std::array::from_fn(|index| index), false)
+        self.hash_permuted(&std::array::from_fn(|index| index), false)
     }
 
     /// A hash that is equal for all states that differ only in the numbering of nodes and attempts.
     pub fn canonical(&self) -> u64 {
-        let rank: [u64; A] = std::array::from_fn(|index| self.rank(index));
+        let sort_key: [u64; A] = std::array::from_fn(|index| self.sort_key(index));
         let mut order: [usize; A] = std::array::from_fn(|index| index);
-        order.sort_unstable_by_key(|&index| rank[index]);
-        let mut least = u64::MAX;
-        each_order(&mut order, 0, &rank, &mut |order| least = least.min(self.numbered(order, true)));
-        least
+        order.sort_unstable_by_key(|&index| sort_key[index]);
+        let mut min = u64::MAX;
+        for_each_tied_order(&mut order, 0, &sort_key, &mut |order| {
+            min = min.min(self.hash_permuted(order, true))
+        });
+        min
     }
 
     /// A sort key for an attempt that is independent of the numbering of nodes.
-    fn rank(&self, index: usize) -> u64 {
+    fn sort_key(&self, index: usize) -> u64 {
         let held =
             |at: usize| self.nodes[at].signer.client().is_some_and(|client| usize::from(client) == index);
         let mut cells: [u64; N] =
             std::array::from_fn(|at| self.answers[index][at] << 1 | u64::from(held(at)));
         cells.sort_unstable();
-        mix(|h| {
+        hash_with(|h| {
             h.write_u8(self.before[index]);
             cells.iter().for_each(|&cell| h.write_u64(cell));
         })
     }
 
-    fn numbered(&self, order: &[usize; A], sort: bool) -> u64 {
+    fn hash_permuted(&self, order: &[usize; A], sort: bool) -> u64 {
         // The untracked attempts keep their shared index, `A`.
-        let mut place = [A as u8; MAX_ATTEMPTS + 1];
+        let mut permutation = [A as u8; MAX_ATTEMPTS + 1];
         for (to, &from) in (0u8..).zip(order) {
-            place[from] = to;
+            permutation[from] = to;
         }
         let mut columns: [u64; N] = std::array::from_fn(|at| {
-            mix(|h| {
-                h.write_u64(self.nodes[at].word(&place));
+            hash_with(|h| {
+                h.write_u64(self.nodes[at].pack_word(&permutation));
                 for &index in order {
                     h.write_u64(self.answers[index][at]);
-                    h.write_u8(placed(self.earlier[index][at], &place[..A]));
+                    h.write_u8(permuted(self.granted_before[index][at], &permutation[..A]));
                 }
                 self.joiners.iter().for_each(|joiner| joiner.hash_node(NodeId::new(at), h));
             })
@@ -195,7 +200,7 @@ impl<const N: usize, const A: usize> State<N, A> {
         if sort {
             columns.sort_unstable();
         }
-        mix(|h| {
+        hash_with(|h| {
             columns.iter().for_each(|&column| h.write_u64(column));
             order.iter().for_each(|&index| h.write_u8(self.before[index]));
             self.joiners.iter().for_each(|joiner| joiner.hash_shared(h));
@@ -207,16 +212,19 @@ impl<const N: usize, const A: usize> State<N, A> {
 }
 
 /// Renumbers a set of attempts.
-fn placed(set: u8, place: &[u8]) -> u8 {
-    (0..).zip(place).filter(|(index, _)| set & 1 << index != 0).fold(0, |set, (_, place)| set | 1 << place)
+fn permuted(set: u8, permutation: &[u8]) -> u8 {
+    (0..)
+        .zip(permutation)
+        .filter(|(index, _)| set & 1 << index != 0)
+        .fold(0, |set, (_, permutation)| set | 1 << permutation)
 }
 
-fn bit(stand: Stand) -> u64 {
-    1 << (NUMBERS * (stand.epoch - 1) + stand.number)
+fn vote_bit(vote: Stand) -> u64 {
+    1 << (BITS_PER_EPOCH * (vote.epoch - 1) + vote.number)
 }
 
 /// Reduces a set of votes to their counter values, ignoring epochs.
-pub(super) fn numbers(answers: u64) -> u64 {
+pub(super) fn counters(answers: u64) -> u64 {
     answers.to_le_bytes().into_iter().fold(0, |all, epoch| all | u64::from(epoch))
 }
 

@@ -4,7 +4,7 @@ use redfence_proto::queue::{AcquireFailure, Campaign, Config, Enqueued, Event, F
 use redfence_proto::session::{LostReason, ReleaseOutcome};
 use redfence_proto::{FencingToken, Timestamp};
 
-use super::settings::at;
+use super::settings::timestamp;
 
 /// A client that competes for the lock.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -112,13 +112,13 @@ impl Client {
     pub(super) fn begin(&mut self, config: &Config, clock: u8, before: Option<FencingToken>) {
         (self.clock, self.before) = (clock, before);
         let mut outputs = Vec::new();
-        self.campaign = Some(Campaign::new(config, at(clock), &mut outputs));
-        self.follow(&outputs);
+        self.campaign = Some(Campaign::new(config, timestamp(clock), &mut outputs));
+        self.apply_outputs(&outputs);
     }
 
     /// Whether the client has begun, and has neither finished nor crashed.
     pub fn is_running(&self) -> bool {
-        self.campaign.as_ref().is_some_and(|campaign| !campaign.is_done()) && !self.is_dead
+        self.campaign.as_ref().is_some_and(|acquisition| !acquisition.is_done()) && !self.is_dead
     }
 
     /// Whether the acquisition has begun.
@@ -128,7 +128,7 @@ impl Client {
 
     /// Whether the state machine has finished.
     pub fn is_done(&self) -> bool {
-        self.campaign.as_ref().is_some_and(|campaign| campaign.is_done())
+        self.campaign.as_ref().is_some_and(|acquisition| acquisition.is_done())
     }
 
     /// Whether an abandoned request to enter the queue may still arrive.
@@ -140,8 +140,8 @@ impl Client {
     pub(super) fn is_due(&self, config: &Config) -> bool {
         self.campaign
             .as_ref()
-            .and_then(|campaign| campaign.poll_timeout(config))
-            .is_some_and(|due| due <= at(self.clock))
+            .and_then(|acquisition| acquisition.poll_timeout(config))
+            .is_some_and(|due| due <= timestamp(self.clock))
     }
 
     /// Whether the caller can release the lock or cancel the acquisition now.
@@ -160,28 +160,28 @@ impl Client {
 
     /// Whether the state machine reports a lease that has not expired.
     pub(super) fn is_valid(&self) -> bool {
-        self.valid_until().is_some_and(|until| at(self.clock) < until)
+        self.valid_until().is_some_and(|until| timestamp(self.clock) < until)
     }
 
     /// The lease's deadline, according to the state machine.
     pub(super) fn valid_until(&self) -> Option<Timestamp> {
-        self.campaign.as_ref().and_then(|campaign| campaign.held()).map(|(_, until)| until)
+        self.campaign.as_ref().and_then(|acquisition| acquisition.held()).map(|(_, until)| until)
     }
 
     /// Advances the client's clock by one tick.
     pub(super) fn tick(&mut self) {
         self.clock += 1;
-        self.is_over |= self.valid_until().is_some_and(|until| at(self.clock) >= until);
+        self.is_over |= self.valid_until().is_some_and(|until| timestamp(self.clock) >= until);
     }
 
-    pub(super) fn take_entered(&mut self) -> Option<Result<Option<Enqueued>, Fault>> {
+    pub(super) fn take_enter_reply(&mut self) -> Option<Result<Option<Enqueued>, Fault>> {
         match std::mem::take(&mut self.request) {
             Request::Entered(answer) => Some(answer),
             _ => None,
         }
     }
 
-    pub(super) fn take_turn(&mut self) -> Option<Result<(), Fault>> {
+    pub(super) fn take_queue_read(&mut self) -> Option<Result<(), Fault>> {
         match std::mem::take(&mut self.turn) {
             Turn::Looked(answer) => Some(answer),
             _ => None,
@@ -196,20 +196,20 @@ impl Client {
     }
 
     /// Passes an input to the state machine, and applies its outputs.
-    pub(super) fn tell(&mut self, config: &Config, input: Input) {
+    pub(super) fn handle_input(&mut self, config: &Config, input: Input) {
         let gone = Err(Fault::Gone);
         self.heard_gone |=
             input == Input::Gone || matches!(input, Input::Renewed { answer, .. } if answer == gone);
-        let Some(campaign) = &mut self.campaign else { return };
+        let Some(acquisition) = &mut self.campaign else { return };
         let mut outputs = Vec::new();
-        campaign.handle(config, at(self.clock), input, &mut outputs);
-        self.follow(&outputs);
+        acquisition.handle(config, timestamp(self.clock), input, &mut outputs);
+        self.apply_outputs(&outputs);
         if self.is_done() {
-            self.rest();
+            self.reset();
         }
     }
 
-    fn follow(&mut self, outputs: &[Output]) {
+    fn apply_outputs(&mut self, outputs: &[Output]) {
         for output in outputs {
             match *output {
                 Output::Enter(_) => self.request = Request::Entering,
@@ -221,12 +221,12 @@ impl Client {
                     self.request = Request::Leaving;
                 }
                 Output::Tidy => {}
-                Output::Event(event) => self.hear(event),
+                Output::Event(event) => self.report(event),
             }
         }
     }
 
-    fn hear(&mut self, event: Event) {
+    fn report(&mut self, event: Event) {
         self.told = match event {
             Event::Acquired { token, .. } => {
                 self.token = Some(token);
@@ -240,7 +240,7 @@ impl Client {
     }
 
     /// Clears the clock and the pending requests of a finished client, so that equivalent states merge.
-    fn rest(&mut self) {
+    fn reset(&mut self) {
         (self.clock, self.is_over) = (0, false);
         (self.request, self.turn, self.renewal, self.watches) =
             (Request::None, Turn::None, Renewal::None, false);
@@ -250,6 +250,6 @@ impl Client {
     pub(super) fn die(&mut self) {
         self.is_dead = true;
         self.enter_is_late |= self.request == Request::Entering;
-        self.rest();
+        self.reset();
     }
 }

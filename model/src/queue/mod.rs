@@ -114,133 +114,133 @@ impl<const C: usize> Contenders<C> {
         &self.config
     }
 
-    fn enabled_of(&self, state: &State<C>, who: u8, actions: &mut Vec<Action>) {
-        let client = &state.clients[usize::from(who)];
-        let place = state.place(who);
+    fn client_actions(&self, state: &State<C>, client_id: u8, actions: &mut Vec<Action>) {
+        let client = &state.clients[usize::from(client_id)];
+        let entry = state.place(client_id);
         if client.has_late_enter() {
-            actions.push(Action::ArriveLate(who));
+            actions.push(Action::ArriveLate(client_id));
         }
-        if let Some(place) = place {
-            if place.left <= self.settings.early.into() {
-                actions.push(Action::Expire(who));
+        if let Some(entry) = entry {
+            if entry.left <= self.settings.early.into() {
+                actions.push(Action::Expire(client_id));
             }
             if state.faults.removals > 0 {
-                actions.push(Action::Remove(who));
+                actions.push(Action::Remove(client_id));
             }
         }
         if !client.is_running() {
-            let is_next = usize::from(who) == state.begun();
+            let is_next = usize::from(client_id) == state.begun_count();
             if is_next && !client.has_begun() {
-                actions.push(Action::Begin(who));
+                actions.push(Action::Begin(client_id));
             }
             return;
         }
         if self.settings.liveness == Liveness::Session
-            && place.is_some_and(|p| p.left < self.settings.ttl.into())
+            && entry.is_some_and(|p| p.left < self.settings.ttl.into())
         {
-            actions.push(Action::Ping(who));
+            actions.push(Action::Ping(client_id));
         }
         if state.faults.deaths > 0 {
-            actions.push(Action::Die(who));
+            actions.push(Action::Die(client_id));
         }
         if state.faults.fast > 0 {
-            actions.push(Action::Gain(who));
+            actions.push(Action::Gain(client_id));
         }
         if client.is_due(&self.config) {
-            actions.push(Action::Wake(who));
+            actions.push(Action::Wake(client_id));
         }
         if client.may_release(self.settings.give_up) {
-            actions.push(Action::Release(who));
+            actions.push(Action::Release(client_id));
         }
-        if client.watches && place.is_none() {
-            actions.push(Action::SeeGone(who));
+        if client.watches && entry.is_none() {
+            actions.push(Action::SeeGone(client_id));
         }
-        self.requests_of(state, who, actions);
-        self.turn_of(state, who, actions);
+        self.request_actions(state, client_id, actions);
+        self.watch_actions(state, client_id, actions);
     }
 
-    fn requests_of(&self, state: &State<C>, who: u8, actions: &mut Vec<Action>) {
-        let client = &state.clients[usize::from(who)];
+    fn request_actions(&self, state: &State<C>, client_id: u8, actions: &mut Vec<Action>) {
+        let client = &state.clients[usize::from(client_id)];
         let unanswered = state.faults.unanswered > 0;
-        let mut open = |slot: Slot, is_done: bool| {
-            let next = if is_done { Action::Hear(who, slot) } else { Action::Serve(who, slot) };
+        let mut add_request = |slot: Slot, is_done: bool| {
+            let next = if is_done { Action::Hear(client_id, slot) } else { Action::Serve(client_id, slot) };
             actions.push(next);
             if unanswered {
-                actions.push(Action::GiveUpOn(who, slot));
+                actions.push(Action::GiveUpOn(client_id, slot));
             }
         };
         match client.request {
             Request::None => {}
-            Request::Entering => open(Slot::Enter, false),
-            Request::Entered(_) => open(Slot::Enter, true),
-            Request::Leaving => open(Slot::Leave, true),
+            Request::Entering => add_request(Slot::Enter, false),
+            Request::Entered(_) => add_request(Slot::Enter, true),
+            Request::Leaving => add_request(Slot::Leave, true),
         }
         match client.renewal {
             Renewal::None => {}
-            Renewal::Sent(_) => open(Slot::Renewal, false),
-            Renewal::Done(..) => open(Slot::Renewal, true),
+            Renewal::Sent(_) => add_request(Slot::Renewal, false),
+            Renewal::Done(..) => add_request(Slot::Renewal, true),
         }
         match client.turn {
             Turn::None | Turn::Watching(_) | Turn::Missed => {}
-            Turn::Looking => open(Slot::Turn, false),
-            Turn::Looked(_) => open(Slot::Turn, true),
+            Turn::Looking => add_request(Slot::Turn, false),
+            Turn::Looked(_) => add_request(Slot::Turn, true),
         }
         if client.request == Request::Leaving && unanswered {
-            actions.push(Action::LeaveUnheard(who));
+            actions.push(Action::LeaveUnheard(client_id));
         }
     }
 
-    fn turn_of(&self, state: &State<C>, who: u8, actions: &mut Vec<Action>) {
-        match state.clients[usize::from(who)].turn {
+    fn watch_actions(&self, state: &State<C>, client_id: u8, actions: &mut Vec<Action>) {
+        match state.clients[usize::from(client_id)].turn {
             Turn::Watching(before) => {
-                if state.place(who).is_none() || !state.has_token(before) {
-                    actions.push(Action::WatchFires(who));
+                if state.place(client_id).is_none() || !state.has_token(before) {
+                    actions.push(Action::WatchFires(client_id));
                     if state.faults.watches > 0 {
-                        actions.push(Action::WatchMissed(who));
+                        actions.push(Action::WatchMissed(client_id));
                     }
                 }
             }
-            Turn::Missed if self.settings.polls => actions.push(Action::Poll(who)),
+            Turn::Missed if self.settings.polls => actions.push(Action::Poll(client_id)),
             Turn::None | Turn::Looking | Turn::Looked(_) | Turn::Missed => {}
         }
     }
 
-    fn serve(&self, state: &mut State<C>, who: u8, slot: Slot) {
-        let index = usize::from(who);
+    fn execute(&self, state: &mut State<C>, client_id: u8, slot: Slot) {
+        let index = usize::from(client_id);
         match slot {
             Slot::Enter => {
-                let answer = state.enter(who, &self.settings);
+                let answer = state.enter(client_id, &self.settings);
                 state.clients[index].request = Request::Entered(Ok(answer));
             }
-            Slot::Turn => state.clients[index].turn = state.look(who),
+            Slot::Turn => state.clients[index].turn = state.read_queue(client_id),
             Slot::Renewal => {
                 let Renewal::Sent(asked) = state.clients[index].renewal else { return };
-                let answer = state.renew(who, self.settings.life());
+                let answer = state.renew(client_id, self.settings.keep_alive_ttl());
                 state.clients[index].renewal = Renewal::Done(asked, answer);
             }
             Slot::Leave => {}
         }
     }
 
-    fn hear(&self, state: &mut State<C>, who: u8, slot: Slot) {
-        let client = &mut state.clients[usize::from(who)];
+    fn deliver_reply(&self, state: &mut State<C>, client_id: u8, slot: Slot) {
+        let client = &mut state.clients[usize::from(client_id)];
         let input = match slot {
-            Slot::Enter => client.take_entered().map(Input::Entered),
-            Slot::Turn => client.take_turn().map(Input::Turn),
+            Slot::Enter => client.take_enter_reply().map(Input::Entered),
+            Slot::Turn => client.take_queue_read().map(Input::Turn),
             Slot::Renewal => client.take_renewal().map(|(asked, answer)| Input::Renewed { asked, answer }),
             Slot::Leave => {
                 client.request = Request::None;
-                Some(Input::Left(Ok(state.queue.leave(who))))
+                Some(Input::Left(Ok(state.queue.leave(client_id))))
             }
         };
         if let Some(input) = input {
-            self.tell(state, who, input);
+            self.handle_input(state, client_id, input);
         }
     }
 
-    fn give_up_on(&self, state: &mut State<C>, who: u8, slot: Slot) {
+    fn time_out(&self, state: &mut State<C>, client_id: u8, slot: Slot) {
         state.faults.unanswered -= 1;
-        let client = &mut state.clients[usize::from(who)];
+        let client = &mut state.clients[usize::from(client_id)];
         let input = match slot {
             Slot::Enter => {
                 client.enter_is_late = client.request == Request::Entering;
@@ -261,66 +261,66 @@ impl<const C: usize> Contenders<C> {
                 Input::Left(Err(Fault::Failed))
             }
         };
-        self.tell(state, who, input);
+        self.handle_input(state, client_id, input);
     }
 
-    fn tell(&self, state: &mut State<C>, who: u8, input: Input) {
-        state.clients[usize::from(who)].tell(&self.config, input);
+    fn handle_input(&self, state: &mut State<C>, client_id: u8, input: Input) {
+        state.clients[usize::from(client_id)].handle_input(&self.config, input);
     }
 
-    fn take(&self, state: &mut State<C>, action: Action) {
+    fn apply(&self, state: &mut State<C>, action: Action) {
         match action {
             Action::Tick { missed_by } => state.tick(missed_by),
-            Action::Gain(who) => {
+            Action::Gain(client_id) => {
                 state.faults.fast -= 1;
-                state.clients[usize::from(who)].tick();
+                state.clients[usize::from(client_id)].tick();
             }
-            Action::Begin(who) => {
+            Action::Begin(client_id) => {
                 let (now, before) = (state.now, state.largest_token());
-                state.clients[usize::from(who)].begin(&self.config, now, before);
+                state.clients[usize::from(client_id)].begin(&self.config, now, before);
             }
-            Action::Serve(who, slot) => self.serve(state, who, slot),
-            Action::Hear(who, slot) => self.hear(state, who, slot),
-            Action::GiveUpOn(who, slot) => self.give_up_on(state, who, slot),
-            Action::LeaveUnheard(who) => {
-                state.queue.leave(who);
-                self.give_up_on(state, who, Slot::Leave);
+            Action::Serve(client_id, slot) => self.execute(state, client_id, slot),
+            Action::Hear(client_id, slot) => self.deliver_reply(state, client_id, slot),
+            Action::GiveUpOn(client_id, slot) => self.time_out(state, client_id, slot),
+            Action::LeaveUnheard(client_id) => {
+                state.queue.leave(client_id);
+                self.time_out(state, client_id, Slot::Leave);
             }
-            Action::ArriveLate(who) => {
-                state.clients[usize::from(who)].enter_is_late = false;
-                state.enter(who, &self.settings);
+            Action::ArriveLate(client_id) => {
+                state.clients[usize::from(client_id)].enter_is_late = false;
+                state.enter(client_id, &self.settings);
             }
-            Action::WatchFires(who) => {
+            Action::WatchFires(client_id) => {
                 let turn = if self.settings.looks { Turn::Looking } else { Turn::Looked(Ok(())) };
-                state.clients[usize::from(who)].turn = turn;
+                state.clients[usize::from(client_id)].turn = turn;
             }
-            Action::WatchMissed(who) => {
+            Action::WatchMissed(client_id) => {
                 state.faults.watches -= 1;
-                state.clients[usize::from(who)].turn = Turn::Missed;
+                state.clients[usize::from(client_id)].turn = Turn::Missed;
             }
-            Action::Poll(who) => state.clients[usize::from(who)].turn = Turn::Looking,
-            Action::SeeGone(who) => {
-                state.clients[usize::from(who)].watches = false;
-                self.tell(state, who, Input::Gone);
+            Action::Poll(client_id) => state.clients[usize::from(client_id)].turn = Turn::Looking,
+            Action::SeeGone(client_id) => {
+                state.clients[usize::from(client_id)].watches = false;
+                self.handle_input(state, client_id, Input::Gone);
             }
-            Action::Wake(who) => self.tell(state, who, Input::Wake),
-            Action::Release(who) => {
-                state.clients[usize::from(who)].has_released = true;
-                self.tell(state, who, Input::Release);
+            Action::Wake(client_id) => self.handle_input(state, client_id, Input::Wake),
+            Action::Release(client_id) => {
+                state.clients[usize::from(client_id)].has_released = true;
+                self.handle_input(state, client_id, Input::Release);
             }
-            Action::Expire(who) => {
-                state.queue.remove(who);
+            Action::Expire(client_id) => {
+                state.queue.remove(client_id);
             }
-            Action::Remove(who) => {
+            Action::Remove(client_id) => {
                 state.faults.removals -= 1;
-                state.queue.remove(who);
+                state.queue.remove(client_id);
             }
-            Action::Ping(who) => {
-                state.renew(who, self.settings.ttl).ok();
+            Action::Ping(client_id) => {
+                state.renew(client_id, self.settings.ttl).ok();
             }
-            Action::Die(who) => {
+            Action::Die(client_id) => {
                 state.faults.deaths -= 1;
-                state.clients[usize::from(who)].die();
+                state.clients[usize::from(client_id)].die();
             }
         }
     }
@@ -332,28 +332,32 @@ impl<const C: usize> System for Contenders<C> {
 
     fn start(&self) -> State<C> {
         let mut state = State::new(self.settings.faults);
-        for who in (0u8..).take(if self.settings.lined_up { C } else { 0 }) {
-            let steps = [Action::Begin(who), Action::Serve(who, Slot::Enter), Action::Hear(who, Slot::Enter)];
-            steps.into_iter().for_each(|action| self.take(&mut state, action));
+        for client_id in (0u8..).take(if self.settings.lined_up { C } else { 0 }) {
+            let steps = [
+                Action::Begin(client_id),
+                Action::Serve(client_id, Slot::Enter),
+                Action::Hear(client_id, Slot::Enter),
+            ];
+            steps.into_iter().for_each(|action| self.apply(&mut state, action));
         }
         state
     }
 
     fn enabled(&self, state: &State<C>, actions: &mut Vec<Action>) {
-        for who in (0u8..).take(C) {
-            self.enabled_of(state, who, actions);
+        for client_id in (0u8..).take(C) {
+            self.client_actions(state, client_id, actions);
         }
         if state.now < self.settings.horizon {
             actions.push(Action::Tick { missed_by: None });
             let slow = (0u8..).zip(&state.clients).filter(|(_, client)| client.is_running());
             let slow = slow.filter(|_| state.faults.slow > 0);
-            actions.extend(slow.map(|(who, _)| Action::Tick { missed_by: Some(who) }));
+            actions.extend(slow.map(|(client_id, _)| Action::Tick { missed_by: Some(client_id) }));
         }
     }
 
     fn step(&self, state: &State<C>, action: Action) -> State<C> {
         let mut next = state.clone();
-        self.take(&mut next, action);
+        self.apply(&mut next, action);
         next
     }
 }

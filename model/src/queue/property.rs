@@ -97,23 +97,24 @@ impl Property {
 
     /// Evaluates the property in `state`.
     pub fn is_true<const C: usize>(self, world: &Contenders<C>, state: &State<C>) -> bool {
-        let any = |wanted: &dyn Fn(&Client) -> bool| state.clients.iter().any(wanted);
-        let failed = |wanted: AcquireFailure| any(&|client| client.told == Told::Failed(wanted));
+        let any = |expected: &dyn Fn(&Client) -> bool| state.clients.iter().any(expected);
+        let failed = |expected: AcquireFailure| any(&|client| client.told == Told::Failed(expected));
         match self {
             Self::MutualExclusion => {
                 let holders = (0u128..).zip(&state.clients).filter(|(_, client)| client.is_holder());
-                invariants::exclusion(holders.map(|(who, _)| Owner::from_bits(who))).is_ok()
+                invariants::exclusion(holders.map(|(client_id, _)| Owner::from_bits(client_id))).is_ok()
             }
             Self::TokenOrder => tokens_are_in_order(state),
             Self::LossTold => !any(&|client| client.heard_gone && client.is_holder()),
             Self::LossFinal => !any(&|client| client.is_over && client.is_valid()),
             Self::NothingLeft => {
-                let is_left = |(who, client): (u8, &Client)| {
-                    state.place(who).is_some() && client.is_done() && !client.is_dead
+                let is_left_behind = |(client_id, client): (u8, &Client)| {
+                    state.place(client_id).is_some() && client.is_done() && !client.is_dead
                 };
-                world.settings().liveness == Liveness::Lease || !(0u8..).zip(&state.clients).any(is_left)
+                world.settings().liveness == Liveness::Lease
+                    || !(0u8..).zip(&state.clients).any(is_left_behind)
             }
-            Self::TurnSeen => !(0u8..).take(C).any(|who| is_stranded(world, state, who)),
+            Self::TurnSeen => !(0u8..).take(C).any(|client_id| is_stranded(world, state, client_id)),
             Self::Win => any(&Client::is_holder),
             Self::AllWin => state.clients.iter().all(|client| client.token.is_some()),
             Self::TakenOver => {
@@ -142,9 +143,9 @@ impl Property {
             Self::ServedAfterDeath => {
                 any(&Client::is_holder) && any(&|client| client.is_dead && client.told == Told::Acquired)
             }
-            Self::WatchFailed => (0u8..)
-                .zip(&state.clients)
-                .any(|(who, client)| client.turn == Turn::Missed && state.look(who) == Turn::Looked(Ok(()))),
+            Self::WatchFailed => (0u8..).zip(&state.clients).any(|(client_id, client)| {
+                client.turn == Turn::Missed && state.read_queue(client_id) == Turn::Looked(Ok(()))
+            }),
         }
     }
 }
@@ -158,17 +159,18 @@ fn tokens_are_in_order<const C: usize>(state: &State<C>) -> bool {
 }
 
 /// Whether a waiter's entry is first or gone, and no pending request, watch or timer will reveal that.
-fn is_stranded<const C: usize>(world: &Contenders<C>, state: &State<C>, who: u8) -> bool {
-    let client = &state.clients[usize::from(who)];
-    let over = matches!(state.look(who), Turn::Looked(Ok(()) | Err(Fault::Gone)));
-    if !client.is_running() || client.told != Told::Nothing || !over {
+fn is_stranded<const C: usize>(world: &Contenders<C>, state: &State<C>, client_id: u8) -> bool {
+    let client = &state.clients[usize::from(client_id)];
+    let is_decided = matches!(state.read_queue(client_id), Turn::Looked(Ok(()) | Err(Fault::Gone)));
+    if !client.is_running() || client.told != Told::Nothing || !is_decided {
         return false;
     }
     let waits = client.request == super::Request::None && client.renewal == Renewal::None;
     match client.turn {
         Turn::Missed => waits && !world.settings().polls,
         Turn::None => {
-            let wakes = client.campaign.as_ref().and_then(|campaign| campaign.poll_timeout(world.config()));
+            let wakes =
+                client.campaign.as_ref().and_then(|acquisition| acquisition.poll_timeout(world.config()));
             waits && wakes.is_none()
         }
         Turn::Looking | Turn::Looked(_) | Turn::Watching(_) => false,

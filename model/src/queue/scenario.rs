@@ -41,11 +41,11 @@ pub struct Expect {
 /// Describes the assumptions of a configuration.
 pub fn assumptions(settings: &Settings) -> String {
     let Settings { clients, ttl, margin, early, faults, .. } = *settings;
-    let kept = match settings.liveness {
+    let liveness = match settings.liveness {
         Liveness::Lease => "leases",
         Liveness::Session => "sessions",
     };
-    let mut words = vec![format!("{clients} contenders with {kept}, TTL {ttl}, margin {margin}")];
+    let mut words = vec![format!("{clients} contenders with {liveness}, TTL {ttl}, margin {margin}")];
     let mut note = |holds: bool, text: String| words.extend(holds.then_some(text));
     note(settings.wait == WaitMode::OnlyIfFree, "nobody waits".into());
     note(settings.lined_up, "all are in the queue".into());
@@ -86,7 +86,7 @@ fn safe(also: &[Expect]) -> Vec<Expect> {
 }
 
 /// Like `safe`, but `broken` overrides the expectations of its properties.
-fn safe_but(broken: &[Expect], also: &[Expect]) -> Vec<Expect> {
+fn safe_except(broken: &[Expect], also: &[Expect]) -> Vec<Expect> {
     let holds = |property: Property| {
         broken.iter().copied().find(|expect| expect.property == property).unwrap_or(holds(property))
     };
@@ -109,10 +109,10 @@ fn mutant(
     shows: &'static str,
     mutant: &'static str,
     settings: Settings,
-    harm: Expect,
+    violation: Expect,
 ) -> Scenario {
     let mutants = Mutants::named(mutant).expect("a mutant that exists");
-    scenario(name, shows, Settings { mutants, ..settings }, 0, vec![harm])
+    scenario(name, shows, Settings { mutants, ..settings }, 0, vec![violation])
 }
 
 const NONE: Faults = Faults::NONE;
@@ -121,7 +121,7 @@ const BASIC: Settings = Settings::BASIC;
 const SESSIONS: Settings = Settings { liveness: Liveness::Session, margin: 0, horizon: 4, ..BASIC };
 
 /// Three contenders in the queue, for no longer than one TTL.
-const THREE: Settings = Settings { clients: 3, ttl: 2, horizon: 2, lined_up: true, ..BASIC };
+const THREE_QUEUED: Settings = Settings { clients: 3, ttl: 2, horizon: 2, lined_up: true, ..BASIC };
 
 const fn faults(settings: Settings, faults: Faults) -> Settings {
     Settings { faults, ..settings }
@@ -129,13 +129,13 @@ const fn faults(settings: Settings, faults: Faults) -> Settings {
 
 /// Every scenario of the queue model, in the manual's order.
 pub fn everything() -> Vec<Scenario> {
-    let mut all = within();
-    all.extend(beyond());
+    let mut all = within_assumptions();
+    all.extend(beyond_assumptions());
     all.extend(mutants());
     all
 }
 
-fn within() -> Vec<Scenario> {
+fn within_assumptions() -> Vec<Scenario> {
     vec![
         scenario(
             "q1-leases",
@@ -216,35 +216,35 @@ fn within() -> Vec<Scenario> {
         scenario(
             "q10-three",
             "three contenders that give up or crash: a fired watch does not grant the lock, so each rechecks the queue",
-            faults(Settings { give_up: true, ..THREE }, Faults { deaths: 1, ..NONE }),
+            faults(Settings { give_up: true, ..THREE_QUEUED }, Faults { deaths: 1, ..NONE }),
             222_051,
             safe(&[reached(ServedAfterDeath, 8)]),
         ),
     ]
 }
 
-fn beyond() -> Vec<Scenario> {
+fn beyond_assumptions() -> Vec<Scenario> {
     vec![
         scenario(
             "q11-drift-beyond",
             "a clock misses more ticks than the drift allowance: two holders; tokens stay in order",
             faults(Settings { horizon: 4, ..BASIC }, Faults { slow: 2, ..NONE }),
             415_183,
-            safe_but(&[violated(MutualExclusion, 10)], &[]),
+            safe_except(&[violated(MutualExclusion, 10)], &[]),
         ),
         scenario(
             "q12-early-end-beyond",
             "queue entries expire earlier than the drift allowance covers: two holders; tokens stay in order",
             Settings { early: 2, ..BASIC },
             443_480,
-            safe_but(&[violated(MutualExclusion, 8)], &[]),
+            safe_except(&[violated(MutualExclusion, 8)], &[]),
         ),
         scenario(
             "q13-removed",
             "a holder's queue entry is removed: two holders until the watch reports it; tokens stay in order",
             faults(BASIC, Faults { removals: 1, ..NONE }),
             617_784,
-            safe_but(&[violated(MutualExclusion, 7)], &[reached(ProvenLoss, 6)]),
+            safe_except(&[violated(MutualExclusion, 7)], &[reached(ProvenLoss, 6)]),
         ),
         scenario(
             "q14-watch-without-poll",
@@ -319,7 +319,7 @@ fn mutants() -> Vec<Scenario> {
         scenario(
             "qm-watch-believed",
             "a fired watch counts as a grant: the predecessor has given up, but another contender is ahead",
-            Settings { looks: false, give_up: true, ..THREE },
+            Settings { looks: false, give_up: true, ..THREE_QUEUED },
             0,
             vec![violated(MutualExclusion, 5)],
         ),

@@ -11,7 +11,7 @@ use redfence_proto::{Drift, Timestamp};
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// Converts ticks to a timestamp.
-pub(super) fn at(ticks: u8) -> Timestamp {
+pub(super) fn timestamp(ticks: u8) -> Timestamp {
     Timestamp::ORIGIN + TICK * u32::from(ticks)
 }
 
@@ -106,7 +106,7 @@ impl Settings {
 
     /// How long the service keeps an entry after a keep-alive. It may have last renewed a session a third of
     /// the TTL before the request that it confirms.
-    pub(super) fn life(&self) -> u8 {
+    pub(super) fn keep_alive_ttl(&self) -> u8 {
         match self.liveness {
             Liveness::Lease => self.ttl,
             Liveness::Session => self.ttl - self.ttl / 3,

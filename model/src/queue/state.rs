@@ -27,18 +27,18 @@ impl<const C: usize> State<C> {
     }
 
     /// A client's queue entry.
-    pub fn place(&self, who: u8) -> Option<Place<u8>> {
-        self.queue.place(who)
+    pub fn place(&self, client_id: u8) -> Option<Place<u8>> {
+        self.queue.place(client_id)
     }
 
     /// The number of clients that have begun.
-    pub(super) fn begun(&self) -> usize {
+    pub(super) fn begun_count(&self) -> usize {
         self.clients.iter().filter(|client| client.has_begun()).count()
     }
 
     /// Whether the queue has an entry with this token.
     pub(super) fn has_token(&self, token: FencingToken) -> bool {
-        self.queue.places().iter().any(|place| place.number == token.get())
+        self.queue.places().iter().any(|entry| entry.number == token.get())
     }
 
     /// The largest token that was acquired.
@@ -47,19 +47,19 @@ impl<const C: usize> State<C> {
     }
 
     /// Executes a client's request to enter the queue.
-    pub(super) fn enter(&mut self, who: u8, settings: &Settings) -> Option<Enqueued> {
+    pub(super) fn enter(&mut self, client_id: u8, settings: &Settings) -> Option<Enqueued> {
         let only_if_free = settings.wait == WaitMode::OnlyIfFree;
-        let place = self.queue.enter(who, only_if_free, settings.life().into())?;
-        let first = self.queue.before(place.number).is_none();
+        let entry = self.queue.enter(client_id, only_if_free, settings.keep_alive_ttl().into())?;
+        let first = self.queue.before(entry.number).is_none();
         let granted = TICK * u32::from(settings.ttl);
-        Some(Enqueued { token: FencingToken::from_wire(place.number), granted, first })
+        Some(Enqueued { token: FencingToken::from_wire(entry.number), granted, first })
     }
 
     /// Executes a waiter's read of the queue, and returns the waiter's next state.
-    pub(super) fn look(&self, who: u8) -> Turn {
-        match self.place(who) {
+    pub(super) fn read_queue(&self, client_id: u8) -> Turn {
+        match self.place(client_id) {
             None => Turn::Looked(Err(Fault::Gone)),
-            Some(place) => match self.queue.before(place.number) {
+            Some(entry) => match self.queue.before(entry.number) {
                 None => Turn::Looked(Ok(())),
                 Some(before) => Turn::Watching(FencingToken::from_wire(before.number)),
             },
@@ -67,16 +67,16 @@ impl<const C: usize> State<C> {
     }
 
     /// Executes a keep-alive.
-    pub(super) fn renew(&mut self, who: u8, life: u8) -> Result<(), Fault> {
-        if self.queue.renew(who, life.into()) { Ok(()) } else { Err(Fault::Gone) }
+    pub(super) fn renew(&mut self, client_id: u8, keep_alive_ttl: u8) -> Result<(), Fault> {
+        if self.queue.renew(client_id, keep_alive_ttl.into()) { Ok(()) } else { Err(Fault::Gone) }
     }
 
     pub(super) fn tick(&mut self, missed_by: Option<u8>) {
         self.now += 1;
         self.faults.slow -= u8::from(missed_by.is_some());
         self.queue.pass(1);
-        for (client, who) in self.clients.iter_mut().zip(0u8..) {
-            if client.is_running() && missed_by != Some(who) {
+        for (client, client_id) in self.clients.iter_mut().zip(0u8..) {
+            if client.is_running() && missed_by != Some(client_id) {
                 client.tick();
             }
         }

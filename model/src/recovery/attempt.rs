@@ -14,7 +14,7 @@ pub(super) struct Attempt {
     /// The requests that have not arrived, by node, and for each node in the order of sending.
     pub(super) requests: Vec<(usize, Round, Operation)>,
     /// The largest token that had been won when the attempt began.
-    pub(super) before: Option<FencingToken>,
+    pub(super) max_earlier_token: Option<FencingToken>,
     /// A join was running when the attempt began, or when a node executed its grant.
     pub(super) overlaps_join: bool,
 }

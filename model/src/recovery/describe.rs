@@ -53,7 +53,7 @@ fn client_step(before: &State, client: usize, action: ClientAction) -> String {
         ClientAction::Release => format!("{who} releases the lock"),
         ClientAction::Expire => format!("{who}'s lease expires"),
         ClientAction::BeginJoin => format!("{who} probes the nodes and begins a join"),
-        ClientAction::Ask(nodes) => {
+        ClientAction::ExecuteCommands(nodes) => {
             let (join, node) = before.joins[client].as_ref().zip(nodes.iter().next()).expect("a command");
             format!("{who} {}", command(&join.command(node.index()), &list(nodes)))
         }
@@ -92,14 +92,14 @@ fn list(nodes: NodeSet) -> String {
 }
 
 fn contents(server: &Server) -> String {
-    let whose = |of: Owner| match (0..CLIENTS).find(|&client| owner(client) == of) {
+    let possessive = |of: Owner| match (0..CLIENTS).find(|&client| owner(client) == of) {
         Some(client) => format!("{}'s", name(client)),
         None => "the conflict".to_owned(),
     };
     let mut parts = vec![
         server.epoch().map_or("no vote".to_owned(), |epoch| format!("epoch {epoch}")),
-        server.node.state.lock.map_or("no key".to_owned(), |(of, _)| format!("{} key", whose(of))),
+        server.node.state.lock.map_or("no key".to_owned(), |(of, _)| format!("{} key", possessive(of))),
     ];
-    parts.extend(server.node.tombstones.keys().map(|&of| format!("{} tombstone", whose(of))));
+    parts.extend(server.node.tombstones.keys().map(|&of| format!("{} tombstone", possessive(of))));
     parts.join(", ")
 }

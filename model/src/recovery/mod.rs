@@ -7,11 +7,11 @@
 
 mod attempt;
 mod describe;
+mod hashed;
 mod join;
 mod property;
 mod server;
 mod setup;
-mod shared;
 mod state;
 
 use redfence_proto::{NodeId, NodeSet};
@@ -20,7 +20,7 @@ use stateright::{Model, Property};
 pub use attempt::Delivery;
 pub use describe::describe;
 use setup::CLIENTS;
-pub use setup::{Beginning, Budget, Network, RecoveryModel, Subject, UNLIMITED};
+pub use setup::{Budget, CheckedProperties, InitialState, Network, RecoveryModel, UNLIMITED};
 pub use state::State;
 use state::owner;
 
@@ -60,7 +60,7 @@ pub enum ClientAction {
     /// The client probes the nodes, and finds that a join is needed.
     BeginJoin,
     /// These nodes execute the commands of its join.
-    Ask(NodeSet),
+    ExecuteCommands(NodeSet),
 }
 
 impl RecoveryModel {
@@ -91,7 +91,7 @@ impl RecoveryModel {
                 add(ClientAction::Deliver(node, Delivery::TimedOut));
             }
         }
-        let expires = self.subject == Subject::Safety;
+        let expires = self.checks == CheckedProperties::Safety;
         if attempt.holds() {
             add(if expires { ClientAction::Expire } else { ClientAction::Release });
         }
@@ -106,8 +106,11 @@ impl RecoveryModel {
             None if may_begin && state.budget.joins[client] > 0 => add(ClientAction::BeginJoin),
             None => {}
             Some(join) => match join.probed() {
-                Some(nodes) => add(ClientAction::Ask(nodes)),
-                None => join.asked.iter().for_each(|node| add(ClientAction::Ask(NodeSet::only(node)))),
+                Some(nodes) => add(ClientAction::ExecuteCommands(nodes)),
+                None => join
+                    .pending
+                    .iter()
+                    .for_each(|node| add(ClientAction::ExecuteCommands(NodeSet::only(node)))),
             },
         }
     }
@@ -139,10 +142,10 @@ impl RecoveryModel {
                 // Joins that keep interrupting each other never end, so an overlap counts as a fault.
                 if state.joins[1 - client].is_some() {
                     state.budget.overlaps -= 1;
-                    state.reset_changes();
+                    state.reset_epoch_changes();
                 }
             }
-            ClientAction::Ask(nodes) => state.ask(self, client, nodes),
+            ClientAction::ExecuteCommands(nodes) => state.execute_commands(self, client, nodes),
         }
         state.joins[0].take_if(|join| self.only_catches_up && !join.is_catching_up());
         Some(state)
@@ -193,6 +196,6 @@ impl Model for RecoveryModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        property::of(self)
+        property::all(self)
     }
 }

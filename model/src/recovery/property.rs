@@ -8,26 +8,26 @@ use redfence_proto::{Request, invariants};
 use stateright::Property;
 
 use super::server::Server;
-use super::setup::{CLIENTS, Network, RecoveryModel, Subject};
+use super::setup::{CLIENTS, CheckedProperties, Network, RecoveryModel};
 use super::state::{State, owner};
 
 /// The joins that a client may run before the attempt that must win.
-const JOINS: usize = 2;
+const MAX_JOINS: usize = 2;
 
-pub(super) fn of(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
+pub(super) fn all(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
     let (always, sometimes) = (Property::<RecoveryModel>::always, Property::<RecoveryModel>::sometimes);
-    let is_safety = model.subject == Subject::Safety;
+    let is_safety = model.checks == CheckedProperties::Safety;
     let is_copied = matches!(model.network, Network::Copied { .. });
     let has_stragglers = model.network == Network::Partial || model.budget.overlaps > 0;
     let properties = [
         (is_safety, always("mutual-exclusion", is_exclusive)),
-        (is_safety, always("token-order", |_, state| !state.misordered)),
+        (is_safety, always("token-order", |_, state| !state.token_order_violated)),
         (!is_safety, always("released-lock-granted", is_granted)),
-        (matches!(model.subject, Subject::Epochs(_)), always("epochs-settle", is_within_bound)),
+        (matches!(model.checks, CheckedProperties::Epochs(_)), always("epochs-settle", is_within_bound)),
         (is_safety, sometimes("both-acquire", |_, state| state.tokens.iter().all(Option::is_some))),
         (is_copied, sometimes("copy-and-original-vote", both_vote)),
         (has_stragglers, sometimes("catches-up", is_catching_up)),
-        (model.subject == Subject::Release, sometimes("released-with-tombstones", has_tombstones)),
+        (model.checks == CheckedProperties::Release, sometimes("released-with-tombstones", has_tombstones)),
         (model.budget.resends > 0, sometimes("grant-outlasts-session", has_late_grant)),
     ];
     properties.into_iter().filter_map(|(applies, property)| applies.then_some(property)).collect()
@@ -43,11 +43,11 @@ fn is_idle(model: &RecoveryModel, state: &State) -> bool {
         && !state.attempts.iter().flatten().any(|attempt| attempt.is_active(&model.config()))
 }
 
-/// In an idle state, either client wins its first attempt after at most [`JOINS`] joins.
+/// In an idle state, either client wins its first attempt after at most [`MAX_JOINS`] joins.
 fn is_granted(model: &RecoveryModel, state: &State) -> bool {
     let wins = |client| {
         let mut state = state.clone();
-        for _ in 0..JOINS {
+        for _ in 0..MAX_JOINS {
             if !state.join_at_once(model, client) {
                 break;
             }
@@ -59,7 +59,7 @@ fn is_granted(model: &RecoveryModel, state: &State) -> bool {
 }
 
 pub(super) fn is_within_bound(model: &RecoveryModel, state: &State) -> bool {
-    !matches!(model.subject, Subject::Epochs(bound) if state.changes > bound)
+    !matches!(model.checks, CheckedProperties::Epochs(bound) if state.epoch_changes > bound)
 }
 
 fn both_vote(model: &RecoveryModel, state: &State) -> bool {

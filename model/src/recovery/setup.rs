@@ -29,9 +29,9 @@ pub struct RecoveryModel {
     /// Which servers the clients reach.
     pub network: Network,
     /// Which properties are checked, and how leases end.
-    pub subject: Subject,
+    pub checks: CheckedProperties,
     /// Where the search begins.
-    pub beginning: Beginning,
+    pub initial_state: InitialState,
     /// The nodes that can restart.
     pub restarting: &'static [usize],
     /// Whether a restart loses the node's data.
@@ -60,7 +60,7 @@ pub enum Network {
 
 /// The initial state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Beginning {
+pub enum InitialState {
     /// Every node votes, and nobody has asked for the lock.
     Free,
     /// A holds the lock, with a key on every node.
@@ -75,7 +75,7 @@ pub enum Beginning {
 
 /// What a scenario checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Subject {
+pub enum CheckedProperties {
     /// Exclusion and token order. A lease ends by expiry, on all servers at once.
     Safety,
     /// That a released lock is granted. Keys never expire.

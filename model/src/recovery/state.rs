@@ -9,25 +9,25 @@ use redfence_proto::{
 };
 
 use super::attempt::{Attempt, Delivery};
+use super::hashed::Hashed;
 use super::join::Join;
 use super::server::Server;
-use super::setup::{Beginning, Budget, CLIENTS, Network, RecoveryModel, Subject};
-use super::shared::Shared;
+use super::setup::{Budget, CLIENTS, CheckedProperties, InitialState, Network, RecoveryModel};
 
 /// The servers, the clients' machines, and what the properties need of the history.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
-    pub(super) servers: Vec<Shared<Server>>,
-    pub(super) attempts: [Option<Shared<Attempt>>; CLIENTS],
-    pub(super) joins: [Option<Shared<Join>>; CLIENTS],
+    pub(super) servers: Vec<Hashed<Server>>,
+    pub(super) attempts: [Option<Hashed<Attempt>>; CLIENTS],
+    pub(super) joins: [Option<Hashed<Join>>; CLIENTS],
     pub(super) budget: Budget,
     /// The largest epoch that a server has seen.
     pub(super) last_epoch: u64,
     /// The joins that began after the last fault and changed an epoch. Counted only where it is bounded.
-    pub(super) changes: u8,
+    pub(super) epoch_changes: u8,
     /// The token that each client has won.
     pub(super) tokens: [Option<FencingToken>; CLIENTS],
-    pub(super) misordered: bool,
+    pub(super) token_order_violated: bool,
 }
 
 /// The owner of a client's attempt.
@@ -39,28 +39,28 @@ impl State {
     /// A cluster after its bootstrap.
     pub(super) fn new(model: &RecoveryModel) -> Self {
         let mut state = Self {
-            servers: vec![Shared::new(Server::default()); model.nodes],
+            servers: vec![Hashed::new(Server::default()); model.nodes],
             attempts: [None, None],
             joins: [None, None],
             budget: model.budget,
             last_epoch: 0,
-            changes: 0,
+            epoch_changes: 0,
             tokens: [None; CLIENTS],
-            misordered: false,
+            token_order_violated: false,
         };
         let model = &RecoveryModel { network: Network::Complete, ..*model };
         state.join_at_once(model, 0);
         let (all, last) = (model.config().quorum.all(), model.nodes - 1);
-        match model.beginning {
-            Beginning::Free => {}
-            Beginning::Held => assert!(state.acquire_at_once(model, 0, owner(0), all), "the lock is free"),
-            Beginning::Raising => {
+        match model.initial_state {
+            InitialState::Free => {}
+            InitialState::Held => assert!(state.acquire_at_once(model, 0, owner(0), all), "the lock is free"),
+            InitialState::Raising => {
                 state.acquire(model, 0, owner(0));
                 state.deliver(model, 0, last, Delivery::Answered);
                 state.restart_and_raise(model, 1);
             }
-            Beginning::Raised => state.restart_and_raise(model, last),
-            Beginning::KeysCopied(clients) => {
+            InitialState::Raised => state.restart_and_raise(model, last),
+            InitialState::KeysCopied(clients) => {
                 state.restart_and_raise(model, last);
                 for client in 0..clients {
                     state.acquire(model, client, owner(client));
@@ -69,7 +69,7 @@ impl State {
                 state.finish_join(model, 1);
             }
         }
-        Self { changes: 0, ..state }
+        Self { epoch_changes: 0, ..state }
     }
 
     /// Restarts the last node, and runs B's join until it has raised the first `count` nodes.
@@ -79,7 +79,7 @@ impl State {
         self.begin_join(model, 1);
         let (claimed, probed) = (NodeSet::only(NodeId::new(last)), model.config().quorum.all());
         for nodes in [claimed, probed, (0..count).map(NodeId::new).collect()] {
-            self.ask(model, 1, nodes);
+            self.execute_commands(model, 1, nodes);
         }
         assert_eq!(self.servers[0].epoch(), Some(2), "node 0 is raised");
     }
@@ -103,16 +103,16 @@ impl State {
     pub(super) fn restart(&mut self, model: &RecoveryModel, node: usize) {
         let server =
             if model.wipes { Server::default() } else { self.servers[node].restarted(model.mutants) };
-        self.servers[node] = Shared::new(server);
-        self.reset_changes();
+        self.servers[node] = Hashed::new(server);
+        self.reset_epoch_changes();
     }
 
     pub(super) fn copy(&mut self, model: &RecoveryModel) {
-        self.servers.push(Shared::new(self.servers[model.nodes - 1].restarted(model.mutants)));
+        self.servers.push(Hashed::new(self.servers[model.nodes - 1].restarted(model.mutants)));
     }
 
     pub(super) fn arrive_late(&mut self, model: &RecoveryModel, server: usize, index: usize) {
-        self.servers[server].change(|server| {
+        self.servers[server].update(|server| {
             let operation = server.late.remove(index);
             server.perform(operation, model.mutants);
         });
@@ -129,10 +129,11 @@ impl State {
         let (config, now, mut outputs) = (model.config(), Timestamp::ORIGIN, Vec::new());
         let session = Session::new(&config, owner, 0, now, &mut outputs);
         let before = self.tokens.into_iter().flatten().max();
-        let overlaps_join = model.subject == Subject::Release && self.is_joining();
-        let mut attempt = Attempt { session, now, requests: Vec::new(), before, overlaps_join };
+        let overlaps_join = model.checks == CheckedProperties::Release && self.is_joining();
+        let mut attempt =
+            Attempt { session, now, requests: Vec::new(), max_earlier_token: before, overlaps_join };
         attempt.send(&config, outputs);
-        self.attempts[client] = Some(Shared::new(attempt));
+        self.attempts[client] = Some(Hashed::new(attempt));
     }
 
     /// Runs an attempt whose requests arrive only at these nodes, and returns whether it has won.
@@ -158,7 +159,7 @@ impl State {
         let request = self.attempts[client].as_ref().and_then(|attempt| attempt.request(node));
         let Some((round, operation)) = request else { return };
         let reply = model.server(client, node).map_or(Reply::Refused, |server| {
-            self.servers[server].change(|server| {
+            self.servers[server].update(|server| {
                 server
                     .late
                     .extend(matches!(delivery, Delivery::Resent | Delivery::TimedOut).then_some(operation));
@@ -174,13 +175,14 @@ impl State {
         }
         // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a
         // join.
-        let asks = self.attempts[client].as_ref().is_some_and(|attempt| {
+        let needs_new_epoch = self.attempts[client].as_ref().is_some_and(|attempt| {
             attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
         });
-        if round == Round::Release && asks {
+        if round == Round::Release && needs_new_epoch {
             self.drive(model, client, |_| Input::new_epoch(NodeId::new(node)));
         }
-        let overlaps = round == Round::Grant && model.subject == Subject::Release && self.is_joining();
+        let overlaps =
+            round == Round::Grant && model.checks == CheckedProperties::Release && self.is_joining();
         self.drive(model, client, |attempt| {
             attempt.overlaps_join |= overlaps;
             attempt.requests.remove(attempt.requests.partition_point(|request| request.0 < node));
@@ -208,7 +210,7 @@ impl State {
         let Some(attempt) = self.attempts[client].take() else { return };
         for server in &mut self.servers {
             if server.node.state.lock.is_some_and(|(owner, _)| owner == attempt.session.owner()) {
-                server.change(|server| server.node.state.expire());
+                server.update(|server| server.node.state.expire());
             }
         }
     }
@@ -216,8 +218,8 @@ impl State {
     /// Passes one input to a session, and acts on its events.
     fn drive(&mut self, model: &RecoveryModel, client: usize, input: impl FnOnce(&mut Attempt) -> Input) {
         let Some(attempt) = &mut self.attempts[client] else { return };
-        let before = attempt.before;
-        let events = attempt.change(|attempt| {
+        let before = attempt.max_earlier_token;
+        let events = attempt.update(|attempt| {
             let input = input(attempt);
             attempt.handle(&model.config(), input)
         });
@@ -225,10 +227,10 @@ impl State {
             match event {
                 Event::Acquired { token: Some(token), .. } => {
                     let is_issued = self.tokens.contains(&Some(token));
-                    self.misordered |= invariants::token_order(token, is_issued, before).is_err();
+                    self.token_order_violated |= invariants::token_order(token, is_issued, before).is_err();
                     self.tokens[client] = Some(token);
                 }
-                Event::Failed(_) if model.subject == Subject::Safety => self.expire(client),
+                Event::Failed(_) if model.checks == CheckedProperties::Safety => self.expire(client),
                 Event::Lost(_) => self.release(model, client),
                 _ => {}
             }
@@ -243,12 +245,12 @@ impl State {
     pub(super) fn begin_join(&mut self, model: &RecoveryModel, client: usize) -> bool {
         let epoch = self.joins.iter().flatten().map(|join| join.epoch).fold(self.last_epoch, u64::max) + 1;
         let (rejoin, step) = Rejoin::new(model.join_settings(client, epoch), Timestamp::ORIGIN);
-        let counts = matches!(model.subject, Subject::Epochs(_));
-        let mut join = Join { rejoin, epoch, asked: NodeSet::EMPTY, counts };
-        join.follow(model, client, step);
-        let nodes = join.asked;
-        self.joins[client] = Some(Shared::new(join));
-        self.ask(model, client, nodes);
+        let counts_epoch_change = matches!(model.checks, CheckedProperties::Epochs(_));
+        let mut join = Join { rejoin, epoch, pending: NodeSet::EMPTY, counts_epoch_change };
+        join.apply_step(model, client, step);
+        let nodes = join.pending;
+        self.joins[client] = Some(Hashed::new(join));
+        self.execute_commands(model, client, nodes);
         self.joins[client].is_some()
     }
 
@@ -261,25 +263,25 @@ impl State {
 
     pub(super) fn finish_join(&mut self, model: &RecoveryModel, client: usize) {
         while let Some(join) = &self.joins[client] {
-            self.ask(model, client, join.asked);
+            self.execute_commands(model, client, join.pending);
         }
     }
 
     /// These nodes execute their commands, and the join receives the responses.
-    pub(super) fn ask(&mut self, model: &RecoveryModel, client: usize, nodes: NodeSet) {
+    pub(super) fn execute_commands(&mut self, model: &RecoveryModel, client: usize, nodes: NodeSet) {
         let Some(mut join) = self.joins[client].take() else { return };
-        join.change(|join| nodes.iter().for_each(|node| self.exchange(model, client, join, node)));
-        self.joins[client] = Some(join).filter(|join| !join.asked.is_empty());
+        join.update(|join| nodes.iter().for_each(|node| self.exchange(model, client, join, node)));
+        self.joins[client] = Some(join).filter(|join| !join.pending.is_empty());
     }
 
     fn exchange(&mut self, model: &RecoveryModel, client: usize, join: &mut Join, node: NodeId) {
         let server = &mut self.servers[model.server(client, node.index()).expect("a reachable node")];
         let (command, before) = (join.command(node.index()), server.epoch());
-        let response = server.change(|server| server.execute(&command, join.rejoin.lineage(), model.mutants));
+        let response = server.update(|server| server.execute(&command, join.rejoin.lineage(), model.mutants));
         let seen = server.epoch().max(server.node.state.record.joining);
         self.last_epoch = self.last_epoch.max(seen.unwrap_or(0));
         if server.epoch() != before {
-            self.changes += u8::from(std::mem::take(&mut join.counts));
+            self.epoch_changes += u8::from(std::mem::take(&mut join.counts_epoch_change));
         }
         if command == Command::Probe {
             join.rejoin.learn(node, History { lineage: server.lineage.clone(), same_process: false });
@@ -288,10 +290,10 @@ impl State {
     }
 
     /// After a fault, only the joins that begin later count.
-    pub(super) fn reset_changes(&mut self) {
-        self.changes = 0;
-        for join in self.joins.iter_mut().flatten().filter(|join| join.counts) {
-            join.change(|join| join.counts = false);
+    pub(super) fn reset_epoch_changes(&mut self) {
+        self.epoch_changes = 0;
+        for join in self.joins.iter_mut().flatten().filter(|join| join.counts_epoch_change) {
+            join.update(|join| join.counts_epoch_change = false);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::entry::{Entry, Subject};
+use super::entry::{Entry, ModelInstance};
 use super::finding::Finding;
 use super::search::Searchable;
 use crate::check::{Checker, Control, Search};
@@ -33,9 +33,11 @@ pub struct Outcome {
 impl Entry {
     /// Decides every property.
     pub fn check(&self, checker: Checker, threads: usize, control: &Control) -> Outcome {
-        match &self.subject {
-            Subject::Lock(scenario) => (&scenario::check_with(checker, scenario, threads, control)).into(),
-            Subject::Other(model) => self.decide(&**model, checker, threads, control),
+        match &self.instance {
+            ModelInstance::Lock(scenario) => {
+                (&scenario::check_with(checker, scenario, threads, control)).into()
+            }
+            ModelInstance::Other(model) => self.decide(&**model, checker, threads, control),
         }
     }
 
@@ -52,9 +54,9 @@ impl Entry {
             search: Duration::ZERO,
             took: Duration::ZERO,
         };
-        let find = |outcome: &mut Outcome, how, targets: &[&'static str], observed: &[&'static str]| {
+        let find = |outcome: &mut Outcome, strategy, targets: &[&'static str], observed: &[&'static str]| {
             let began = now();
-            let found = model.find(checker, how, control, targets, observed);
+            let found = model.find(checker, strategy, control, targets, observed);
             outcome.took += began.elapsed();
             if found.states > outcome.states && !outcome.complete {
                 (outcome.states, outcome.generated) = (found.states, found.generated);
@@ -62,18 +64,20 @@ impl Entry {
             }
             found
         };
-        let names = |fits: fn(&&Finding) -> bool| -> Vec<&'static str> {
-            self.expect.iter().filter(fits).map(|expect| expect.property).collect()
+        let names = |matches: fn(&&Finding) -> bool| -> Vec<&'static str> {
+            self.expect.iter().filter(matches).map(|expect| expect.property).collect()
         };
-        let everywhere = names(|expect| expect.verdict.needs_all_states());
+        let exhaustive = names(|expect| expect.verdict.needs_all_states());
         let observed = names(|expect| !expect.verdict.needs_all_states() && expect.steps.is_none());
-        let mut met = Vec::new();
-        if !everywhere.is_empty() {
-            let found = find(&mut outcome, model.exhaustive(threads), &everywhere, &observed);
-            (outcome.complete, met) = (found.path.is_none() && !found.cut, found.met);
+        let mut discovered = Vec::new();
+        if !exhaustive.is_empty() {
+            let found = find(&mut outcome, model.exhaustive(threads), &exhaustive, &observed);
+            (outcome.complete, discovered) = (found.path.is_none() && !found.cut, found.discovered);
         }
         for &expect in &self.expect {
-            if met.contains(&expect.property) || (outcome.complete && expect.verdict.needs_all_states()) {
+            if discovered.contains(&expect.property)
+                || (outcome.complete && expect.verdict.needs_all_states())
+            {
                 outcome.found.push(expect);
                 continue;
             }

@@ -52,11 +52,11 @@ pub struct Entry {
     pub expect: Vec<Finding>,
     /// The exact number of states, where it is pinned.
     pub states: Option<u64>,
-    pub(super) subject: Subject,
+    pub(super) instance: ModelInstance,
 }
 
 #[derive(Clone)]
-pub(super) enum Subject {
+pub(super) enum ModelInstance {
     Lock(Box<Scenario>),
     Other(Arc<dyn Searchable>),
 }
@@ -64,9 +64,9 @@ pub(super) enum Subject {
 impl Entry {
     /// The scenario, if it is one of the main model. Only those can be drawn.
     pub fn scenario(&self) -> Option<&Scenario> {
-        match &self.subject {
-            Subject::Lock(scenario) => Some(scenario),
-            Subject::Other(_) => None,
+        match &self.instance {
+            ModelInstance::Lock(scenario) => Some(scenario),
+            ModelInstance::Other(_) => None,
         }
     }
 
@@ -84,13 +84,13 @@ impl Entry {
     /// A shortest path to a violation or an instance of a property, as indices of enabled actions.
     /// `None` if there is no such path, or no such property.
     pub fn shortest(&self, property: &'static str, control: &Control) -> Result<Option<Vec<usize>>, Error> {
-        match &self.subject {
-            Subject::Lock(scenario) => {
+        match &self.instance {
+            ModelInstance::Lock(scenario) => {
                 let expect = scenario.expect.iter().find(|expect| expect.property.as_str() == property);
                 expect.map_or(Ok(None), |expect| trace::shortest(scenario, expect.property, control))
             }
-            Subject::Other(_) if self.property(property).is_none() => Ok(None),
-            Subject::Other(model) => {
+            ModelInstance::Other(_) if self.property(property).is_none() => Ok(None),
+            ModelInstance::Other(model) => {
                 let found = model.find(Checker::Native, Search::Shortest, control, &[property], &[]);
                 if found.cut { Err(Error::Ended) } else { Ok(found.path) }
             }
@@ -99,18 +99,19 @@ impl Entry {
 
     /// The trace of a path. Outside the main model it has sentences and verdicts, but no lanes or messages.
     pub fn record(&self, path: &[usize]) -> Result<Trace, Error> {
-        let model = match &self.subject {
-            Subject::Lock(scenario) => return trace::record(scenario, path),
-            Subject::Other(model) => model,
+        let model = match &self.instance {
+            ModelInstance::Lock(scenario) => return trace::record(scenario, path),
+            ModelInstance::Other(model) => model,
         };
         let (mut steps, mut seen) = (Vec::new(), Vec::new());
         for ((sentence, discovered), &action) in model.replay(path)?.into_iter().zip(path) {
-            let of = |kind: Kind| -> Vec<String> {
-                let fits = |expect: &&Finding| expect.kind == kind && discovered.contains(&expect.property);
-                self.expect.iter().filter(fits).map(|expect| expect.property.to_owned()).collect()
+            let names_of_kind = |kind: Kind| -> Vec<String> {
+                let matches =
+                    |expect: &&Finding| expect.kind == kind && discovered.contains(&expect.property);
+                self.expect.iter().filter(matches).map(|expect| expect.property.to_owned()).collect()
             };
             let reached: Vec<String> =
-                of(Kind::Sometimes).into_iter().filter(|name| !seen.contains(name)).collect();
+                names_of_kind(Kind::Sometimes).into_iter().filter(|name| !seen.contains(name)).collect();
             seen.extend(reached.iter().cloned());
             steps.push(Step {
                 number: steps.len() + 1,
@@ -121,7 +122,7 @@ impl Entry {
                 marks: Vec::new(),
                 changes: Vec::new(),
                 reached,
-                after: Moment { violated: of(Kind::Always), ..Moment::default() },
+                after: Moment { violated: names_of_kind(Kind::Always), ..Moment::default() },
             });
         }
         let assumption =
@@ -145,7 +146,7 @@ impl Entry {
     pub(super) fn new(
         model: Model,
         (name, shows): (&'static str, &'static str),
-        assumes: String,
+        assumptions_text: String,
         system: impl Searchable + 'static,
         expect: Vec<Finding>,
     ) -> Self {
@@ -155,11 +156,11 @@ impl Entry {
             shows,
             size: Size::Quick,
             mutant: None,
-            assumptions: vec![(model.name, assumes)],
+            assumptions: vec![(model.name, assumptions_text)],
             bounds: Vec::new(),
             expect,
             states: None,
-            subject: Subject::Other(Arc::new(system)),
+            instance: ModelInstance::Other(Arc::new(system)),
         }
     }
 
@@ -180,12 +181,12 @@ impl From<Scenario> for Entry {
             bounds: scenario::bounds(&scenario.settings),
             expect: scenario.expect.iter().copied().map(Finding::from).collect(),
             states: scenario.states,
-            subject: Subject::Lock(Box::new(scenario)),
+            instance: ModelInstance::Lock(Box::new(scenario)),
         }
     }
 }
 
 /// The assumption that names a model's wrong rule.
-pub(super) fn wrong_rule(mutant: Option<impl std::fmt::Debug>) -> String {
+pub(super) fn mutant_assumption(mutant: Option<impl std::fmt::Debug>) -> String {
     mutant.map_or(String::new(), |mutant| format!("; wrong rule `{mutant:?}`"))
 }

@@ -15,8 +15,8 @@ const FAILOVER: Model = Model {
 };
 
 const EXCLUSION: &str = "mutual-exclusion";
-const ORDER: &str = "token-order";
-const UPDATE: &str = "no-lost-update";
+const TOKEN_ORDER: &str = "token-order";
+const NO_LOST_UPDATE: &str = "no-lost-update";
 
 const NO_WAIT: FailoverModel = FailoverModel {
     wait: Wait::Replicas(0),
@@ -26,11 +26,11 @@ const NO_WAIT: FailoverModel = FailoverModel {
     skips_confirmation: false,
 };
 
-const ALL: FailoverModel = FailoverModel { wait: Wait::All, ..NO_WAIT };
-const LAGGING: FailoverModel = FailoverModel { replica_can_lag: true, ..ALL };
-const ONE: FailoverModel = FailoverModel { wait: Wait::Replicas(1), ..LAGGING };
+const WAIT_ALL: FailoverModel = FailoverModel { wait: Wait::All, ..NO_WAIT };
+const LAGGING: FailoverModel = FailoverModel { replica_can_lag: true, ..WAIT_ALL };
+const WAIT_ONE: FailoverModel = FailoverModel { wait: Wait::Replicas(1), ..LAGGING };
 
-const fn shared(model: FailoverModel) -> FailoverModel {
+const fn with_shared_store(model: FailoverModel) -> FailoverModel {
     FailoverModel { shared_store: true, ..model }
 }
 
@@ -42,27 +42,27 @@ pub(super) fn entries() -> Vec<Entry> {
                 "without WAIT there are two holders, but a separate store keeps every update",
             ),
             NO_WAIT,
-            &[EXCLUSION, ORDER],
+            &[EXCLUSION, TOKEN_ORDER],
         )
         .with_states(10_450),
         entry(
             ("failover-no-wait-shared", "the same with the value in the failing servers: an update is lost"),
-            shared(NO_WAIT),
-            &[EXCLUSION, ORDER, UPDATE],
+            with_shared_store(NO_WAIT),
+            &[EXCLUSION, TOKEN_ORDER, NO_LOST_UPDATE],
         )
         .with_states(30_433),
-        entry(("failover-wait-all", "waiting for all replicas is safe while they keep up"), ALL, &[])
+        entry(("failover-wait-all", "waiting for all replicas is safe while they keep up"), WAIT_ALL, &[])
             .with_states(7_999),
         entry(
             ("failover-wait-all-shared", "the same with the value in the failing servers"),
-            shared(ALL),
+            with_shared_store(WAIT_ALL),
             &[],
         )
         .with_states(23_289),
         entry(
             ("failover-left-behind", "a replica that was left behind is promoted: two holders"),
             LAGGING,
-            &[EXCLUSION, ORDER],
+            &[EXCLUSION, TOKEN_ORDER],
         )
         .with_states(30_015),
         entry(
@@ -70,8 +70,8 @@ pub(super) fn entries() -> Vec<Entry> {
                 "failover-left-behind-shared",
                 "the same with the value in the failing servers: an update is lost",
             ),
-            shared(LAGGING),
-            &[EXCLUSION, ORDER, UPDATE],
+            with_shared_store(LAGGING),
+            &[EXCLUSION, TOKEN_ORDER, NO_LOST_UPDATE],
         )
         .with_states(92_331),
         entry(
@@ -79,26 +79,26 @@ pub(super) fn entries() -> Vec<Entry> {
                 "failover-wait-one",
                 "waiting for one replica is safe; the new primary has none, and grants nothing",
             ),
-            ONE,
+            WAIT_ONE,
             &[],
         )
         .with_states(10_600),
         entry(
             ("failover-wait-one-shared", "the same with the value in the failing servers"),
-            shared(ONE),
+            with_shared_store(WAIT_ONE),
             &[],
         )
         .with_states(25_904),
         entry(
             ("failover-unconfirmed", "a missing acknowledgement is accepted without asking the Sentinels"),
-            FailoverModel { skips_confirmation: true, ..shared(ALL) },
-            &[EXCLUSION, ORDER, UPDATE],
+            FailoverModel { skips_confirmation: true, ..with_shared_store(WAIT_ALL) },
+            &[EXCLUSION, TOKEN_ORDER, NO_LOST_UPDATE],
         )
         .with_states(41_391),
         entry(
             ("failover-unseen", "clients cannot tell the new primary from the old one: a token repeats"),
             FailoverModel { sight: Sight::Nothing, ..NO_WAIT },
-            &[EXCLUSION, "unique-tokens", ORDER, UPDATE],
+            &[EXCLUSION, "unique-tokens", TOKEN_ORDER, NO_LOST_UPDATE],
         ),
         entry(
             ("failover-unseen-clock", "the same with tokens above the server's clock: they stay in order"),
@@ -118,7 +118,7 @@ fn entry(title: (&'static str, &'static str), model: FailoverModel, violated: &[
         }
         _ => expect,
     };
-    let expect = system.satisfied().into_iter().map(verdict).collect();
+    let expect = system.expect_satisfied().into_iter().map(verdict).collect();
     let wait = match model.wait {
         Wait::Replicas(count) => count.to_string(),
         _ => "all".into(),

@@ -22,7 +22,7 @@ impl Finding {
     }
 
     /// An invariant holds, or a goal is reached.
-    pub(super) fn satisfied(property: &'static str, kind: Kind) -> Self {
+    pub(super) fn expect_satisfied(property: &'static str, kind: Kind) -> Self {
         let verdict = if kind == Kind::Always { Verdict::Holds } else { Verdict::Reached };
         Self { property, kind, verdict, steps: None }
     }
@@ -35,7 +35,7 @@ impl From<scenario::Expect> for Finding {
 }
 
 /// Expects these violations and nothing else, if there are any.
-pub(super) fn only(violated: &[&'static str]) -> Option<Vec<Finding>> {
+pub(super) fn expect_violations(violated: &[&'static str]) -> Option<Vec<Finding>> {
     (!violated.is_empty())
         .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())
 }

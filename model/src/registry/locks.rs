@@ -2,7 +2,7 @@
 
 use super::entry::{Entry, Model, QUEUE};
 use super::finding::Finding;
-use super::search::{Described, adapt};
+use super::search::{DescribedSystem, adapt};
 use crate::check::Specification;
 use crate::general::{self, Clock, General, Rejoin, Rule, Settings, Twice};
 use crate::queue::{self, Contenders, Slot};
@@ -23,7 +23,7 @@ pub(super) fn queues() -> Vec<Entry> {
         let queue::Scenario { name, shows, settings, states, .. } = *scenario;
         let properties = queue::Property::ALL.to_vec();
         let system =
-            Described::new(Contenders::<C>::new(settings), properties, |_, step, _| queue_step(*step));
+            DescribedSystem::new(Contenders::<C>::new(settings), properties, |_, step, _| queue_step(*step));
         let finding = |&queue::Expect { property, verdict, steps }: &queue::Expect| Finding {
             property: property.name(),
             kind: property.kind(),
@@ -84,15 +84,16 @@ pub(super) fn any_client() -> Vec<Entry> {
     const JOINER: &[JoinTask] = &[JoinTask::new(2)];
     let entry = |title, settings: Settings, violated_in: Option<usize>| {
         let properties = vec![TokenOrder, TakeoverOrder, Win];
-        let system =
-            Described::new(General::<3, 2>::new(settings), properties, |_, step, _| general_step(*step));
+        let system = DescribedSystem::new(General::<3, 2>::new(settings), properties, |_, step, _| {
+            general_step(*step)
+        });
         let expect = match violated_in {
-            None => system.satisfied(),
+            None => system.expect_satisfied(),
             steps => vec![Finding::violated("token-order", steps)],
         };
         let Settings { max, wipes, .. } = settings;
-        let assumes = format!("3 nodes, 2 attempts, counters up to {max}; wipes: {wipes}");
-        Entry::new(ANY_CLIENT, title, assumes, system, expect)
+        let assumptions_text = format!("3 nodes, 2 attempts, counters up to {max}; wipes: {wipes}");
+        Entry::new(ANY_CLIENT, title, assumptions_text, system, expect)
     };
     let rejoin = Rejoin::Joined { tasks: JOINER, snapshots: false, twice: Twice::Never };
     let reset = |clock| Settings { max: 3, wipes: 1, rejoin: Rejoin::Clock(clock), ..Settings::BASIC };
@@ -174,21 +175,21 @@ impl<const N: usize, const A: usize> Specification for General<N, A> {
 
 pub(super) fn semaphores() -> Vec<Entry> {
     let system = |design: Design| adapt(design, |_, action, _| action.to_string());
-    let assumes = || "3 nodes, 3 clients, 2 permits; no faults".to_owned();
+    let assumptions_text = || "3 nodes, 3 clients, 2 permits; no faults".to_owned();
     let locks = system(Design::Locks);
-    let satisfied = locks.satisfied();
+    let satisfied = locks.expect_satisfied();
     vec![
         Entry::new(
             SEMAPHORE,
             ("semaphore-counting", "each node counts its holders: three clients have a majority each"),
-            assumes(),
+            assumptions_text(),
             system(Design::Counting),
             vec![Finding::violated(AT_MOST_K, Some(6))],
         ),
         Entry::new(
             SEMAPHORE,
             ("semaphore-locks", "each permit is a lock: at most two holders"),
-            assumes(),
+            assumptions_text(),
             locks,
             satisfied,
         )

@@ -2,9 +2,9 @@
 
 use redfence_proto::memory::update::Bounds;
 
-use super::entry::{Entry, Model, wrong_rule};
-use super::finding::{Finding, only};
-use super::search::{Described, Named, adapt};
+use super::entry::{Entry, Model, mutant_assumption};
+use super::finding::{Finding, expect_violations};
+use super::search::{DescribedSystem, NamedProperty, adapt};
 use crate::check::Specification;
 use crate::two_locks::{self, TwoLocksModel};
 use crate::update_queue::{self, UpdateQueueModel};
@@ -36,10 +36,10 @@ const UPDATE_QUEUE: Model = Model {
     about: "Three tasks of one process take turns to update a key, and pass on the value and the lease.",
 };
 
-const LOST: &str = "no-lost-update";
+const NO_LOST_UPDATE: &str = "no-lost-update";
 
 impl Specification for Writers {
-    type Property = Named<Self, writers::State>;
+    type Property = NamedProperty<Self, writers::State>;
 
     fn name((name, ..): Self::Property) -> &'static str {
         name
@@ -57,7 +57,7 @@ impl Specification for Writers {
 pub(super) fn writers() -> Vec<Entry> {
     const FENCED: Shown = Shown { reads: true, writes: true, version: false };
     const ON_WRITES: Shown = Shown { reads: false, ..FENCED };
-    const BOTH: Shown = Shown { version: true, ..FENCED };
+    const FENCED_AND_VERSIONED: Shown = Shown { version: true, ..FENCED };
     const OPTIMISTIC: Shown = Shown { reads: false, writes: false, version: true };
     const BASIC: Settings =
         Settings { shown: &[FENCED; 3], tokens: &[1, 2, 3], updates: 2, lost: 2, given_up: 0, forgets: 0 };
@@ -72,7 +72,11 @@ pub(super) fn writers() -> Vec<Entry> {
         ),
         safe(
             ("writers-mixed", "writers with and without a token lose no update if all send versions"),
-            Settings { shown: &[BOTH, OPTIMISTIC, BOTH], given_up: 1, ..BASIC },
+            Settings {
+                shown: &[FENCED_AND_VERSIONED, OPTIMISTIC, FENCED_AND_VERSIONED],
+                given_up: 1,
+                ..BASIC
+            },
             34_948,
         ),
         loses(
@@ -99,9 +103,13 @@ pub(super) fn writers() -> Vec<Entry> {
     ]
 }
 
-fn writers_entry(title: (&'static str, &'static str), settings: Settings, loses_in: Option<usize>) -> Entry {
-    let all: [Named<Writers, writers::State>; 4] = [
-        (LOST, Kind::Always, |_, state| !state.update_lost),
+fn writers_entry(
+    title: (&'static str, &'static str),
+    settings: Settings,
+    steps_to_loss: Option<usize>,
+) -> Entry {
+    let all: [NamedProperty<Writers, writers::State>; 4] = [
+        (NO_LOST_UPDATE, Kind::Always, |_, state| !state.update_lost),
         ("at-most-once", Kind::Always, |_, state| !state.done_twice),
         ("all-applied", Kind::Sometimes, |model, state| {
             state.updates() == model.0.tokens.len() * usize::from(model.0.updates)
@@ -110,80 +118,87 @@ fn writers_entry(title: (&'static str, &'static str), settings: Settings, loses_
     ];
     let has_fence = settings.shown.iter().any(|shown| shown.reads);
     let properties = all.into_iter().filter(|(name, ..)| has_fence || *name != "fence-refuses").collect();
-    let system = Described::new(Writers(settings), properties, |before, action, after| {
+    let system = DescribedSystem::new(Writers(settings), properties, |before, action, after| {
         writers::describe(before, *action, after)
     });
-    let expect =
-        if loses_in.is_some() { vec![Finding::violated(LOST, loses_in)] } else { system.satisfied() };
+    let expect = if steps_to_loss.is_some() {
+        vec![Finding::violated(NO_LOST_UPDATE, steps_to_loss)]
+    } else {
+        system.expect_satisfied()
+    };
     let Settings { tokens, updates, lost, given_up, .. } = settings;
-    let assumes = format!(
+    let assumptions_text = format!(
         "tokens {tokens:?}, {updates} updates each; lost replies: {lost}, abandoned writes: {given_up}"
     );
-    Entry::new(WRITERS, title, assumes, system, expect)
+    Entry::new(WRITERS, title, assumptions_text, system, expect)
 }
 
 pub(super) fn two_locks() -> Vec<Entry> {
     use two_locks::Mutant;
     // The locks have token 2 in common.
-    const NAMED: TwoLocksModel =
+    const NAMED_LOCKS: TwoLocksModel =
         TwoLocksModel { holders: &[("a", 1), ("a", 2), ("b", 2), ("b", 4)], writes: 4, mutant: None };
-    const MIXED: TwoLocksModel = TwoLocksModel {
+    const WITH_UNNAMED_LOCK: TwoLocksModel = TwoLocksModel {
         holders: &[("a", 1), ("b", 1), ("", 2), ("a", 3), ("b", 4)],
         writes: 5,
         mutant: None,
     };
-    let wrong = |title, mutant, violated: &[&'static str]| {
-        two_locks_entry(title, TwoLocksModel { mutant: Some(mutant), ..NAMED }, violated)
+    let with_mutant = |title, mutant, violated: &[&'static str]| {
+        two_locks_entry(title, TwoLocksModel { mutant: Some(mutant), ..NAMED_LOCKS }, violated)
     };
     vec![
-        two_locks_entry(("two-locks", "with one mark per lock, no update is lost"), NAMED, &[])
+        two_locks_entry(("two-locks", "with one mark per lock, no update is lost"), NAMED_LOCKS, &[])
             .with_states(9_733),
         two_locks_entry(
             ("two-locks-unnamed", "a token without a lock name is ordered with both locks"),
-            MIXED,
+            WITH_UNNAMED_LOCK,
             &[],
         )
         .with_states(74_571),
         two_locks_entry(
             ("two-locks-unnamed-equal", "a token without a lock name equals that of another holder"),
-            TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED },
-            &[LOST],
+            TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED_LOCKS },
+            &[NO_LOST_UPDATE],
         ),
         two_locks_entry(
             ("two-locks-unnamed-apart", "tokens without a lock name count as those of a third lock"),
-            TwoLocksModel { mutant: Some(Mutant::UnnamedIsALock), ..MIXED },
+            TwoLocksModel { mutant: Some(Mutant::UnnamedIsALock), ..WITH_UNNAMED_LOCK },
             &["late-holder-refused"],
         ),
-        wrong(
+        with_mutant(
             ("two-locks-no-stale-flag", "a write leaves the other lock's mark current"),
             Mutant::NoStaleFlag,
-            &[LOST],
+            &[NO_LOST_UPDATE],
         ),
-        wrong(
+        with_mutant(
             ("two-locks-check-is-read", "a check makes a stale mark current"),
             Mutant::CheckIsRead,
-            &[LOST],
+            &[NO_LOST_UPDATE],
         ),
-        wrong(
+        with_mutant(
             ("two-locks-renewal-is-read", "a renewal makes a stale mark current"),
             Mutant::RenewalIsRead,
-            &[LOST],
+            &[NO_LOST_UPDATE],
         ),
-        wrong(
+        with_mutant(
             ("two-locks-refusal-keeps-mark", "refusing a stale write does not raise the mark"),
             Mutant::RefusalKeepsMark,
             &["refusal-is-final"],
         ),
-        wrong(
+        with_mutant(
             ("two-locks-read-keeps-stale", "a mark stays stale after a read"),
             Mutant::ReadKeepsStale,
             &["no-needless-refusal"],
         ),
-        wrong(("two-locks-read-leaves-no-mark", "a read changes no mark"), Mutant::ReadLeavesNoMark, &[LOST]),
-        wrong(
+        with_mutant(
+            ("two-locks-read-leaves-no-mark", "a read changes no mark"),
+            Mutant::ReadLeavesNoMark,
+            &[NO_LOST_UPDATE],
+        ),
+        with_mutant(
             ("two-locks-one-mark", "all locks share one mark"),
             Mutant::OneMark,
-            &[LOST, "no-needless-refusal"],
+            &[NO_LOST_UPDATE, "no-needless-refusal"],
         ),
     ]
 }
@@ -194,14 +209,15 @@ fn two_locks_entry(
     violated: &[&'static str],
 ) -> Entry {
     let system = adapt(model, |before, action, after| two_locks::describe(before, *action, after));
-    let expect = only(violated).unwrap_or_else(|| system.satisfied());
+    let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
     let holder = |(who, &(lock, token)): (usize, &(&str, u64))| match lock {
         "" => format!("{}: unnamed token {token}", client(who)),
         lock => format!("{}: token {token} of lock {lock}", client(who)),
     };
     let holders: Vec<String> = model.holders.iter().enumerate().map(holder).collect();
-    let assumes = format!("{}; {} writes{}", holders.join(", "), model.writes, wrong_rule(model.mutant));
-    Entry::new(TWO_LOCKS, title, assumes, system, expect)
+    let assumptions_text =
+        format!("{}; {} writes{}", holders.join(", "), model.writes, mutant_assumption(model.mutant));
+    Entry::new(TWO_LOCKS, title, assumptions_text, system, expect)
 }
 
 /// `tests/model/updates.rs` tries the wrong rules with the other strategies too.
@@ -212,9 +228,10 @@ pub(super) fn updates() -> Vec<Entry> {
         let bounds = Bounds { attempts: 2, resends: 1, lock_after, window: WINDOW };
         let model = UpdateModel { bounds, writes: 3, faults: 2, mutant };
         let system = adapt(model, |before, action, after| updates::describe(before, *action, after, WINDOW));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        let assumes = "2 attempts, 1 resend, 2 remembered operations; 3 writes by others, 2 failed requests";
-        Entry::new(UPDATES, title, format!("{assumes}{}", wrong_rule(mutant)), system, expect)
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        let assumptions_text =
+            "2 attempts, 1 resend, 2 remembered operations; 3 writes by others, 2 failed requests";
+        Entry::new(UPDATES, title, format!("{assumptions_text}{}", mutant_assumption(mutant)), system, expect)
     };
     vec![
         entry(
@@ -270,13 +287,13 @@ pub(super) fn update_queue() -> Vec<Entry> {
     const LOCKED: UpdateQueueModel = UpdateQueueModel { lock_after: [Some(0); 3], ..OPTIMISTIC };
     let entry = |title, model: UpdateQueueModel, violated: &[&'static str]| {
         let system = adapt(model, |before, action, after| update_queue::describe(before, *action, after));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
         let UpdateQueueModel { updates, faults, mutant, .. } = model;
-        let assumes = format!(
+        let assumptions_text = format!(
             "2 attempts, 1 resend, {updates} updates per lease; {faults} faults{}",
-            wrong_rule(mutant)
+            mutant_assumption(mutant)
         );
-        Entry::new(UPDATE_QUEUE, title, assumes, system, expect)
+        Entry::new(UPDATE_QUEUE, title, assumptions_text, system, expect)
     };
     vec![
         entry(("queued-optimistic", "an inherited value is as good as a read"), OPTIMISTIC, &[])
@@ -303,7 +320,7 @@ pub(super) fn update_queue() -> Vec<Entry> {
         entry(
             ("queued-passes-input", "a task passes on the value that it has replaced"),
             UpdateQueueModel { mutant: Some(Mutant::PassesInput), ..OPTIMISTIC },
-            &[LOST],
+            &[NO_LOST_UPDATE],
         ),
         entry(
             ("queued-leaks-lease", "a lease stays held when the last waiter is cancelled"),

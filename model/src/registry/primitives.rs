@@ -5,8 +5,8 @@ use redfence_proto::Timestamp;
 use redfence_proto::leadership::{Input, Reading};
 use redfence_proto::rwlock::{self as entry, Access};
 
-use super::entry::{Entry, Model, wrong_rule};
-use super::finding::only;
+use super::entry::{Entry, Model, mutant_assumption};
+use super::finding::expect_violations;
 use super::search::adapt;
 use crate::leadership::{self, LeadershipModel};
 use crate::rwlock::shared_gate;
@@ -33,15 +33,15 @@ const LEADERSHIP: Model = Model {
     about: "Two candidates compete for a lock, and each lease is one term. An observer reports the leader.",
 };
 
-const EXCLUSIVE: &str = "each lock is exclusive, and a lease can end at any time";
+const EXCLUSIVE_LOCKS: &str = "each lock is exclusive, and a lease can end at any time";
 
 pub(super) fn several() -> Vec<Entry> {
     use several::{ALL_OR_NONE, Host, NO_DEADLOCK};
     let entry = |title, host: Host, violated: &[&'static str]| {
         let system = adapt(host, |before, action, after| several_step(before, *action, after));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        let wrong = wrong_rule((host != Host::Shipped).then_some(host));
-        Entry::new(SEVERAL, title, format!("{EXCLUSIVE}{wrong}"), system, expect)
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        let mutant_note = mutant_assumption((host != Host::Shipped).then_some(host));
+        Entry::new(SEVERAL, title, format!("{EXCLUSIVE_LOCKS}{mutant_note}"), system, expect)
     };
     vec![
         entry(
@@ -104,29 +104,35 @@ fn newly_enabled<M: stateright::Model<Action: PartialEq>>(
 
 pub(super) fn rwlock() -> Vec<Entry> {
     use rwlock::{AnyBreaks, Host, WRITER_ALONE};
-    let assumes = |breaks: &str| format!("3 clients, 2 slots; {EXCLUSIVE}; {breaks}");
+    let assumptions_text = |breaks: &str| format!("3 clients, 2 slots; {EXCLUSIVE_LOCKS}; {breaks}");
     let entry = |title, host: Host, violated: &[&'static str]| {
         let system = adapt(host, |before, action, after| rwlock_step(before, *action, after));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        let wrong = wrong_rule((host != Host::Shipped).then_some(host));
-        Entry::new(RWLOCK, title, assumes("one unnoticed break at a time") + &wrong, system, expect)
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        let mutant_note = mutant_assumption((host != Host::Shipped).then_some(host));
+        Entry::new(
+            RWLOCK,
+            title,
+            assumptions_text("one unnoticed break at a time") + &mutant_note,
+            system,
+            expect,
+        )
     };
     let sharing = |title, host: shared_gate::Host, violated: &[&'static str]| {
         let system = adapt(host, |_, action, _| shared_gate_step(*action));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        let wrong = wrong_rule((host != shared_gate::Host::Shipped).then_some(host));
-        let assumes = format!(
-            "2 readers that have the gate, 1 writer, 2 slots, 3 extensions; each lock is exclusive{wrong}"
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        let mutant_note = mutant_assumption((host != shared_gate::Host::Shipped).then_some(host));
+        let assumptions_text = format!(
+            "2 readers that have the gate, 1 writer, 2 slots, 3 extensions; each lock is exclusive{mutant_note}"
         );
-        Entry::new(RWLOCK, title, assumes, system, expect)
+        Entry::new(RWLOCK, title, assumptions_text, system, expect)
     };
     let any_breaks =
         adapt(AnyBreaks(Host::Shipped), |before, action, after| rwlock_step(before, *action, after));
     let title =
         ("rwlock-any-breaks", "the same with any number of breaks that their holders have not noticed");
-    let satisfied = any_breaks.satisfied();
+    let satisfied = any_breaks.expect_satisfied();
     let any_breaks =
-        Entry::new(RWLOCK, title, assumes("any number of unnoticed breaks"), any_breaks, satisfied);
+        Entry::new(RWLOCK, title, assumptions_text("any number of unnoticed breaks"), any_breaks, satisfied);
     vec![
         entry(
             (
@@ -237,8 +243,14 @@ pub(super) fn leadership() -> Vec<Entry> {
     use leadership::Mutant;
     let entry = |title, mutant: Option<Mutant>, violated: &[&'static str]| {
         let system = adapt(LeadershipModel { grants: 3, mutant }, |_, action, _| leadership_step(*action));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        Entry::new(LEADERSHIP, title, format!("3 grants; {EXCLUSIVE}{}", wrong_rule(mutant)), system, expect)
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        Entry::new(
+            LEADERSHIP,
+            title,
+            format!("3 grants; {EXCLUSIVE_LOCKS}{}", mutant_assumption(mutant)),
+            system,
+            expect,
+        )
     };
     vec![
         entry(("leadership", "terms start with a valid lease, and are reported in order"), None, &[])

@@ -5,7 +5,7 @@ use redfence_proto::mutant::{Mutant, Mutants};
 use super::entry::{Entry, Model};
 use super::finding::Finding;
 use super::search::adapt;
-use crate::recovery::{Beginning, Budget, Network, RecoveryModel, Subject, UNLIMITED, describe};
+use crate::recovery::{Budget, CheckedProperties, InitialState, Network, RecoveryModel, UNLIMITED, describe};
 use crate::scenario::Size;
 
 const RECOVERY: Model = Model {
@@ -14,7 +14,7 @@ const RECOVERY: Model = Model {
     about: "Two clients acquire, release and run joins on servers that they need not share.",
 };
 
-const NOTHING: Budget = Budget {
+const EMPTY_BUDGET: Budget = Budget {
     attempts: [false; 2],
     rival: None,
     joins: [0; 2],
@@ -27,12 +27,12 @@ const NOTHING: Budget = Budget {
 const BASE: RecoveryModel = RecoveryModel {
     nodes: 3,
     network: Network::Complete,
-    subject: Subject::Safety,
-    beginning: Beginning::Free,
+    checks: CheckedProperties::Safety,
+    initial_state: InitialState::Free,
     restarting: &[0, 1, 2],
     wipes: false,
     only_catches_up: false,
-    budget: NOTHING,
+    budget: EMPTY_BUDGET,
     mutants: Mutants::NONE,
 };
 
@@ -41,7 +41,7 @@ pub(super) fn entries() -> Vec<Entry> {
 }
 
 fn copies() -> Vec<Entry> {
-    let budget = Budget { attempts: [true, false], rival: Some(1), joins: [1, 1], ..NOTHING };
+    let budget = Budget { attempts: [true, false], rival: Some(1), joins: [1, 1], ..EMPTY_BUDGET };
     let moved = RecoveryModel { network: Network::Copied { same_address: false }, budget, ..BASE };
     let copy_first =
         RecoveryModel { budget: Budget { attempts: [false, true], rival: Some(0), ..budget }, ..moved };
@@ -73,9 +73,14 @@ fn copies() -> Vec<Entry> {
 }
 
 fn catching_up() -> Vec<Entry> {
-    let budget = Budget { rival: Some(1), joins: [1, 0], overlaps: 1, ..NOTHING };
-    let model =
-        RecoveryModel { beginning: Beginning::Raising, wipes: true, only_catches_up: true, budget, ..BASE };
+    let budget = Budget { rival: Some(1), joins: [1, 0], overlaps: 1, ..EMPTY_BUDGET };
+    let model = RecoveryModel {
+        initial_state: InitialState::Raising,
+        wipes: true,
+        only_catches_up: true,
+        budget,
+        ..BASE
+    };
     vec![
         entry(("catch-up", "a voter catches up during a join, and a vote that was lost never counts"), model)
             .with_states(4_212),
@@ -91,13 +96,13 @@ fn catching_up() -> Vec<Entry> {
 }
 
 fn releases() -> Vec<Entry> {
-    let free = |budget| RecoveryModel { subject: Subject::Release, budget, ..BASE };
-    let held = |budget| RecoveryModel { beginning: Beginning::Held, ..free(budget) };
-    let restarts = Budget { joins: [0, UNLIMITED], restarts: 2, ..NOTHING };
-    let attempt = Budget { attempts: [true, false], ..NOTHING };
+    let free = |budget| RecoveryModel { checks: CheckedProperties::Release, budget, ..BASE };
+    let held = |budget| RecoveryModel { initial_state: InitialState::Held, ..free(budget) };
+    let restarts = Budget { joins: [0, UNLIMITED], restarts: 2, ..EMPTY_BUDGET };
+    let attempt = Budget { attempts: [true, false], ..EMPTY_BUDGET };
     let resent = free(Budget { resends: 3, ..attempt });
     let copied = free(Budget { joins: restarts.joins, restarts: 1, ..attempt });
-    let copied = RecoveryModel { beginning: Beginning::Raised, restarting: &[0], ..copied };
+    let copied = RecoveryModel { initial_state: InitialState::Raised, restarting: &[0], ..copied };
     vec![
         long(("progress-grant-meets-copy", "a slow grant is refused by a copy of its own key"), copied)
             .with_states(345_814),
@@ -116,7 +121,10 @@ fn releases() -> Vec<Entry> {
         .with_states(548_217),
         long(
             ("progress-grant-during-join", "an attempt and its release both overlap a join"),
-            RecoveryModel { beginning: Beginning::Raising, ..free(Budget { restarts: 1, ..restarts }) },
+            RecoveryModel {
+                initial_state: InitialState::Raising,
+                ..free(Budget { restarts: 1, ..restarts })
+            },
         )
         .with_states(235_439),
         entry(
@@ -145,9 +153,9 @@ fn releases() -> Vec<Entry> {
 /// A join has copied the keys of attempts that are not yet decided.
 fn copied_attempts() -> Vec<Entry> {
     let [one, two] = [1, 2].map(|clients| RecoveryModel {
-        subject: Subject::Release,
-        beginning: Beginning::KeysCopied(clients),
-        budget: Budget { attempts: [false, clients == 1], restarts: 1, ..NOTHING },
+        checks: CheckedProperties::Release,
+        initial_state: InitialState::KeysCopied(clients),
+        budget: Budget { attempts: [false, clients == 1], restarts: 1, ..EMPTY_BUDGET },
         ..BASE
     });
     vec![
@@ -171,13 +179,13 @@ fn copied_attempts() -> Vec<Entry> {
 }
 
 fn epochs() -> Vec<Entry> {
-    let budget = Budget { joins: [UNLIMITED; 2], restarts: 2, ..NOTHING };
+    let budget = Budget { joins: [UNLIMITED; 2], restarts: 2, ..EMPTY_BUDGET };
     // One join admits a node, one unites voters whose epochs are unrelated, and one lets the last catch up.
-    let subject = Subject::Epochs(3);
+    let checks = CheckedProperties::Epochs(3);
     let model = RecoveryModel {
         nodes: 5,
         network: Network::Partial,
-        subject,
+        checks,
         restarting: &[0, 1, 2, 3, 4],
         budget,
         ..BASE
@@ -203,7 +211,7 @@ type Title = (&'static str, &'static str);
 
 fn entry(title: Title, model: RecoveryModel) -> Entry {
     let system = adapt(model, |before, action, after| describe(before, *action, after));
-    let expect = system.satisfied();
+    let expect = system.expect_satisfied();
     Entry::new(RECOVERY, title, assumptions(&model), system, expect)
 }
 
@@ -230,12 +238,18 @@ fn assumptions(model: &RecoveryModel) -> String {
         (model.network == Network::Partial, "each client cannot reach a different node"),
         (model.network == Network::Copied { same_address: false }, "B uses a copy at another address"),
         (model.network == Network::Copied { same_address: true }, "B uses a copy at the same address"),
-        (model.subject != Subject::Safety, "keys never expire"),
-        (model.beginning == Beginning::Held, "A begins as the holder"),
-        (model.beginning == Beginning::Raising, "begins while B rejoins the only node that has granted to A"),
-        (model.beginning == Beginning::Raised, "begins after the raises of a join by B"),
-        (model.beginning == Beginning::KeysCopied(1), "begins after a join has copied A's only key"),
-        (model.beginning == Beginning::KeysCopied(2), "begins after a join has read one key of each client"),
+        (model.checks != CheckedProperties::Safety, "keys never expire"),
+        (model.initial_state == InitialState::Held, "A begins as the holder"),
+        (
+            model.initial_state == InitialState::Raising,
+            "begins while B rejoins the only node that has granted to A",
+        ),
+        (model.initial_state == InitialState::Raised, "begins after the raises of a join by B"),
+        (model.initial_state == InitialState::KeysCopied(1), "begins after a join has copied A's only key"),
+        (
+            model.initial_state == InitialState::KeysCopied(2),
+            "begins after a join has read one key of each client",
+        ),
         (model.wipes, "a restart loses the data"),
         (model.only_catches_up, "A's join ends after catching up"),
         (attempts[0], "A makes an attempt"),

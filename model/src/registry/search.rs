@@ -17,11 +17,11 @@ pub(super) trait Searchable: Send + Sync {
     fn find(
         &self,
         checker: Checker,
-        how: Search,
+        strategy: Search,
         control: &Control,
         targets: &[&'static str],
         observed: &[&'static str],
-    ) -> Found;
+    ) -> SearchResult;
 
     /// The strategy for an exhaustive search.
     fn exhaustive(&self, threads: usize) -> Search;
@@ -31,10 +31,10 @@ pub(super) trait Searchable: Send + Sync {
 }
 
 /// The result of one search.
-pub(super) struct Found {
+pub(super) struct SearchResult {
     pub(super) path: Option<Vec<usize>>,
     /// The observed properties that had a discovery.
-    pub(super) met: Vec<&'static str>,
+    pub(super) discovered: Vec<&'static str>,
     pub(super) states: u64,
     pub(super) generated: u64,
     pub(super) depth: u64,
@@ -42,29 +42,30 @@ pub(super) struct Found {
 }
 
 /// Describes a step, given the states before and after it.
-pub(super) type Words<Y> = fn(&<Y as System>::State, &<Y as System>::Action, &<Y as System>::State) -> String;
+pub(super) type DescribeStep<Y> =
+    fn(&<Y as System>::State, &<Y as System>::Action, &<Y as System>::State) -> String;
 
 /// A property that carries its condition.
-pub(super) type Named<M, S> = (&'static str, Kind, fn(&M, &S) -> bool);
+pub(super) type NamedProperty<M, S> = (&'static str, Kind, fn(&M, &S) -> bool);
 
 /// A system with its properties, and a function that describes its steps.
-pub(super) struct Described<Y: Specification> {
+pub(super) struct DescribedSystem<Y: Specification> {
     system: Arc<Y>,
     properties: Vec<Y::Property>,
-    words: Words<Y>,
+    describe: DescribeStep<Y>,
     exhaustive: fn(usize) -> Search,
 }
 
-impl<Y: Specification> Described<Y> {
-    pub(super) fn new(system: Y, properties: Vec<Y::Property>, words: Words<Y>) -> Self {
-        Self { system: Arc::new(system), properties, words, exhaustive: Search::Verdict }
+impl<Y: Specification> DescribedSystem<Y> {
+    pub(super) fn new(system: Y, properties: Vec<Y::Property>, describe: DescribeStep<Y>) -> Self {
+        Self { system: Arc::new(system), properties, describe, exhaustive: Search::Verdict }
     }
 
     /// Expects every invariant to hold, and every goal to be reached.
-    pub(super) fn satisfied(&self) -> Vec<Finding> {
+    pub(super) fn expect_satisfied(&self) -> Vec<Finding> {
         self.properties
             .iter()
-            .map(|&property| Finding::satisfied(Y::name(property), Y::kind(property)))
+            .map(|&property| Finding::expect_satisfied(Y::name(property), Y::kind(property)))
             .collect()
     }
 
@@ -77,20 +78,20 @@ impl<Y: Specification> Described<Y> {
     }
 }
 
-impl<Y: Specification> Searchable for Described<Y> {
+impl<Y: Specification> Searchable for DescribedSystem<Y> {
     fn find(
         &self,
         checker: Checker,
-        how: Search,
+        strategy: Search,
         control: &Control,
         targets: &[&'static str],
         observed: &[&'static str],
-    ) -> Found {
-        let (found, met) =
-            checker.find(&self.system, how, control, &self.named(targets), &self.named(observed));
-        Found {
+    ) -> SearchResult {
+        let (found, discovered) =
+            checker.find(&self.system, strategy, control, &self.named(targets), &self.named(observed));
+        SearchResult {
             path: found.path.map(|path| path.indices(&self.system)),
-            met: met.into_iter().map(Y::name).collect(),
+            discovered: discovered.into_iter().map(Y::name).collect(),
             states: found.states,
             generated: found.generated,
             depth: found.depth,
@@ -115,7 +116,7 @@ impl<Y: Specification> Searchable for Described<Y> {
             let after = self.system.step(&state, action.clone());
             let discovered =
                 self.properties.iter().copied().filter(|&it| self.system.is_discovery(it, &after));
-            steps.push(((self.words)(&state, action, &after), discovered.map(Y::name).collect()));
+            steps.push(((self.describe)(&state, action, &after), discovered.map(Y::name).collect()));
             state = after;
         }
         Ok(steps)
@@ -124,10 +125,13 @@ impl<Y: Specification> Searchable for Described<Y> {
 
 /// A stateright model with one initial state, as a [`System`]. An action that is ignored, or that
 /// crosses the model's boundary, leaves the state as it is.
-pub(super) struct Adapter<M>(M);
+pub(super) struct StaterightAdapter<M>(M);
 
 /// Prepares a stateright model for the registry.
-pub(super) fn adapt<M>(model: M, words: Words<Adapter<M>>) -> Described<Adapter<M>>
+pub(super) fn adapt<M>(
+    model: M,
+    describe: DescribeStep<StaterightAdapter<M>>,
+) -> DescribedSystem<StaterightAdapter<M>>
 where
     M: stateright::Model + Send + Sync + 'static,
     M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
@@ -139,10 +143,13 @@ where
     };
     let properties = model.properties().into_iter().map(named).collect();
     // These models have cycles, so depth-first paths would be very long.
-    Described { exhaustive: Search::Length, ..Described::new(Adapter(model), properties, words) }
+    DescribedSystem {
+        exhaustive: Search::Length,
+        ..DescribedSystem::new(StaterightAdapter(model), properties, describe)
+    }
 }
 
-impl<M> System for Adapter<M>
+impl<M> System for StaterightAdapter<M>
 where
     M: stateright::Model + Send + Sync + 'static,
     M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
@@ -167,13 +174,13 @@ where
     }
 }
 
-impl<M> Specification for Adapter<M>
+impl<M> Specification for StaterightAdapter<M>
 where
     M: stateright::Model + Send + Sync + 'static,
     M::State: Clone + Hash + PartialEq + Send + Sync + Debug + 'static,
     M::Action: Clone + PartialEq + Send + Sync + Debug + 'static,
 {
-    type Property = Named<M, M::State>;
+    type Property = NamedProperty<M, M::State>;
 
     fn name((name, ..): Self::Property) -> &'static str {
         name

@@ -1,7 +1,7 @@
 //! Scenarios of addresses that reach another node's server (R29).
 
-use super::entry::{Entry, Model, wrong_rule};
-use super::finding::only;
+use super::entry::{Entry, Model, mutant_assumption};
+use super::finding::expect_violations;
 use super::search::adapt;
 use crate::servers::{Action, Host, ONE_VOTE};
 
@@ -11,15 +11,15 @@ const SERVERS: Model = Model {
     about: "One client counts the replies of a round, while the addresses of two nodes lead to either of two servers.",
 };
 
-const ASSUMES: &str =
+const ASSUMPTIONS: &str =
     "2 connections per node; each reaches one server, whose incarnation is visible and constant";
 
 pub(super) fn entries() -> Vec<Entry> {
     let entry = |title, host: Host, violated: &[&'static str]| {
         let system = adapt(host, |_, action, _| step(*action));
-        let expect = only(violated).unwrap_or_else(|| system.satisfied());
-        let wrong = wrong_rule((!violated.is_empty()).then_some(host));
-        Entry::new(SERVERS, title, format!("{ASSUMES}{wrong}"), system, expect)
+        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+        let mutant_note = mutant_assumption((!violated.is_empty()).then_some(host));
+        Entry::new(SERVERS, title, format!("{ASSUMPTIONS}{mutant_note}"), system, expect)
     };
     vec![
         entry(("servers", "no round counts one server for two nodes"), Host::Shipped, &[])

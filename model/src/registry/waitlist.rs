@@ -1,6 +1,6 @@
 //! Scenarios of the wait list.
 
-use super::entry::{Entry, Model, wrong_rule};
+use super::entry::{Entry, Model, mutant_assumption};
 use super::finding::Finding;
 use super::search::adapt;
 use crate::scenario::Size;
@@ -44,7 +44,7 @@ fn unordered(model: WaitlistModel) -> WaitlistModel {
 }
 
 pub(super) fn entries() -> Vec<Entry> {
-    [guarantees(), long(), limits(), wrong_rules()].concat()
+    [guarantees(), long(), limits(), mutants()].concat()
 }
 
 fn guarantees() -> Vec<Entry> {
@@ -166,43 +166,43 @@ fn limits() -> Vec<Entry> {
     ]
 }
 
-fn wrong_rules() -> Vec<Entry> {
+fn mutants() -> Vec<Entry> {
     let two = |timing| strict(Held, [1, 1, 0], timing);
-    let wrong = |title, mutant, model: WaitlistModel, property| {
+    let with_mutant = |title, mutant, model: WaitlistModel, property| {
         violates(title, WaitlistModel { mutant: Some(mutant), ..model }, property)
     };
     vec![
-        wrong(
+        with_mutant(
             ("wait-no-gate", "a node grants during another waiter's turn"),
             Mutant::NoGate,
             two(Delays(0)),
             OVERTAKING,
         ),
-        wrong(
+        with_mutant(
             ("wait-fresh-ticket", "a waiter takes a new ticket whenever it polls"),
             Mutant::FreshTicket,
             strict(Held, [0, 1, 1], Delays(0)),
             OVERTAKING,
         ),
-        wrong(
+        with_mutant(
             ("wait-no-polling", "a waiter relies on notices alone"),
             Mutant::NoPolling,
             faulty(Held, [1, 1, 0], &[Expiry], 1),
             "progress",
         ),
-        wrong(
+        with_mutant(
             ("wait-turn-is-lock", "the turn on a quorum counts as the lock"),
             Mutant::TurnIsLock,
             strict(Free, [1, 1, 0], AnyRequestOrder),
             "mutual-exclusion",
         ),
-        wrong(
+        with_mutant(
             ("wait-stays-where-refused", "a winner does not leave the nodes that refused it"),
             Mutant::StaysWhereRefused,
             two(Delays(1)),
             "no-entry-left",
         ),
-        wrong(
+        with_mutant(
             (
                 "wait-stays-where-overtaken",
                 "a winner does not leave the nodes where its attempt overtook a poll",
@@ -224,8 +224,8 @@ fn violates(title: (&'static str, &'static str), model: WaitlistModel, property:
 
 fn entry(title: (&'static str, &'static str), model: WaitlistModel, violated: Option<&'static str>) -> Entry {
     let system = adapt(model, |_, action, _| action.to_string());
-    let expect =
-        violated.map_or_else(|| system.satisfied(), |property| vec![Finding::violated(property, None)]);
+    let expect = violated
+        .map_or_else(|| system.expect_satisfied(), |property| vec![Finding::violated(property, None)]);
     let start = match model.start {
         Free => "the lock is free",
         Held => "A holds the lock",
@@ -236,9 +236,9 @@ fn entry(title: (&'static str, &'static str), model: WaitlistModel, violated: Op
         Delays(count) => format!("delays: {count}"),
     };
     let WaitlistModel { rounds, fault_budget, mutant, .. } = model;
-    let assumes = format!(
+    let assumptions_text = format!(
         "{start}; further acquisitions {rounds:?}; {timing}; faults: {fault_budget}{}",
-        wrong_rule(mutant)
+        mutant_assumption(mutant)
     );
-    Entry::new(WAITLIST, title, assumes, system, expect)
+    Entry::new(WAITLIST, title, assumptions_text, system, expect)
 }

@@ -19,11 +19,11 @@ pub fn line(outcome: &Outcome) -> String {
 
 /// Like [`line()`], for a scenario of any model.
 pub fn entry_line(outcome: &registry::Outcome) -> String {
-    let verdicts: Vec<String> = outcome.found.iter().map(found).collect();
+    let verdicts: Vec<String> = outcome.found.iter().map(format_finding).collect();
     let size = size(outcome.states, outcome.complete, outcome.depth, outcome.took);
     let mut text = headline(outcome.is_ok(), outcome.entry.name, &size, &verdicts);
     for expect in outcome.unmet() {
-        let _ = write!(text, "\n      expected: {}", found(expect));
+        let _ = write!(text, "\n      expected: {}", format_finding(expect));
     }
     if let Some(states) = outcome.entry.states.filter(|_| !outcome.states_are_right()) {
         let _ = write!(text, "\n      expected: {states} states");
@@ -41,7 +41,7 @@ fn size(states: u64, complete: bool, depth: u64, took: Duration) -> String {
     format!("{states:>10} states{all}, depth {depth}, {:.1}s", took.as_secs_f64())
 }
 
-fn found(&Finding { property, verdict, steps, .. }: &Finding) -> String {
+fn format_finding(&Finding { property, verdict, steps, .. }: &Finding) -> String {
     match steps {
         Some(steps) => format!("{property} {} in {steps}", verdict.name()),
         None => format!("{property} {}", verdict.name()),
@@ -60,16 +60,16 @@ pub fn per_second(states: u64, time: Duration) -> u64 {
 
 /// Formats the totals of several outcomes.
 pub fn summary(outcomes: &[Outcome]) -> String {
-    let wrong = outcomes.iter().filter(|outcome| !outcome.is_ok()).count();
+    let failures = outcomes.iter().filter(|outcome| !outcome.is_ok()).count();
     let states: u64 = outcomes.iter().map(|outcome| outcome.states).sum();
     let seconds: f64 = outcomes.iter().map(|outcome| outcome.took.as_secs_f64()).sum();
-    totals(outcomes.len(), wrong, states, seconds)
+    totals(outcomes.len(), failures, states, seconds)
 }
 
 /// The last line of a run over several scenarios.
-pub fn totals(scenarios: usize, wrong: usize, states: u64, seconds: f64) -> String {
+pub fn totals(scenarios: usize, failures: usize, states: u64, seconds: f64) -> String {
     let memory = peak_memory_kib().map_or(String::new(), |kib| format!(", peak memory {} MiB", kib / 1024));
-    format!("{scenarios} scenarios, {wrong} not as expected, {states} states, {seconds:.1}s{memory}")
+    format!("{scenarios} scenarios, {failures} not as expected, {states} states, {seconds:.1}s{memory}")
 }
 
 /// The peak resident memory of this process, on Linux.
@@ -99,7 +99,10 @@ pub fn looked_for(property: &str, kind: Kind) -> String {
 /// A trace as numbered sentences, with what each step changes.
 pub fn story(trace: &Trace, Finding { property, kind, .. }: Finding) -> String {
     let steps = trace.steps.len();
-    sentences(trace, &format!("shortest path to a state that {}: {steps} steps", looked_for(property, kind)))
+    format_steps(
+        trace,
+        &format!("shortest path to a state that {}: {steps} steps", looked_for(property, kind)),
+    )
 }
 
 /// Like [`story`], for a trace without a target property, such as one from a file.
@@ -109,15 +112,15 @@ pub fn told(trace: &Trace) -> String {
         None => "nothing is violated".into(),
         Some(step) => format!("violated from step {step}: {}", trace.moment(step).violated.join(", ")),
     };
-    sentences(trace, &format!("{steps} steps; {end}"))
+    format_steps(trace, &format!("{steps} steps; {end}"))
 }
 
-fn sentences(trace: &Trace, what: &str) -> String {
+fn format_steps(trace: &Trace, summary: &str) -> String {
     let mut text = format!("{}: {}\n", trace.scenario, trace.shows);
     for assumption in &trace.assumptions {
         let _ = writeln!(text, "  {}: {}", assumption.name, assumption.value);
     }
-    let _ = writeln!(text, "{what}");
+    let _ = writeln!(text, "{summary}");
     for step in &trace.steps {
         let _ = writeln!(text, "{:>3}  {}", step.number, step.sentence);
         for change in trace.moment(step.number - 1).differences(&step.after) {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::found;
+use super::format_finding;
 use crate::registry::{self, Entry};
 use crate::scenario::{Scenario, Size};
 use crate::tour;
@@ -109,7 +109,7 @@ fn table(entry: &Entry) -> String {
     let assumes = counts.into_iter().chain(assumed).collect::<Vec<_>>().join("; ");
     let verdicts: Vec<String> = match size {
         Size::Open => vec!["unknown: no search has run to completion".into()],
-        _ => entry.expect.iter().map(found).collect(),
+        _ => entry.expect.iter().map(format_finding).collect(),
     };
     let shows = match size {
         Size::Quick => shows.to_owned(),
@@ -117,7 +117,7 @@ fn table(entry: &Entry) -> String {
         Size::Open => format!("{shows} (open)"),
     };
     let mutant = mutant.map_or(String::new(), |mutant| format!("; mutant `{mutant}`"));
-    let (verdicts, states) = (verdicts.join(", "), states.map_or("-".to_owned(), thousands));
+    let (verdicts, states) = (verdicts.join(", "), states.map_or("-".to_owned(), group_thousands));
     format!(
         "\n### {name}\n\n| Shows | Assumes | Verdicts | States |\n|---|---|---|---|\n\
          | {shows} | {assumes}{mutant} | {verdicts} | {states} |\n"
@@ -125,10 +125,10 @@ fn table(entry: &Entry) -> String {
 }
 
 /// Formats `1234567` as `1,234,567`.
-fn thousands(number: u64) -> String {
+fn group_thousands(number: u64) -> String {
     match number / 1_000 {
         0 => number.to_string(),
-        high => format!("{},{:03}", thousands(high), number % 1_000),
+        high => format!("{},{:03}", group_thousands(high), number % 1_000),
     }
 }
 
@@ -138,6 +138,6 @@ mod tests {
 
     #[test]
     fn numbers_are_grouped() {
-        assert_eq!([7, 1034, 1_234_567].map(thousands), ["7", "1,034", "1,234,567"]);
+        assert_eq!([7, 1034, 1_234_567].map(group_thousands), ["7", "1,034", "1,234,567"]);
     }
 }

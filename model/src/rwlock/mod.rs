@@ -95,7 +95,7 @@ impl State {
     }
 
     /// Whether a caller with a broken lease of this kind is valid beside an unbroken one of the other kind.
-    fn has_intruder(&self, broken: Access, other: Access) -> bool {
+    fn has_broken_overlap(&self, broken: Access, other: Access) -> bool {
         self.callers(broken, Self::valid) > self.holders(broken) && self.holders(other) > 0
     }
 
@@ -259,10 +259,10 @@ fn properties<M: Model<State = State>>() -> Vec<Property<M>> {
         Property::sometimes("a-writer", |_, state: &State| state.holders(Write) == 1),
         Property::sometimes("two-readers", |_, state: &State| state.holders(Read) == 2),
         Property::sometimes("a-broken-writer-beside-a-reader", |_, state: &State| {
-            state.has_intruder(Write, Read)
+            state.has_broken_overlap(Write, Read)
         }),
         Property::sometimes("a-broken-reader-beside-a-writer", |_, state: &State| {
-            state.has_intruder(Read, Write)
+            state.has_broken_overlap(Read, Write)
         }),
     ]
 }

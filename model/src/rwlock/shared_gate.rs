@@ -45,7 +45,7 @@ struct Reader {
     entry: Entry,
     slot: Option<u32>,
     /// The first extension that confirms its slot.
-    needed: u64,
+    first_confirming_extension: u64,
 }
 
 /// A transition of the model.
@@ -96,14 +96,14 @@ impl Model for Host {
     fn init_states(&self) -> Vec<State> {
         let [mut entry, writer] = [Access::Read, Access::Write].map(Entry::with_slots::<SLOTS>);
         entry.advance(Input::Gate(0), Valid { gate: true, slot: false });
-        let readers = [Reader { entry, slot: None, needed: 0 }; 2];
+        let readers = [Reader { entry, slot: None, first_confirming_extension: 0 }; 2];
         vec![State { gate: Gate::Held, lease: SharedLease::default(), extension: None, readers, writer }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for (index, reader) in state.readers.iter().enumerate() {
-            let is_answered =
-                reader.entry.step() == Step::ConfirmGate && state.lease.outcome(reader.needed).is_some();
+            let is_answered = reader.entry.step() == Step::ConfirmGate
+                && state.lease.outcome(reader.first_confirming_extension).is_some();
             actions.extend(matches!(reader.entry.step(), Step::TrySlot(_)).then_some(Action::TrySlot(index)));
             actions.extend(is_answered.then_some(Action::Confirm(index)));
             actions.extend(reader.slot.map(|_| Action::Leave(index)));
@@ -129,11 +129,13 @@ impl Model for Host {
                 let Step::TrySlot(slot) = state.readers[index].entry.step() else { return None };
                 let is_granted = next.lease.choose(slot) && state.is_free(slot);
                 next.readers[index].slot = is_granted.then_some(slot);
-                next.readers[index].needed =
+                next.readers[index].first_confirming_extension =
                     state.lease.next_extension() - u64::from(*self == Self::EarlierExtension);
                 next.advance(index, is_granted);
             }
-            Action::Confirm(index) => next.advance(index, state.lease.outcome(state.readers[index].needed)?),
+            Action::Confirm(index) => {
+                next.advance(index, state.lease.outcome(state.readers[index].first_confirming_extension)?)
+            }
             Action::Leave(index) => next.readers[index].slot = None,
             Action::Extend => {
                 next.lease.begin();

@@ -61,7 +61,7 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
     match settings.hint {
         Hint::Best => {}
         Hint::None => list.push(("hint", "none".into())),
-        Hint::Any(most) => list.push(("hint", format!("any up to {most}"))),
+        Hint::Any(max) => list.push(("hint", format!("any up to {max}"))),
     }
     match settings.rejoin {
         Rejoin::AsItIs => {}
@@ -109,10 +109,10 @@ pub fn assumptions(settings: &Settings) -> Vec<(&'static str, String)> {
             format!("epoch {epoch}{floor}{list}")
         };
         let tasks = settings.joiners.iter().map(task).collect::<Vec<_>>().join("; ");
-        let looks = if settings.snapshots { "; each probes all nodes atomically" } else { "" };
+        let probes = if settings.snapshots { "; each probes all nodes atomically" } else { "" };
         let reads = if settings.atomic_reads { "; each reads all nodes atomically" } else { "" };
         let when = if settings.in_turn { "one after the other" } else { "at any time" };
-        list.push(("joiners", format!("joiners {when}: {tasks}{looks}{reads}")));
+        list.push(("joiners", format!("joiners {when}: {tasks}{probes}{reads}")));
     }
     list.extend(recovery(settings));
     match settings.topology {

@@ -33,13 +33,13 @@ pub fn find(name: &str) -> Result<Scenario, Vec<&'static str>> {
 
 /// Up to three names like this one.
 pub fn similar<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut near: Vec<(f64, &str)> = names
+    let mut candidates: Vec<(f64, &str)> = names
         .map(|other| {
             let starts = other.split('-').next() == Some(name) || other.starts_with(name);
             (if starts { 1.0 } else { strsim::jaro_winkler(name, other) }, other)
         })
-        .filter(|(likeness, _)| *likeness > 0.7)
+        .filter(|(similarity, _)| *similarity > 0.7)
         .collect();
-    near.sort_by(|one, other| other.0.total_cmp(&one.0));
-    near.into_iter().take(3).map(|(_, name)| name).collect()
+    candidates.sort_by(|one, other| other.0.total_cmp(&one.0));
+    candidates.into_iter().take(3).map(|(_, name)| name).collect()
 }

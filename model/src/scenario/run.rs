@@ -134,30 +134,30 @@ fn check_in<const N: usize, const C: usize>(
         took: Duration::ZERO,
     };
     let began = now();
-    let (everywhere, some): (Vec<Expect>, Vec<Expect>) =
+    let (exhaustive, others): (Vec<Expect>, Vec<Expect>) =
         scenario.expect.iter().partition(|expect| expect.verdict.needs_all_states());
-    let together: Vec<Property> = everywhere.iter().map(|expect| expect.property).collect();
+    let targets: Vec<Property> = exhaustive.iter().map(|expect| expect.property).collect();
     let observed: Vec<Property> =
-        some.iter().filter(|expect| expect.steps.is_none()).map(|expect| expect.property).collect();
-    let mut met = Vec::new();
-    let all_hold = !together.is_empty() && {
+        others.iter().filter(|expect| expect.steps.is_none()).map(|expect| expect.property).collect();
+    let mut discovered = Vec::new();
+    let all_hold = !targets.is_empty() && {
         let found;
-        (found, met) = checker.find(world, Search::Verdict(threads), control, &together, &observed);
-        outcome.note(&found, began.elapsed());
+        (found, discovered) = checker.find(world, Search::Verdict(threads), control, &targets, &observed);
+        outcome.record_search(&found, began.elapsed());
         outcome.complete = found.path.is_none() && !found.cut;
         outcome.complete
     };
-    for expect in everywhere {
+    for expect in exhaustive {
         let found = match all_hold {
             true => PropertyOutcome { expect, found: expect.verdict, steps: None },
-            false => alone(checker, world, expect, &mut outcome, control, threads),
+            false => check_separately(checker, world, expect, &mut outcome, control, threads),
         };
         outcome.properties.push(found);
     }
-    for expect in some {
-        let found = match met.contains(&expect.property) {
-            true => PropertyOutcome { expect, found: seen(expect.property), steps: None },
-            false => alone(checker, world, expect, &mut outcome, control, threads),
+    for expect in others {
+        let found = match discovered.contains(&expect.property) {
+            true => PropertyOutcome { expect, found: verdict_on_discovery(expect.property), steps: None },
+            false => check_separately(checker, world, expect, &mut outcome, control, threads),
         };
         outcome.properties.push(found);
     }
@@ -167,7 +167,7 @@ fn check_in<const N: usize, const C: usize>(
 }
 
 impl Outcome {
-    fn note<Y: crate::check::System>(&mut self, found: &SearchOutcome<Y>, took: Duration) {
+    fn record_search<Y: crate::check::System>(&mut self, found: &SearchOutcome<Y>, took: Duration) {
         if found.states > self.states && !self.complete {
             self.states = found.states;
             self.depth = found.depth;
@@ -178,14 +178,14 @@ impl Outcome {
 }
 
 /// The verdict if a search finds a counterexample to this property, or an example of it.
-const fn seen(property: Property) -> Verdict {
+const fn verdict_on_discovery(property: Property) -> Verdict {
     match property.kind() {
         Kind::Always => Verdict::Violated,
         Kind::Sometimes => Verdict::Reached,
     }
 }
 
-fn alone<const N: usize, const C: usize>(
+fn check_separately<const N: usize, const C: usize>(
     checker: Checker,
     world: &Arc<World<N, C>>,
     expect: Expect,
@@ -195,14 +195,14 @@ fn alone<const N: usize, const C: usize>(
 ) -> PropertyOutcome {
     let Expect { property, steps, .. } = expect;
     // Report the shortest trace for an unexpected result, and where no verdict was expected.
-    let unforeseen = expect.verdict.needs_all_states() || expect.verdict == Verdict::Unknown;
-    let shortest = steps.is_some() || unforeseen;
+    let is_unexpected = expect.verdict.needs_all_states() || expect.verdict == Verdict::Unknown;
+    let shortest = steps.is_some() || is_unexpected;
     let began = now();
-    let how = if shortest { Search::Length(threads) } else { Search::Verdict(threads) };
-    let (found, _) = checker.find(world, how, control, &[property], &[]);
-    outcome.note(&found, began.elapsed());
+    let strategy = if shortest { Search::Length(threads) } else { Search::Verdict(threads) };
+    let (found, _) = checker.find(world, strategy, control, &[property], &[]);
+    outcome.record_search(&found, began.elapsed());
     let verdict = match (property.kind(), &found.path) {
-        (_, Some(_)) => seen(property),
+        (_, Some(_)) => verdict_on_discovery(property),
         (_, None) if found.cut => Verdict::Unknown,
         (Kind::Always, None) => Verdict::Holds,
         (Kind::Sometimes, None) => Verdict::Unreached,

@@ -63,7 +63,7 @@ pub enum Claim {
 
 pub(super) const A: u8 = 0;
 pub(super) const B: u8 = 1;
-pub(super) const ALL: &[u8] = &[0, 1, 2];
+pub(super) const ALL_NODES: &[u8] = &[0, 1, 2];
 pub(super) const TICK: Move = Move::Do(Action::Tick);
 pub(super) const A_BEGINS: Move = Move::Do(Action::Begin { client: A, hint: 0, slow: 0 });
 pub(super) const B_BEGINS: Move = Move::Do(Action::Begin { client: B, hint: 0, slow: 0 });

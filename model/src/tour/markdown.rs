@@ -28,11 +28,14 @@ pub fn files() -> Result<Vec<(String, String)>, Error> {
 
 /// The titles of a lesson's two drawings, which other pages embed without the lesson's text.
 fn titles(Lesson { title, sides: [failure, repair], .. }: &Lesson) -> [String; 2] {
-    let continued = |text: &str| {
+    let lowercase_first = |text: &str| {
         let mut letters = text.chars();
         letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect::<String>()
     };
-    [format!("{}: {}", failure.title, continued(title)), format!("The repair: {}", continued(repair.title))]
+    [
+        format!("{}: {}", failure.title, lowercase_first(title)),
+        format!("The repair: {}", lowercase_first(repair.title)),
+    ]
 }
 
 fn index() -> String {

@@ -84,10 +84,10 @@ impl Run {
         let has_value = trace.messages.iter().any(|message| message.to == RESOURCE);
         let is_fenced = trace.settings.as_ref().is_some_and(|settings| settings.fence != Fence::None);
         let mut claims = self.scenes.iter().flat_map(|(Scene(.., claims), _)| *claims);
-        let has_lives = claims.any(|claim| matches!(claim, Claim::Lives(_)));
+        let has_ttls = claims.any(|claim| matches!(claim, Claim::Lives(_)));
         let all: [(bool, Column); 8] = [
             (true, ("Keys", |trace, at| each_node(trace.moment(at), key))),
-            (has_lives, ("TTLs", |trace, at| each_node(trace.moment(at), life))),
+            (has_ttls, ("TTLs", |trace, at| each_node(trace.moment(at), remaining_ttl))),
             (
                 !is_timed,
                 ("Counters", |trace, at| each_node(trace.moment(at), |node| node.number.to_string())),
@@ -155,39 +155,41 @@ pub fn numbers(steps: &RangeInclusive<usize>) -> String {
 }
 
 /// A minus sign; browsers break lines after a dash.
-const NONE: &str = "\u{2212}";
+const EMPTY_CELL: &str = "\u{2212}";
 
 fn each_node(moment: &Moment, text: fn(&trace::Node) -> String) -> String {
     moment.nodes.iter().map(text).collect::<Vec<_>>().join("\u{a0}")
 }
 
 fn key(node: &trace::Node) -> String {
-    node.key.as_ref().map_or(NONE.into(), |key| key.client.clone())
+    node.key.as_ref().map_or(EMPTY_CELL.into(), |key| key.client.clone())
 }
 
-fn life(node: &trace::Node) -> String {
-    node.key.as_ref().and_then(|key| key.left).map_or(NONE.into(), |left| left.to_string())
+fn remaining_ttl(node: &trace::Node) -> String {
+    node.key.as_ref().and_then(|key| key.left).map_or(EMPTY_CELL.into(), |left| left.to_string())
 }
 
 fn epoch(node: &trace::Node) -> String {
-    node.epoch.map_or(NONE.into(), |epoch| epoch.to_string())
+    node.epoch.map_or(EMPTY_CELL.into(), |epoch| epoch.to_string())
 }
 
 fn fence(moment: &Moment) -> String {
-    moment.resource.filter(|resource| resource.mark > 0).map_or(NONE.into(), |it| it.mark.to_string())
+    moment.resource.filter(|resource| resource.mark > 0).map_or(EMPTY_CELL.into(), |it| it.mark.to_string())
 }
 
 fn holders(moment: &Moment) -> String {
-    listed(moment.clients.iter().filter(|client| client.in_validity).map(|client| client.lane.clone()))
+    comma_separated(
+        moment.clients.iter().filter(|client| client.in_validity).map(|client| client.lane.clone()),
+    )
 }
 
 fn tokens(moment: &Moment) -> String {
-    listed(
+    comma_separated(
         moment.clients.iter().filter_map(|client| Some(format!("{}:\u{a0}{}", client.lane, client.token?))),
     )
 }
 
-fn listed(items: impl Iterator<Item = String>) -> String {
+fn comma_separated(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
-    if items.is_empty() { NONE.into() } else { items.join(",\u{a0}") }
+    if items.is_empty() { EMPTY_CELL.into() } else { items.join(",\u{a0}") }
 }

@@ -1,7 +1,7 @@
 //! Lessons about Redlock itself: pauses, fences, clocks, restarts and tokens.
 
 use super::lesson::Claim::{Counters, Epochs, Holders, Keys, Lives, Mark, Paused, Step, Token, Value};
-use super::lesson::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
+use super::lesson::{A, A_BEGINS, ALL_NODES, B, B_BEGINS, Lesson, Scene, Side, TICK};
 use crate::world::Action::{Begin, Check, Execute, Expire, Jump, Pause, Read, Resume, Wipe, Write};
 use crate::world::Move::{Do, Serve};
 use crate::world::Property::{MutualExclusion, NoLostUpdate, TokenOrder};
@@ -30,10 +30,14 @@ const PAUSE: Lesson = Lesson {
               read and write. The resource records the largest token that it has seen, and rejects smaller ones.",
     property: NoLostUpdate,
     opening: &[
-        Scene("A acquires the lock.", &[A_BEGINS, Serve(A, ALL)], &[Holders("A"), Keys("AAA")]),
+        Scene("A acquires the lock.", &[A_BEGINS, Serve(A, ALL_NODES)], &[Holders("A"), Keys("AAA")]),
         A_READS_AND_PAUSES,
         KEYS_EXPIRE,
-        Scene("B acquires the lock.", &[B_BEGINS, Serve(B, ALL)], &[Holders("B"), Keys("BBB"), Paused(A)]),
+        Scene(
+            "B acquires the lock.",
+            &[B_BEGINS, Serve(B, ALL_NODES)],
+            &[Holders("B"), Keys("BBB"), Paused(A)],
+        ),
     ],
     sides: [
         Side {
@@ -81,10 +85,18 @@ const WRITES_ONLY: Lesson = Lesson {
               Here A pauses as before, but resumes a little sooner: after B has read, and before B writes.",
     property: NoLostUpdate,
     opening: &[
-        Scene("A acquires the lock with token 1.", &[A_BEGINS, Serve(A, ALL)], &[Holders("A"), Token(A, 1)]),
+        Scene(
+            "A acquires the lock with token 1.",
+            &[A_BEGINS, Serve(A, ALL_NODES)],
+            &[Holders("A"), Token(A, 1)],
+        ),
         A_READS_AND_PAUSES,
         KEYS_EXPIRE,
-        Scene("B acquires the lock with token 2.", &[B_BEGINS, Serve(B, ALL)], &[Holders("B"), Token(B, 2)]),
+        Scene(
+            "B acquires the lock with token 2.",
+            &[B_BEGINS, Serve(B, ALL_NODES)],
+            &[Holders("B"), Token(B, 2)],
+        ),
     ],
     sides: [
         Side {

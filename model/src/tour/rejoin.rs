@@ -1,7 +1,7 @@
 //! Lessons about the rejoin: five schedules that have two holders if one rule is removed.
 
 use super::lesson::Claim::{Epochs, Holders, Keys, Lives, Step};
-use super::lesson::{A, A_BEGINS, ALL, B, B_BEGINS, Lesson, Scene, Side, TICK};
+use super::lesson::{A, A_BEGINS, ALL_NODES, B, B_BEGINS, Lesson, Scene, Side, TICK};
 use crate::world::Action::{self, Die, Extend, GiveUp, HandOver, Joiner, Restart, Rollback, Save, Wipe};
 use crate::world::JoinerAction::{Ask, Begin, Look};
 use crate::world::Move::{self, Do, Join, JoinUntilWrite, Serve};
@@ -18,7 +18,7 @@ const fn c_sends(round: Stateless) -> Move {
 }
 
 /// The first joiner's request reaches this node.
-const fn ask(node: u8) -> Move {
+const fn joiner_request(node: u8) -> Move {
     Do(Joiner(0, Ask(node)))
 }
 
@@ -76,7 +76,15 @@ const EARLY_COPY: Lesson = Lesson {
             ending: &[
                 Scene(
                     "The joiner reads the nodes, and finds nothing to copy.",
-                    &[JOINER_BEGINS, PROBE, ask(0), PROBE, ask(0), ask(1), ask(2)],
+                    &[
+                        JOINER_BEGINS,
+                        PROBE,
+                        joiner_request(0),
+                        PROBE,
+                        joiner_request(0),
+                        joiner_request(1),
+                        joiner_request(2),
+                    ],
                     &[Step("reads node 2"), Keys("---"), Epochs([0, 1, 1])],
                 ),
                 Scene(
@@ -98,7 +106,17 @@ const EARLY_COPY: Lesson = Lesson {
             ending: &[
                 Scene(
                     "The joiner moves nodes 1 and 2 to epoch 2. It then reads, and finds nothing to copy.",
-                    &[JOINER_BEGINS, PROBE, ask(0), PROBE, ask(1), ask(2), ask(0), ask(1), ask(2)],
+                    &[
+                        JOINER_BEGINS,
+                        PROBE,
+                        joiner_request(0),
+                        PROBE,
+                        joiner_request(1),
+                        joiner_request(2),
+                        joiner_request(0),
+                        joiner_request(1),
+                        joiner_request(2),
+                    ],
                     &[Step("reads node 2"), Keys("---"), Epochs([0, 2, 2])],
                 ),
                 Scene(
@@ -127,7 +145,7 @@ const LONGER_TTL: Lesson = Lesson {
     opening: &[
         Scene(
             "A acquires the lock for 2 ticks.",
-            &[A_BEGINS, Serve(A, ALL)],
+            &[A_BEGINS, Serve(A, ALL_NODES)],
             &[Holders("A"), Lives([2, 2, 2])],
         ),
         EXTENSION_BEGINS,
@@ -192,7 +210,7 @@ const OLD_DUMP: Lesson = Lesson {
     opening: &[
         Scene(
             "A acquires a portable lease. Node 1 saves a dump with A's key.",
-            &[A_BEGINS, Serve(A, ALL), Do(HandOver(A)), Do(Save(1))],
+            &[A_BEGINS, Serve(A, ALL_NODES), Do(HandOver(A)), Do(Save(1))],
             &[Keys("AAA"), Holders("A"), Step("node 1's data is saved")],
         ),
         Scene(
@@ -272,7 +290,11 @@ const LATE_DELETION: Lesson = Lesson {
             title: "Writes ignore the claim",
             scenario: "r4-late-deletion",
             ending: &[
-                Scene("Joiner 0's deletion arrives, and removes A's key.", &[ask(0)], &[Keys("-AA")]),
+                Scene(
+                    "Joiner 0's deletion arrives, and removes A's key.",
+                    &[joiner_request(0)],
+                    &[Keys("-AA")],
+                ),
                 Scene(
                     "After 2 ticks, the key on node 2 expires.",
                     &[TICK, TICK],
@@ -287,7 +309,7 @@ const LATE_DELETION: Lesson = Lesson {
             ending: &[
                 Scene(
                     "Joiner 0's deletion arrives. Its claim is gone, so node 0 ignores it.",
-                    &[ask(0)],
+                    &[joiner_request(0)],
                     &[Step("its claim is gone, and nothing changes"), Keys("AAA")],
                 ),
                 Scene(
@@ -318,7 +340,7 @@ const SLOW_HEARTBEAT: Lesson = Lesson {
     opening: &[
         Scene(
             "A acquires a portable lease for 2 ticks.",
-            &[A_BEGINS, Serve(A, ALL), Do(HandOver(A))],
+            &[A_BEGINS, Serve(A, ALL_NODES), Do(HandOver(A))],
             &[Step("portable lease"), Holders("A"), Lives([2, 2, 2])],
         ),
         EXTENSION_BEGINS,

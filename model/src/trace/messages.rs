@@ -8,27 +8,27 @@ use super::moment::{client_lane, node_lane};
 use crate::world::{Action, JoinerAction, Link, Slot, State, asked, commanded, heard, joiner_name};
 
 /// The messages so far. The other fields track those in flight, as indices into `messages`.
-pub(super) struct Post<const N: usize, const C: usize> {
+pub(super) struct MessageLog<const N: usize, const C: usize> {
     messages: Vec<Message>,
-    lines: [[Line; N]; C],
+    connections: [[InFlight; N]; C],
     /// A delayed write of each client.
     writes: [Option<usize>; C],
     /// The pending request of each joiner to each node.
-    calls: Vec<[Option<usize>; N]>,
+    joiner_requests: Vec<[Option<usize>; N]>,
     /// Requests of joiners that they gave up, or sent twice.
-    stale_calls: Vec<[VecDeque<usize>; N]>,
+    late_joiner_requests: Vec<[VecDeque<usize>; N]>,
 }
 
 /// The indices of the messages in flight on one connection.
 #[derive(Clone, Default)]
-struct Line {
+struct InFlight {
     current: Option<usize>,
     /// Abandoned and duplicate requests that may still arrive.
     late: Vec<usize>,
 }
 
 /// An action, with the states before and after it.
-pub(super) struct Change<'a, const N: usize, const C: usize> {
+pub(super) struct Transition<'a, const N: usize, const C: usize> {
     /// The number of the step, counted from 1.
     pub(super) number: usize,
     pub(super) before: &'a State<N, C>,
@@ -38,14 +38,14 @@ pub(super) struct Change<'a, const N: usize, const C: usize> {
     pub(super) value: Option<u64>,
 }
 
-impl<const N: usize, const C: usize> Post<N, C> {
+impl<const N: usize, const C: usize> MessageLog<N, C> {
     pub(super) fn new(start: &State<N, C>) -> Self {
         Self {
             messages: Vec::new(),
-            lines: std::array::from_fn(|_| std::array::from_fn(|_| Line::default())),
+            connections: std::array::from_fn(|_| std::array::from_fn(|_| InFlight::default())),
             writes: [None; C],
-            calls: vec![[None; N]; start.joiners.len()],
-            stale_calls: vec![std::array::from_fn(|_| VecDeque::new()); start.joiners.len()],
+            joiner_requests: vec![[None; N]; start.joiners.len()],
+            late_joiner_requests: vec![std::array::from_fn(|_| VecDeque::new()); start.joiners.len()],
         }
     }
 
@@ -54,14 +54,14 @@ impl<const N: usize, const C: usize> Post<N, C> {
     }
 
     /// Records the messages that a step sends, delivers or loses.
-    pub(super) fn note(&mut self, change: &Change<'_, N, C>) {
+    pub(super) fn record(&mut self, transition: &Transition<'_, N, C>) {
         for (index, client) in (0..C).zip(0u8..) {
             for (at, node) in (0..N).zip(0u8..) {
-                self.line(change, (index, client), (at, node));
+                self.record_connection(transition, (index, client), (at, node));
             }
         }
-        self.resource(change);
-        self.joiners(change);
+        self.record_resource(transition);
+        self.record_joiners(transition);
     }
 
     fn send(&mut self, from: String, to: String, label: String, sent: usize) -> usize {
@@ -78,166 +78,174 @@ impl<const N: usize, const C: usize> Post<N, C> {
         self.messages.len() - 1
     }
 
-    fn answer(&mut self, from: String, to: String, label: String, sent: usize) -> usize {
+    fn reply(&mut self, from: String, to: String, label: String, sent: usize) -> usize {
         let message = self.send(from, to, label, sent);
         self.messages[message].answer = true;
         message
     }
 
-    fn arrives(&mut self, message: Option<usize>, number: usize) {
+    fn mark_arrived(&mut self, message: Option<usize>, number: usize) {
         if let Some(message) = message {
             self.messages[message].arrives = Some(number);
         }
     }
 
-    fn lost(&mut self, message: Option<usize>, number: usize) {
+    fn mark_lost(&mut self, message: Option<usize>, number: usize) {
         if let Some(message) = message {
             self.messages[message].lost = Some(number);
         }
     }
 
-    fn line(&mut self, change: &Change<'_, N, C>, (index, client): (usize, u8), (at, node): (usize, u8)) {
-        let Change { number, before, action, after, .. } = *change;
+    fn record_connection(
+        &mut self,
+        transition: &Transition<'_, N, C>,
+        (index, client): (usize, u8),
+        (at, node): (usize, u8),
+    ) {
+        let Transition { number, before, action, after, .. } = *transition;
         let (old, new): (&Link, &Link) = (&before.links[index][at], &after.links[index][at]);
-        let mut line = std::mem::take(&mut self.lines[index][at]);
-        let current = line.current;
+        let mut connection = std::mem::take(&mut self.connections[index][at]);
+        let current = connection.current;
         let (from, to) = (client_lane(client), node_lane(before.meant(index, at)));
-        let here = |who: u8, at: u8| (who, at) == (client, node);
+        let is_this_link = |who: u8, at: u8| (who, at) == (client, node);
         // Whether the connection's current message has arrived, or was lost or abandoned.
-        let free = match action {
+        let is_vacated = match action {
             Action::Execute { client, node, .. }
             | Action::ExecuteEnded { client, node }
             | Action::Refuse { client, node }
-                if here(client, node) =>
+                if is_this_link(client, node) =>
             {
-                self.arrives(current, number);
+                self.mark_arrived(current, number);
                 true
             }
-            Action::Deliver { client, node } if here(client, node) => {
-                self.arrives(current, number);
+            Action::Deliver { client, node } if is_this_link(client, node) => {
+                self.mark_arrived(current, number);
                 true
             }
             Action::DeliverTogether { client: who, nodes, .. } if who == client && nodes >> node & 1 == 1 => {
-                self.arrives(current, number);
+                self.mark_arrived(current, number);
                 true
             }
-            Action::GiveUp { client, node } if here(client, node) => {
+            Action::GiveUp { client, node } if is_this_link(client, node) => {
                 match (old.slot, current) {
                     (Slot::Asked(_), Some(message)) => {
                         self.messages[message].late = true;
-                        line.late.push(message);
+                        connection.late.push(message);
                     }
-                    _ => self.lost(current, number),
+                    _ => self.mark_lost(current, number),
                 }
                 true
             }
-            Action::Late { client, node, number: which } if here(client, node) => {
-                let message = line.late.remove(which.into());
-                self.arrives(Some(message), number);
+            Action::Late { client, node, number: which } if is_this_link(client, node) => {
+                let message = connection.late.remove(which.into());
+                self.mark_arrived(Some(message), number);
                 false
             }
-            Action::Repeat { client, node } if here(client, node) => {
+            Action::Repeat { client, node } if is_this_link(client, node) => {
                 if let Slot::Answered(packet, _) = old.slot {
                     let copy = self.send(from.clone(), to.clone(), asked(packet), number);
                     self.messages[copy].late = true;
-                    line.late.push(copy);
+                    connection.late.push(copy);
                 }
                 false
             }
             _ if old.slot != new.slot => {
                 // A restart broke the connection, or the client no longer awaits the message.
-                self.lost(current, number);
+                self.mark_lost(current, number);
                 true
             }
             _ => false,
         };
-        if free {
-            line.current = match new.slot {
+        if is_vacated {
+            connection.current = match new.slot {
                 Slot::Idle => None,
                 Slot::Asked(packet) => Some(self.send(from, to, asked(packet), number)),
-                Slot::Answered(packet, answer) => Some(self.answer(to, from, heard(packet, answer), number)),
+                Slot::Answered(packet, answer) => Some(self.reply(to, from, heard(packet, answer), number)),
             };
         }
         if new.late().next().is_none() {
             // Any remaining late requests were lost with their connections.
-            std::mem::take(&mut line.late).into_iter().for_each(|message| self.lost(Some(message), number));
+            std::mem::take(&mut connection.late)
+                .into_iter()
+                .for_each(|message| self.mark_lost(Some(message), number));
         }
-        self.lines[index][at] = line;
+        self.connections[index][at] = connection;
     }
 
-    fn resource(&mut self, change: &Change<'_, N, C>) {
-        let Change { number, before, action, value, .. } = *change;
+    fn record_resource(&mut self, transition: &Transition<'_, N, C>) {
+        let Transition { number, before, action, value, .. } = *transition;
         let (Action::Read(id) | Action::Write(id) | Action::Delay(id) | Action::Arrive(id)) = action else {
             return;
         };
         let index = usize::from(id);
         let token = before.clients[index].token;
-        let with = if token > 0 { format!(", token {token}") } else { String::new() };
+        let token_suffix = if token > 0 { format!(", token {token}") } else { String::new() };
         let value = value.map_or(String::new(), |value| format!(" {value}"));
         let mut send = |label: &str| {
-            self.send(client_lane(id), RESOURCE.into(), format!("{label}{value}{with}"), number)
+            self.send(client_lane(id), RESOURCE.into(), format!("{label}{value}{token_suffix}"), number)
         };
         match action {
             Action::Read(_) => {
                 let read = send("read");
-                self.arrives(Some(read), number);
+                self.mark_arrived(Some(read), number);
             }
             Action::Delay(_) => self.writes[index] = Some(send("write")),
             Action::Arrive(_) => {
                 let write = self.writes[index].take();
-                self.arrives(write, number);
+                self.mark_arrived(write, number);
             }
             _ => {
                 let write = send("write");
-                self.arrives(Some(write), number);
+                self.mark_arrived(Some(write), number);
             }
         }
     }
 
-    fn joiners(&mut self, change: &Change<'_, N, C>) {
-        let Change { number, before, action, after, .. } = *change;
+    fn record_joiners(&mut self, transition: &Transition<'_, N, C>) {
+        let Transition { number, before, action, after, .. } = *transition;
         for (index, joiner) in (0..after.joiners.len()).zip(0u8..) {
             for at in 0..N {
-                let here = |who: u8, node: u8| (who, usize::from(node)) == (joiner, at);
+                let is_this_link = |who: u8, node: u8| (who, usize::from(node)) == (joiner, at);
                 let (old, new) = (before.joiners[index].call(at), after.joiners[index].call(at));
-                let call = self.calls[index][at];
+                let call = self.joiner_requests[index][at];
                 let arrived = match action {
-                    Action::Joiner(joiner, JoinerAction::Ask(node)) => here(joiner, node),
+                    Action::Joiner(joiner, JoinerAction::Ask(node)) => is_this_link(joiner, node),
                     Action::Joiner(who, JoinerAction::Look) => who == joiner && old.is_some(),
-                    Action::Joiner(joiner, JoinerAction::AskTwice(node)) if here(joiner, node) => {
+                    Action::Joiner(joiner, JoinerAction::AskTwice(node)) if is_this_link(joiner, node) => {
                         if let Some(request) = old {
                             let from = joiner_name(joiner);
                             let copy = self.send(from, node_lane(at), commanded(request), number);
                             self.messages[copy].late = true;
-                            self.stale_calls[index][at].push_back(copy);
+                            self.late_joiner_requests[index][at].push_back(copy);
                         }
                         true
                     }
-                    Action::Joiner(joiner, JoinerAction::GiveUp(node)) if here(joiner, node) => {
+                    Action::Joiner(joiner, JoinerAction::GiveUp(node)) if is_this_link(joiner, node) => {
                         if let Some(call) = call {
                             self.messages[call].late = true;
                         }
-                        self.stale_calls[index][at].extend(call);
+                        self.late_joiner_requests[index][at].extend(call);
                         if new.is_none() {
                             continue;
                         }
                         false
                     }
-                    Action::Joiner(joiner, JoinerAction::ArriveLate(node)) if here(joiner, node) => {
-                        let copy = self.stale_calls[index][at].pop_front();
-                        self.arrives(copy, number);
+                    Action::Joiner(joiner, JoinerAction::ArriveLate(node)) if is_this_link(joiner, node) => {
+                        let copy = self.late_joiner_requests[index][at].pop_front();
+                        self.mark_arrived(copy, number);
                         continue;
                     }
                     _ => false,
                 };
                 if arrived {
-                    self.arrives(call, number);
+                    self.mark_arrived(call, number);
                 } else if old.is_some() && new.is_none() {
-                    self.lost(call, number);
+                    self.mark_lost(call, number);
                 }
                 if let Some(request) = new.filter(|_| arrived || new != old) {
                     let from = joiner_name(joiner);
-                    self.calls[index][at] = Some(self.send(from, node_lane(at), commanded(request), number));
+                    self.joiner_requests[index][at] =
+                        Some(self.send(from, node_lane(at), commanded(request), number));
                 }
             }
         }

@@ -5,8 +5,8 @@ use redfence_proto::Session;
 use super::{Client, Key, Moment, Node, Operator, Resource};
 use crate::scenario::Scenario;
 use crate::world::{
-    Client as Actor, Kind, Node as Keeper, Pace, State, Time, Workload, client_words, doing, joiner_name,
-    name, node_words,
+    Client as ModelClient, Kind, Node as ModelNode, Pace, State, Time, Workload, client_words, doing,
+    joiner_name, name, node_words,
 };
 
 /// The lane of a client.
@@ -27,12 +27,12 @@ pub(super) fn moment<const N: usize, const C: usize>(
 ) -> Moment {
     let settings = &scenario.settings;
     let timed = matches!(settings.time, Time::Timed { .. });
-    let asked = scenario.expect.iter().map(|expect| expect.property);
-    let violated = asked
-        .filter(|asked| asked.kind() == Kind::Always && !asked.is_true(settings, state))
+    let expected = scenario.expect.iter().map(|expect| expect.property);
+    let violated = expected
+        .filter(|expected| expected.kind() == Kind::Always && !expected.is_true(settings, state))
         .map(|p| p.name());
     let mut clients: Vec<_> =
-        (0u8..).zip(&state.clients).map(|(id, actor)| client(id, actor, timed)).collect();
+        (0u8..).zip(&state.clients).map(|(id, model_client)| client(id, model_client, timed)).collect();
     if let (Some(holder), left @ 1..) = (clients.first_mut(), u64::from(state.lease.promised)) {
         (holder.in_validity, holder.validity_left) = (true, holder.validity_left.max(Some(left)));
         holder.words += &format!(", lease promised for {left}ms");
@@ -40,7 +40,7 @@ pub(super) fn moment<const N: usize, const C: usize>(
     Moment {
         at,
         clients,
-        nodes: state.nodes.iter().enumerate().map(|(at, keeper)| node(at, keeper, timed)).collect(),
+        nodes: state.nodes.iter().enumerate().map(|(at, model_node)| node(at, model_node, timed)).collect(),
         operators: (0u8..)
             .zip(&state.joiners)
             .map(|(id, joiner)| Operator {
@@ -59,45 +59,45 @@ pub(super) fn moment<const N: usize, const C: usize>(
     }
 }
 
-fn client<const N: usize>(id: u8, actor: &Actor<N>, timed: bool) -> Client {
-    let until = actor.session.as_ref().and_then(Session::held).map(|(_, until)| until);
-    let in_validity = actor.in_validity();
+fn client<const N: usize>(id: u8, model_client: &ModelClient<N>, timed: bool) -> Client {
+    let until = model_client.session.as_ref().and_then(Session::held).map(|(_, until)| until);
+    let in_validity = model_client.in_validity();
     Client {
         lane: client_lane(id),
-        words: client_words(actor),
-        does: doing(actor.app).into(),
-        attempt: u64::from(actor.attempt),
-        token: (actor.token > 0).then_some(u64::from(actor.token)),
-        clock: i64::from(actor.clock),
-        pace: match actor.pace {
+        words: client_words(model_client),
+        does: doing(model_client.app).into(),
+        attempt: u64::from(model_client.attempt),
+        token: (model_client.token > 0).then_some(u64::from(model_client.token)),
+        clock: i64::from(model_client.clock),
+        pace: match model_client.pace {
             Pace::Running => "running",
             Pace::Paused => "paused",
             Pace::Stopped => "stopped",
         }
         .into(),
-        holds: actor.holds(),
+        holds: model_client.holds(),
         in_validity,
         validity_left: until
             .filter(|_| in_validity && timed)
-            .map(|until| u64::try_from(until.since(actor.now()).as_millis()).unwrap_or(u64::MAX)),
-        outdated: actor.outdated,
+            .map(|until| u64::try_from(until.since(model_client.now()).as_millis()).unwrap_or(u64::MAX)),
+        outdated: model_client.outdated,
     }
 }
 
-fn node(at: usize, keeper: &Keeper, timed: bool) -> Node {
-    let left = (timed && keeper.has_ttl()).then_some(u64::from(keeper.left));
+fn node(at: usize, model_node: &ModelNode, timed: bool) -> Node {
+    let left = (timed && model_node.has_ttl()).then_some(u64::from(model_node.left));
     Node {
         lane: node_lane(at),
-        words: node_words(keeper),
-        key: keeper.signer.client().map(|client| Key {
+        words: node_words(model_node),
+        key: model_node.signer.client().map(|client| Key {
             client: client_lane(client),
-            attempt: u64::from(keeper.signer.attempt()),
+            attempt: u64::from(model_node.signer.attempt()),
             left,
         }),
-        number: u64::from(keeper.number),
-        largest: keeper.high.map_or(0, u64::from),
-        epoch: (keeper.epoch > 0).then_some(u64::from(keeper.epoch)),
-        joining: (keeper.joining > 0).then_some(u64::from(keeper.joining)),
-        silent: u64::from(keeper.silent),
+        number: u64::from(model_node.number),
+        largest: model_node.high.map_or(0, u64::from),
+        epoch: (model_node.epoch > 0).then_some(u64::from(model_node.epoch)),
+        joining: (model_node.joining > 0).then_some(u64::from(model_node.joining)),
+        silent: u64::from(model_node.silent),
     }
 }

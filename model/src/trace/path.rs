@@ -65,7 +65,7 @@ pub struct Choice {
 
 /// Replays a path, and returns its trace.
 pub fn record(scenario: &Scenario, path: &[usize]) -> Result<Trace, Error> {
-    with_world!(scenario.settings, world => Ok(walk(scenario, &world, path)?.finish()))
+    with_world!(scenario.settings, world => Ok(replay(scenario, &world, path)?.finish()))
 }
 
 /// Executes a schedule. Also returns the numbers of the steps that each of its parts took.
@@ -93,7 +93,7 @@ pub fn perform(scenario: &Scenario, parts: &[&[Move]]) -> Result<(Trace, Vec<Ran
 
 /// The actions that are enabled at the end of `path`.
 pub fn choices(scenario: &Scenario, path: &[usize]) -> Result<Vec<Choice>, Error> {
-    with_world!(scenario.settings, world => Ok(choices_in(scenario, &walk(scenario, &world, path)?)))
+    with_world!(scenario.settings, world => Ok(choices_in(scenario, &replay(scenario, &world, path)?)))
 }
 
 /// Takes the same steps in another scenario, as far as they are possible there.
@@ -135,7 +135,7 @@ fn actions(scenario: &Scenario, path: &[usize]) -> Result<Vec<Action>, Error> {
     })
 }
 
-fn walk<'a, const N: usize, const C: usize>(
+fn replay<'a, const N: usize, const C: usize>(
     scenario: &'a Scenario,
     world: &'a Arc<World<N, C>>,
     path: &[usize],
@@ -167,8 +167,8 @@ fn choices_in<const N: usize, const C: usize>(
 ) -> Vec<Choice> {
     let settings = &scenario.settings;
     let always = || {
-        let asked = scenario.expect.iter().map(|expect| expect.property);
-        asked.filter(|property| property.kind() == Kind::Always)
+        let expected = scenario.expect.iter().map(|expect| expect.property);
+        expected.filter(|property| property.kind() == Kind::Always)
     };
     let choice = |(index, action)| {
         let (sentence, after) = recorder.preview(action);

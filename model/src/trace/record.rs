@@ -3,7 +3,7 @@
 use redfence_proto::Session;
 
 use super::RESOURCE;
-use super::messages::{Change, Post};
+use super::messages::{MessageLog, Transition};
 use super::moment::{client_lane, moment, node_lane};
 use super::value::Values;
 use super::{Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, SCHEMA, Step, Trace, Unit};
@@ -19,7 +19,7 @@ pub(super) struct Recorder<'a, const N: usize, const C: usize> {
     world: &'a World<N, C>,
     /// The current state.
     pub(super) state: State<N, C>,
-    post: Post<N, C>,
+    messages: MessageLog<N, C>,
     values: Values<C>,
     trace: Trace,
     reached: Vec<String>,
@@ -52,7 +52,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
         Self {
             scenario,
             world,
-            post: Post::new(&state),
+            messages: MessageLog::new(&state),
             values: Values::new(),
             state,
             trace,
@@ -81,16 +81,16 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
     pub(super) fn take(&mut self, index: usize, action: Action) {
         let number = self.trace.steps.len() + 1;
         let (sentence, after) = self.preview(action);
-        let value = self.values.of(action, &after);
+        let value = self.values.value_of(action, &after);
         let written = self.values.apply(action, &after);
-        let change = Change { number, before: &self.state, action, after: &after, value };
-        self.post.note(&change);
+        let transition = Transition { number, before: &self.state, action, after: &after, value };
+        self.messages.record(&transition);
         let before = self.trace.moment(number - 1);
         let at = before.at + u64::from(action == Action::Tick);
         let now = moment(self.scenario, &after, at);
         let settings = &self.scenario.settings;
-        let some = self.scenario.expect.iter().map(|expect| expect.property);
-        let reached: Vec<String> = some
+        let properties = self.scenario.expect.iter().map(|expect| expect.property);
+        let reached: Vec<String> = properties
             .filter(|property| property.kind() == Kind::Sometimes && property.is_true(settings, &after))
             .map(|property| property.name())
             .filter(|name| !self.reached.contains(name))
@@ -102,7 +102,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
             does: serde_json::to_value(action).ok(),
             sentence,
             fault: fault(action).is_some(),
-            marks: marks(&change, before, &now),
+            marks: marks(&transition, before, &now),
             changes: before.changes(&now).into_iter().chain(written).collect(),
             reached,
             after: now,
@@ -112,7 +112,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
 
     /// Returns the recorded trace.
     pub(super) fn finish(self) -> Trace {
-        Trace { messages: self.post.into_messages(), ..self.trace }
+        Trace { messages: self.messages.into_messages(), ..self.trace }
     }
 }
 
@@ -154,7 +154,7 @@ pub(super) fn fault(action: Action) -> Option<Fault> {
 }
 
 /// On whose lane a fault is drawn.
-fn struck(action: Action) -> String {
+fn fault_lane(action: Action) -> String {
     match action {
         Action::Jump(node)
         | Action::JumpBack(node)
@@ -179,29 +179,29 @@ fn struck(action: Action) -> String {
 }
 
 fn marks<const N: usize, const C: usize>(
-    change: &Change<'_, N, C>,
+    transition: &Transition<'_, N, C>,
     before: &Moment,
     after: &Moment,
 ) -> Vec<Mark> {
     let mut marks = Vec::new();
     let mut add = |lane: &str, kind, text: String| marks.push(Mark { lane: lane.into(), kind, text });
-    if let Some(fault) = fault(change.action) {
-        add(&struck(change.action), MarkKind::Fault, fault.name().into());
+    if let Some(fault) = fault(transition.action) {
+        add(&fault_lane(transition.action), MarkKind::Fault, fault.name().into());
     }
     for (index, (old, new)) in before.clients.iter().zip(&after.clients).enumerate() {
-        let (was, is) = (&change.before.clients[index], &change.after.clients[index]);
-        match (held(was), held(is)) {
+        let (old_client, new_client) = (&transition.before.clients[index], &transition.after.clients[index]);
+        match (held(old_client), held(new_client)) {
             (false, true) => {
                 let token = new.token.map_or("has the lock".into(), |token| format!("token {token}"));
                 add(&new.lane, MarkKind::Wins, token);
             }
-            (true, false) if matches!(change.action, Action::HandOver(_)) => {}
+            (true, false) if matches!(transition.action, Action::HandOver(_)) => {}
             (true, false) => add(&new.lane, MarkKind::Ends, "no longer holds".into()),
             _ if new.attempt > old.attempt => add(&new.lane, MarkKind::Begins, "starts".into()),
-            _ if is.app == App::Failed && was.app != App::Failed => {
+            _ if new_client.app == App::Failed && old_client.app != App::Failed => {
                 add(&new.lane, MarkKind::Fails, "fails".into());
             }
-            _ if is.app == App::Fenced && was.app != App::Fenced => {
+            _ if new_client.app == App::Fenced && old_client.app != App::Fenced => {
                 add(RESOURCE, MarkKind::Refused, format!("rejects {}", new.lane));
             }
             _ => {}
@@ -213,7 +213,7 @@ fn marks<const N: usize, const C: usize>(
         }
     }
     for name in after.violated.iter().filter(|name| !before.violated.contains(name)) {
-        add(scene(name, change.action), MarkKind::Violation, harm(name).into());
+        add(violation_lane(name, transition.action), MarkKind::Violation, violation_label(name).into());
     }
     marks
 }
@@ -223,7 +223,7 @@ fn held<const N: usize>(client: &Client<N>) -> bool {
 }
 
 /// The lane on which a violation is drawn; empty if it spans all lanes.
-fn scene(property: &str, action: Action) -> &'static str {
+fn violation_lane(property: &str, action: Action) -> &'static str {
     match (property, action) {
         ("no-lost-update" | "lock-order", _) => RESOURCE,
         _ => "",
@@ -231,7 +231,7 @@ fn scene(property: &str, action: Action) -> &'static str {
 }
 
 /// The diagram's label for a violated property.
-fn harm(property: &str) -> &str {
+fn violation_label(property: &str) -> &str {
     match property {
         "mutual-exclusion" => "two holders at once",
         "no-lost-update" => "an update is lost",

@@ -27,7 +27,7 @@ impl<const C: usize> Values<C> {
     }
 
     /// The value that this step reads or sends. A rejected read has none.
-    pub(super) fn of<const N: usize>(&self, action: Action, after: &State<N, C>) -> Option<u64> {
+    pub(super) fn value_of<const N: usize>(&self, action: Action, after: &State<N, C>) -> Option<u64> {
         match action {
             Action::Read(client) => is_accepted(client, after).then_some(self.stored),
             Action::Write(client) | Action::Delay(client) | Action::Arrive(client) => {
@@ -44,7 +44,7 @@ impl<const C: usize> Values<C> {
         action: Action,
         after: &State<N, C>,
     ) -> String {
-        match (action, self.of(action, after)) {
+        match (action, self.value_of(action, after)) {
             (_, None) => sentence,
             (Action::Read(_), Some(value)) => sentence.replacen("value", &format!("value: {value}"), 1),
             (_, Some(value)) => sentence.replacen("write", &format!("write of {value}"), 1),
@@ -53,7 +53,7 @@ impl<const C: usize> Values<C> {
 
     /// Applies a step. Returns the change if it is an accepted write.
     pub(super) fn apply<const N: usize>(&mut self, action: Action, after: &State<N, C>) -> Option<Change> {
-        let value = self.of(action, after)?;
+        let value = self.value_of(action, after)?;
         match action {
             Action::Read(client) => self.read[usize::from(client)] = value,
             Action::Write(client) | Action::Arrive(client) if is_accepted(client, after) => {

@@ -25,16 +25,16 @@ pub enum Action {
     ExpireKey(NodeId),
     /// A paused waiter continues.
     Resume(usize),
-    /// [`Fault::LostNotice`], for the first message of a lane.
+    /// [`Fault::LostNotice`](super::Fault::LostNotice), for the first message of a lane.
     Lose(Lane),
-    /// [`Fault::Kill`] or [`Fault::Expiry`].
+    /// [`Fault::Kill`](super::Fault::Kill) or [`Fault::Expiry`](super::Fault::Expiry).
     Kill(usize),
-    /// [`Fault::Pause`].
+    /// [`Fault::Pause`](super::Fault::Pause).
     Pause(usize),
-    /// [`Fault::Cancel`].
+    /// [`Fault::Cancel`](super::Fault::Cancel).
     Cancel(usize),
-    /// [`Fault::LostList`].
+    /// [`Fault::LostList`](super::Fault::LostList).
     LoseList(NodeId),
-    /// [`Fault::EarlyHint`].
+    /// [`Fault::EarlyHint`](super::Fault::EarlyHint).
     Hint(usize),
 }

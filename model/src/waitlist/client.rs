@@ -7,7 +7,7 @@ use redfence_proto::retry::Backoff;
 use redfence_proto::waitlist::Notice;
 use redfence_proto::{NodeId, NodeSet, Timestamp};
 
-use super::network::{Message, Network, Outcome};
+use super::network::{AttemptOutcome, Message, Network};
 use super::node::Member;
 use super::settings::{Mutant, QUORUM};
 
@@ -39,7 +39,7 @@ pub(super) struct Client {
     pub(super) stage: Stage,
     pub(super) paused: bool,
     /// A node has sent `Notice::Go` since the last poll, so the waiter's timer fires before its turn expires.
-    pub(super) called: bool,
+    pub(super) has_turn_notice: bool,
     pub(super) subscribed: bool,
     machine: Option<Acquisition<3>>,
 }
@@ -51,7 +51,7 @@ impl Client {
             rounds,
             stage: Stage::Idle,
             paused: false,
-            called: false,
+            has_turn_notice: false,
             subscribed: false,
             machine: None,
         }
@@ -78,13 +78,15 @@ impl Client {
     }
 
     /// Whether this client would react to a reply or notice.
-    pub(super) fn heeds(&self, message: Message) -> bool {
+    pub(super) fn is_relevant(&self, message: Message) -> bool {
         match message {
             Message::Listed(member, _) | Message::Notice(member, _) => self.waits_as(member),
             Message::Released(member) => self.subscribed && self.member == member,
-            Message::Answer { .. } if self.stage == Stage::Dead => false,
-            Message::Answer { outcome: Outcome::Won, member, granted } => member.is_some() && !granted,
-            Message::Answer { outcome, .. } => outcome == Outcome::Open,
+            Message::AcquireReply { .. } if self.stage == Stage::Dead => false,
+            Message::AcquireReply { outcome: AttemptOutcome::Won, member, granted } => {
+                member.is_some() && !granted
+            }
+            Message::AcquireReply { outcome, .. } => outcome == AttemptOutcome::Open,
             _ => false,
         }
     }
@@ -95,11 +97,11 @@ impl Client {
             Acquisition::new(&CONFIG, Start { wakeup: Wakeup::Turn, busy, follows: false }, NOW);
         self.member.serial += 1;
         (self.stage, self.machine) = (Stage::Waiting, Some(machine));
-        self.follow(output, network);
+        self.apply_output(output, network);
     }
 
     /// Goes to the back of the lists.
-    pub(super) fn enter_anew(&mut self, network: &mut Network) {
+    pub(super) fn reenter(&mut self, network: &mut Network) {
         self.cancel(network);
         self.begin(true, network);
     }
@@ -124,11 +126,11 @@ impl Client {
         let Some(machine) = &mut self.machine else { return };
         let output = machine.handle(&CONFIG, NOW, input, 0.0);
         match input {
-            Input::Notice(_, Notice::Go) => self.called = true,
-            Input::Wake | Input::Failed(_) => self.called = false,
+            Input::Notice(_, Notice::Go) => self.has_turn_notice = true,
+            Input::Wake | Input::Failed(_) => self.has_turn_notice = false,
             _ => {}
         }
-        self.follow(output, network);
+        self.apply_output(output, network);
     }
 
     pub(super) fn receive(
@@ -142,10 +144,10 @@ impl Client {
             Message::Listed(_, reply) => self.handle(Input::Reply(node, reply), network),
             Message::Notice(_, notice) => self.handle(Input::Notice(node, notice), network),
             Message::Released(_) => self.handle(Input::Released(node), network),
-            Message::Answer { outcome: Outcome::Open, granted, .. } => {
+            Message::AcquireReply { outcome: AttemptOutcome::Open, granted, .. } => {
                 self.tally(node, granted, network, mutant)
             }
-            Message::Answer { member: Some(member), outcome: Outcome::Won, granted: false }
+            Message::AcquireReply { member: Some(member), outcome: AttemptOutcome::Won, granted: false }
                 if mutant != Some(Mutant::StaysWhereRefused) =>
             {
                 self.send(network, NodeSet::only(node), Message::Leave(member));
@@ -162,7 +164,7 @@ impl Client {
         };
         let (granted, refused) = (*granted, *refused);
         if QUORUM.is_reached_by(granted.len()) {
-            network.decide(self.member.client, Outcome::Won);
+            network.decide(self.member.client, AttemptOutcome::Won);
             let overtaken = self.to_leave(true);
             let listed = match mutant {
                 Some(Mutant::StaysWhereRefused) => overtaken,
@@ -173,7 +175,7 @@ impl Client {
             self.stop(Stage::Holding);
         } else if QUORUM.is_blocked_by(refused.len()) {
             if mutant == Some(Mutant::FreshTicket) {
-                self.enter_anew(network);
+                self.reenter(network);
             } else {
                 self.abandon_attempt(network);
                 let failure = Failure::Contended { free_in: None, split: !granted.is_empty() };
@@ -185,7 +187,7 @@ impl Client {
     /// Treats a listed waiter's attempt as won without any grant, for [`Mutant::TurnIsLock`].
     pub(super) fn presume_win(&mut self, network: &mut Network) {
         if self.is_listed() && matches!(self.stage, Stage::Attempting { .. }) {
-            network.decide(self.member.client, Outcome::Won);
+            network.decide(self.member.client, AttemptOutcome::Won);
             self.leave(network, QUORUM.all());
             self.stop(Stage::Holding);
         }
@@ -193,13 +195,17 @@ impl Client {
 
     fn abandon_attempt(&mut self, network: &mut Network) {
         if let Stage::Attempting { refused, .. } = self.stage {
-            network.decide(self.member.client, Outcome::Failed);
+            network.decide(self.member.client, AttemptOutcome::Failed);
             self.send(network, QUORUM.all().without(refused), Message::Release);
             self.stage = Stage::Waiting;
         }
     }
 
-    fn follow(&mut self, Output { enter, ticket, subscribe, denied, step }: Output, network: &mut Network) {
+    fn apply_output(
+        &mut self,
+        Output { enter, ticket, subscribe, denied, step }: Output,
+        network: &mut Network,
+    ) {
         self.send(network, enter, Message::Enter(self.member, ticket));
         if denied {
             self.send(network, QUORUM.all(), Message::Leave(self.member));
@@ -208,7 +214,7 @@ impl Client {
             Some(Step::Attempt(rank)) => {
                 self.stage = Stage::Attempting { granted: NodeSet::EMPTY, refused: NodeSet::EMPTY };
                 let member = (rank == Rank::Listed).then_some(self.member);
-                self.send(network, QUORUM.all(), Message::Acquire(member, rank, Outcome::Open));
+                self.send(network, QUORUM.all(), Message::Acquire(member, rank, AttemptOutcome::Open));
             }
             Some(Step::GiveUp) => unreachable!("no wait of the model is limited"),
             None => {}

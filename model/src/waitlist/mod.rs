@@ -35,7 +35,7 @@ impl Model for WaitlistModel {
         if actions.is_empty() {
             state.timers(self, actions);
         }
-        state.choices(actions);
+        state.application_actions(actions);
         state.faults(self, actions);
     }
 

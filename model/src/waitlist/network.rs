@@ -31,7 +31,7 @@ impl Lane {
 
 /// The outcome of the attempt that a message belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) enum Outcome {
+pub(super) enum AttemptOutcome {
     Open,
     Won,
     Failed,
@@ -41,10 +41,10 @@ pub(super) enum Outcome {
 pub(super) enum Message {
     Enter(Member, Option<u64>),
     Leave(Member),
-    Acquire(Option<Member>, Rank, Outcome),
+    Acquire(Option<Member>, Rank, AttemptOutcome),
     Release,
     Listed(Member, Reply),
-    Answer { member: Option<Member>, outcome: Outcome, granted: bool },
+    AcquireReply { member: Option<Member>, outcome: AttemptOutcome, granted: bool },
     Notice(Member, Notice),
     Released(Member),
 }
@@ -54,7 +54,7 @@ impl Message {
         match self {
             Self::Enter(..) | Self::Leave(_) => Kind::ListRequests,
             Self::Acquire(..) | Self::Release => Kind::LockRequests,
-            Self::Listed(..) | Self::Answer { .. } => Kind::Replies,
+            Self::Listed(..) | Self::AcquireReply { .. } => Kind::Replies,
             Self::Notice(..) | Self::Released(_) => Kind::Notices,
         }
     }
@@ -110,11 +110,11 @@ impl Network {
     }
 
     /// Marks the messages of this client's open attempt, so that a later attempt does not count them.
-    pub(super) fn decide(&mut self, client: u8, decided: Outcome) {
+    pub(super) fn decide(&mut self, client: u8, decided: AttemptOutcome) {
         for (lane, message) in &mut self.messages {
-            if let Message::Acquire(.., outcome) | Message::Answer { outcome, .. } = message
+            if let Message::Acquire(.., outcome) | Message::AcquireReply { outcome, .. } = message
                 && lane.client == client
-                && *outcome == Outcome::Open
+                && *outcome == AttemptOutcome::Open
             {
                 *outcome = decided;
             }

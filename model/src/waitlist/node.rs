@@ -8,7 +8,7 @@ use redfence_proto::waitlist::node::{self, Entry, Store};
 use super::settings::CLIENTS;
 
 /// The remaining TTL of every key and turn. It only affects timers, which are abstract.
-const REMAINING: Duration = Duration::from_secs(1);
+const REMAINING_TTL: Duration = Duration::from_secs(1);
 
 /// One acquisition of one client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -27,19 +27,19 @@ pub(super) struct Node {
 
 impl Node {
     /// The listed entries, and the one that has the turn.
-    pub(super) fn known(&self) -> impl Iterator<Item = &Entry<Member>> {
+    pub(super) fn all_entries(&self) -> impl Iterator<Item = &Entry<Member>> {
         self.turn.iter().chain(&self.list)
     }
 }
 
 /// A node while it runs one script.
-pub(super) struct Script<'a> {
+pub(super) struct ScriptContext<'a> {
     pub(super) node: &'a mut Node,
     pub(super) listening: [bool; CLIENTS],
     pub(super) notices: Vec<(Member, Notice)>,
 }
 
-impl Script<'_> {
+impl ScriptContext<'_> {
     /// Returns whether the lock was granted.
     pub(super) fn acquire(&mut self, client: u8, member: Option<Member>, is_gated: bool) -> bool {
         let reserved = node::reserved_for(self, member.as_ref()).is_some() && is_gated;
@@ -63,11 +63,11 @@ impl Script<'_> {
     }
 }
 
-impl Store for Script<'_> {
+impl Store for ScriptContext<'_> {
     type Member = Member;
 
     fn held_for(&self) -> Option<Duration> {
-        self.node.key.map(|_| REMAINING)
+        self.node.key.map(|_| REMAINING_TTL)
     }
 
     fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<Member>> {
@@ -89,7 +89,7 @@ impl Store for Script<'_> {
     }
 
     fn turn(&self) -> Option<(Entry<Member>, Duration)> {
-        self.node.turn.clone().map(|entry| (entry, REMAINING))
+        self.node.turn.clone().map(|entry| (entry, REMAINING_TTL))
     }
 
     fn set_turn(&mut self, entry: Option<Entry<Member>>) {

@@ -6,44 +6,46 @@ use super::settings::{CLIENTS, QUORUM};
 
 /// Tracks how often each waiter is overtaken by acquisitions that began later.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Order {
-    pub(super) places: [Place; CLIENTS],
+pub(super) struct OrderHistory {
+    pub(super) waiters: [WaiterHistory; CLIENTS],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct WaiterHistory {
     /// The waiter is protected: see [`Protection`](super::Protection).
-    secured: bool,
+    is_protected: bool,
     /// The clients whose current acquisition began while this waiter was protected.
     pub(super) later: [bool; CLIENTS],
     /// How many such acquisitions were served.
     pub(super) overtaken: u8,
 }
 
-impl Order {
+impl OrderHistory {
     pub(super) fn began(&mut self, client: usize) {
-        self.places.iter_mut().for_each(|place| place.later[client] = place.secured);
+        self.waiters.iter_mut().for_each(|history| history.later[client] = history.is_protected);
     }
 
-    /// `exposed`: the waiters whose protection ends if this step has left their ticket without a quorum.
+    /// `may_lose_protection`: the waiters whose protection ends if their ticket is no longer on a quorum.
     pub(super) fn observe(
         &mut self,
         clients: &[Client; CLIENTS],
         nodes: &[Node; 3],
-        exposed: [bool; CLIENTS],
+        may_lose_protection: [bool; CLIENTS],
     ) {
-        for ((place, waiter), exposed) in self.places.iter_mut().zip(clients).zip(exposed) {
+        for ((history, waiter), may_lose_protection) in
+            self.waiters.iter_mut().zip(clients).zip(may_lose_protection)
+        {
             let lists = |node: &&Node| {
-                node.known()
+                node.all_entries()
                     .any(|entry| entry.member == waiter.member && Some(entry.ticket) == waiter.ticket())
             };
             let on_quorum = QUORUM.is_reached_by(nodes.iter().filter(lists).count());
-            place.secured |= on_quorum;
-            if !waiter.wants_lock() || (exposed && !on_quorum) {
-                *place = Place::default();
+            history.is_protected |= on_quorum;
+            if !waiter.wants_lock() || (may_lose_protection && !on_quorum) {
+                *history = WaiterHistory::default();
             }
-            for (later, other) in place.later.iter_mut().zip(clients) {
-                place.overtaken += u8::from(*later && other.stage == Stage::Holding);
+            for (later, other) in history.later.iter_mut().zip(clients) {
+                history.overtaken += u8::from(*later && other.stage == Stage::Holding);
                 *later &= other.wants_lock();
             }
         }

@@ -9,14 +9,14 @@ use super::node::Node;
 use super::settings::{CLIENTS, Fault, Start, WaitlistModel};
 
 /// A continuation that has served nobody after this many steps counts as stuck.
-const PATIENCE: usize = 400;
+const MAX_STEPS: usize = 400;
 
 pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
     let mut properties = vec![
         Property::always("mutual-exclusion", |_, state: &State| holders(state) <= 1),
-        Property::always("progress", serves_somebody),
+        Property::always("progress", makes_progress),
         Property::always("no-entry-left", |_, state: &State| {
-            let mut members = state.nodes.iter().flat_map(Node::known).map(|entry| entry.member);
+            let mut members = state.nodes.iter().flat_map(Node::all_entries).map(|entry| entry.member);
             state.network.lanes().next().is_some()
                 || members.all(|member| {
                     let client = state.client(member.client);
@@ -38,12 +38,12 @@ pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
     } else {
         properties.push(Property::always("bounded-overtaking", |model: &WaitlistModel, state: &State| {
             let bound = model.overtakes_per_fault * (model.fault_budget - state.faults_left);
-            state.order.places.iter().all(|place| place.overtaken <= bound)
+            state.order.waiters.iter().all(|history| history.overtaken <= bound)
         }));
     }
     if model.rounds != [0; CLIENTS] && model.denied != [true; CLIENTS] {
         properties.push(Property::sometimes("later-client-waits", |_, state: &State| {
-            state.order.places.iter().any(|place| place.later.contains(&true))
+            state.order.waiters.iter().any(|history| history.later.contains(&true))
         }));
     }
     if model.faults.contains(&Fault::Pause) && model.denied != [true; CLIENTS] {
@@ -70,7 +70,7 @@ fn holders(state: &State) -> usize {
 
 /// If a running client waits, one continuation must serve somebody: messages arrive in order, the holder
 /// releases, and timers fire in rotation. It has no fault and no new request, and no paused waiter resumes.
-fn serves_somebody(model: &WaitlistModel, state: &State) -> bool {
+fn makes_progress(model: &WaitlistModel, state: &State) -> bool {
     if !state.clients.iter().any(|client| client.wants_lock() && !client.paused) {
         return true;
     }
@@ -78,7 +78,7 @@ fn serves_somebody(model: &WaitlistModel, state: &State) -> bool {
     if let Some(holder) = state.clients.iter().position(|client| client.stage == Stage::Holding) {
         state.apply(model, Action::Release(holder));
     }
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_STEPS {
         let delivery = state.in_flight().next().map(Action::Deliver);
         let action = delivery.or_else(|| {
             timers.clear();

@@ -39,7 +39,7 @@ pub enum Start {
     ThreeHeads,
 }
 
-/// The orders in which messages arrive. Each [`Lane`] keeps its own order.
+/// The orders in which messages arrive. Each [`Lane`](super::Lane) keeps its own order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Timing {
     /// Requests arrive in any order. Replies and notices arrive at once.

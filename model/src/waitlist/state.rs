@@ -7,8 +7,8 @@ use redfence_proto::{NodeId, NodeSet};
 use super::action::Action;
 use super::client::{Client, Stage};
 use super::network::{Kind, Lane, Message, Network};
-use super::node::{Node, Script};
-use super::order::Order;
+use super::node::{Node, ScriptContext};
+use super::order::OrderHistory;
 use super::settings::{CLIENTS, Fault, Mutant, Protection, QUORUM, Start, Timing, WaitlistModel};
 
 /// The nodes, the clients, and the messages between them.
@@ -17,7 +17,7 @@ pub struct State {
     pub(super) nodes: [Node; 3],
     pub(super) clients: [Client; CLIENTS],
     pub(super) network: Network,
-    pub(super) order: Order,
+    pub(super) order: OrderHistory,
     pub(super) faults_left: u8,
 }
 
@@ -27,7 +27,7 @@ impl State {
             nodes: Default::default(),
             clients: std::array::from_fn(|index| Client::new(index as u8, model.rounds[index])),
             network: Network::new(model.timing),
-            order: Order::default(),
+            order: OrderHistory::default(),
             faults_left: model.fault_budget,
         };
         match model.start {
@@ -78,7 +78,7 @@ impl State {
         for (id, node) in QUORUM.all().iter().zip(&self.nodes) {
             if let Some(turn) = &node.turn {
                 let client = self.client(turn.member.client);
-                let polls_first = client.waits_as(turn.member) && client.called && polls(client);
+                let polls_first = client.waits_as(turn.member) && client.has_turn_notice && polls(client);
                 actions.extend((!polls_first).then_some(Action::ExpireTurn(id)));
             }
             if node.key.is_some_and(|owner| self.client(owner).stage == Stage::Dead) {
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// What the applications can do, at any time.
-    pub(super) fn choices(&self, actions: &mut Vec<Action>) {
+    pub(super) fn application_actions(&self, actions: &mut Vec<Action>) {
         for (index, client) in self.clients.iter().enumerate() {
             match client.stage {
                 Stage::Idle if client.rounds > 0 => {
@@ -126,7 +126,7 @@ impl State {
                     actions.extend(clients(|client| client.stage == Stage::Holding).map(Action::Kill))
                 }
                 Fault::LostList => {
-                    let has_list = |id: &NodeId| self.nodes[id.index()].known().next().is_some();
+                    let has_list = |id: &NodeId| self.nodes[id.index()].all_entries().next().is_some();
                     actions.extend(QUORUM.all().iter().filter(has_list).map(Action::LoseList));
                 }
             }
@@ -149,7 +149,7 @@ impl State {
             Deliver(lane) => self.deliver(model, lane),
             Delay(lane) => self.network.delay(lane),
             Wake(client) if model.mutant == Some(Mutant::FreshTicket) => {
-                self.clients[client].enter_anew(&mut self.network)
+                self.clients[client].reenter(&mut self.network)
             }
             Wake(client) => self.clients[client].handle(Input::Wake, &mut self.network),
             Hint(client) => self.clients[client].handle(Input::Vacated, &mut self.network),
@@ -165,30 +165,33 @@ impl State {
                 *node = Node { key: node.key, ..Node::default() };
             }
         }
-        self.drop_unheeded();
+        self.drop_irrelevant();
         while model.timing == Timing::AnyRequestOrder
             && let Some(lane) = { self.in_flight().find(|lane| lane.is_to_client()) }
         {
             self.deliver(model, lane);
-            self.drop_unheeded();
+            self.drop_irrelevant();
         }
         if model.mutant == Some(Mutant::TurnIsLock) {
             self.clients.iter_mut().for_each(|client| client.presume_win(&mut self.network));
         }
-        let mut exposed = [false; CLIENTS];
+        let mut may_lose_protection = [false; CLIENTS];
         match action {
             _ if model.protection == Protection::UntilServed => {}
-            ExpireTurn(_) | LoseList(_) => exposed.fill(self.faults_left < model.fault_budget),
-            Deliver(lane) if lane.kind == Kind::LockRequests => exposed[usize::from(lane.client)] = true,
+            ExpireTurn(_) | LoseList(_) => may_lose_protection.fill(self.faults_left < model.fault_budget),
+            Deliver(lane) if lane.kind == Kind::LockRequests => {
+                may_lose_protection[usize::from(lane.client)] = true
+            }
             _ => {}
         }
-        self.order.observe(&self.clients, &self.nodes, exposed);
+        self.order.observe(&self.clients, &self.nodes, may_lose_protection);
     }
 
-    fn drop_unheeded(&mut self) {
+    fn drop_irrelevant(&mut self) {
         let clients = &self.clients;
-        self.network
-            .retain(|lane, message| !lane.is_to_client() || clients[usize::from(lane.client)].heeds(message));
+        self.network.retain(|lane, message| {
+            !lane.is_to_client() || clients[usize::from(lane.client)].is_relevant(message)
+        });
     }
 
     fn deliver(&mut self, model: &WaitlistModel, lane: Lane) {
@@ -206,7 +209,8 @@ impl State {
 
     fn execute(&mut self, model: &WaitlistModel, lane: Lane, request: Message) {
         let listening = self.clients.each_ref().map(|client| client.stage != Stage::Dead);
-        let mut script = Script { node: &mut self.nodes[lane.node.index()], listening, notices: Vec::new() };
+        let mut script =
+            ScriptContext { node: &mut self.nodes[lane.node.index()], listening, notices: Vec::new() };
         let (mut reply, mut released) = (None, false);
         match request {
             Message::Enter(member, _) if model.denied[usize::from(lane.client)] => {
@@ -220,7 +224,7 @@ impl State {
             Message::Acquire(member, rank, outcome) => {
                 let is_gated = rank != Rank::Unordered && model.mutant != Some(Mutant::NoGate);
                 let granted = script.acquire(lane.client, member, is_gated);
-                reply = Some(Message::Answer { member, outcome, granted });
+                reply = Some(Message::AcquireReply { member, outcome, granted });
             }
             Message::Release => released = script.release(lane.client),
             _ => unreachable!("only requests are sent to a node"),

@@ -18,7 +18,7 @@ pub(super) struct Deliveries<'a, const N: usize> {
 }
 
 /// A sequence of replies that makes the client act, and its result.
-struct Outcome<const N: usize> {
+struct MergedDelivery<const N: usize> {
     /// The replying nodes, as a bit mask.
     nodes: u8,
     /// The same nodes, in the order of delivery.
@@ -50,41 +50,41 @@ impl<'a, const N: usize> Deliveries<'a, N> {
     }
 
     /// The distinct results of delivering replies from any subset of `nodes`.
-    fn outcomes(&self, nodes: u8) -> Vec<Outcome<N>> {
-        let (mut quiet, mut loud) = (Vec::new(), Vec::new());
+    fn outcomes(&self, nodes: u8) -> Vec<MergedDelivery<N>> {
+        let (mut without_effect, mut with_effect) = (Vec::new(), Vec::new());
         if let Some(session) = &self.client.session {
-            self.explore(session, nodes, &mut Vec::new(), &mut quiet, &mut loud);
+            self.explore(session, nodes, &mut Vec::new(), &mut without_effect, &mut with_effect);
         }
-        loud
+        with_effect
     }
 
     fn explore(
         &self,
         session: &Session<N>,
         from: u8,
-        heard: &mut Vec<u8>,
-        quiet: &mut Vec<(u8, Session<N>)>,
-        loud: &mut Vec<Outcome<N>>,
+        delivered: &mut Vec<u8>,
+        without_effect: &mut Vec<(u8, Session<N>)>,
+        with_effect: &mut Vec<MergedDelivery<N>>,
     ) {
         for at in (0u8..).take(N) {
-            if from & 1 << at == 0 || heard.contains(&at) {
+            if from & 1 << at == 0 || delivered.contains(&at) {
                 continue;
             }
             let Some((after, outputs)) = self.deliver(session, usize::from(at)) else { continue };
-            heard.push(at);
-            let nodes = heard.iter().fold(0, |nodes, at| nodes | 1 << at);
+            delivered.push(at);
+            let nodes = delivered.iter().fold(0, |nodes, at| nodes | 1 << at);
             if !outputs.is_empty() || self.links[usize::from(at)].waiting().next().is_some() {
-                let known = |other: &Outcome<N>| {
+                let is_duplicate = |other: &MergedDelivery<N>| {
                     other.nodes == nodes && other.after == after && other.outputs == outputs
                 };
-                if !loud.iter().any(known) {
-                    loud.push(Outcome { nodes, order: heard.clone(), after, outputs });
+                if !with_effect.iter().any(is_duplicate) {
+                    with_effect.push(MergedDelivery { nodes, order: delivered.clone(), after, outputs });
                 }
-            } else if !quiet.iter().any(|(set, session)| *set == nodes && *session == after) {
-                quiet.push((nodes, after.clone()));
-                self.explore(&after, from, heard, quiet, loud);
+            } else if !without_effect.iter().any(|(set, session)| *set == nodes && *session == after) {
+                without_effect.push((nodes, after.clone()));
+                self.explore(&after, from, delivered, without_effect, with_effect);
             }
-            heard.pop();
+            delivered.pop();
         }
     }
 

@@ -19,7 +19,7 @@ fn ticks(count: u8) -> String {
     format!("{count} tick{}", if count == 1 { "" } else { "s" })
 }
 
-fn whose(signer: Signer) -> String {
+fn owner_name(signer: Signer) -> String {
     match signer.client() {
         None if signer == Signer::CONFLICT => "the conflict value".into(),
         None if signer == Signer::ANYBODY => "any client".into(),
@@ -36,7 +36,7 @@ pub fn sentence<const N: usize, const C: usize>(
     after: &State<N, C>,
 ) -> String {
     let link = |client: u8, node: u8| &before.links[usize::from(client)][usize::from(node)];
-    let simple =
+    let client_sentence =
         |client: u8, does: &str| format!("{} {does}{}", name(client), outcome(before, after, client));
     match action {
         Action::Begin { client, hint, slow } => {
@@ -44,8 +44,8 @@ pub fn sentence<const N: usize, const C: usize>(
             let hint = if hint > 0 { format!(", hint {hint}") } else { String::new() };
             let slow =
                 if slow > 0 { format!("; its clock will miss {}", ticks(slow)) } else { String::new() };
-            let try_ = if attempt > 1 { format!("attempt {attempt}: ") } else { String::new() };
-            format!("{} starts: {try_}asks every node for the lock{hint}{slow}", name(client))
+            let attempt_prefix = if attempt > 1 { format!("attempt {attempt}: ") } else { String::new() };
+            format!("{} starts: {attempt_prefix}asks every node for the lock{hint}{slow}", name(client))
         }
         Action::Execute { client, node, early } => {
             let Slot::Asked(packet) = link(client, node).slot else { return String::new() };
@@ -53,11 +53,14 @@ pub fn sentence<const N: usize, const C: usize>(
                 0 => String::new(),
                 early => format!("; its clock is fast, so the key will expire {} early", ticks(early)),
             };
-            format!("{}{early}", done_at(before, after, client, node, packet))
+            format!("{}{early}", describe_execution(before, after, client, node, packet))
         }
         Action::ExecuteEnded { client, node } => {
             let Slot::Asked(packet) = link(client, node).slot else { return String::new() };
-            format!("the key at node {node} has expired: {}", done_at(before, after, client, node, packet))
+            format!(
+                "the key at node {node} has expired: {}",
+                describe_execution(before, after, client, node, packet)
+            )
         }
         Action::Lose { client, node } => {
             format!("{}'s request to node {node} is lost: its attempt was abandoned", name(client))
@@ -67,16 +70,20 @@ pub fn sentence<const N: usize, const C: usize>(
         }
         Action::Deliver { client, node } => {
             let Slot::Answered(packet, answer) = link(client, node).slot else { return String::new() };
-            let told = heard(packet, answer);
-            format!("{} receives from node {node}: {told}{}", name(client), outcome(before, after, client))
+            let received = heard(packet, answer);
+            format!(
+                "{} receives from node {node}: {received}{}",
+                name(client),
+                outcome(before, after, client)
+            )
         }
         Action::DeliverTogether { client, nodes, .. } => {
-            let told = (0u8..8).filter(|node| nodes >> node & 1 == 1).filter_map(|node| {
+            let received = (0u8..8).filter(|node| nodes >> node & 1 == 1).filter_map(|node| {
                 let Slot::Answered(packet, answer) = link(client, node).slot else { return None };
                 Some(format!("from node {node}: {}", heard(packet, answer)))
             });
-            let told: Vec<_> = told.collect();
-            format!("{} receives {}{}", name(client), told.join("; "), outcome(before, after, client))
+            let received: Vec<_> = received.collect();
+            format!("{} receives {}{}", name(client), received.join("; "), outcome(before, after, client))
         }
         Action::GiveUp { client, node } => {
             let what = match link(client, node).slot {
@@ -88,22 +95,30 @@ pub fn sentence<const N: usize, const C: usize>(
         }
         Action::Late { client, node, number } => {
             let Some(packet) = link(client, node).late().nth(number.into()) else { return String::new() };
-            format!("late, over the old connection: {}", done_at(before, after, client, node, packet))
+            format!(
+                "late, over the old connection: {}",
+                describe_execution(before, after, client, node, packet)
+            )
         }
-        Action::Abandon(client) => simple(client, "abandons the attempt; releases sent to all"),
-        Action::Extend(client) => simple(client, "asks every node to extend"),
+        Action::Abandon(client) => client_sentence(client, "abandons the attempt; releases sent to all"),
+        Action::Extend(client) => client_sentence(client, "asks every node to extend"),
         Action::Read(client) => match after.clients[usize::from(client)].app {
             App::Fenced => format!("the resource rejects {}'s read: its token is stale", name(client)),
-            _ => simple(client, "reads the guarded value"),
+            _ => client_sentence(client, "reads the guarded value"),
         },
-        Action::Check(client) => simple(client, "checks its lease: still valid; it is about to write"),
-        Action::Write(client) | Action::Arrive(client) => write(before, action, after, client),
-        Action::Delay(client) => simple(client, "sends its write, which is delayed in the network"),
-        Action::Release(client) => simple(client, "releases; releases sent to all"),
-        Action::Expire(node) => {
-            format!("key expires at node {node} (was {}'s)", whose(before.nodes[usize::from(node)].signer))
+        Action::Check(client) => {
+            client_sentence(client, "checks its lease: still valid; it is about to write")
         }
-        Action::Tick => format!("one tick passes{}", ticked(before, after)),
+        Action::Write(client) | Action::Arrive(client) => write(before, action, after, client),
+        Action::Delay(client) => client_sentence(client, "sends its write, which is delayed in the network"),
+        Action::Release(client) => client_sentence(client, "releases; releases sent to all"),
+        Action::Expire(node) => {
+            format!(
+                "key expires at node {node} (was {}'s)",
+                owner_name(before.nodes[usize::from(node)].signer)
+            )
+        }
+        Action::Tick => format!("one tick passes{}", describe_tick(before, after)),
         Action::Jump(node) => {
             format!("CLOCK JUMP: node {node}'s clock jumps forward past its key's expiry")
         }
@@ -118,9 +133,9 @@ pub fn sentence<const N: usize, const C: usize>(
         Action::Wipe(node) => format!("WIPE {node}: node {node} restarts and has lost its data"),
         Action::Save(node) => format!("node {node}'s data is saved"),
         Action::Rollback(node) => format!("OLD COPY: node {node} reverts to its saved data"),
-        Action::Pause(client) => simple(client, "PAUSES"),
-        Action::Stop(client) => simple(client, "PAUSES, and its clock stops"),
-        Action::Resume(client) => simple(client, "resumes"),
+        Action::Pause(client) => client_sentence(client, "PAUSES"),
+        Action::Stop(client) => client_sentence(client, "PAUSES, and its clock stops"),
+        Action::Resume(client) => client_sentence(client, "resumes"),
         Action::Joiner(joiner, action) => join(before, after, joiner, action),
         Action::Neighbour(node) => {
             let high = after.nodes[usize::from(node)].high.unwrap_or(0);
@@ -133,14 +148,14 @@ pub fn sentence<const N: usize, const C: usize>(
         Action::Repeat { client, node } => {
             format!("{}'s request to node {node} is sent a second time", name(client))
         }
-        Action::Die(client) => simple(client, "CRASHES"),
+        Action::Die(client) => client_sentence(client, "CRASHES"),
         Action::SetBack(client) => {
             format!("{}'s clock is set back by a TTL{}", name(client), outcome(before, after, client))
         }
         Action::Arm(node) => format!("the key at node {node} gets its TTL"),
         Action::HandOver(client) => format!("{} hands its lease over as a portable lease", name(client)),
         Action::Stateless { client, round, slow } => {
-            let asks = match round {
+            let description = match round {
                 Stateless::Renew(ttl) => format!("asks every node to extend A's lease to {ttl} ticks"),
                 Stateless::Check => "asks every node how long A's lease is valid".into(),
                 Stateless::Release => "releases A's lease by its owner value".into(),
@@ -148,7 +163,7 @@ pub fn sentence<const N: usize, const C: usize>(
             };
             let slow =
                 if slow > 0 { format!("; its clock will miss {}", ticks(slow)) } else { String::new() };
-            format!("{} {asks}{slow}", name(client))
+            format!("{} {description}{slow}", name(client))
         }
     }
 }
@@ -165,19 +180,21 @@ fn join<const N: usize, const C: usize>(
     action: JoinerAction,
 ) -> String {
     let (who, joiner) = (joiner_name(id), &before.joiners[usize::from(id)]);
-    let then = joiner_then(before, after, id);
-    let done = |node: u8, request| joiner_asks(before, after, (&who, node), request);
+    let next_requests = describe_next_requests(before, after, id);
+    let done = |node: u8, request| describe_joiner_request(before, after, (&who, node), request);
     match action {
         JoinerAction::Begin => format!("{who} probes every node"),
-        JoinerAction::Ask(node) => done(node, joiner.call(usize::from(node))) + &then,
-        JoinerAction::Look if joiner.is_reading() => format!("{who} reads all nodes atomically{then}"),
-        JoinerAction::Look => format!("{who} probes all nodes atomically{then}"),
+        JoinerAction::Ask(node) => done(node, joiner.call(usize::from(node))) + &next_requests,
+        JoinerAction::Look if joiner.is_reading() => {
+            format!("{who} reads all nodes atomically{next_requests}")
+        }
+        JoinerAction::Look => format!("{who} probes all nodes atomically{next_requests}"),
         JoinerAction::AskTwice(node) => {
             let done = done(node, joiner.call(usize::from(node)));
-            format!("{done}; the request may arrive once more{then}")
+            format!("{done}; the request may arrive once more{next_requests}")
         }
         JoinerAction::GiveUp(node) => {
-            format!("{who} gives up waiting for node {node}, whose request may still arrive{then}")
+            format!("{who} gives up waiting for node {node}, whose request may still arrive{next_requests}")
         }
         JoinerAction::ArriveLate(node) => {
             format!("late: {}", done(node, joiner.stale(usize::from(node))))
@@ -186,7 +203,7 @@ fn join<const N: usize, const C: usize>(
     }
 }
 
-fn joiner_asks<const N: usize, const C: usize>(
+fn describe_joiner_request<const N: usize, const C: usize>(
     before: &State<N, C>,
     after: &State<N, C>,
     (who, node): (&str, u8),
@@ -249,7 +266,7 @@ fn joiner_asks<const N: usize, const C: usize>(
 /// A joiner's request, in words.
 pub fn commanded(command: &Command) -> String {
     let entry = |Entry { kind, owner, life }: &Entry| {
-        let owner = whose(Signer::from_owner(*owner));
+        let owner = owner_name(Signer::from_owner(*owner));
         match kind {
             rejoin::Kind::Lease(_) if *life == 0 => "delete the key".into(),
             rejoin::Kind::Lease(_) => format!("hold the key for {owner} with life {life}"),
@@ -270,7 +287,7 @@ pub fn commanded(command: &Command) -> String {
 }
 
 /// Describes the requests that a joiner sends after a reply, if any.
-fn joiner_then<const N: usize, const C: usize>(
+fn describe_next_requests<const N: usize, const C: usize>(
     before: &State<N, C>,
     after: &State<N, C>,
     joiner: u8,
@@ -286,7 +303,7 @@ fn joiner_then<const N: usize, const C: usize>(
     format!("; asks node {nodes}: {request}")
 }
 
-fn done_at<const N: usize, const C: usize>(
+fn describe_execution<const N: usize, const C: usize>(
     before: &State<N, C>,
     after: &State<N, C>,
     client: u8,
@@ -299,45 +316,49 @@ fn done_at<const N: usize, const C: usize>(
     // An agent acts for client A.
     let client = if before.is_agent(client.into()) { 0 } else { client };
     let who = name(client);
-    let mine = new.signer.client() == Some(client);
+    let is_owner = new.signer.client() == Some(client);
     let is_ended = |node: &Node| node.entries.ended().any(|owner| owner.client() == Some(client));
     let number = new.number;
     match packet.ask {
         Ask::Grant if old == new && old.epoch > 0 && old.entries.quarantine > 0 => {
             format!("node {node} is in quarantine and refuses {who}")
         }
-        Ask::Grant | Ask::Restore | Ask::Extend if old == new && !mine && is_ended(old) => {
+        Ask::Grant | Ask::Restore | Ask::Extend if old == new && !is_owner && is_ended(old) => {
             format!("node {node} has a tombstone of {who}, and refuses")
         }
         Ask::Extend if old.epoch == 0 && old.high.is_some() => {
             format!("node {node} is non-voting when the extension of {who}'s key arrives")
         }
-        Ask::Extend if mine && packet.is_check() => format!("node {node} has {who}'s key for {}", new.left),
+        Ask::Extend if is_owner && packet.is_check() => {
+            format!("node {node} has {who}'s key for {}", new.left)
+        }
         Ask::End if is_ended(new) => {
             let deletes = if old.signer == new.signer { "" } else { "deletes the key and " };
             format!("node {node} {deletes}leaves a tombstone of {who}")
         }
-        Ask::Grant if mine && old.signer != new.signer => match new.number > old.number {
+        Ask::Grant if is_owner && old.signer != new.signer => match new.number > old.number {
             true => format!("node {node} grants {who}, counter {number}"),
             false => format!("node {node} grants {who}"),
         },
-        Ask::Restore if mine && !old.signer.is_somebody() => {
+        Ask::Restore if is_owner && !old.signer.is_somebody() => {
             format!("node {node} restores {who}'s key, counter {number}")
         }
         Ask::Grant | Ask::Restore if old.signer.is_somebody() => {
-            format!("node {node} refuses {who}: the key is {}'s", whose(old.signer))
+            format!("node {node} refuses {who}: the key is {}'s", owner_name(old.signer))
         }
         Ask::Grant | Ask::Confirm | Ask::Restore if new.epoch == 0 => {
             format!("node {node} is non-voting and refuses {who}")
         }
         Ask::Grant | Ask::Restore => format!("node {node} refuses {who}"),
-        Ask::Confirm if mine && old == new => format!("node {node} confirms {who} at counter {number}"),
-        Ask::Confirm if mine => format!("node {node} sets its counter to {number} and confirms {who}"),
-        Ask::Confirm => format!("node {node} does not confirm {who}: the key is {}'s", whose(new.signer)),
-        Ask::Extend if mine => format!("node {node} extends {who}'s key"),
-        Ask::Extend => format!("node {node} does not extend: the key is {}'s", whose(new.signer)),
+        Ask::Confirm if is_owner && old == new => format!("node {node} confirms {who} at counter {number}"),
+        Ask::Confirm if is_owner => format!("node {node} sets its counter to {number} and confirms {who}"),
+        Ask::Confirm => {
+            format!("node {node} does not confirm {who}: the key is {}'s", owner_name(new.signer))
+        }
+        Ask::Extend if is_owner => format!("node {node} extends {who}'s key"),
+        Ask::Extend => format!("node {node} does not extend: the key is {}'s", owner_name(new.signer)),
         Ask::Release | Ask::End if old.signer != new.signer => {
-            format!("node {node} executes {who}'s release: deletes {}'s key", whose(old.signer))
+            format!("node {node} executes {who}'s release: deletes {}'s key", owner_name(old.signer))
         }
         Ask::Release | Ask::End => format!("node {node} executes {who}'s release: not the owner"),
     }
@@ -373,8 +394,8 @@ fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N
     let (old, new) = (&before.clients[index], &after.clients[index]);
     let who = name(client);
     let held = |client: &Client<N>| client.session.as_ref().and_then(Session::held);
-    let confirms = |links: &[Link; N]| links.iter().map(confirm).max().unwrap_or(0);
-    let (was, is) = (confirms(&before.links[index]), confirms(&after.links[index]));
+    let confirms = |links: &[Link; N]| links.iter().map(max_pending_confirm).max().unwrap_or(0);
+    let (old_counter, new_counter) = (confirms(&before.links[index]), confirms(&after.links[index]));
     match (held(old), held(new)) {
         _ if (old.app, new.app) == (App::Acting, App::Failed) => format!("; {who}'s round fails"),
         _ if (old.app, new.app) == (App::Acting, App::Over) => match after.lease {
@@ -393,18 +414,18 @@ fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N
         _ if new.app == App::Failed && old.app == App::Waiting => {
             format!("; {who} fails, releases sent to all")
         }
-        _ if is > was => format!("; {who} asks all nodes to confirm counter {is}"),
+        _ if new_counter > old_counter => format!("; {who} asks all nodes to confirm counter {new_counter}"),
         _ => String::new(),
     }
 }
 
 /// The largest counter in a pending confirm on this connection; 0 if there is none.
-fn confirm(link: &Link) -> u8 {
-    let on_line = match link.slot {
+fn max_pending_confirm(link: &Link) -> u8 {
+    let in_flight = match link.slot {
         Slot::Asked(packet) => Some(packet),
         Slot::Idle | Slot::Answered(..) => None,
     };
-    let packets = link.waiting().chain(on_line);
+    let packets = link.waiting().chain(in_flight);
     packets.filter(|packet| packet.ask == Ask::Confirm).map(|packet| packet.number).max().unwrap_or(0)
 }
 
@@ -425,7 +446,7 @@ fn write<const N: usize, const C: usize>(
     format!("{who}'s {delayed}write is accepted{late}{lost}")
 }
 
-fn ticked<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N, C>) -> String {
+fn describe_tick<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N, C>) -> String {
     let ended = |index: &usize| {
         before.nodes[*index].signer.is_somebody() && !after.nodes[*index].signer.is_somebody()
     };
@@ -462,7 +483,7 @@ pub fn node_words(node: &Node) -> String {
     };
     let key = match node.signer.is_somebody() {
         true if node.signer == Signer::CONFLICT => format!("conflict value for {}", node.left),
-        true => format!("key {}'s for {}", whose(node.signer), node.left),
+        true => format!("key {}'s for {}", owner_name(node.signer), node.left),
         false => "no key".into(),
     };
     let claim = match node.joining {
@@ -471,7 +492,7 @@ pub fn node_words(node: &Node) -> String {
     };
     let restarted = if node.restarted { ", restarted, no handshake yet" } else { "" };
     let ended: Vec<_> =
-        node.entries.ended().map(|owner| format!(", tombstone of {}", whose(owner))).collect();
+        node.entries.ended().map(|owner| format!(", tombstone of {}", owner_name(owner))).collect();
     let quarantine = match node.entries.quarantine {
         0 => String::new(),
         ticks => format!(", quarantine {ticks}"),

@@ -10,7 +10,7 @@ fn hasher() -> AHasher {
     KEYS.build_hasher()
 }
 
-pub(crate) fn mix(feed: impl FnOnce(&mut AHasher)) -> u64 {
+pub(crate) fn hash_with(feed: impl FnOnce(&mut AHasher)) -> u64 {
     let mut hasher = hasher();
     feed(&mut hasher);
     hasher.finish()
@@ -21,23 +21,23 @@ pub(crate) fn mix(feed: impl FnOnce(&mut AHasher)) -> u64 {
 pub struct Digests<const N: usize, const C: usize> {
     pub(super) clients: [u64; C],
     /// The digest of a client's connection to a node, and of what its session knows of that node.
-    pub(super) cells: [[u64; N]; C],
+    pub(super) connections: [[u64; N]; C],
 }
 
 impl<const N: usize, const C: usize> Default for Digests<N, C> {
     fn default() -> Self {
-        Self { clients: [0; C], cells: [[0; N]; C] }
+        Self { clients: [0; C], connections: [[0; N]; C] }
     }
 }
 
 impl<const N: usize, const C: usize> Digests<N, C> {
     /// A sort key for a client that is independent of the numbering of nodes.
-    pub(super) fn rank(&self, index: usize) -> u64 {
-        let mut cells = self.cells[index];
-        cells.sort_unstable();
-        mix(|h| {
+    pub(super) fn sort_key(&self, index: usize) -> u64 {
+        let mut connections = self.connections[index];
+        connections.sort_unstable();
+        hash_with(|h| {
             h.write_u64(self.clients[index]);
-            cells.iter().for_each(|&cell| h.write_u64(cell));
+            connections.iter().for_each(|&connection| h.write_u64(connection));
         })
     }
 }

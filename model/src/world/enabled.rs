@@ -9,7 +9,7 @@ use super::delivery::Deliveries;
 use super::faults::Fault;
 use super::joiner::Joiner;
 use super::link::{Ask, Slot};
-use super::node::{ETERNAL, Node};
+use super::node::{NO_TTL, Node};
 use super::owner::Signer;
 use super::settings::{Hint, Reduction, Settings, Time, Workload};
 use super::state::{App, Client, Pace, State};
@@ -31,7 +31,7 @@ pub(super) fn enabled<const N: usize, const C: usize>(
         return;
     }
     if settings.reduction >= Reduction::PartialOrder
-        && let Some(action) = undisturbed(state)
+        && let Some(action) = independent_joiner_action(state)
     {
         return actions.push(action);
     }
@@ -67,7 +67,7 @@ pub(super) fn enabled<const N: usize, const C: usize>(
     }
 }
 
-fn left<const N: usize, const C: usize>(state: &State<N, C>, fault: Fault) -> bool {
+fn has_budget<const N: usize, const C: usize>(state: &State<N, C>, fault: Fault) -> bool {
     state.budget[fault as usize] > 0
 }
 
@@ -79,9 +79,9 @@ fn client_steps<const N: usize, const C: usize>(
     actions: &mut Vec<Action>,
 ) {
     let timed = matches!(settings.time, Time::Timed { .. });
-    let sure = !timed || client.in_validity();
+    let is_valid = !timed || client.in_validity();
     let pauses = settings.faults.pause > 0 || settings.faults.stop > 0;
-    let ends = settings.release && client.holds();
+    let may_release = settings.release && client.holds();
     match client.app {
         _ if (client.is_idle() || settings.reduction >= Reduction::PartialOrder)
             && client.attempt < settings.attempts =>
@@ -95,19 +95,21 @@ fn client_steps<const N: usize, const C: usize>(
             }
         }
         App::Waiting if settings.abandon => actions.push(Action::Abandon(id)),
-        App::Holding if settings.workload == Workload::Nothing && ends => actions.push(Action::Release(id)),
-        App::Holding if settings.workload != Workload::Nothing && sure => actions.push(Action::Read(id)),
-        App::Read if sure => {
+        App::Holding if settings.workload == Workload::Nothing && may_release => {
+            actions.push(Action::Release(id))
+        }
+        App::Holding if settings.workload != Workload::Nothing && is_valid => actions.push(Action::Read(id)),
+        App::Read if is_valid => {
             actions.push(if timed && pauses { Action::Check(id) } else { Action::Write(id) });
-            if left(state, Fault::Delay) {
+            if has_budget(state, Fault::Delay) {
                 actions.push(Action::Delay(id));
             }
         }
         App::Checked => actions.push(Action::Write(id)),
-        App::Wrote | App::Fenced if ends => actions.push(Action::Release(id)),
+        App::Wrote | App::Fenced if may_release => actions.push(Action::Release(id)),
         _ => {}
     }
-    if left(state, Fault::Extend) && sure && client.session.as_ref().is_some_and(may_extend) {
+    if has_budget(state, Fault::Extend) && is_valid && client.session.as_ref().is_some_and(may_extend) {
         actions.push(Action::Extend(id));
     }
     if settings.portable && Signer::new(id, client.attempt) == LEASE && client.in_validity() {
@@ -132,7 +134,7 @@ fn agent_steps<const N: usize, const C: usize>(
     let other = Some(settings.extended_ttl).filter(|other| ![0, ttl].contains(other));
     let rounds = [Stateless::Renew(ttl), Stateless::Check, Stateless::Release, Stateless::Break];
     for round in rounds.into_iter().chain(other.map(Stateless::Renew)) {
-        if left(state, round.budget()) {
+        if has_budget(state, round.budget()) {
             actions.extend((0..=slowest).map(|slow| Action::Stateless { client, round, slow }));
         }
     }
@@ -145,9 +147,9 @@ fn may_extend<const N: usize>(session: &Session<N>) -> bool {
 fn hints<const N: usize>(settings: &Settings, client: &Client<N>) -> std::ops::RangeInclusive<u8> {
     match settings.hint {
         Hint::None => 0..=0,
-        Hint::Any(most) => 0..=most,
+        Hint::Any(max) => 0..=max,
         Hint::Best => {
-            let seen = client.session.as_ref().map_or(0, |session| super::link::small(session.best()));
+            let seen = client.session.as_ref().map_or(0, |session| super::link::to_u8(session.best()));
             let best = client.best.max(seen);
             let hint = if best == 0 { 0 } else { best + 1 };
             hint..=hint
@@ -165,7 +167,7 @@ fn link_steps<const N: usize, const C: usize>(
     let link = &state.links[index][at];
     let silent = state.nodes[at].silent > 0;
     let runs = state.clients[index].pace == Pace::Running && state.clients[index].app != App::Dead;
-    let hears = runs || settings.late_wake && state.clients[index].pace == Pace::Paused;
+    let can_receive = runs || settings.late_wake && state.clients[index].pace == Pace::Paused;
     match link.slot {
         Slot::Idle => {}
         Slot::Asked(_) if silent => actions.push(Action::Refuse { client, node }),
@@ -180,16 +182,16 @@ fn link_steps<const N: usize, const C: usize>(
             };
             actions.extend((0..=fastest).map(|early| Action::Execute { client, node, early }));
         }
-        Slot::Answered(..) if hears && settings.reduction < Reduction::PartialOrder => {
+        Slot::Answered(..) if can_receive && settings.reduction < Reduction::PartialOrder => {
             actions.push(Action::Deliver { client, node });
         }
         Slot::Answered(..) => {}
     }
     let may_be_late = !matches!(link.slot, Slot::Asked(_)) || link.has_room();
-    if link.slot != Slot::Idle && may_be_late && runs && left(state, Fault::Loss) {
+    if link.slot != Slot::Idle && may_be_late && runs && has_budget(state, Fault::Loss) {
         actions.push(Action::GiveUp { client, node });
     }
-    if matches!(link.slot, Slot::Answered(..)) && link.has_room() && left(state, Fault::Repeat) {
+    if matches!(link.slot, Slot::Answered(..)) && link.has_room() && has_budget(state, Fault::Repeat) {
         actions.push(Action::Repeat { client, node });
     }
     if !silent {
@@ -198,8 +200,8 @@ fn link_steps<const N: usize, const C: usize>(
 }
 
 /// A joiner's action that commutes with all others, so that partial-order reduction can take it first.
-fn undisturbed<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Action> {
-    let disturbs = [
+fn independent_joiner_action<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Action> {
+    let interfering_faults = [
         Fault::Wipe,
         Fault::Unrecord,
         Fault::Rollback,
@@ -207,33 +209,33 @@ fn undisturbed<const N: usize, const C: usize>(state: &State<N, C>) -> Option<Ac
         Fault::JoinerLoss,
         Fault::JoinerRepeat,
     ];
-    if disturbs.iter().any(|fault| left(state, *fault)) {
+    if interfering_faults.iter().any(|fault| has_budget(state, *fault)) {
         return None;
     }
-    let mut open = state.joiners.iter().zip(0u8..).filter(|(joiner, _)| !joiner.is_over());
-    let (joiner, id) = open.next().filter(|(joiner, _)| !joiner.has_stale())?;
-    if open.next().is_some() {
+    let mut active = state.joiners.iter().zip(0u8..).filter(|(joiner, _)| !joiner.is_over());
+    let (joiner, id) = active.next().filter(|(joiner, _)| !joiner.has_stale())?;
+    if active.next().is_some() {
         return None;
     }
     if !joiner.has_begun() {
-        return is_needed(state).then_some(Action::Joiner(id, JoinerAction::Begin));
+        return needs_join(state).then_some(Action::Joiner(id, JoinerAction::Begin));
     }
     // A joiner that crashes may leave a claim unsent.
-    let claims = !left(state, Fault::JoinerCrash);
-    let asked = ids(N).filter(|(at, _)| match joiner.call(*at) {
+    let claims = !has_budget(state, Fault::JoinerCrash);
+    let pending = ids(N).filter(|(at, _)| match joiner.call(*at) {
         Some(Command::Probe) => true,
         Some(Command::Join { request: Request::Claim { .. } | Request::Begin { .. }, .. }) => claims,
         _ => false,
     });
     // Choose by the node's state, not its index, so that symmetric states have symmetric successors.
-    let (_, node) = asked.min_by_key(|(at, _)| state.column(*at))?;
+    let (_, node) = pending.min_by_key(|(at, _)| state.node_sort_key(*at))?;
     Some(Action::Joiner(id, JoinerAction::Ask(node)))
 }
 
 /// Whether a node is non-voting or the epochs differ. Otherwise a rejoin would end at once.
-fn is_needed<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
-    let one = state.nodes[0].epoch;
-    state.nodes.iter().any(|node| node.epoch == 0 || node.epoch != one)
+fn needs_join<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
+    let first_epoch = state.nodes[0].epoch;
+    state.nodes.iter().any(|node| node.epoch == 0 || node.epoch != first_epoch)
 }
 
 /// Whether this node grants when no key is there.
@@ -273,28 +275,28 @@ fn joiner_steps<const N: usize, const C: usize>(
     let mut add = |action| actions.push(Action::Joiner(id, action));
     if !joiner.has_begun() {
         let is_next = !settings.in_turn || state.joiners[..id.into()].iter().all(Joiner::has_ended);
-        if is_next && is_needed(state) {
+        if is_next && needs_join(state) {
             add(JoinerAction::Begin);
         }
         return;
     }
-    let at_once = joiner.is_round_atomic(settings);
-    if at_once {
+    let is_atomic = joiner.is_round_atomic(settings);
+    if is_atomic {
         add(JoinerAction::Look);
     }
     for (at, node) in ids(N) {
         if joiner.call(at).is_some() {
-            if !at_once {
+            if !is_atomic {
                 add(JoinerAction::Ask(node));
             }
             if !joiner.is_looking()
                 && !joiner.is_reading()
-                && left(state, Fault::JoinerRepeat)
-                && joiner.has_room(at)
+                && has_budget(state, Fault::JoinerRepeat)
+                && joiner.has_late_capacity(at)
             {
                 add(JoinerAction::AskTwice(node));
             }
-            if left(state, Fault::JoinerLoss) && joiner.has_room(at) {
+            if has_budget(state, Fault::JoinerLoss) && joiner.has_late_capacity(at) {
                 add(JoinerAction::GiveUp(node));
             }
         }
@@ -302,7 +304,7 @@ fn joiner_steps<const N: usize, const C: usize>(
             add(JoinerAction::ArriveLate(node));
         }
     }
-    if left(state, Fault::JoinerCrash) && !joiner.has_ended() {
+    if has_budget(state, Fault::JoinerCrash) && !joiner.has_ended() {
         add(JoinerAction::Die);
     }
 }
@@ -316,20 +318,20 @@ fn client_faults<const N: usize, const C: usize>(
     let busy = client.app != App::Dead && !client.is_idle();
     match client.pace {
         Pace::Running if busy => {
-            if left(state, Fault::Pause) {
+            if has_budget(state, Fault::Pause) {
                 actions.push(Action::Pause(id));
             }
-            if left(state, Fault::Stop) {
+            if has_budget(state, Fault::Stop) {
                 actions.push(Action::Stop(id));
             }
-            if left(state, Fault::ClockBack) {
+            if has_budget(state, Fault::ClockBack) {
                 actions.push(Action::SetBack(id));
             }
         }
         Pace::Running => {}
         Pace::Paused | Pace::Stopped => actions.push(Action::Resume(id)),
     }
-    if busy && left(state, Fault::Crash) {
+    if busy && has_budget(state, Fault::Crash) {
         actions.push(Action::Die(id));
     }
     if client.app == App::Sent {
@@ -350,54 +352,58 @@ fn node_faults<const N: usize, const C: usize>(
         actions.push(Action::Expire(id));
     }
     let alive = |client: u8| state.clients[usize::from(client)].app != App::Dead;
-    if node.left == ETERNAL && node.signer.client().is_some_and(alive) {
+    if node.left == NO_TTL && node.signer.client().is_some_and(alive) {
         actions.push(Action::Arm(id));
     }
-    if left(state, Fault::Jump) && (locked || node.silent > 0) {
+    if has_budget(state, Fault::Jump) && (locked || node.silent > 0) {
         actions.push(Action::Jump(id));
     }
-    if left(state, Fault::JumpBack) && locked {
+    if has_budget(state, Fault::JumpBack) && locked {
         actions.push(Action::JumpBack(id));
     }
-    if left(state, Fault::Evict) && locked {
+    if has_budget(state, Fault::Evict) && locked {
         actions.push(Action::Evict(id));
     }
     let busy = state.links.iter().any(|links| links[at].slot != Slot::Idle);
-    let closes = busy && settings.reduction < Reduction::PartialOrder;
-    let unseats = settings.mode == Mode::Fenced && (node.epoch > 0 || node.joining > 0);
-    if left(state, Fault::Restart) && (closes || unseats) {
+    let breaks_connections = busy && settings.reduction < Reduction::PartialOrder;
+    let loses_vote = settings.mode == Mode::Fenced && (node.epoch > 0 || node.joining > 0);
+    if has_budget(state, Fault::Restart) && (breaks_connections || loses_vote) {
         actions.push(Action::Restart(id));
     }
-    if left(state, Fault::Neighbour) && node.epoch > 0 {
+    if has_budget(state, Fault::Neighbour) && node.epoch > 0 {
         actions.push(Action::Neighbour(id));
     }
-    if left(state, Fault::Slot) && node.epoch > 0 {
+    if has_budget(state, Fault::Slot) && node.epoch > 0 {
         actions.push(Action::Slot(id));
     }
-    let forgets = may_forget(settings, state, at);
-    if left(state, Fault::Unrecord) && forgets && (node.epoch > 0 || node.joining > 0) {
+    let may_lose = may_lose_data(settings, state, at);
+    if has_budget(state, Fault::Unrecord) && may_lose && (node.epoch > 0 || node.joining > 0) {
         actions.push(Action::Unrecord(id));
     }
-    if left(state, Fault::Wipe) && forgets && (state.joiners.is_empty() || *node != Node::default()) {
+    if has_budget(state, Fault::Wipe) && may_lose && (state.joiners.is_empty() || *node != Node::default()) {
         actions.push(Action::Wipe(id));
     }
     if let Some(saved) = &state.saved
         && saved[at] != *node
-        && left(state, Fault::Rollback)
+        && has_budget(state, Fault::Rollback)
     {
         // A prefix that saves a node decides which old copy there is.
         let saves = |step: &Move| matches!(step, Move::Do(Action::Save(_)));
         if !settings.prefix[..state.cue.into()].iter().any(saves) {
             actions.push(Action::Save(id));
         }
-        if forgets {
+        if may_lose {
             actions.push(Action::Rollback(id));
         }
     }
 }
 
 /// Whether this node may lose its data. Joins assume that a quorum of nodes has kept its counters.
-fn may_forget<const N: usize, const C: usize>(settings: &Settings, state: &State<N, C>, at: usize) -> bool {
+fn may_lose_data<const N: usize, const C: usize>(
+    settings: &Settings,
+    state: &State<N, C>,
+    at: usize,
+) -> bool {
     let others = state.nodes.iter().enumerate().filter(|(other, node)| *other != at && !node.lost);
     state.joiners.is_empty() || settings.total_loss || settings.config().quorum.is_reached_by(others.count())
 }
@@ -405,16 +411,16 @@ fn may_forget<const N: usize, const C: usize>(settings: &Settings, state: &State
 /// Time passes only when something depends on it, and never while a running client is about to
 /// write.
 fn time_may_pass<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
-    let urgent = |client: &Client<N>| client.pace == Pace::Running && client.app == App::Checked;
-    if state.clients.iter().any(urgent) {
+    let is_about_to_write = |client: &Client<N>| client.pace == Pace::Running && client.app == App::Checked;
+    if state.clients.iter().any(is_about_to_write) {
         return false;
     }
-    let counts = |client: &Client<N>| {
+    let has_running_clock = |client: &Client<N>| {
         client.app != App::Dead
             && client.pace != Pace::Stopped
             && client.session.as_ref().is_some_and(|session| !session.is_done())
     };
     state.nodes.iter().any(|node| node.left > 0 || node.silent > 0 || node.entries.quarantine > 0)
-        || state.clients.iter().any(counts)
+        || state.clients.iter().any(has_running_clock)
         || state.lease.promised > 0
 }

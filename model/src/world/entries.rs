@@ -2,15 +2,15 @@
 
 use redfence_proto::rejoin::{self, Seat, Seating};
 
-use super::link::small;
+use super::link::to_u8;
 use super::owner::Signer;
 use super::settings::{MAX_NODES, Time};
 
 /// Attempts of one client that can have a tombstone, counted from 0.
-const ATTEMPTS: u8 = 4;
+const MAX_ATTEMPTS: u8 = 4;
 
 /// What an admission adds to the generation of its seat.
-const STRIDE: u64 = 1 << 20;
+const GENERATION_STRIDE: u64 = 1 << 20;
 
 /// A compact form of a node's tombstones, quarantine and seating.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -29,14 +29,14 @@ pub struct Entries {
 impl Entries {
     /// The owners that have a tombstone.
     pub fn ended(self) -> impl Iterator<Item = Signer> {
-        let bits = (0..16 - small(self.tombstones.leading_zeros().into()))
+        let bits = (0..16 - to_u8(self.tombstones.leading_zeros().into()))
             .filter(move |bit| self.tombstones >> bit & 1 == 1);
-        bits.map(|bit| Signer::new(bit / ATTEMPTS, bit % ATTEMPTS))
+        bits.map(|bit| Signer::new(bit / MAX_ATTEMPTS, bit % MAX_ATTEMPTS))
     }
 
     /// Packs the tombstones and the quarantine into one word, with clients renumbered by `permutation`.
-    pub(super) fn word(self, place: impl Fn(Signer) -> Signer) -> u32 {
-        u32::from(bits(self.ended().map(place))) << 8 | u32::from(self.quarantine)
+    pub(super) fn pack_word(self, permutation: impl Fn(Signer) -> Signer) -> u32 {
+        u32::from(bits(self.ended().map(permutation))) << 8 | u32::from(self.quarantine)
     }
 
     /// The seating in one word.
@@ -55,15 +55,15 @@ impl Entries {
         Some(Seating { seat, roster: roster.map(unpack).collect() })
     }
 
-    pub(super) fn of(node: &rejoin::node::Node, time: Time) -> Self {
+    pub(super) fn from_node(node: &rejoin::node::Node, time: Time) -> Self {
         let mut entries = Self {
             tombstones: bits(node.tombstones.keys().map(|owner| Signer::from_owner(*owner))),
             // In an untimed model the quarantine may end at once, and until then it would only refuse grants.
-            quarantine: if time == Time::Untimed { 0 } else { small(node.quarantine) },
+            quarantine: if time == Time::Untimed { 0 } else { to_u8(node.quarantine) },
             ..Self::default()
         };
         if let Some(Seating { seat, roster }) = &node.seating {
-            entries.seat = small(*seat as u64 + 1);
+            entries.seat = to_u8(*seat as u64 + 1);
             for (packed, seat) in entries.roster.iter_mut().zip(roster) {
                 *packed = pack(*seat);
             }
@@ -74,20 +74,23 @@ impl Entries {
 
 /// Four bits each for the admissions, the replacements and the address. Never 0, even for a vacated seat.
 fn pack(seat: Seat) -> u16 {
-    [seat.generation / STRIDE, seat.generation % STRIDE, seat.place].into_iter().fold(1, |word, part| {
-        assert!(part < 16, "{seat:?} does not fit");
-        word << 4 | u16::from(small(part))
-    })
+    [seat.generation / GENERATION_STRIDE, seat.generation % GENERATION_STRIDE, seat.place].into_iter().fold(
+        1,
+        |word, part| {
+            assert!(part < 16, "{seat:?} does not fit");
+            word << 4 | u16::from(to_u8(part))
+        },
+    )
 }
 
 fn unpack(word: u16) -> Seat {
     let part = |shift: u32| u64::from(word >> shift & 15);
-    Seat { generation: part(8) * STRIDE + part(4), place: part(0) }
+    Seat { generation: part(8) * GENERATION_STRIDE + part(4), place: part(0) }
 }
 
 fn bits(owners: impl Iterator<Item = Signer>) -> u16 {
     owners.fold(0, |bits, owner| {
-        let client = owner.client().filter(|_| owner.attempt() < ATTEMPTS);
-        bits | 1 << (client.expect("a tombstone of an early attempt") * ATTEMPTS + owner.attempt())
+        let client = owner.client().filter(|_| owner.attempt() < MAX_ATTEMPTS);
+        bits | 1 << (client.expect("a tombstone of an early attempt") * MAX_ATTEMPTS + owner.attempt())
     })
 }

@@ -8,17 +8,17 @@ use redfence_proto::join::{Plan, Start, Step};
 use redfence_proto::rejoin::{self, Command, DEFAULT_CAP, Page, Rejoin, Response};
 use redfence_proto::{ByNode, NodeId, NodeSet, Quorum, Timestamp, Ttl};
 
-use super::digests::mix;
+use super::digests::hash_with;
 use super::settings::{JoinTask, Settings};
 
 /// One joiner. Most steps leave it unchanged, so states share it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Joiner<const N: usize>(Arc<Inner<N>>);
+pub struct Joiner<const N: usize>(Arc<JoinerState<N>>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Inner<const N: usize> {
+struct JoinerState<const N: usize> {
     task: JoinTask,
-    run: Run<N>,
+    run: RejoinState<N>,
     /// Requests in flight. Replies need no delay: a joiner waits for all of them, and its next requests can
     /// take any time.
     calls: [Option<Command>; N],
@@ -30,18 +30,18 @@ struct Inner<const N: usize> {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "the joiner is on the heap already")]
-enum Run<const N: usize> {
+enum RejoinState<const N: usize> {
     Idle,
-    Working(Rejoin<N>),
+    Running(Rejoin<N>),
     /// The joiner has finished or crashed.
-    Over,
+    Ended,
 }
 
 impl<const N: usize> Joiner<N> {
     /// Creates a joiner that has not started.
     pub fn new(task: JoinTask) -> Self {
         let (calls, stale) = ([const { None }; N], [const { Vec::new() }; N]);
-        let mut inner = Inner { task, run: Run::Idle, calls, stale, digests: (0, [0; N]) };
+        let mut inner = JoinerState { task, run: RejoinState::Idle, calls, stale, digests: (0, [0; N]) };
         inner.digest();
         Self(Arc::new(inner))
     }
@@ -53,12 +53,12 @@ impl<const N: usize> Joiner<N> {
 
     /// Whether the joiner has started.
     pub fn has_begun(&self) -> bool {
-        !matches!(self.0.run, Run::Idle)
+        !matches!(self.0.run, RejoinState::Idle)
     }
 
     /// Whether the joiner has finished or crashed.
     pub fn has_ended(&self) -> bool {
-        matches!(self.0.run, Run::Over)
+        matches!(self.0.run, RejoinState::Ended)
     }
 
     /// Whether the joiner has ended, and none of its requests can still arrive.
@@ -102,7 +102,7 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Whether there is capacity for another abandoned or duplicate request.
-    pub(crate) fn has_room(&self, node: usize) -> bool {
+    pub(crate) fn has_late_capacity(&self, node: usize) -> bool {
         self.0.stale[node].len() < 2
     }
 
@@ -131,8 +131,8 @@ impl<const N: usize> Joiner<N> {
         };
         let (rejoin, step) = Rejoin::new(run, Timestamp::ORIGIN);
         self.change(|inner| {
-            inner.run = Run::Working(rejoin);
-            inner.obey(step);
+            inner.run = RejoinState::Running(rejoin);
+            inner.apply_step(step);
         });
     }
 
@@ -149,11 +149,11 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Takes one node's response.
-    pub(crate) fn hear(&mut self, settings: &Settings, node: usize, response: Response) {
+    pub(crate) fn receive(&mut self, settings: &Settings, node: usize, response: Response) {
         self.change(|inner| {
-            inner.hear(node, response);
+            inner.receive(node, response);
             if settings.abstracts_copies() {
-                inner.pass_copy();
+                inner.skip_copy();
             }
         });
     }
@@ -161,7 +161,7 @@ impl<const N: usize> Joiner<N> {
     /// Times out the request to a node, which may still arrive.
     pub(super) fn give_up(&mut self, settings: &Settings, node: usize) {
         self.repeat(node);
-        self.hear(settings, node, Response::Failed);
+        self.receive(settings, node, Response::Failed);
     }
 
     /// Duplicates the pending request to a node, so that it may arrive again later.
@@ -179,11 +179,11 @@ impl<const N: usize> Joiner<N> {
     pub(super) fn disconnect(&mut self, settings: &Settings, node: usize) {
         while self.take_stale(node).is_some() {}
         if self.call(node).is_some() {
-            self.hear(settings, node, Response::Failed);
+            self.receive(settings, node, Response::Failed);
         }
     }
 
-    fn change<T>(&mut self, change: impl FnOnce(&mut Inner<N>) -> T) -> T {
+    fn change<T>(&mut self, change: impl FnOnce(&mut JoinerState<N>) -> T) -> T {
         let inner = Arc::make_mut(&mut self.0);
         let result = change(inner);
         inner.digest();
@@ -191,32 +191,32 @@ impl<const N: usize> Joiner<N> {
     }
 }
 
-impl<const N: usize> Inner<N> {
-    fn hear(&mut self, node: usize, response: Response) {
+impl<const N: usize> JoinerState<N> {
+    fn receive(&mut self, node: usize, response: Response) {
         self.calls[node] = None;
-        let (Run::Working(rejoin), Some(id)) = (&mut self.run, self.task.id(node)) else { return };
+        let (RejoinState::Running(rejoin), Some(id)) = (&mut self.run, self.task.id(node)) else { return };
         if let Some(step) = rejoin.handle(Timestamp::ORIGIN, id, response) {
-            self.obey(step);
+            self.apply_step(step);
         }
     }
 
-    fn obey(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         // A run waits only before it has changed anything, which is the same as beginning later.
-        let (Step::Ask(nodes), Run::Working(rejoin)) = (step, &self.run) else { return self.end() };
+        let (Step::Ask(nodes), RejoinState::Running(rejoin)) = (step, &self.run) else { return self.end() };
         self.calls = std::array::from_fn(|node| {
             self.task.id(node).filter(|id| nodes.contains(*id)).map(|id| rejoin.command(id))
         });
     }
 
     /// Lets the copy succeed at once, without entries; see [`Settings::abstracts_copies`].
-    fn pass_copy(&mut self) {
+    fn skip_copy(&mut self) {
         let response = |(node, call): (usize, &Option<Command>)| match call {
             Some(Command::Read { .. }) => Some((node, Response::Page(Page::default()))),
             Some(Command::Write { .. }) => Some((node, Response::Written)),
             _ => None,
         };
         while let Some((node, response)) = self.calls.iter().enumerate().find_map(response) {
-            self.hear(node, response);
+            self.receive(node, response);
         }
     }
 
@@ -227,20 +227,20 @@ impl<const N: usize> Inner<N> {
     }
 
     fn end(&mut self) {
-        (self.run, self.calls) = (Run::Over, [const { None }; N]);
+        (self.run, self.calls) = (RejoinState::Ended, [const { None }; N]);
     }
 
     fn digest(&mut self) {
-        let shared = mix(|h| {
+        let shared = hash_with(|h| {
             (self.task, std::mem::discriminant(&self.run)).hash(h);
-            if let Run::Working(rejoin) = &self.run {
+            if let RejoinState::Running(rejoin) = &self.run {
                 rejoin.hash_shared(h);
             }
         });
         let of_node = |node: usize| {
-            mix(|h| {
+            hash_with(|h| {
                 self.stale[node].hash(h);
-                if let (Run::Working(rejoin), Some(id)) = (&self.run, self.task.id(node)) {
+                if let (RejoinState::Running(rejoin), Some(id)) = (&self.run, self.task.id(node)) {
                     rejoin.hash_node(id, h);
                 }
             })

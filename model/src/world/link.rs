@@ -9,7 +9,7 @@ use redfence_proto::session::Mode;
 use redfence_proto::{Owner, Reply, Request, Round, Stand, Ttl};
 
 /// The number of bits in a packed request.
-const WIDTH: u32 = 15;
+const PACKET_BITS: u32 = 15;
 
 /// The kind of request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -70,7 +70,7 @@ pub enum Slot {
     Idle,
     /// A request that has not arrived.
     Asked(Packet),
-    /// An answer that has not arrived.
+    /// A reply that has not arrived.
     Answered(Packet, Answer),
 }
 
@@ -86,10 +86,10 @@ pub struct Link {
 }
 
 /// Unpacks a sequence of requests, starting at the lowest bits.
-fn packets(mut row: u128) -> impl Iterator<Item = Packet> {
+fn packets(mut packed: u128) -> impl Iterator<Item = Packet> {
     std::iter::from_fn(move || {
-        let packet = Packet::from_word(row);
-        row >>= WIDTH;
+        let packet = Packet::from_word(packed);
+        packed >>= PACKET_BITS;
         packet
     })
 }
@@ -113,7 +113,7 @@ impl Packet {
             Operation::Request(_) => (Ask::Grant, 0, 0),
         };
         assert!(ttl < 16 && count < 16, "{operation:?} of {round:?} does not fit a packet");
-        Self { attempt, ask, number: small(number), ttl: small(ttl) }
+        Self { attempt, ask, number: to_u8(number), ttl: to_u8(ttl) }
     }
 
     /// Reconstructs the session's request. `ttl` is that of an acquisition.
@@ -160,7 +160,7 @@ impl Packet {
     }
 
     /// Packs the request into a nonzero word.
-    fn word(self) -> u16 {
+    fn pack_word(self) -> u16 {
         u16::from(self.attempt)
             | (self.ask as u16) << 3
             | u16::from(self.number | self.ttl << 4) << 6
@@ -168,16 +168,16 @@ impl Packet {
     }
 
     /// Unpacks the first request of a sequence, if any.
-    fn from_word(row: u128) -> Option<Self> {
-        const ASKS: [Ask; 6] = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore, Ask::End];
-        let part = |from: u32, bits: u32| small((row >> from) as u64 & ((1 << bits) - 1));
+    fn from_word(packed: u128) -> Option<Self> {
+        const KINDS: [Ask; 6] = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore, Ask::End];
+        let part = |from: u32, bits: u32| to_u8((packed >> from) as u64 & ((1 << bits) - 1));
         let packet = || {
-            let ask = ASKS[usize::from(part(3, 3))];
+            let ask = KINDS[usize::from(part(3, 3))];
             let has_ttl = matches!(ask, Ask::Extend | Ask::Restore);
             let (number, ttl) = if has_ttl { (part(6, 4), part(10, 4)) } else { (part(6, 8), 0) };
             Self { attempt: part(0, 3), ask, number, ttl }
         };
-        (row != 0).then(packet)
+        (packed != 0).then(packet)
     }
 }
 
@@ -185,8 +185,8 @@ impl Answer {
     /// Compacts a node's reply.
     pub fn new(reply: Reply) -> Self {
         match reply {
-            Reply::Mine(Stand { number, epoch }) => Self::Mine(small(number), small(epoch)),
-            Reply::Taken { number } => Self::Taken(small(number)),
+            Reply::Mine(Stand { number, epoch }) => Self::Mine(to_u8(number), to_u8(epoch)),
+            Reply::Taken { number } => Self::Taken(to_u8(number)),
             Reply::NotMine => Self::NotMine,
             Reply::Empty => Self::Empty,
             Reply::Extended => Self::Extended,
@@ -210,7 +210,7 @@ impl Answer {
         }
     }
 
-    fn word(self) -> u64 {
+    fn pack_word(self) -> u64 {
         match self {
             Self::Mine(number, epoch) => 1 | u64::from(number) << 3 | u64::from(epoch) << 11,
             Self::Taken(number) => 2 | u64::from(number) << 3,
@@ -230,25 +230,25 @@ impl Link {
             self.slot = Slot::Asked(packet);
             return;
         }
-        let row = self.row();
-        let length = u128::BITS - row.leading_zeros();
-        assert!(length + WIDTH < u128::BITS, "a client has sent more requests than a line can hold");
-        self.set_row(row | u128::from(packet.word()) << length);
+        let packed = self.packed_queue();
+        let length = u128::BITS - packed.leading_zeros();
+        assert!(length + PACKET_BITS < u128::BITS, "a client has sent more requests than a line can hold");
+        self.set_packed_queue(packed | u128::from(packet.pack_word()) << length);
     }
 
     /// Discards the message in flight, and sends the next queued packet.
     pub fn advance(&mut self) {
-        let row = self.row();
-        self.slot = Packet::from_word(row).map_or(Slot::Idle, Slot::Asked);
-        self.set_row(row >> WIDTH);
+        let packed = self.packed_queue();
+        self.slot = Packet::from_word(packed).map_or(Slot::Idle, Slot::Asked);
+        self.set_packed_queue(packed >> PACKET_BITS);
     }
 
-    fn row(&self) -> u128 {
+    fn packed_queue(&self) -> u128 {
         u128::from(self.waiting[0]) | u128::from(self.waiting[1]) << 64
     }
 
-    fn set_row(&mut self, row: u128) {
-        self.waiting = [row as u64, (row >> 64) as u64];
+    fn set_packed_queue(&mut self, packed: u128) {
+        self.waiting = [packed as u64, (packed >> 64) as u64];
     }
 
     /// Requests that the client has given up, or that were sent twice. They may still arrive.
@@ -258,20 +258,20 @@ impl Link {
 
     /// Whether there is capacity for another abandoned or duplicate request.
     pub fn has_room(&self) -> bool {
-        self.late >> WIDTH == 0
+        self.late >> PACKET_BITS == 0
     }
 
     /// This request may arrive at any later moment.
     pub fn delay(&mut self, packet: Packet) {
         debug_assert!(self.has_room(), "{self:?}");
-        let (there, new) = (self.late, packet.word().into());
-        self.late = if there == 0 { new } else { there.min(new) | there.max(new) << WIDTH };
+        let (existing, new) = (self.late, packet.pack_word().into());
+        self.late = if existing == 0 { new } else { existing.min(new) | existing.max(new) << PACKET_BITS };
     }
 
     /// Removes and returns the late request at this index.
     pub fn take_late(&mut self, number: usize) -> Option<Packet> {
         let taken = self.late().nth(number);
-        self.late = if number == 0 { self.late >> WIDTH } else { self.late & ((1 << WIDTH) - 1) };
+        self.late = if number == 0 { self.late >> PACKET_BITS } else { self.late & ((1 << PACKET_BITS) - 1) };
         taken
     }
 
@@ -287,23 +287,25 @@ impl Link {
 
     /// The queued packets that have not been sent.
     pub fn waiting(&self) -> impl Iterator<Item = Packet> {
-        packets(self.row())
+        packets(self.packed_queue())
     }
 
     /// Packs the connection's state into three words, for hashing.
     pub fn words(&self) -> [u64; 3] {
         let slot = match self.slot {
             Slot::Idle => 0,
-            Slot::Asked(packet) => packet.word().into(),
-            Slot::Answered(packet, answer) => u64::from(packet.word()) | answer.word() << WIDTH,
+            Slot::Asked(packet) => packet.pack_word().into(),
+            Slot::Answered(packet, answer) => {
+                u64::from(packet.pack_word()) | answer.pack_word() << PACKET_BITS
+            }
         };
-        let [near, far] = self.waiting;
-        [slot | u64::from(self.late) << 34, near, far]
+        let [low, high] = self.waiting;
+        [slot | u64::from(self.late) << 34, low, high]
     }
 }
 
 /// Narrows a value to `u8`. Panics if it does not fit, which means that a scenario's bounds are too large.
-pub(super) fn small(number: u64) -> u8 {
+pub(super) fn to_u8(number: u64) -> u8 {
     debug_assert!(number <= MAX_NUMBER);
     u8::try_from(number).expect("numbers in a model stay below 256")
 }
@@ -313,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_packet_leaves_when_the_line_is_free() {
+    fn queued_packets_are_sent_in_order() {
         let packet = |number| Packet { attempt: 1, ask: Ask::Confirm, number, ttl: 0 };
         let mut link = Link::default();
         for number in 1..=8 {
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_tell_lines_apart() {
+    fn different_links_pack_to_different_words() {
         let packets = [Ask::Grant, Ask::Confirm, Ask::Extend, Ask::Release, Ask::Restore].map(|ask| Packet {
             attempt: 1,
             ask,
@@ -350,7 +352,7 @@ mod tests {
             ttl: 0,
         });
         let mut seen = std::collections::BTreeSet::new();
-        let mut lines = 0;
+        let mut links = 0;
         for first in packets {
             for second in packets {
                 for answer in [Answer::Mine(1, 1), Answer::Taken(1), Answer::NotMine, Answer::Refused] {
@@ -360,12 +362,12 @@ mod tests {
                         seen.insert(link.words());
                         link.send(second);
                         seen.insert(link.words());
-                        lines += 2;
+                        links += 2;
                     }
                 }
             }
         }
         // A link with no queued or late packet is the same for all five values of `second`.
-        assert_eq!(seen.len(), lines - 5 * 4 * 4);
+        assert_eq!(seen.len(), links - 5 * 4 * 4);
     }
 }

@@ -5,7 +5,6 @@
 //! [`redfence_proto::rejoin::node::Node`], and [`redfence_proto::invariants`] defines safety.
 
 mod action;
-mod canon;
 mod delivery;
 mod describe;
 mod digests;
@@ -22,15 +21,15 @@ mod settings;
 mod state;
 mod stateless;
 mod step;
+mod symmetry;
 mod takeover;
 
 use redfence_proto::session::Config;
 
 pub use action::{Action, JoinerAction, Move};
-pub(crate) use canon::each_order;
 pub use describe::{asked, client_words, commanded, doing, heard, joiner_name, name, node_words, sentence};
 pub use digests::Digests;
-pub(crate) use digests::mix;
+pub(crate) use digests::hash_with;
 pub use entries::Entries;
 pub use faults::{FAULTS, Fault, Faults, UNLIMITED};
 pub use joiner::Joiner;
@@ -44,6 +43,7 @@ pub use settings::{
 };
 pub use state::{App, Breaches, Client, Pace, Resource, State};
 pub use stateless::{LEASE, Lease, Stage, Stateless};
+pub(crate) use symmetry::for_each_tied_order;
 pub use takeover::Takeovers;
 
 /// The main model with `N` nodes and `C` clients.
@@ -88,14 +88,14 @@ impl<const N: usize, const C: usize> World<N, C> {
     /// Returns the state after `action`.
     pub fn step(&self, state: &State<N, C>, action: Action) -> State<N, C> {
         let mut next = state.clone();
-        self.change(state, action, &mut next);
+        self.apply(state, action, &mut next);
         next
     }
 
     /// Applies `action` to `next`, which must be a copy of `state`.
     #[inline(never)]
-    fn change(&self, state: &State<N, C>, action: Action, next: &mut State<N, C>) {
-        step::Stepper { settings: &self.settings, config: &self.config, state: next }.take(action);
+    fn apply(&self, state: &State<N, C>, action: Action, next: &mut State<N, C>) {
+        step::Stepper { settings: &self.settings, config: &self.config, state: next }.apply(action);
         prefix::advance(&self.settings, next);
         next.digest(Some(state));
     }
@@ -119,7 +119,7 @@ impl<const N: usize, const C: usize> crate::check::System for World<N, C> {
 
     fn step_into(&self, state: &State<N, C>, action: Action, next: &mut State<N, C>) {
         next.clone_from(state);
-        self.change(state, action, next);
+        self.apply(state, action, next);
     }
 }
 

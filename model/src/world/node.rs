@@ -8,12 +8,12 @@ use redfence_proto::rejoin::{self, Command, Response};
 use redfence_proto::{Owner, Reply, Request, Ttl};
 
 use super::entries::Entries;
-use super::link::small;
+use super::link::to_u8;
 use super::owner::Signer;
 use super::settings::{Settings, Time};
 
 /// The value of [`Node::left`] for a key without a TTL.
-pub(super) const ETERNAL: u8 = u8::MAX;
+pub(super) const NO_TTL: u8 = u8::MAX;
 
 /// A compact node, which is converted to a [`NodeState`] and back for each request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -60,8 +60,8 @@ impl Node {
     pub fn member(settings: &Settings, number: u8) -> Self {
         let terms = Common {
             cluster: 1,
-            nodes: if settings.unsaid { 0 } else { small(settings.config().quorum.nodes() as u64) },
-            longest: small(settings.config().ttl.as_millis()),
+            nodes: if settings.unsaid { 0 } else { to_u8(settings.config().quorum.nodes() as u64) },
+            longest: to_u8(settings.config().ttl.as_millis()),
             trusted: settings.trusted,
         };
         Self { epoch: 1, high: Some(number), number, terms, ..Self::default() }
@@ -69,7 +69,7 @@ impl Node {
 
     /// Whether its key, if there is one, has a TTL.
     pub fn has_ttl(&self) -> bool {
-        self.left != ETERNAL
+        self.left != NO_TTL
     }
 
     /// Converts the node to the state of the executable specification.
@@ -92,37 +92,37 @@ impl Node {
     }
 
     /// Updates the node from a state of the executable specification.
-    pub fn take(&mut self, reference: &NodeState, time: Time) {
-        let Record { epoch, joining, high, terms } = reference.record;
+    pub fn take(&mut self, specification: &NodeState, time: Time) {
+        let Record { epoch, joining, high, terms } = specification.record;
         self.lost &= epoch.is_none();
-        self.epoch = epoch.map_or(0, small);
-        self.joining = joining.map_or(0, small);
-        self.high = high.map(small);
-        self.number = small(reference.number);
+        self.epoch = epoch.map_or(0, to_u8);
+        self.joining = joining.map_or(0, to_u8);
+        self.high = high.map(to_u8);
+        self.number = to_u8(specification.number);
         self.terms = terms.map_or(Common::default(), |terms| Common {
-            cluster: small(terms.cluster),
+            cluster: to_u8(terms.cluster),
             nodes: terms.nodes,
-            longest: small(terms.longest),
+            longest: to_u8(terms.longest),
             trusted: terms.trusts_restarts,
         });
-        self.restarted = reference.restarted;
-        (self.signer, self.left) = match (reference.lock, time) {
+        self.restarted = specification.restarted;
+        (self.signer, self.left) = match (specification.lock, time) {
             (None, _) => (Signer::NOBODY, 0),
             (Some((owner, _)), Time::Untimed) => (Signer::from_owner(owner), 1),
-            (Some((owner, left)), Time::Timed { .. }) => (Signer::from_owner(owner), small(left)),
+            (Some((owner, left)), Time::Timed { .. }) => (Signer::from_owner(owner), to_u8(left)),
         };
     }
 
     /// Applies `change` to the node, in the form of the executable specification.
     pub fn with(&mut self, time: Time, change: impl FnOnce(&mut NodeState)) {
-        let mut reference = self.reference();
-        change(&mut reference);
-        self.take(&reference, time);
+        let mut specification = self.reference();
+        change(&mut specification);
+        self.take(&specification, time);
     }
 
     /// Executes a session's operation, using the node's executable specification.
     pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
-        self.as_whole(settings.time, |node| {
+        self.with_specification(settings.time, |node| {
             perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
         })
     }
@@ -130,20 +130,20 @@ impl Node {
     /// Executes a rejoin's command, using the node's executable specification.
     pub fn obey(&mut self, settings: &Settings, command: &Command) -> Response {
         let page = if settings.page == 0 { usize::MAX } else { settings.page.into() };
-        self.as_whole(settings.time, |node| node.execute(command, page, settings.mutants))
+        self.with_specification(settings.time, |node| node.execute(command, page, settings.mutants))
     }
 
     /// The epoch in which the node would grant the lock to a new owner. This runs the specification, so that
     /// mutants take effect.
     pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
         let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
-        match perform(&mut self.whole(), Operation::Request(request), mutants) {
-            Ok(Reply::Mine(stand)) => Some(stand.epoch),
+        match perform(&mut self.specification_node(), Operation::Request(request), mutants) {
+            Ok(Reply::Mine(vote)) => Some(vote.epoch),
             _ => None,
         }
     }
 
-    fn whole(&self) -> rejoin::node::Node {
+    fn specification_node(&self) -> rejoin::node::Node {
         let mut node = rejoin::node::Node::new(self.reference());
         (node.quarantine, node.seating) = (self.entries.quarantine.into(), self.entries.seating());
         for owner in self.entries.ended() {
@@ -152,11 +152,11 @@ impl Node {
         node
     }
 
-    fn as_whole<T>(&mut self, time: Time, change: impl FnOnce(&mut rejoin::node::Node) -> T) -> T {
-        let mut node = self.whole();
+    fn with_specification<T>(&mut self, time: Time, change: impl FnOnce(&mut rejoin::node::Node) -> T) -> T {
+        let mut node = self.specification_node();
         let result = change(&mut node);
         self.take(&node.state, time);
-        self.entries = Entries::of(&node, time);
+        self.entries = Entries::from_node(&node, time);
         result
     }
 }

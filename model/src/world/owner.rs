@@ -48,8 +48,8 @@ impl Signer {
     }
 
     /// Renumbers the client, for symmetry reduction.
-    pub(super) fn placed(self, place: &[u8]) -> Self {
-        self.client().map_or(self, |client| Self::new(place[usize::from(client)], self.attempt()))
+    pub(super) fn permuted(self, permutation: &[u8]) -> Self {
+        self.client().map_or(self, |client| Self::new(permutation[usize::from(client)], self.attempt()))
     }
 
     pub(super) const fn bits(self) -> u8 {

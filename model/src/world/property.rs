@@ -5,7 +5,7 @@ use redfence_proto::{Owner, invariants};
 use super::faults::Fault;
 use super::joiner::Joiner;
 use super::link::{Answer, Ask, Slot};
-use super::node::{ETERNAL, Node};
+use super::node::{NO_TTL, Node};
 use super::owner::Signer;
 use super::settings::{JoinTask, Settings, Topology};
 use super::state::{App, Client, State};
@@ -198,16 +198,17 @@ impl Property {
             Self::ReleaseSafety => !state.breaches.release,
             Self::Orphan => {
                 let dead = |client: u8| clients[usize::from(client)].app == App::Dead;
-                let for_ever = |node: &Node| node.left == ETERNAL && node.signer.client().is_some_and(dead);
-                !state.breaches.orphan && !state.nodes.iter().any(for_ever)
+                let never_expires =
+                    |node: &Node| node.left == NO_TTL && node.signer.client().is_some_and(dead);
+                !state.breaches.orphan && !state.nodes.iter().any(never_expires)
             }
             Self::LockOrder => !state.breaches.order,
             Self::NoExpiredGrant => !state.breaches.expired_grant,
             Self::NoRevival => !state.breaches.revival,
             Self::NoWakeUpLoop => !state.breaches.wake_up_loop,
             Self::QuorumLocked => state.valid_holders().all(|index| {
-                let mine = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
-                settings.config().quorum.is_reached_by(state.nodes.iter().filter(mine).count())
+                let has_key = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
+                settings.config().quorum.is_reached_by(state.nodes.iter().filter(has_key).count())
             }),
             Self::HoldBounded => {
                 let bound = settings.automatic.map_or(i8::MAX, |automatic| automatic.max_hold.cast_signed());
@@ -217,8 +218,9 @@ impl Property {
             Self::AllWin => clients.iter().all(|client| (App::Holding..=App::Over).contains(&client.app)),
             Self::SecondWin => state.issued.count_ones() > 1,
             Self::Confirm => {
-                let asks = |slot: Slot| matches!(slot, Slot::Asked(packet) if packet.ask == Ask::Confirm);
-                state.links.iter().flatten().any(|link| asks(link.slot))
+                let is_confirm =
+                    |slot: Slot| matches!(slot, Slot::Asked(packet) if packet.ask == Ask::Confirm);
+                state.links.iter().flatten().any(|link| is_confirm(link.slot))
             }
             Self::FenceRefuses => clients.iter().any(|client| client.app == App::Fenced),
             Self::Failure => clients.iter().any(|client| client.app == App::Failed),
@@ -241,17 +243,17 @@ impl Property {
             Self::MajoritySilent => state.nodes.iter().filter(|node| node.silent > 0).count() > N / 2,
             Self::SplitVote => {
                 let keys = |index: usize| {
-                    let mine = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
-                    state.nodes.iter().filter(mine).count()
+                    let has_key = |node: &&Node| node.signer.client().map(usize::from) == Some(index);
+                    state.nodes.iter().filter(has_key).count()
                 };
                 let stuck = |index: usize| clients[index].app == App::Waiting && keys(index) <= N / 2;
                 (0..clients.len()).all(stuck) && state.nodes.iter().all(|node| node.signer.is_somebody())
             }
             Self::HeldPastTtl => {
                 let ttl = settings.config().ttl.as_millis();
-                let long =
+                let outlives_ttl =
                     |client: &Client<N>| client.in_validity() && client.now().as_micros() >= ttl * 1_000;
-                clients.iter().any(long) && clients.iter().any(|client| client.app == App::Failed)
+                clients.iter().any(outlives_ttl) && clients.iter().any(|client| client.app == App::Failed)
             }
             Self::Extended => {
                 let ttl = settings.config().ttl.as_millis();
@@ -327,16 +329,16 @@ fn has_free_quorum<const N: usize, const C: usize>(settings: &Settings, state: &
 /// Lets one more joiner run alone, while no time passes.
 fn is_recoverable<const N: usize>(settings: &Settings, mut nodes: [Node; N]) -> bool {
     const UNUSED_EPOCH: u8 = 15;
-    let is_united =
+    let all_vote_in_one_epoch =
         |nodes: &[Node; N]| nodes.iter().all(|node| node.epoch > 0 && node.epoch == nodes[0].epoch);
-    if is_united(&nodes) {
+    if all_vote_in_one_epoch(&nodes) {
         return true;
     }
     let mut joiner = Joiner::<N>::new(JoinTask::new(UNUSED_EPOCH));
     joiner.begin(settings);
     while let Some((at, command)) = (0..N).find_map(|at| Some((at, joiner.call(at)?))) {
         let response = nodes[at].obey(settings, command);
-        joiner.hear(settings, at, response);
+        joiner.receive(settings, at, response);
     }
-    is_united(&nodes)
+    all_vote_in_one_epoch(&nodes)
 }

@@ -5,7 +5,7 @@ use redfence_proto::{Session, Timestamp};
 use super::digests::Digests;
 use super::faults::FAULTS;
 use super::joiner::Joiner;
-use super::link::{Link, small};
+use super::link::{Link, to_u8};
 use super::node::Node;
 use super::settings::{MAX_NODES, Settings, Topology};
 use super::stateless::{LEASE, Lease, Stage};
@@ -306,7 +306,7 @@ impl<const N: usize, const C: usize> State<N, C> {
             cue: 0,
             lease: Lease::default(),
             alike: settings.has_alike_clients(),
-            agents: small(settings.agents as u64),
+            agents: to_u8(settings.agents as u64),
             breaches: Breaches::default(),
             symmetric: settings.symmetric,
             topology: settings.topology,

@@ -14,8 +14,8 @@ use super::action::{Action, JoinerAction};
 use super::delivery::Deliveries;
 use super::entries::Entries;
 use super::faults::{Fault, UNLIMITED};
-use super::link::{Answer, Ask, Packet, Slot, small};
-use super::node::{ETERNAL, Node};
+use super::link::{Answer, Ask, Packet, Slot, to_u8};
+use super::node::{NO_TTL, Node};
 use super::owner::Signer;
 use super::settings::{Guard, Hint, Owners, Reduction, Rejoin, Settings, Time, Workload};
 use super::state::{App, Client, Pace, State};
@@ -37,17 +37,17 @@ pub(super) struct Stepper<'a, const N: usize, const C: usize> {
 }
 
 impl<const N: usize, const C: usize> Stepper<'_, N, C> {
-    pub(super) fn take(&mut self, action: Action) {
+    pub(super) fn apply(&mut self, action: Action) {
         match action {
             Action::Begin { client, hint, slow } => self.begin(client, hint, slow),
             Action::Execute { client, node, early } => self.execute(client, node, early),
             Action::ExecuteEnded { client, node } => {
-                self.change(node, |node| node.expire());
+                self.update_node(node, |node| node.expire());
                 self.execute(client, node, 0);
             }
             Action::Lose { client, node } => {
                 self.state.links[usize::from(client)][usize::from(node)].advance();
-                self.settle(client);
+                self.normalize(client);
             }
             Action::Refuse { client, node } => self.refuse(client, node),
             Action::Deliver { client, node } => self.deliver(client, node),
@@ -58,48 +58,48 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 deliveries.order(nodes, order).into_iter().for_each(|node| self.deliver(client, node));
             }
             Action::GiveUp { client, node } => self.give_up(client, node),
-            Action::Late { client, node, number } => self.late(client, node, number),
+            Action::Late { client, node, number } => self.execute_late(client, node, number),
             Action::Abandon(client) => {
-                self.tell(client, Input::Release);
+                self.handle_input(client, Input::Release);
             }
             Action::Extend(client) => {
-                self.spend(Fault::Extend);
-                self.tell(client, Input::Extend { ttl: self.settings.extended_ttl() });
+                self.spend_fault(Fault::Extend);
+                self.handle_input(client, Input::Extend { ttl: self.settings.extended_ttl() });
                 if self.settings.raises_ttl {
-                    self.tell(client, Input::raise_ttl());
+                    self.handle_input(client, Input::raise_ttl());
                 }
             }
             Action::Read(client) => self.read(client),
             Action::Check(client) => self.state.clients[usize::from(client)].app = App::Checked,
             Action::Write(client) => self.write(client),
             Action::Delay(client) => {
-                self.spend(Fault::Delay);
+                self.spend_fault(Fault::Delay);
                 self.state.clients[usize::from(client)].app = App::Sent;
             }
             Action::Arrive(client) => self.write(client),
             Action::Release(client) => self.release(client),
-            Action::Expire(node) => self.change(node, |node| node.expire()),
+            Action::Expire(node) => self.update_node(node, |node| node.expire()),
             Action::Tick => self.tick(),
             Action::Jump(node) => {
-                self.spend(Fault::Jump);
-                self.change(node, |node| node.expire());
+                self.spend_fault(Fault::Jump);
+                self.update_node(node, |node| node.expire());
                 self.state.nodes[usize::from(node)].silent = 0;
             }
             Action::JumpBack(node) => self.jump_back(node),
             Action::Evict(node) => {
-                self.spend(Fault::Evict);
-                self.change(node, |node| node.expire());
+                self.spend_fault(Fault::Evict);
+                self.update_node(node, |node| node.expire());
             }
             Action::Unrecord(node) => {
-                self.spend(Fault::Unrecord);
+                self.spend_fault(Fault::Unrecord);
                 let lost = self.state.nodes[usize::from(node)].high.is_some();
-                self.change(node, |node| *node = NodeState { lock: node.lock, ..NodeState::default() });
+                self.update_node(node, |node| *node = NodeState { lock: node.lock, ..NodeState::default() });
                 let node = &mut self.state.nodes[usize::from(node)];
                 (node.lost, node.entries) = (node.lost || lost, node.entries.without_record());
             }
             Action::Restart(node) => {
-                self.spend(Fault::Restart);
-                self.begin_life(node);
+                self.spend_fault(Fault::Restart);
+                self.begin_incarnation(node);
             }
             Action::Wipe(node) => self.wipe(node),
             Action::Save(node) => {
@@ -110,21 +110,21 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 }
             }
             Action::Rollback(node) => {
-                self.spend(Fault::Rollback);
+                self.spend_fault(Fault::Rollback);
                 let at = usize::from(node);
                 if let Some(saved) = &self.state.saved {
                     let (old, new) = (saved[at], &mut self.state.nodes[at]);
                     let lost = old.lost || new.lost || old.high < new.high;
                     *new = Node { lost, ..old };
                 }
-                self.begin_life(node);
+                self.begin_incarnation(node);
             }
             Action::Pause(client) => {
-                self.spend(Fault::Pause);
+                self.spend_fault(Fault::Pause);
                 self.state.clients[usize::from(client)].pace = Pace::Paused;
             }
             Action::Stop(client) => {
-                self.spend(Fault::Stop);
+                self.spend_fault(Fault::Stop);
                 self.state.clients[usize::from(client)].pace = Pace::Stopped;
             }
             Action::Resume(client) => {
@@ -133,44 +133,44 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             }
             Action::Joiner(joiner, action) => self.join(joiner, action),
             Action::Neighbour(node) => {
-                self.spend(Fault::Neighbour);
+                self.spend_fault(Fault::Neighbour);
                 self.acquire_another(node, false);
             }
             Action::Slot(node) => {
-                self.spend(Fault::Slot);
+                self.spend_fault(Fault::Slot);
                 self.acquire_another(node, true);
             }
             Action::Repeat { client, node } => self.repeat(client, node),
             Action::Die(client) => self.die(client),
             Action::SetBack(client) => {
-                self.spend(Fault::ClockBack);
-                let ttl = small(self.config.ttl.as_millis()).cast_signed();
+                self.spend_fault(Fault::ClockBack);
+                let ttl = to_u8(self.config.ttl.as_millis()).cast_signed();
                 self.state.clients[usize::from(client)].clock -= ttl;
             }
             Action::Arm(node) => {
-                self.state.nodes[usize::from(node)].left = small(self.config.ttl.as_millis())
+                self.state.nodes[usize::from(node)].left = to_u8(self.config.ttl.as_millis())
             }
             Action::HandOver(client) => self.hand_over(client),
             Action::Stateless { client, round, slow } => self.begin_stateless(client, round, slow),
         }
     }
 
-    fn spend(&mut self, fault: Fault) {
+    fn spend_fault(&mut self, fault: Fault) {
         let left = &mut self.state.budget[fault as usize];
         if *left != UNLIMITED {
             *left -= 1;
         }
     }
 
-    fn change(&mut self, node: u8, change: impl FnOnce(&mut NodeState)) {
+    fn update_node(&mut self, node: u8, change: impl FnOnce(&mut NodeState)) {
         self.state.nodes[usize::from(node)].with(self.settings.time, change);
     }
 
     /// Acquires another lock at a node, either in the same hash slot or in the one with the largest counter.
-    fn acquire_another(&mut self, node: u8, of_the_slot: bool) {
+    fn acquire_another(&mut self, node: u8, in_same_slot: bool) {
         let (mutants, ttl) = (self.settings.mutants, self.config.ttl);
-        self.change(node, |node| {
-            let number = if of_the_slot { node.number } else { node.record.high.unwrap_or(0) };
+        self.update_node(node, |node| {
+            let number = if in_same_slot { node.number } else { node.record.high.unwrap_or(0) };
             let mut other = NodeState { number, lock: None, ..*node };
             let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl, hint: 0 };
             // Only the effect on the node matters.
@@ -178,7 +178,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             // Slots share only the record's upper bound on all counters, which sets the floor of joining
             // nodes.
             node.record = other.record;
-            if of_the_slot {
+            if in_same_slot {
                 node.number = other.number;
             }
         });
@@ -187,7 +187,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn begin(&mut self, id: u8, hint: u8, slow: u8) {
         let before = self.state.largest_token();
         let client = &mut self.state.clients[usize::from(id)];
-        let seen = client.session.as_ref().map_or(0, |session| small(session.best()));
+        let seen = client.session.as_ref().map_or(0, |session| to_u8(session.best()));
         client.best = client.best.max(seen);
         client.attempt += 1;
         client.clock = -slow.cast_signed();
@@ -199,19 +199,19 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let now = client.now();
         let mut outputs = OUTPUTS.take();
         client.session = Some(Session::new(self.config, owner, u64::from(hint), now, &mut outputs));
-        self.obey(id, outputs);
-        self.settle(id);
+        self.apply_outputs(id, outputs);
+        self.normalize(id);
     }
 
     fn begin_stateless(&mut self, id: u8, round: Stateless, slow: u8) {
-        self.spend(round.budget());
+        self.spend_fault(round.budget());
         let agent = &mut self.state.clients[usize::from(id)];
         let (attempt, clock) = (agent.attempt + 1, -slow.cast_signed());
         *agent = Client { attempt, clock, app: App::Acting, ..Client::default() };
         let mut outputs = OUTPUTS.take();
         agent.session = Some(round.begin(self.config, agent.now(), &mut outputs));
-        self.obey(id, outputs);
-        self.settle(id);
+        self.apply_outputs(id, outputs);
+        self.normalize(id);
     }
 
     /// Ends the holder's session without a release. The lease keeps its validity.
@@ -223,7 +223,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             self.promise(id, until);
         }
         self.state.clients[usize::from(id)].clock = 0;
-        self.settle(id);
+        self.normalize(id);
     }
 
     /// Records that the lease was reported valid until this time on the client's clock.
@@ -231,12 +231,12 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let client = &self.state.clients[usize::from(id)];
         let is_revived = client.too_late && self.state.breaches.finality;
         if self.state.lease.stage == Stage::Granted || is_revived {
-            self.state.lease.promise(i16::from(small(until.as_micros() / 1_000)) - i16::from(client.clock));
+            self.state.lease.promise(i16::from(to_u8(until.as_micros() / 1_000)) - i16::from(client.clock));
         }
     }
 
     /// Passes an input to a client's session, and applies its outputs.
-    fn tell(&mut self, id: u8, input: Input) {
+    fn handle_input(&mut self, id: u8, input: Input) {
         let client = &mut self.state.clients[usize::from(id)];
         let (now, ended) = (client.now(), client.holds() && !client.in_validity());
         let Some(session) = &mut client.session else { return };
@@ -246,11 +246,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             self.state.lease.stage = Stage::Ended;
         }
         self.state.breaches.revival |= ended && client.in_validity();
-        self.obey(id, outputs);
-        self.settle(id);
+        self.apply_outputs(id, outputs);
+        self.normalize(id);
     }
 
-    fn obey(&mut self, id: u8, mut outputs: Vec<Output>) {
+    fn apply_outputs(&mut self, id: u8, mut outputs: Vec<Output>) {
         let mut lost = false;
         for output in outputs.drain(..) {
             match output {
@@ -262,8 +262,10 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                         self.state.links[usize::from(id)][node.index()].send(packet);
                     }
                 }
-                Output::Event(event) if self.settings.is_agent(id.into()) => self.reported(id, event),
-                Output::Event(Event::Acquired { token, .. }) => self.won(id, token),
+                Output::Event(event) if self.settings.is_agent(id.into()) => {
+                    self.handle_agent_event(id, event)
+                }
+                Output::Event(Event::Acquired { token, .. }) => self.record_win(id, token),
                 Output::Event(Event::Failed(_)) => self.state.clients[usize::from(id)].app = App::Failed,
                 Output::Event(Event::Lost(_)) => lost = true,
                 Output::Event(Event::Extended { .. }) => {
@@ -295,7 +297,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     }
 
     /// An agent learns the outcome of its round.
-    fn reported(&mut self, id: u8, event: Event) {
+    fn handle_agent_event(&mut self, id: u8, event: Event) {
         self.state.clients[usize::from(id)].app = match event {
             Event::Extended { valid_until, .. } => {
                 self.state.breaches.finality |= self.state.clients[usize::from(id)].too_late;
@@ -310,7 +312,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         };
     }
 
-    fn won(&mut self, id: u8, token: Option<FencingToken>) {
+    fn record_win(&mut self, id: u8, token: Option<FencingToken>) {
         let issued = self.state.issued;
         let client = &mut self.state.clients[usize::from(id)];
         if self.settings.agents > 0 && Signer::new(id, client.attempt) == LEASE {
@@ -319,10 +321,10 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         client.app = App::Holding;
         self.state.breaches.expired_grant |= !client.in_validity();
         let Some(token) = token else { return };
-        client.token = small(token.get());
+        client.token = to_u8(token.get());
         let before = (client.before > 0).then(|| FencingToken::from_wire(u64::from(client.before)));
-        let right = invariants::token_order(token, issued >> client.token & 1 == 1, before);
-        self.state.breaches.token |= right.is_err();
+        let order_check = invariants::token_order(token, issued >> client.token & 1 == 1, before);
+        self.state.breaches.token |= order_check.is_err();
         if let Some(takeovers) = &mut self.state.takeovers {
             let who = Signer::new(id, client.attempt);
             self.state.breaches.takeover |= !takeovers.won(who, client.token);
@@ -336,11 +338,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         if !matches!(app, App::Checked | App::Sent) {
             *app = App::Over;
         }
-        self.tell(id, Input::Release);
+        self.handle_input(id, Input::Release);
     }
 
     /// Discards finished sessions and replies that are no longer awaited, so that equivalent states merge.
-    fn settle(&mut self, id: u8) {
+    fn normalize(&mut self, id: u8) {
         let index = usize::from(id);
         let client = &mut self.state.clients[index];
         let last = client.attempt == self.settings.attempts;
@@ -356,7 +358,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 (client.clock, client.too_late) = (0, false);
             }
         } else if done && self.settings.reduction >= Reduction::Leave {
-            let seen = client.session.as_ref().map_or(0, |session| small(session.best()));
+            let seen = client.session.as_ref().map_or(0, |session| to_u8(session.best()));
             let best = if last || self.settings.hint != Hint::Best { 0 } else { client.best.max(seen) };
             let Client { attempt, app, token, .. } = *client;
             *client = Client { attempt, app, token, best, ..Client::default() };
@@ -373,42 +375,42 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             client.clock = 0;
         }
         if reduced {
-            (0u8..).take(C).for_each(|id| self.forget_what_is_over(id));
+            (0u8..).take(C).for_each(|id| self.prune_confirms_and_keys(id));
         }
     }
 
     /// Drops confirms whose key is gone, and keys that no confirm can reach. Neither can have an effect.
-    fn forget_what_is_over(&mut self, id: u8) {
+    fn prune_confirms_and_keys(&mut self, id: u8) {
         let index = usize::from(id);
         for at in 0..N {
-            let meant = self.state.meant(index, at);
-            let key = self.state.nodes[meant].signer;
+            let target = self.state.meant(index, at);
+            let key = self.state.nodes[target].signer;
             let Client { attempt, session, .. } = &self.state.clients[index];
             let (attempt, waits) = (*attempt, session.is_some());
             // A rejoin may have given the node any key, or may yet.
             let is_copy = key == Signer::ANYBODY
-                || self.state.nodes[meant].epoch == 0 && !self.state.joiners.is_empty();
+                || self.state.nodes[target].epoch == 0 && !self.state.joiners.is_empty();
             let link = &mut self.state.links[index][at];
-            let idle = |packet: Packet| {
+            let has_no_effect = |packet: Packet| {
                 packet.ask == Ask::Confirm
                     && !is_copy
                     && !(waits && packet.attempt == attempt)
                     && key != signer(self.settings, id, packet.attempt)
             };
             while let Slot::Asked(packet) = link.slot
-                && idle(packet)
+                && has_no_effect(packet)
             {
                 link.advance();
             }
             if key.client().map(usize::from) != Some(index) {
                 continue;
             }
-            let own =
+            let uses_key =
                 |packet: Packet| packet.ask != Ask::Grant && key == signer(self.settings, id, packet.attempt);
-            let on_its_way = matches!(&link.slot, Slot::Asked(packet) if own(*packet));
-            let asked_for = on_its_way || link.waiting().chain(link.late()).any(own);
-            if !(asked_for || waits && key == signer(self.settings, id, attempt)) {
-                self.state.nodes[meant].with(self.settings.time, |node| node.expire());
+            let in_flight = matches!(&link.slot, Slot::Asked(packet) if uses_key(*packet));
+            let is_needed = in_flight || link.waiting().chain(link.late()).any(uses_key);
+            if !(is_needed || waits && key == signer(self.settings, id, attempt)) {
+                self.state.nodes[target].with(self.settings.time, |node| node.expire());
             }
         }
     }
@@ -417,14 +419,14 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let client = &self.state.clients[index];
         // A holder that makes no further attempt and never extends learns nothing more from any
         // answer, unless it repairs missing keys, which it does after the node timeout.
-        let content = client.attempt == self.settings.attempts
+        let ignores_replies = client.attempt == self.settings.attempts
             && self.settings.faults.extend == 0
             && self.settings.automatic.is_none()
             && self.settings.node_timeout == 0
             && self.settings.reduction >= Reduction::Leave
             && client.session.as_ref().is_some_and(|session| session.held().is_some());
         match self.settings.owners {
-            _ if content => false,
+            _ if ignores_replies => false,
             Owners::PerAttempt => client.listens(attempt),
             Owners::PerClient => client.listens(client.attempt),
         }
@@ -433,38 +435,38 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn execute(&mut self, id: u8, node: u8, early: u8) {
         let (index, at) = (usize::from(id), usize::from(node));
         let Slot::Asked(packet) = self.state.links[index][at].slot else { return };
-        let reply = self.run(id, at, packet, early);
+        let reply = self.execute_at_node(id, at, packet, early);
         let link = &mut self.state.links[index][at];
         link.slot = Slot::Answered(packet, Answer::new(reply));
-        self.settle(id);
+        self.normalize(id);
     }
 
     /// Executes a request at a node.
-    fn run(&mut self, id: u8, at: usize, packet: Packet, early: u8) -> Reply {
-        let (by, Settings { mode, .. }) = (signer(self.settings, id, packet.attempt), *self.settings);
+    fn execute_at_node(&mut self, id: u8, at: usize, packet: Packet, early: u8) -> Reply {
+        let (sender, Settings { mode, .. }) = (signer(self.settings, id, packet.attempt), *self.settings);
         let at = self.state.meant(usize::from(id), at);
         let node = &mut self.state.nodes[at];
         if node.signer == Signer::ANYBODY && packet.ask == Ask::Confirm {
-            node.signer = by;
+            node.signer = sender;
         }
-        let signed = |node: &Node| node.signer.is_somebody().then(|| node.signer.owner());
-        let (before, had) = (signed(node), if node.signer == by { node.left } else { 1 });
-        let reply = node.perform(self.settings, packet.operation(by.owner(), mode, self.config.ttl));
+        let key_owner = |node: &Node| node.signer.is_somebody().then(|| node.signer.owner());
+        let (before, previous_ttl) = (key_owner(node), if node.signer == sender { node.left } else { 1 });
+        let reply = node.perform(self.settings, packet.operation(sender.owner(), mode, self.config.ttl));
         let safe = invariants::release_safety(
-            packet.request(by.owner(), mode, self.config.ttl),
+            packet.request(sender.owner(), mode, self.config.ttl),
             before,
-            signed(node),
+            key_owner(node),
         );
         self.state.breaches.release |= safe.is_err();
         if let (Reply::Mine(_), Ask::Grant, Some(takeovers)) = (reply, packet.ask, &mut self.state.takeovers)
         {
             takeovers.granted(at, Signer::new(id, packet.attempt));
         }
-        let sets_life = matches!(packet.ask, Ask::Grant | Ask::Restore | Ask::Extend) && !packet.is_check();
-        if matches!(reply, Reply::Mine(_) | Reply::Extended) && sets_life {
-            node.left = node.left.saturating_sub(early).max(had.min(node.left));
+        let sets_ttl = matches!(packet.ask, Ask::Grant | Ask::Restore | Ask::Extend) && !packet.is_check();
+        if matches!(reply, Reply::Mine(_) | Reply::Extended) && sets_ttl {
+            node.left = node.left.saturating_sub(early).max(previous_ttl.min(node.left));
             if self.settings.two_steps {
-                node.left = ETERNAL;
+                node.left = NO_TTL;
             }
         }
         reply
@@ -475,41 +477,44 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let joiner = &mut self.state.joiners[index];
         match action {
             JoinerAction::Begin => joiner.begin(settings),
-            JoinerAction::Ask(node) => self.ask(index, node),
+            JoinerAction::Ask(node) => self.deliver_joiner_request(index, node),
             JoinerAction::Look => {
-                let asked = (0u8..).take(N).filter(|&node| joiner.call(usize::from(node)).is_some());
-                asked.collect::<Vec<_>>().into_iter().for_each(|node| self.ask(index, node));
+                let probed = (0u8..).take(N).filter(|&node| joiner.call(usize::from(node)).is_some());
+                probed
+                    .collect::<Vec<_>>()
+                    .into_iter()
+                    .for_each(|node| self.deliver_joiner_request(index, node));
             }
             JoinerAction::AskTwice(node) => {
                 joiner.repeat(usize::from(node));
-                self.spend(Fault::JoinerRepeat);
-                self.ask(index, node);
+                self.spend_fault(Fault::JoinerRepeat);
+                self.deliver_joiner_request(index, node);
             }
             JoinerAction::GiveUp(node) => {
                 joiner.give_up(settings, usize::from(node));
-                self.spend(Fault::JoinerLoss);
+                self.spend_fault(Fault::JoinerLoss);
             }
             JoinerAction::ArriveLate(node) => {
                 let at = usize::from(node);
                 if let Some(command) = joiner.take_stale(at) {
-                    self.done_for_joiner(at, &command);
+                    self.execute_joiner_command(at, &command);
                 }
             }
             JoinerAction::Die => {
                 joiner.die();
-                self.spend(Fault::JoinerCrash);
+                self.spend_fault(Fault::JoinerCrash);
             }
         }
     }
 
-    fn ask(&mut self, joiner: usize, node: u8) {
+    fn deliver_joiner_request(&mut self, joiner: usize, node: u8) {
         let at = usize::from(node);
         let Some(command) = self.state.joiners[joiner].call(at).cloned() else { return };
-        let response = self.done_for_joiner(at, &command);
-        self.state.joiners[joiner].hear(self.settings, at, response);
+        let response = self.execute_joiner_command(at, &command);
+        self.state.joiners[joiner].receive(self.settings, at, response);
     }
 
-    fn done_for_joiner(&mut self, at: usize, command: &Command) -> Response {
+    fn execute_joiner_command(&mut self, at: usize, command: &Command) -> Response {
         let node = &mut self.state.nodes[at];
         let had_vote = node.epoch > 0;
         let response = node.obey(self.settings, command);
@@ -523,7 +528,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let link = &mut self.state.links[usize::from(id)][usize::from(node)];
         let Slot::Asked(packet) = link.slot else { return };
         link.slot = Slot::Answered(packet, Answer::Refused);
-        self.settle(id);
+        self.normalize(id);
     }
 
     fn deliver(&mut self, id: u8, node: u8) {
@@ -531,21 +536,21 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         let Slot::Answered(packet, answer) = link.slot else { return };
         link.advance();
         let pace = std::mem::take(&mut self.state.clients[usize::from(id)].pace);
-        self.hear(id, node, packet, answer.reply());
+        self.receive(id, node, packet, answer.reply());
         if pace != Pace::Running {
             self.wake(id);
         }
     }
 
-    fn hear(&mut self, id: u8, node: u8, packet: Packet, reply: Reply) {
+    fn receive(&mut self, id: u8, node: u8, packet: Packet, reply: Reply) {
         if self.listens(usize::from(id), packet.attempt) {
             let node = NodeId::new(usize::from(node));
-            self.tell(id, Input::Reply { node, round: packet.round(), reply });
+            self.handle_input(id, Input::Reply { node, round: packet.round(), reply });
         }
     }
 
     fn give_up(&mut self, id: u8, node: u8) {
-        self.spend(Fault::Loss);
+        self.spend_fault(Fault::Loss);
         let link = &mut self.state.links[usize::from(id)][usize::from(node)];
         let packet = match link.slot {
             Slot::Idle => return,
@@ -556,28 +561,28 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             }
         };
         link.advance();
-        self.hear(id, node, packet, Reply::Unknown);
+        self.receive(id, node, packet, Reply::Unknown);
     }
 
     fn repeat(&mut self, id: u8, node: u8) {
-        self.spend(Fault::Repeat);
+        self.spend_fault(Fault::Repeat);
         let link = &mut self.state.links[usize::from(id)][usize::from(node)];
         if let Slot::Answered(packet, _) = link.slot {
             link.delay(packet);
         }
     }
 
-    fn late(&mut self, id: u8, node: u8, number: u8) {
+    fn execute_late(&mut self, id: u8, node: u8, number: u8) {
         let at = usize::from(node);
         let reduced = self.settings.reduction >= Reduction::PartialOrder;
         if let Some(packet) = self.state.links[usize::from(id)][at].take_late(number.into()) {
             if reduced && packet.ask == Ask::Grant {
-                self.change(node, |node| node.expire());
+                self.update_node(node, |node| node.expire());
             }
-            self.run(id, at, packet, 0);
+            self.execute_at_node(id, at, packet, 0);
         }
         if reduced {
-            (0u8..).take(C).for_each(|id| self.forget_what_is_over(id));
+            (0u8..).take(C).for_each(|id| self.prune_confirms_and_keys(id));
         }
     }
 
@@ -637,7 +642,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         {
             node.silent = node.silent.saturating_sub(1);
             node.entries.quarantine = node.entries.quarantine.saturating_sub(1);
-            if node.signer.is_somebody() && node.left != ETERNAL {
+            if node.signer.is_somebody() && node.left != NO_TTL {
                 node.with(self.settings.time, |node| node.advance(1));
             }
         }
@@ -646,13 +651,13 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             self.state.ticks -= 1;
         }
         // Clocks stop at `last`, after which no session has a timer. This keeps the state space finite.
-        let longest = ttl.max(self.settings.extended_ttl);
+        let max_ttl = ttl.max(self.settings.extended_ttl);
         let held = self.settings.automatic.map_or(0, |automatic| automatic.max_hold);
-        let last = held + (self.settings.faults.extend + 2) * longest + 3 * margin;
+        let last = held + (self.settings.faults.extend + 2) * max_ttl + 3 * margin;
         for (index, id) in (0..C).zip(0u8..) {
             let client = &mut self.state.clients[index];
-            let counts = client.session.as_ref().is_some_and(|session| !session.is_done());
-            if counts && client.pace != Pace::Stopped {
+            let is_active = client.session.as_ref().is_some_and(|session| !session.is_done());
+            if is_active && client.pace != Pace::Stopped {
                 client.clock = (client.clock + 1).min(last.cast_signed());
             }
             if client.pace == Pace::Running {
@@ -673,31 +678,31 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             if !due(self.state, self.config) {
                 return;
             }
-            self.tell(id, Input::Wake);
+            self.handle_input(id, Input::Wake);
         }
         self.state.breaches.wake_up_loop |= due(self.state, self.config);
     }
 
     fn jump_back(&mut self, node: u8) {
-        self.spend(Fault::JumpBack);
+        self.spend_fault(Fault::JumpBack);
         let ttl = self.config.ttl.as_millis();
         let node = &mut self.state.nodes[usize::from(node)];
-        node.left += small(ttl);
+        node.left += to_u8(ttl);
         self.state.breaches.orphan |= invariants::no_orphan(u64::from(node.left), ttl).is_err();
     }
 
     /// Starts a new incarnation of a server with the node's current data.
-    fn begin_life(&mut self, node: u8) {
+    fn begin_incarnation(&mut self, node: u8) {
         if self.settings.reduction < Reduction::PartialOrder {
             self.disconnect(node);
         }
         if self.settings.mode == Mode::Classic {
             return;
         }
-        self.change(node, |node| node.restarted = true);
+        self.update_node(node, |node| node.restarted = true);
         // A handshake precedes any further request, so it can be part of this step.
         if self.settings.mutants.name() != Some("ungreeted-votes") {
-            self.done_for_joiner(usize::from(node), &Command::Probe);
+            self.execute_joiner_command(usize::from(node), &Command::Probe);
         }
     }
 
@@ -713,17 +718,17 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 link.break_off();
                 let (Slot::Asked(packet) | Slot::Answered(packet, _)) = link.slot else { continue };
                 link.advance();
-                self.hear(id, listed, packet, Reply::Unknown);
+                self.receive(id, listed, packet, Reply::Unknown);
             }
         }
         self.state.joiners.iter_mut().for_each(|joiner| joiner.disconnect(self.settings, at));
     }
 
     fn wipe(&mut self, node: u8) {
-        self.spend(Fault::Wipe);
+        self.spend_fault(Fault::Wipe);
         let at = usize::from(node);
         let lost = self.state.nodes[at].lost || self.state.nodes[at].high.is_some();
-        self.change(node, |node| node.wipe());
+        self.update_node(node, |node| node.wipe());
         let node = &mut self.state.nodes[at];
         node.entries = Entries::default();
         match self.settings.rejoin {
@@ -736,14 +741,14 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     }
 
     fn die(&mut self, id: u8) {
-        self.spend(Fault::Crash);
+        self.spend_fault(Fault::Crash);
         let index = usize::from(id);
         let client = &mut self.state.clients[index];
         client.app = App::Dead;
         client.session = None;
         client.pace = Pace::Running;
         self.state.links[index].iter_mut().for_each(super::link::Link::forget);
-        self.settle(id);
+        self.normalize(id);
     }
 }
 

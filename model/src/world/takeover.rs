@@ -30,38 +30,43 @@ impl<const N: usize> Takeovers<N> {
     }
 
     /// Records a win, and returns whether its token is correctly ordered with all earlier ones.
-    pub(super) fn won(&mut self, who: Signer, token: u8) -> bool {
-        let in_order = |&(other, others): &(Signer, u8)| {
+    pub(super) fn won(&mut self, owner: Signer, token: u8) -> bool {
+        let in_order = |&(other, other_token): &(Signer, u8)| {
             let token_of = |token: u8| FencingToken::from_wire(u64::from(token));
             let (mut after, mut before) = (0, 0);
             for grants in &self.grants {
-                let place = |wanted: Signer| grants.iter().position(|signer| *signer == wanted);
-                match (place(who), place(other)) {
-                    (Some(mine), Some(theirs)) if mine > theirs => after += 1,
+                let position = |wanted: Signer| grants.iter().position(|signer| *signer == wanted);
+                match (position(owner), position(other)) {
+                    (Some(own_position), Some(other_position)) if own_position > other_position => after += 1,
                     (Some(_), Some(_)) => before += 1,
                     _ => {}
                 }
             }
             match (after, before) {
                 (0, 0) => true,
-                (_, 0) => invariants::token_order(token_of(token), false, Some(token_of(others))).is_ok(),
-                (0, _) => invariants::token_order(token_of(others), false, Some(token_of(token))).is_ok(),
+                (_, 0) => {
+                    invariants::token_order(token_of(token), false, Some(token_of(other_token))).is_ok()
+                }
+                (0, _) => {
+                    invariants::token_order(token_of(other_token), false, Some(token_of(token))).is_ok()
+                }
                 _ => true,
             }
         };
-        let right = self.won.iter().all(in_order);
-        self.won.push((who, token));
-        right
+        let is_ordered = self.won.iter().all(in_order);
+        self.won.push((owner, token));
+        is_ordered
     }
 
     /// Hashes the grants at a node, with clients renumbered by `permutation`.
-    pub(super) fn hash_node<H: Hasher>(&self, node: usize, place: &[u8], state: &mut H) {
-        self.grants[node].iter().for_each(|signer| signer.placed(place).hash(state));
+    pub(super) fn hash_node<H: Hasher>(&self, node: usize, permutation: &[u8], state: &mut H) {
+        self.grants[node].iter().for_each(|signer| signer.permuted(permutation).hash(state));
     }
 
     /// Hashes the wins, with clients renumbered by `permutation`.
-    pub(super) fn hash_shared<H: Hasher>(&self, place: &[u8], state: &mut H) {
-        let mut won: Vec<_> = self.won.iter().map(|(who, token)| (who.placed(place), *token)).collect();
+    pub(super) fn hash_shared<H: Hasher>(&self, permutation: &[u8], state: &mut H) {
+        let mut won: Vec<_> =
+            self.won.iter().map(|(owner, token)| (owner.permuted(permutation), *token)).collect();
         won.sort_unstable();
         won.hash(state);
     }
@@ -72,11 +77,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_takes_over_everywhere_needs_the_larger_token() {
+    fn a_later_grant_at_every_common_node_needs_the_larger_token() {
         let (one, other) = (Signer::new(0, 1), Signer::new(1, 1));
         let after = |nodes: &[(usize, Signer)], first: (Signer, u8), second: (Signer, u8)| {
             let mut takeovers = Takeovers::<3>::default();
-            nodes.iter().for_each(|(node, who)| takeovers.granted(*node, *who));
+            nodes.iter().for_each(|(node, owner)| takeovers.granted(*node, *owner));
             assert!(takeovers.won(first.0, first.1), "nobody has won before");
             takeovers.won(second.0, second.1)
         };

@@ -15,18 +15,18 @@ pub(crate) fn installed() -> Option<String> {
     let named = std::env::var("REDFENCE_CHROMIUM").ok();
     let mut names = named.into_iter().chain(NAMES.map(str::to_owned));
     names.find(|name| {
-        let quiet = Command::new(name).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-        quiet.is_ok_and(|status| status.success())
+        let result = Command::new(name).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+        result.is_ok_and(|status| status.success())
     })
 }
 
 /// A browser with one page.
 pub(crate) struct Browser {
     child: Child,
-    to: ChildStdin,
+    stdin: ChildStdin,
     from: BufReader<ChildStdout>,
     page: String,
-    calls: u64,
+    last_call_id: u64,
     profile: std::path::PathBuf,
 }
 
@@ -55,9 +55,9 @@ impl Browser {
             .stdout(Stdio::piped())
             .spawn()
             .expect("the browser starts");
-        let to = child.stdin.take().expect("a pipe to it");
+        let stdin = child.stdin.take().expect("a pipe to it");
         let from = BufReader::new(child.stdout.take().expect("a pipe from it"));
-        let mut browser = Self { child, to, from, page: String::new(), calls: 0, profile };
+        let mut browser = Self { child, stdin, from, page: String::new(), last_call_id: 0, profile };
         let target = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let attach = json!({"targetId": target["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", attach);
@@ -80,27 +80,27 @@ impl Browser {
     }
 
     fn call(&mut self, method: &str, parameters: Value) -> Value {
-        let answer = self.exchange(method, parameters);
-        assert!(answer["error"].is_null(), "{method}: {answer}");
-        answer["result"].clone()
+        let reply = self.exchange(method, parameters);
+        assert!(reply["error"].is_null(), "{method}: {reply}");
+        reply["result"].clone()
     }
 
     fn exchange(&mut self, method: &str, parameters: Value) -> Value {
-        self.calls += 1;
-        let mut message = json!({"id": self.calls, "method": method, "params": parameters});
+        self.last_call_id += 1;
+        let mut message = json!({"id": self.last_call_id, "method": method, "params": parameters});
         if !self.page.is_empty() {
             message["sessionId"] = json!(self.page);
         }
-        self.to.write_all(message.to_string().as_bytes()).expect("it listens");
-        self.to.write_all(&[0]).expect("it listens");
-        self.to.flush().expect("it listens");
+        self.stdin.write_all(message.to_string().as_bytes()).expect("it listens");
+        self.stdin.write_all(&[0]).expect("it listens");
+        self.stdin.flush().expect("it listens");
         loop {
             let mut bytes = Vec::new();
             self.from.read_until(0, &mut bytes).expect("it answers");
             bytes.pop();
-            let answer: Value = serde_json::from_slice(&bytes).expect("it answers in JSON");
-            if answer["id"] == json!(self.calls) {
-                return answer;
+            let reply: Value = serde_json::from_slice(&bytes).expect("it answers in JSON");
+            if reply["id"] == json!(self.last_call_id) {
+                return reply;
             }
         }
     }
@@ -112,16 +112,16 @@ impl Browser {
         assert!(navigation["errorText"].is_null(), "{address}: {navigation}");
         // A navigation to a fragment of the present page loads nothing.
         if !navigation["loaderId"].is_null() {
-            self.until("!window.isLeft && document.querySelector('main')");
+            self.wait_for("!window.isLeft && document.querySelector('main')");
         }
     }
 
     /// The value of an expression on the page.
     pub(crate) fn value(&mut self, expression: &str) -> Value {
-        let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let answer = self.call("Runtime.evaluate", asked);
-        assert!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
-        answer["result"]["value"].clone()
+        let parameters = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let reply = self.call("Runtime.evaluate", parameters);
+        assert!(reply["exceptionDetails"].is_null(), "{expression}: {reply}");
+        reply["result"]["value"].clone()
     }
 
     /// The text of an element.
@@ -133,19 +133,19 @@ impl Browser {
 
     /// Waits until the page has loaded and a JavaScript expression is true.
     #[track_caller]
-    pub(crate) fn until(&mut self, expression: &str) {
+    pub(crate) fn wait_for(&mut self, expression: &str) {
         // Two minutes: a loaded machine searches for a while before it can draw.
         for _ in 0..2_400 {
             let condition = format!("document.readyState === 'complete' && Boolean({expression})");
             // An evaluation fails if a navigation replaces the page under it.
-            let answer = self.exchange("Runtime.evaluate", json!({"expression": condition}));
-            if answer["result"]["result"]["value"] == true {
+            let reply = self.exchange("Runtime.evaluate", json!({"expression": condition}));
+            if reply["result"]["result"]["value"] == true {
                 return;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        let (place, body) = (self.value("location.href"), self.text("main"));
-        panic!("never true: {expression}\nat {place}\n{body}");
+        let (url, body) = (self.value("location.href"), self.text("main"));
+        panic!("never true: {expression}\nat {url}\n{body}");
     }
 
     /// Presses a key.
@@ -161,7 +161,7 @@ impl Browser {
     #[track_caller]
     pub(crate) fn click(&mut self, selector: &str) {
         let quoted = serde_json::to_string(selector).expect("text");
-        self.until(&format!("document.querySelector({quoted})"));
+        self.wait_for(&format!("document.querySelector({quoted})"));
         let middle = self.value(&format!(
             "(() => {{ const e = document.querySelector({quoted}); e.scrollIntoView({{block: 'nearest'}}); \
              const r = e.getBoundingClientRect(); return [r.x + r.width / 2, r.y + r.height / 2]; }})()"
@@ -181,24 +181,26 @@ impl Browser {
 
     /// Waits for the stepper to reach a step, and asserts that the step is on the screen, and no later one.
     #[track_caller]
-    pub(crate) fn shows(&mut self, step: usize) {
-        self.until(&format!("document.querySelector('.position')?.innerText.startsWith('step {step} of')"));
-        self.sees(&format!("screenProblems({step})"));
+    pub(crate) fn assert_step_visible(&mut self, step: usize) {
+        self.wait_for(&format!(
+            "document.querySelector('.position')?.innerText.startsWith('step {step} of')"
+        ));
+        self.assert_no_problems(&format!("screenProblems({step})"));
     }
 
     /// Asserts that a function of `screen.js` finds no problem.
     #[track_caller]
-    pub(crate) fn sees(&mut self, problems: &str) {
+    pub(crate) fn assert_no_problems(&mut self, problems: &str) {
         assert_eq!(self.value(problems), json!([]), "at {}", self.value("location.href"));
     }
 
     /// Saves a picture of the page, if `REDFENCE_SCREENSHOTS` names a folder.
-    pub(crate) fn picture(&mut self, name: &str) {
+    pub(crate) fn screenshot(&mut self, name: &str) {
         let Some(folder) = std::env::var_os("REDFENCE_SCREENSHOTS") else { return };
         for scheme in ["light", "dark"] {
             self.prefer("color-scheme", scheme);
             let shot = self.call("Page.captureScreenshot", json!({"format": "png"}));
-            let bytes = decode(shot["data"].as_str().expect("a picture"));
+            let bytes = decode_base64(shot["data"].as_str().expect("a picture"));
             let file = std::path::Path::new(&folder).join(format!("{name}-{scheme}.png"));
             std::fs::write(file, bytes).expect("the folder can be written to");
         }
@@ -214,16 +216,16 @@ impl Drop for Browser {
     }
 }
 
-fn decode(text: &str) -> Vec<u8> {
+fn decode_base64(text: &str) -> Vec<u8> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let digits = text.bytes().filter_map(|byte| LETTERS.iter().position(|letter| *letter == byte));
-    let (mut bytes, mut bits, mut held) = (Vec::new(), 0u32, 0u32);
+    let (mut bytes, mut bits, mut buffer) = (Vec::new(), 0u32, 0u32);
     for digit in digits {
-        held = held << 6 | u32::try_from(digit).unwrap_or(0);
+        buffer = buffer << 6 | u32::try_from(digit).unwrap_or(0);
         bits += 6;
         if bits >= 8 {
             bits -= 8;
-            bytes.push(u8::try_from(held >> bits & 255).unwrap_or(0));
+            bytes.push(u8::try_from(buffer >> bits & 255).unwrap_or(0));
         }
     }
     bytes

@@ -25,7 +25,10 @@ fn main() {
         Trial::test(name, run).with_ignored_flag(is_ignored)
     };
     let trials = vec![
-        trial("a_lock_breaks_before_your_eyes", a_lock_breaks_before_your_eyes),
+        trial(
+            "a_counterexample_can_be_stepped_through_forked_and_compared",
+            a_counterexample_can_be_stepped_through_forked_and_compared,
+        ),
         trial(
             "served_lessons_keep_the_step_on_the_screen",
             lessons::served_lessons_keep_the_step_on_the_screen,
@@ -37,40 +40,40 @@ fn main() {
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
-fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
+fn a_counterexample_can_be_stepped_through_forked_and_compared(browser: &mut Browser) {
     let server = Server::with(&[]);
     let page = |path: &str| format!("http://{}{path}", server.address);
-    let stands = |browser: &mut Browser, words: &str| {
-        browser.until(&format!("document.querySelector('.position')?.innerText === '{words}'"));
-        browser.sees(&format!("screenProblems({})", words.split(' ').nth(1).expect("a step")));
+    let assert_position = |browser: &mut Browser, words: &str| {
+        browser.wait_for(&format!("document.querySelector('.position')?.innerText === '{words}'"));
+        browser.assert_no_problems(&format!("screenProblems({})", words.split(' ').nth(1).expect("a step")));
     };
     let has_state = |browser: &mut Browser, step: usize| {
-        browser.until(&format!("document.querySelector('#state h2').innerText.endsWith('step {step}')"));
+        browser.wait_for(&format!("document.querySelector('#state h2').innerText.endsWith('step {step}')"));
     };
 
     // Open a counterexample from the table of scenarios.
     browser.open(&page("/scenarios"));
-    browser.picture("matrix");
+    browser.screenshot("matrix");
     browser.click("#s3-empty-restart a.verdict.violated");
-    stands(browser, "step 11 of 11");
+    assert_position(browser, "step 11 of 11");
     assert!(browser.text(".at .sentence").contains("B has the lock"));
     assert_eq!(browser.value("document.querySelectorAll('svg.rf .harm-line').length"), 1);
-    browser.picture("violation");
+    browser.screenshot("violation");
 
     // Step with the keys, the buttons and the slider. The URL follows the current step.
     browser.press("ArrowLeft");
-    stands(browser, "step 10 of 11");
+    assert_position(browser, "step 10 of 11");
     browser.press("Home");
-    stands(browser, "step 0 of 11");
+    assert_position(browser, "step 0 of 11");
     browser.press("n");
-    stands(browser, "step 1 of 11");
+    assert_position(browser, "step 1 of 11");
     browser.press("n");
-    browser.until("document.querySelector('.at .sentence').innerText.includes('granted')");
+    browser.wait_for("document.querySelector('.at .sentence').innerText.includes('granted')");
     let at = browser.text(".position");
     browser.click("button[name=next]");
-    browser.until(&format!("document.querySelector('.position').innerText !== '{at}'"));
+    browser.wait_for(&format!("document.querySelector('.position').innerText !== '{at}'"));
     browser.press("End");
-    stands(browser, "step 11 of 11");
+    assert_position(browser, "step 11 of 11");
 
     // The first answer arrives last, and must not replace the state of a later step.
     has_state(browser, 11);
@@ -84,57 +87,57 @@ fn a_lock_breaks_before_your_eyes(browser: &mut Browser) {
     for key in ["ArrowRight", "ArrowRight", "End", "ArrowLeft", "ArrowLeft"] {
         browser.press(key);
     }
-    stands(browser, "step 9 of 11");
+    assert_position(browser, "step 9 of 11");
     has_state(browser, 9);
-    browser.until("window.arrive");
+    browser.wait_for("window.arrive");
     browser.value("arrive(); first");
     assert_eq!(browser.text("#state h2"), "Everything after step 9");
     assert!(browser.text(".at .sentence").contains("WIPE 0"));
     assert_eq!(browser.value("location.search"), "?at=9");
 
     browser.click(".step[data-step='3'] a");
-    stands(browser, "step 3 of 11");
+    assert_position(browser, "step 3 of 11");
     browser.value("{ const s = document.querySelector('.slider'); s.value = 9; for (const e of ['input', 'change']) s.dispatchEvent(new Event(e)); }");
-    stands(browser, "step 9 of 11");
-    browser.until("location.search === '?at=9'");
+    assert_position(browser, "step 9 of 11");
+    browser.wait_for("location.search === '?at=9'");
 
     // Fork with another action. The original trace stays visible.
     browser.click("button[name=previous]");
-    stands(browser, "step 8 of 11");
+    assert_position(browser, "step 8 of 11");
     has_state(browser, 8);
     let taken = "[...document.querySelectorAll('.choices a')].findIndex(a => a.innerText.includes('one tick passes'))";
     let index = browser.value(taken).as_i64().expect("time can pass");
     browser.press(&(index + 1).to_string());
-    stands(browser, "step 9 of 9");
+    assert_position(browser, "step 9 of 9");
     assert!(browser.text("h1").contains("what if?"));
     assert!(browser.text(".origin").contains("WIPE 0"), "the original trace is still in view");
-    browser.picture("fork");
+    browser.screenshot("fork");
 
     // The URL alone restores the fork, also after navigating back.
     let address = browser.value("location.href").as_str().expect("an address").to_owned();
     browser.value("history.back()");
-    stands(browser, "step 8 of 11");
+    assert_position(browser, "step 8 of 11");
     browser.open(&address);
-    stands(browser, "step 9 of 9");
+    assert_position(browser, "step 9 of 9");
 
     // Side by side with the repair.
     browser.open(&page("/compare?a=s3-empty-restart/mutual-exclusion&b=s3-empty-restart-repaired"));
     assert!(browser.text(".lead").contains("cannot happen there"));
     assert_eq!(browser.value("document.querySelectorAll('.pair svg.rf').length"), 2);
-    browser.picture("compare");
+    browser.screenshot("compare");
 
     // Start a search, and cancel it.
     browser.open(&page("/run?scenario=v2-five-nodes"));
     browser.click("form.run button");
-    browser.until("document.querySelector('#progress[data-running=true]')");
-    browser.until("Number(document.querySelector('[data-field=states]').innerText) > 1000");
-    browser.picture("search");
+    browser.wait_for("document.querySelector('#progress[data-running=true]')");
+    browser.wait_for("Number(document.querySelector('[data-field=states]').innerText) > 1000");
+    browser.screenshot("search");
     browser.click("#progress button");
-    browser.until("document.querySelector('#progress').innerText.includes('ended early: cancelled')");
+    browser.wait_for("document.querySelector('#progress').innerText.includes('ended early: cancelled')");
 
     browser.open(&page("/tour"));
     browser.click(".lesson li a");
-    stands(browser, "step 0 of 23");
+    assert_position(browser, "step 0 of 23");
     assert!(browser.text(".sides .violated").contains("B's is lost"));
-    browser.picture("tour");
+    browser.screenshot("tour");
 }

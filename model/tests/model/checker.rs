@@ -10,36 +10,37 @@ use redfence_model::scenario::{self, Expect, Scenario, Verdict};
 use redfence_model::world::{Property, World};
 
 /// Worlds with more states than this are not searched by both checkers.
-const SMALL: u64 = 30_000;
+const MAX_STATES: u64 = 30_000;
 
 /// Searches for a discovery of `targets` with both checkers, and compares the results. Returns the
 /// state count if there is no discovery.
 fn compare<Y: Specification>(name: &str, system: &Arc<Y>, targets: &[Y::Property]) -> Option<u64> {
-    let find = |checker: Checker, how| checker.find(system, how, &Control::default(), targets, &[]).0;
-    let theirs = find(Checker::Stateright, Search::Shortest);
-    let states = theirs.states;
+    let find =
+        |checker: Checker, strategy| checker.find(system, strategy, &Control::default(), targets, &[]).0;
+    let by_stateright = find(Checker::Stateright, Search::Shortest);
+    let states = by_stateright.states;
     let path: Option<Vec<_>> =
-        theirs.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect());
-    let mut ways = vec![Search::Shortest, Search::Length(2)];
+        by_stateright.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect());
+    let mut strategies = vec![Search::Shortest, Search::Length(2)];
     if path.is_none() {
         // Compare depth-first searches only when exhaustive: they can take very long to find a shallow
         // target.
-        ways.extend([Search::Verdict(1), Search::Verdict(2)]);
+        strategies.extend([Search::Verdict(1), Search::Verdict(2)]);
     }
-    for how in ways {
-        let found = find(Checker::Native, how);
+    for strategy in strategies {
+        let found = find(Checker::Native, strategy);
         assert!(!found.cut);
-        assert_eq!(found.path.is_some(), path.is_some(), "{name}, {how:?}");
+        assert_eq!(found.path.is_some(), path.is_some(), "{name}, {strategy:?}");
         match (&path, found.path) {
-            (Some(theirs), Some(ours)) => {
-                let last = ours.steps.last().map_or(&ours.start, |(_, state)| state);
+            (Some(by_stateright), Some(by_native)) => {
+                let last = by_native.steps.last().map_or(&by_native.start, |(_, state)| state);
                 let arrives = targets.iter().any(|&target| system.is_discovery(target, last));
-                assert!(arrives, "{name}, {how:?}: the path leads to what was looked for");
-                let actions: Vec<_> = ours.steps.into_iter().map(|(action, _)| action).collect();
-                assert_eq!(actions.len(), theirs.len(), "{name}, {how:?}");
-                assert!(how != Search::Shortest || actions == *theirs, "{name}: another path");
+                assert!(arrives, "{name}, {strategy:?}: the path leads to what was looked for");
+                let actions: Vec<_> = by_native.steps.into_iter().map(|(action, _)| action).collect();
+                assert_eq!(actions.len(), by_stateright.len(), "{name}, {strategy:?}");
+                assert!(strategy != Search::Shortest || actions == *by_stateright, "{name}: another path");
             }
-            _ => assert_eq!(found.states, states, "{name}, {how:?}"),
+            _ => assert_eq!(found.states, states, "{name}, {strategy:?}"),
         }
     }
     path.is_none().then_some(states)
@@ -49,50 +50,50 @@ fn is_small(scenario: &Scenario) -> bool {
     // A scenario without a state count is small if its traces are short.
     let steps = scenario.expect.iter().filter_map(|expect| expect.steps).max();
     scenario.size == scenario::Size::Quick
-        && scenario.states.map_or(steps.is_some_and(|steps| steps <= 11), |states| states <= SMALL)
+        && scenario.states.map_or(steps.is_some_and(|steps| steps <= 11), |states| states <= MAX_STATES)
 }
 
 #[test]
-fn stateright_finds_the_same_in_every_small_world() {
-    fn each<const N: usize, const C: usize>(scenario: &Scenario) -> usize {
+fn the_checkers_agree_on_every_small_scenario() {
+    fn compare_scenario<const N: usize, const C: usize>(scenario: &Scenario) -> usize {
         let world = Arc::new(World::<N, C>::new(scenario.settings));
-        let (everywhere, some): (Vec<Expect>, Vec<Expect>) =
+        let (exhaustive, others): (Vec<Expect>, Vec<Expect>) =
             scenario.expect.iter().partition(|expect| expect.verdict.needs_all_states());
         // The properties that need an exhaustive search share one.
-        let questions = some.into_iter().map(|expect| vec![expect]).chain([everywhere]);
-        let questions: Vec<_> = questions.filter(|question| !question.is_empty()).collect();
-        for question in &questions {
-            let needs_all = question[0].verdict.needs_all_states();
-            let targets: Vec<_> = question.iter().map(|expect| expect.property).collect();
+        let searches = others.into_iter().map(|expect| vec![expect]).chain([exhaustive]);
+        let searches: Vec<_> = searches.filter(|expectations| !expectations.is_empty()).collect();
+        for expectations in &searches {
+            let needs_all = expectations[0].verdict.needs_all_states();
+            let targets: Vec<_> = expectations.iter().map(|expect| expect.property).collect();
             let states = compare(scenario.name, &world, &targets);
             assert_eq!(states.is_some(), needs_all, "{}", scenario.name);
             assert!(states.is_none_or(|states| Some(states) == scenario.states), "{}", scenario.name);
         }
-        questions.len()
+        searches.len()
     }
-    let (mut worlds, mut questions) = (0, 0);
+    let (mut worlds, mut searches) = (0, 0);
     for scenario in scenario::all().iter().filter(|scenario| is_small(scenario)) {
-        questions += match (scenario.settings.nodes, scenario.settings.clients) {
-            (1, 2) => each::<1, 2>(scenario),
-            (2, 2) => each::<2, 2>(scenario),
-            (3, 1) => each::<3, 1>(scenario),
-            (3, 2) => each::<3, 2>(scenario),
+        searches += match (scenario.settings.nodes, scenario.settings.clients) {
+            (1, 2) => compare_scenario::<1, 2>(scenario),
+            (2, 2) => compare_scenario::<2, 2>(scenario),
+            (3, 1) => compare_scenario::<3, 1>(scenario),
+            (3, 2) => compare_scenario::<3, 2>(scenario),
             _ => continue,
         };
         worlds += 1;
     }
-    println!("{worlds} worlds, {questions} questions");
+    println!("{worlds} worlds, {searches} searches");
     assert!(worlds >= 30, "{worlds} worlds are small");
 }
 
 #[test]
-fn stateright_finds_the_same_queues() {
+fn the_checkers_agree_on_small_queue_scenarios() {
     let mut worlds = 0;
     for scenario in queue::everything().iter().filter(|scenario| scenario.settings.clients == 2) {
-        if scenario.states.is_some_and(|states| states <= SMALL) {
+        if scenario.states.is_some_and(|states| states <= MAX_STATES) {
             let world = Arc::new(Contenders::<2>::new(scenario.settings));
-            let everywhere = scenario.expect.iter().filter(|expect| expect.verdict.needs_all_states());
-            let targets: Vec<_> = everywhere.map(|expect| expect.property).collect();
+            let exhaustive = scenario.expect.iter().filter(|expect| expect.verdict.needs_all_states());
+            let targets: Vec<_> = exhaustive.map(|expect| expect.property).collect();
             assert_eq!(compare(scenario.name, &world, &targets), scenario.states, "{}", scenario.name);
             worlds += 1;
         }
@@ -149,15 +150,15 @@ fn every_scenario_fits_into_one_stateright_model() {
 
 /// A random directed graph, determined by its seed, with up to three edges from each vertex.
 #[derive(Clone, Copy, Debug)]
-struct Maze {
+struct RandomGraph {
     seed: u64,
-    rooms: u64,
+    vertices: u64,
 }
 
-impl Maze {
-    fn draw(&self, room: u64, door: u64) -> u64 {
+impl RandomGraph {
+    fn draw(&self, vertex: u64, edge: u64) -> u64 {
         let mut drawn = self.seed;
-        for number in [room, door] {
+        for number in [vertex, edge] {
             drawn = (drawn ^ number).wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
             drawn ^= drawn >> 32;
         }
@@ -167,19 +168,19 @@ impl Maze {
     /// Each reachable vertex with its distance from the start, nearest first.
     fn distances(&self) -> Vec<(u64, usize)> {
         let (mut found, mut seen) = (vec![(0, 0)], HashSet::from([0]));
-        let (mut next, mut doors) = (0, Vec::new());
-        while let Some(&(room, steps)) = found.get(next) {
+        let (mut next, mut edges) = (0, Vec::new());
+        while let Some(&(vertex, steps)) = found.get(next) {
             next += 1;
-            doors.clear();
-            self.enabled(&room, &mut doors);
-            let rooms = doors.iter().map(|door| self.step(&room, *door));
-            found.extend(rooms.filter(|room| seen.insert(*room)).map(|room| (room, steps + 1)));
+            edges.clear();
+            self.enabled(&vertex, &mut edges);
+            let vertices = edges.iter().map(|edge| self.step(&vertex, *edge));
+            found.extend(vertices.filter(|vertex| seen.insert(*vertex)).map(|vertex| (vertex, steps + 1)));
         }
         found
     }
 }
 
-impl System for Maze {
+impl System for RandomGraph {
     type State = u64;
     type Action = u64;
 
@@ -187,61 +188,66 @@ impl System for Maze {
         0
     }
 
-    fn enabled(&self, room: &u64, doors: &mut Vec<u64>) {
-        doors.extend(0..self.draw(*room, 0) % 4);
+    fn enabled(&self, vertex: &u64, edges: &mut Vec<u64>) {
+        edges.extend(0..self.draw(*vertex, 0) % 4);
     }
 
-    fn step(&self, room: &u64, door: u64) -> u64 {
-        self.draw(*room, door + 1) % self.rooms
+    fn step(&self, vertex: &u64, edge: u64) -> u64 {
+        self.draw(*vertex, edge + 1) % self.vertices
     }
 }
 
 /// In small graphs, threads often run out of work, which must not end the search early.
 #[test]
-fn every_room_of_every_maze_is_found_once_by_any_number_of_threads() {
-    let (mut searches, mut rooms) = (0, 0);
-    let mazes = (0..150).map(|seed| Maze { seed, rooms: 1 + seed * 7 });
-    for maze in mazes.chain([Maze { seed: 1, rooms: 200_000 }, Maze { seed: 2, rooms: 300_000 }]) {
-        let distances = maze.distances();
+fn every_vertex_is_visited_once_by_any_number_of_threads() {
+    let (mut searches, mut vertices) = (0, 0);
+    let graphs = (0..150).map(|seed| RandomGraph { seed, vertices: 1 + seed * 7 });
+    for graph in
+        graphs.chain([RandomGraph { seed: 1, vertices: 200_000 }, RandomGraph { seed: 2, vertices: 300_000 }])
+    {
+        let distances = graph.distances();
         let (farthest, steps) = distances[distances.len() - 1];
-        rooms += distances.len();
+        vertices += distances.len();
         for threads in 1..=4 {
-            for how in [Search::Verdict(threads), Search::Length(threads)] {
+            for strategy in [Search::Verdict(threads), Search::Length(threads)] {
                 let run = |target: Option<u64>| {
-                    search(&Arc::new(maze), how, &Control::default(), move |_, room| Some(*room) == target)
+                    search(&Arc::new(graph), strategy, &Control::default(), move |_, vertex| {
+                        Some(*vertex) == target
+                    })
                 };
                 let all = run(None);
-                assert!(all.path.is_none() && !all.cut, "{maze:?}, {how:?}");
-                assert_eq!(all.states, distances.len() as u64, "{maze:?}, {how:?}");
-                let path = run(Some(farthest)).path.unwrap_or_else(|| panic!("{maze:?}, {how:?}: not found"));
-                assert_eq!(path.steps.last().map_or(path.start, |(_, room)| *room), farthest);
-                if matches!(how, Search::Length(_)) {
-                    assert_eq!(path.steps.len(), steps, "{maze:?}, {how:?}");
+                assert!(all.path.is_none() && !all.cut, "{graph:?}, {strategy:?}");
+                assert_eq!(all.states, distances.len() as u64, "{graph:?}, {strategy:?}");
+                let path =
+                    run(Some(farthest)).path.unwrap_or_else(|| panic!("{graph:?}, {strategy:?}: not found"));
+                assert_eq!(path.steps.last().map_or(path.start, |(_, vertex)| *vertex), farthest);
+                if matches!(strategy, Search::Length(_)) {
+                    assert_eq!(path.steps.len(), steps, "{graph:?}, {strategy:?}");
                 }
                 searches += 2;
             }
         }
     }
-    println!("{searches} searches, {rooms} rooms");
-    assert!(rooms > 150_000, "{rooms} rooms: most mazes are large");
+    println!("{searches} searches, {vertices} vertices");
+    assert!(vertices > 150_000, "{vertices} vertices: most graphs are large");
 }
 
 #[test]
-fn a_search_that_is_stopped_says_so_unless_it_was_complete() {
-    let maze = Maze { seed: 1, rooms: 30_000 };
-    let (all, mut cut) = (maze.distances().len() as u64, 0);
+fn a_stopped_search_is_reported_as_incomplete_unless_it_had_finished() {
+    let graph = RandomGraph { seed: 1, vertices: 30_000 };
+    let (all, mut cut) = (graph.distances().len() as u64, 0);
     // The last limits exceed the number of vertices, so those searches are never stopped.
     for limit in (0..50).map(|step| step * all / 45) {
-        for how in [Search::Verdict(2), Search::Length(2)] {
+        for strategy in [Search::Verdict(2), Search::Length(2)] {
             let control = Control::default();
             let stop = control.stop.clone();
             let visited = AtomicU64::new(0);
-            let found = search(&Arc::new(maze), how, &control, move |_, _| {
+            let found = search(&Arc::new(graph), strategy, &control, move |_, _| {
                 stop.fetch_or(visited.fetch_add(1, Ordering::Relaxed) >= limit, Ordering::Relaxed);
                 false
             });
             assert!(found.path.is_none());
-            assert!(found.cut || found.states == all, "{how:?}: {} of {all} rooms", found.states);
+            assert!(found.cut || found.states == all, "{strategy:?}: {} of {all} vertices", found.states);
             cut += usize::from(found.cut);
         }
     }
@@ -249,9 +255,9 @@ fn a_search_that_is_stopped_says_so_unless_it_was_complete() {
 }
 
 /// Counts to 200 and fails there.
-struct Failing;
+struct PanickingSystem;
 
-impl System for Failing {
+impl System for PanickingSystem {
     type State = u8;
     type Action = ();
 
@@ -271,8 +277,9 @@ impl System for Failing {
 
 #[test]
 fn a_thread_that_fails_ends_the_search() {
-    for how in [Search::Shortest, Search::Length(2), Search::Verdict(2)] {
-        let search = || search(&Arc::new(Failing), how, &Control::default(), |_, _| false).states;
-        assert!(std::panic::catch_unwind(search).is_err(), "{how:?}");
+    for strategy in [Search::Shortest, Search::Length(2), Search::Verdict(2)] {
+        let search =
+            || search(&Arc::new(PanickingSystem), strategy, &Control::default(), |_, _| false).states;
+        assert!(std::panic::catch_unwind(search).is_err(), "{strategy:?}");
     }
 }

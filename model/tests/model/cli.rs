@@ -44,14 +44,14 @@ fn a_check_prints_one_json_document_with_the_fixed_names() {
 }
 
 #[test]
-fn a_trace_tells_of_locks_step_by_step() {
+fn a_trace_describes_each_step() {
     let output = explore(&["trace", "s1-clock-jump", "mutual-exclusion"]);
     assert_eq!(output.status.code(), Some(0));
-    let story = text(&output.stdout);
+    let stdout = text(&output.stdout);
     for part in ["A starts: asks every node", "A has the lock", "CLOCK JUMP", "B has the lock"] {
-        assert!(story.contains(part), "{part} is not in\n{story}");
+        assert!(stdout.contains(part), "{part} is not in\n{stdout}");
     }
-    assert!(story.contains("no key, counter 0 -> key A's for 3"), "{story}");
+    assert!(stdout.contains("no key, counter 0 -> key A's for 3"), "{stdout}");
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn a_trace_without_a_property_shows_the_violation_and_names_the_other_properties
 
 #[test]
 fn a_lost_update_shows_its_values() {
-    let story = text(&explore(&["trace", "s6-failover", "no-lost-update"]).stdout);
-    assert_eq!(story.matches("reads the guarded value: 0").count(), 2, "{story}");
-    assert_eq!(story.matches("write of 1 is accepted").count(), 2, "{story}");
+    let stdout = text(&explore(&["trace", "s6-failover", "no-lost-update"]).stdout);
+    assert_eq!(stdout.matches("reads the guarded value: 0").count(), 2, "{stdout}");
+    assert_eq!(stdout.matches("write of 1 is accepted").count(), 2, "{stdout}");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn every_model_is_listed_checked_and_traced() {
 }
 
 #[test]
-fn what_holds_has_no_trace() {
+fn an_invariant_that_holds_has_no_trace() {
     let output = explore(&["trace", "fact7-classic", "mutual-exclusion"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(text(&output.stdout).contains("there is no trace"));
@@ -131,38 +131,38 @@ fn the_list_names_every_scenario_once() {
 }
 
 #[test]
-fn a_trace_from_a_file_is_told_and_drawn_and_what_is_none_gets_exit_2() {
+fn a_trace_file_is_printed_and_drawn_and_an_invalid_one_exits_with_2() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/counterexamples");
     let file = folder.join("s3-empty-restart-mutual-exclusion.json");
     let file = file.to_str().expect("a plain path");
-    let told = explore(&["draw", file]);
-    assert_eq!(told.status.code(), Some(0), "{}", text(&told.stderr));
+    let printed = explore(&["draw", file]);
+    assert_eq!(printed.status.code(), Some(0), "{}", text(&printed.stderr));
     for part in ["11 steps; violated from step 11: mutual-exclusion", "WIPE 0", "B has the lock"] {
-        assert!(text(&told.stdout).contains(part), "{part} is not in\n{}", text(&told.stdout));
+        assert!(text(&printed.stdout).contains(part), "{part} is not in\n{}", text(&printed.stdout));
     }
-    let place = |name: &str| format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"));
-    let picture = place("from-file.svg");
+    let temp_path = |name: &str| format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"));
+    let picture = temp_path("from-file.svg");
     assert_eq!(explore(&["draw", file, "--svg", &picture]).status.code(), Some(0));
     let drawn = std::fs::read_to_string(&picture).expect("a picture");
     let committed = include_str!("../testdata/s3-empty-restart-mutual-exclusion.svg");
     assert_eq!(drawn, committed, "a file is drawn as the model's own trace is");
 
-    let whole = std::fs::read_to_string(file).expect("a file");
-    let far = whole.replacen("\"sent\": 1", "\"sent\": 99", 1);
+    let original = std::fs::read_to_string(file).expect("a file");
+    let out_of_range = original.replacen("\"sent\": 1", "\"sent\": 99", 1);
     let bad = [
         ("no-json", "}", "not JSON"),
         ("no-schema", "{\"steps\": []}", "no `schema`"),
         ("other-schema", "{\"schema\": \"redfence.trace/9\"}", "`redfence.trace/9`"),
         ("too-little", "{\"schema\": \"redfence.trace/1\"}", "missing field"),
-        ("far", far.as_str(), "names step 99, but there are 11 steps"),
+        ("far", out_of_range.as_str(), "names step 99, but there are 11 steps"),
     ];
-    for (name, content, why) in bad {
-        let file = place(name);
+    for (name, content, reason) in bad {
+        let file = temp_path(name);
         std::fs::write(&file, content).expect("written");
         let output = explore(&["draw", &file]);
         assert_eq!(output.status.code(), Some(2), "{name}");
-        let said = text(&output.stderr);
-        assert!(said.contains(why) && said.contains(&file), "{name}: {said}");
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains(reason) && stderr.contains(&file), "{name}: {stderr}");
         assert_eq!(explore(&["serve", "--port", "0", "--trace", &file]).status.code(), Some(2), "{name}");
     }
     assert_eq!(explore(&["draw", "/nowhere/at/all.json"]).status.code(), Some(2));

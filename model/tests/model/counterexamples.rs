@@ -42,10 +42,10 @@ fn every_file_is_what_the_model_finds() {
     let mut expected: Vec<_> =
         FILES.iter().map(|(name, property)| format!("{name}-{property}.json")).collect();
     expected.sort();
-    assert_eq!(present(), expected, "a file that nobody looks after");
+    assert_eq!(committed_files(), expected, "a file that nobody looks after");
 }
 
-fn present() -> Vec<String> {
+fn committed_files() -> Vec<String> {
     let entries = std::fs::read_dir(folder()).expect("the folder");
     let mut names: Vec<_> =
         entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();

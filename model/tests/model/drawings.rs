@@ -49,7 +49,7 @@ fn drawings_are_as_committed() {
 }
 
 #[test]
-fn nothing_in_a_trace_can_break_out_of_the_drawing() {
+fn the_text_of_a_trace_is_escaped_in_the_drawing() {
     let mut trace = shortest("s3-empty-restart", "mutual-exclusion");
     let evil = "</text><script>alert(\"1\")</script>&amp;'";
     trace.scenario = evil.into();
@@ -74,7 +74,7 @@ fn a_read_shows_its_token_only_where_the_resource_checks_it() {
 }
 
 #[test]
-fn a_trace_that_names_nobody_is_still_drawn() {
+fn a_trace_without_lanes_is_still_drawn() {
     let mut trace = shortest("s3-empty-restart", "mutual-exclusion");
     trace.lanes.clear();
     assert!(svg(&trace, Options::default()).contains("</svg>"));
@@ -83,7 +83,7 @@ fn a_trace_that_names_nobody_is_still_drawn() {
 }
 
 #[test]
-fn the_command_line_draws_the_same_picture_and_says_where_it_cannot() {
+fn the_command_line_draws_the_same_picture_and_reports_an_unwritable_path() {
     let draw = |file: &str| {
         let args = ["trace", "s3-empty-restart", "mutual-exclusion", "--json", "--svg", file];
         Command::new(env!("CARGO_BIN_EXE_explore")).args(args).output().expect("explore runs")
@@ -93,7 +93,7 @@ fn the_command_line_draws_the_same_picture_and_says_where_it_cannot() {
     assert!(output.status.success());
     let trace: Trace = serde_json::from_slice(&output.stdout).expect("one trace");
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), svg(&trace, Options::default()));
-    let nowhere = draw("/nowhere/at/all.svg");
-    assert_eq!(nowhere.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&nowhere.stderr).contains("/nowhere/at/all.svg"));
+    let unwritable = draw("/nowhere/at/all.svg");
+    assert_eq!(unwritable.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&unwritable.stderr).contains("/nowhere/at/all.svg"));
 }

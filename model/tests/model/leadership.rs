@@ -13,7 +13,7 @@ fn terms_start_valid_do_not_overlap_and_are_reported_in_order() {
 }
 
 #[test]
-fn each_wrong_host_is_caught() {
+fn each_faulty_driver_is_caught() {
     for (mutant, property) in [
         (Mutant::TrustsGrant, "term-starts-valid"),
         (Mutant::SkipsWait, "work-ends-before-release"),

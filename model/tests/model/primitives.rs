@@ -21,7 +21,7 @@ fn no_writer_is_valid_beside_another_lease_after_any_number_of_breaks() {
 }
 
 #[test]
-fn each_wrong_host_puts_a_reader_beside_a_writer() {
+fn each_faulty_driver_admits_a_reader_beside_a_writer() {
     use rwlock::Host::{ExtensionUnchecked, GateUnchecked, SlotSkipped};
     for host in [GateUnchecked, SlotSkipped, ExtensionUnchecked] {
         let violated = HasDiscoveries::AnyOf([rwlock::WRITER_ALONE].into());

@@ -10,18 +10,20 @@ use redfence_model::scenario::Verdict;
 use redfence_model::world::Kind;
 use redfence_proto::mutant::Mutant;
 
-fn are_as_expected(fits: impl Fn(&Entry) -> bool) {
-    crate::registry::are_as_expected(Checker::Native, |entry| entry.model == QUEUE && fits(entry));
+fn assert_expected_results(is_selected: impl Fn(&Entry) -> bool) {
+    crate::registry::assert_expected_results(Checker::Native, |entry| {
+        entry.model == QUEUE && is_selected(entry)
+    });
 }
 
 #[test]
-fn the_shipped_machine_is_found_as_expected() {
-    are_as_expected(|scenario| !scenario.name.starts_with("qm-"));
+fn the_shipped_machine_has_the_expected_results() {
+    assert_expected_results(|scenario| !scenario.name.starts_with("qm-"));
 }
 
 #[test]
 fn every_mutant_is_caught() {
-    are_as_expected(|scenario| scenario.name.starts_with("qm-"));
+    assert_expected_results(|scenario| scenario.name.starts_with("qm-"));
     let caught: BTreeSet<&str> =
         everything().iter().filter_map(|scenario| scenario.settings.mutants.name()).collect();
     let all: BTreeSet<&str> = Mutant::QUEUE.iter().map(|mutant| mutant.name()).collect();
@@ -30,22 +32,23 @@ fn every_mutant_is_caught() {
 
 /// A property that no scenario expects would never be checked.
 #[test]
-fn every_property_is_met() {
+fn every_property_is_checked_by_a_scenario() {
     let all = everything();
     for property in Property::ALL {
-        let wanted = match property.kind() {
+        let required_verdict = match property.kind() {
             Kind::Always => Verdict::Holds,
             Kind::Sometimes => Verdict::Reached,
         };
-        let met = |s: &Scenario| s.expect.iter().any(|e| (e.property, e.verdict) == (*property, wanted));
-        assert!(all.iter().any(met), "{}", property.name());
+        let expects_it =
+            |s: &Scenario| s.expect.iter().any(|e| (e.property, e.verdict) == (*property, required_verdict));
+        assert!(all.iter().any(expects_it), "{}", property.name());
     }
 }
 
 /// A verdict is vacuous if the fault never occurs.
 #[test]
 fn every_fault_that_a_scenario_allows_happens() {
-    fn each<const C: usize>(scenario: &Scenario) {
+    fn check_faults<const C: usize>(scenario: &Scenario) {
         let counts = |faults: &Faults| {
             let Faults { unanswered, removals, deaths, watches, slow, fast } = *faults;
             [unanswered, removals, deaths, watches, slow, fast]
@@ -61,8 +64,8 @@ fn every_fault_that_a_scenario_allows_happens() {
     }
     for scenario in everything() {
         match scenario.settings.clients {
-            2 => each::<2>(&scenario),
-            _ => each::<3>(&scenario),
+            2 => check_faults::<2>(&scenario),
+            _ => check_faults::<3>(&scenario),
         }
     }
 }

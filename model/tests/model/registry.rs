@@ -7,20 +7,20 @@ use redfence_model::registry::{self, Entry};
 use redfence_model::report;
 use redfence_model::scenario::{Size, Verdict};
 
-pub(crate) fn are_as_expected(checker: Checker, fits: impl Fn(&Entry) -> bool) {
-    let entries: Vec<Entry> = registry::everything().into_iter().filter(fits).collect();
+pub(crate) fn assert_expected_results(checker: Checker, is_selected: impl Fn(&Entry) -> bool) {
+    let entries: Vec<Entry> = registry::everything().into_iter().filter(is_selected).collect();
     assert!(!entries.is_empty(), "there are such scenarios");
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for entry in entries {
         let outcome = entry.check(checker, 2, &Control::default());
         println!("{}", report::entry_line(&outcome));
-        wrong.extend((!outcome.is_ok()).then(|| report::entry_line(&outcome)));
+        failures.extend((!outcome.is_ok()).then(|| report::entry_line(&outcome)));
     }
-    assert!(wrong.is_empty(), "not as expected:\n{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "not as expected:\n{}", failures.join("\n"));
 }
 
 fn stateright_decides(model: &str, size: Size) {
-    are_as_expected(Checker::Stateright, |entry| entry.model.name == model && entry.size == size);
+    assert_expected_results(Checker::Stateright, |entry| entry.model.name == model && entry.size == size);
 }
 
 #[test]
@@ -61,9 +61,9 @@ fn two_locks() {
 /// The main model and the queue have tests of their own.
 #[test]
 fn every_other_model() {
-    let elsewhere = ["lock", "queue", "recovery", "wait-list", "failover", "servers", "two-locks"];
-    are_as_expected(Checker::Native, |entry| {
-        entry.size == Size::Quick && !elsewhere.contains(&entry.model.name)
+    let tested_separately = ["lock", "queue", "recovery", "wait-list", "failover", "servers", "two-locks"];
+    assert_expected_results(Checker::Native, |entry| {
+        entry.size == Size::Quick && !tested_separately.contains(&entry.model.name)
     });
 }
 

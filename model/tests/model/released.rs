@@ -85,8 +85,8 @@ fn former_names_work_on_the_command_line() {
     ] {
         let output = explore(&["trace", former[0], former[1]]);
         assert!(output.status.success(), "{}", text(&output.stderr));
-        let story = text(&output.stdout);
-        assert!(current.iter().all(|name| story.contains(name)), "{story}");
+        let stdout = text(&output.stdout);
+        assert!(current.iter().all(|name| stdout.contains(name)), "{stdout}");
     }
 }
 

@@ -8,41 +8,41 @@ use redfence_model::scenario::{self, Scenario, Size, Verdict};
 use redfence_model::{registry, report};
 use redfence_proto::mutant::Mutant;
 
-fn quick(fits: impl Fn(&Scenario) -> bool) {
-    let fits = |s: &Scenario| fits(s) && !crate::claims::SCENARIOS.contains(&s.name);
+fn check_quick_scenarios(is_selected: impl Fn(&Scenario) -> bool) {
+    let is_selected = |s: &Scenario| is_selected(s) && !crate::claims::SCENARIOS.contains(&s.name);
     let chosen: Vec<Scenario> =
-        scenario::all().into_iter().filter(|s| s.size == Size::Quick && fits(s)).collect();
+        scenario::all().into_iter().filter(|s| s.size == Size::Quick && is_selected(s)).collect();
     assert!(!chosen.is_empty(), "there are such scenarios");
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for scenario in &chosen {
         let outcome = scenario::check(scenario, 2, &Control::default());
         println!("{}", report::line(&outcome));
         if !outcome.is_ok() {
-            wrong.push(report::line(&outcome));
+            failures.push(report::line(&outcome));
         }
     }
-    assert!(wrong.is_empty(), "not as expected:\n{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "not as expected:\n{}", failures.join("\n"));
 }
 
 #[test]
-fn scenarios_of_the_shipped_protocol_are_found_as_expected() {
-    quick(|scenario| scenario.mutant().is_none());
+fn scenarios_of_the_shipped_protocol_have_the_expected_results() {
+    check_quick_scenarios(|scenario| scenario.mutant().is_none());
 }
 
 #[test]
 fn every_mutant_is_caught() {
-    quick(|scenario| scenario.mutant().is_some());
+    check_quick_scenarios(|scenario| scenario.mutant().is_some());
 }
 
 #[test]
-fn there_are_many_mutants_and_each_is_expected_to_do_harm() {
+fn there_are_many_mutants_and_each_is_expected_to_be_caught() {
     let mutants: Vec<Scenario> =
         scenario::everything().into_iter().filter(|s| s.mutant().is_some()).collect();
     let names: BTreeSet<_> = mutants.iter().filter_map(|scenario| scenario.mutant()).collect();
     assert!(names.len() >= 20, "only {} mutants", names.len());
     for scenario in mutants.into_iter().filter(|scenario| !scenario.name.starts_with("h-")) {
-        let harm = |verdict| matches!(verdict, Verdict::Violated | Verdict::Reached);
-        assert!(scenario.expect.iter().all(|expect| harm(expect.verdict)), "{}", scenario.name);
+        let is_caught = |verdict| matches!(verdict, Verdict::Violated | Verdict::Reached);
+        assert!(scenario.expect.iter().all(|expect| is_caught(expect.verdict)), "{}", scenario.name);
     }
 }
 

@@ -12,7 +12,7 @@ impl Server {
         Self::with(&[])
     }
 
-    fn say(&self, head: &str, body: &str) -> Reply {
+    fn request(&self, head: &str, body: &str) -> Reply {
         let mut stream = TcpStream::connect(&self.address).expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
         let length = body.len();
@@ -28,15 +28,15 @@ impl Server {
     }
 
     fn get(&self, path: &str) -> Reply {
-        self.say(&format!("GET {path} HTTP/1.1\r\nHost: {}", self.address), "")
+        self.request(&format!("GET {path} HTTP/1.1\r\nHost: {}", self.address), "")
     }
 
     fn post(&self, path: &str, body: &str) -> Reply {
-        self.say(&format!("POST {path} HTTP/1.1\r\nHost: {}", self.address), body)
+        self.request(&format!("POST {path} HTTP/1.1\r\nHost: {}", self.address), body)
     }
 
     /// Repeats a GET request until its search has finished.
-    fn get_found(&self, path: &str) -> Reply {
+    fn get_after_search(&self, path: &str) -> Reply {
         for _ in 0..600 {
             let reply = self.get(path);
             if reply.status != 202 {
@@ -71,7 +71,7 @@ struct Reply {
 
 impl Reply {
     #[track_caller]
-    fn says(&self, status: u16, parts: &[&str]) -> &Self {
+    fn assert_contains(&self, status: u16, parts: &[&str]) -> &Self {
         assert_eq!(self.status, status, "{}", self.body);
         for part in parts {
             assert!(self.body.contains(part), "{part} is not in\n{}", self.body);
@@ -81,9 +81,9 @@ impl Reply {
 }
 
 #[test]
-fn every_page_is_there_and_asks_nothing_of_other_hosts() {
+fn every_page_is_served_and_loads_nothing_from_other_hosts() {
     let server = Server::start();
-    server.get("/scenarios").says(
+    server.get("/scenarios").assert_contains(
         200,
         &[
             "What Redlock can and cannot do",
@@ -93,8 +93,8 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
             "id=\"fact5-fence-timed\"",
         ],
     );
-    let trace = server.get_found("/trace/s3-empty-restart/mutual-exclusion");
-    trace.says(
+    let trace = server.get_after_search("/trace/s3-empty-restart/mutual-exclusion");
+    trace.assert_contains(
         200,
         &[
             "<svg",
@@ -106,22 +106,22 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
     );
     server
         .get("/trace/s3-empty-restart/mutual-exclusion?at=9")
-        .says(200, &["WIPE 0", "step 9 of 11", "\u{2713} mutual-exclusion"]);
-    server.get("/path/s3-empty-restart").says(200, &["step 0 of 0", "A starts: asks every node"]);
+        .assert_contains(200, &["WIPE 0", "step 9 of 11", "\u{2713} mutual-exclusion"]);
+    server.get("/path/s3-empty-restart").assert_contains(200, &["step 0 of 0", "A starts: asks every node"]);
     let fork = server.get("/path/s3-empty-restart?steps=0.0.0&at=2&from=mutual-exclusion");
-    fork.says(200, &["what if?", "The trace it was forked from", "step 2 of 3"]);
+    fork.assert_contains(200, &["what if?", "The trace it was forked from", "step 2 of 3"]);
     let pair = server.get("/compare?a=s3-empty-restart/mutual-exclusion&b=s3-empty-restart-repaired");
-    pair.says(200, &["first difference", "cannot happen there"]);
-    server.get("/run?scenario=fact7-classic").says(200, &["Search a scenario"]);
-    server.get("/style.css").says(200, &["prefers-color-scheme"]);
-    server.get("/stepper.js").says(200, &["keydown"]);
-    server.get("/app.js").says(200, &["keydown"]);
+    pair.assert_contains(200, &["first difference", "cannot happen there"]);
+    server.get("/run?scenario=fact7-classic").assert_contains(200, &["Search a scenario"]);
+    server.get("/style.css").assert_contains(200, &["prefers-color-scheme"]);
+    server.get("/stepper.js").assert_contains(200, &["keydown"]);
+    server.get("/app.js").assert_contains(200, &["keydown"]);
     for path in ["/", "/scenarios", "/tour", "/trace/s3-empty-restart/mutual-exclusion", "/run"] {
         let reply = server.get(path);
         assert!(reply.head.contains("default-src 'none'"), "{}", reply.head);
-        let strange = reply.body.replace("http://www.w3.org/2000/svg", "");
+        let body = reply.body.replace("http://www.w3.org/2000/svg", "");
         assert!(
-            !strange.contains("http://") && !strange.contains("https://") && !strange.contains("src=\"//"),
+            !body.contains("http://") && !body.contains("https://") && !body.contains("src=\"//"),
             "{path}"
         );
     }
@@ -131,9 +131,9 @@ fn every_page_is_there_and_asks_nothing_of_other_hosts() {
 fn the_front_page_is_the_first_lesson_unless_it_has_a_query() {
     let server = Server::start();
     let front = server.get("/");
-    front.says(200, &["1. A pause loses an update", "href=\"/scenarios\""]);
+    front.assert_contains(200, &["1. A pause loses an update", "href=\"/scenarios\""]);
     assert_eq!(front.body, server.get("/tour/pause").body);
-    assert!(server.get("/?a=1&b").says(307, &[]).head.contains("location: /scenarios?a=1&b\r\n"));
+    assert!(server.get("/?a=1&b").assert_contains(307, &[]).head.contains("location: /scenarios?a=1&b\r\n"));
 }
 
 #[test]
@@ -141,24 +141,24 @@ fn every_lesson_has_a_page_whose_links_replay_its_schedule() {
     let server = Server::start();
     for lesson in redfence_model::tour::lessons() {
         let address = format!("/tour/{}", lesson.name);
-        server.get("/tour").says(200, &[&address]);
+        server.get("/tour").assert_contains(200, &[&address]);
         let page = server.get(&address);
-        page.says(200, &[lesson.sides[0].title, lesson.sides[1].title]);
+        page.assert_contains(200, &[lesson.sides[0].title, lesson.sides[1].title]);
         let runs = page.body.split("href=\"/path/").skip(1).filter_map(|rest| rest.split('"').next());
         let runs: Vec<String> = runs.map(|run| format!("/path/{}", run.replace("&amp;", "&"))).collect();
         assert_eq!(runs.len(), 2, "{address}");
         server
             .get(&runs[0].replace('?', "/svg?"))
-            .says(200, &[&format!("violates {}", lesson.property.name())]);
-        server.get(&runs[1]).says(200, &[&address, "step 0 of"]);
+            .assert_contains(200, &[&format!("violates {}", lesson.property.name())]);
+        server.get(&runs[1]).assert_contains(200, &[&address, "step 0 of"]);
     }
-    server.get("/tour/nothing").says(404, &["no lesson is named", "/tour/pause"]);
+    server.get("/tour/nothing").assert_contains(404, &["no lesson is named", "/tour/pause"]);
 }
 
 #[test]
 fn a_comparison_marks_no_step_where_only_a_counter_differs() {
     let pair = Server::start().get("/compare?a=s1-clock-jump/0.0.0&b=s1-clock-jump-fenced");
-    pair.says(200, &["counter 1", "Both take the same steps"]);
+    pair.assert_contains(200, &["counter 1", "Both take the same steps"]);
 }
 
 #[test]
@@ -169,35 +169,37 @@ fn every_scenario_of_the_registry_is_on_a_page() {
         assert!(pages.contains(&format!("id=\"{}\"", entry.name)), "{}", entry.name);
     }
     let address = "/models/writers-tokens-on-writes/no-lost-update";
-    server.get("/models").says(200, &[address]);
-    server.get_found(address).says(200, &["A reads version 0", "violates no-lost-update", "requires that"]);
-    server.get("/models/writers-tokens/nothing").says(404, &["has no property named"]);
-    server.get("/models/nothing/no-lost-update").says(404, &["no scenario is named"]);
+    server.get("/models").assert_contains(200, &[address]);
+    server
+        .get_after_search(address)
+        .assert_contains(200, &["A reads version 0", "violates no-lost-update", "requires that"]);
+    server.get("/models/writers-tokens/nothing").assert_contains(404, &["has no property named"]);
+    server.get("/models/nothing/no-lost-update").assert_contains(404, &["no scenario is named"]);
 }
 
 #[test]
 fn the_front_page_links_to_the_semaphore_counterexample() {
     let server = Server::start();
-    server.get("/").says(200, &["href=\"/semaphore\""]);
+    server.get("/").assert_contains(200, &["href=\"/semaphore\""]);
     let parts =
         ["at-most-k-holders violated in 6 steps", "<strong>A B C</strong>", "at-most-k-holders holds"];
-    server.get("/semaphore").says(200, &parts);
+    server.get("/semaphore").assert_contains(200, &parts);
 }
 
 #[test]
-fn a_trace_can_be_taken_away() {
+fn a_trace_can_be_exported() {
     let server = Server::start();
-    let json = server.get_found("/trace/s3-empty-restart/mutual-exclusion/json");
+    let json = server.get_after_search("/trace/s3-empty-restart/mutual-exclusion/json");
     let trace: redfence_model::trace::Trace = serde_json::from_str(&json.body).expect("a trace");
     assert_eq!(trace.steps.len(), 11);
     let path: Vec<String> = trace.path().expect("a path").iter().map(usize::to_string).collect();
     let again = server.get(&format!("/path/s3-empty-restart/json?steps={}", path.join(".")));
     assert_eq!(again.body, json.body, "the steps in the address are the whole trace");
     let svg = server.get("/trace/s3-empty-restart/mutual-exclusion/svg");
-    svg.says(200, &["<?xml", "</svg>"]);
+    svg.assert_contains(200, &["<?xml", "</svg>"]);
     assert!(svg.head.contains("image/svg+xml"));
     let html = server.get("/trace/s3-empty-restart/mutual-exclusion/html");
-    html.says(200, &["<svg", "<style>", "whose keys"]);
+    html.assert_contains(200, &["<svg", "<style>", "whose keys"]);
     assert!(!html.body.contains(" src=") && !html.body.contains("<link"), "it needs nothing else");
     assert!(html.head.contains("default-src 'none'") && html.head.contains("sandbox"), "{}", html.head);
 }
@@ -205,70 +207,78 @@ fn a_trace_can_be_taken_away() {
 #[test]
 fn bad_addresses_get_a_page_that_says_what_is_wrong() {
     let server = Server::start();
-    server.get("/path/s3-empty-restrt").says(404, &["no scenario is named", "s3-empty-restart"]);
+    server.get("/path/s3-empty-restrt").assert_contains(404, &["no scenario is named", "s3-empty-restart"]);
     server
         .get("/trace/s3-empty-restart/beleif")
-        .says(404, &["has no property named", "/trace/s3-empty-restart/mutual-exclusion"]);
-    server.get_found("/trace/fact7-classic/mutual-exclusion").says(404, &["there is no trace"]);
-    server.get("/path/s3-empty-restart?steps=0.99").says(404, &["step 2 is not possible: action 99"]);
-    server.get("/path/s3-empty-restart?steps=0.x").says(400, &["steps are numbers"]);
-    server.get("/path/s3-empty-restart?steps=-1").says(400, &["steps are numbers"]);
-    server.get("/path/s3-empty-restart?steps=99999999999999999999999").says(400, &["steps are numbers"]);
-    server.get(&format!("/path/s3-empty-restart?steps=0{}", ".0".repeat(1_000))).says(400, &["at most 1000"]);
-    server.get("/path/s3-empty-restart?steps=0&at=7").says(404, &["there is no step 7"]);
-    server.get("/path/s3-empty-restart?at=many").says(400, &["number of a step"]);
-    server.get("/path/s3-empty-restart/pdf").says(404, &["json, svg or html"]);
-    server.get("/compare").says(400, &["is missing"]);
-    server.get("/compare?a=s3-empty-restart&b=x").says(400, &["is not SCENARIO/PROPERTY"]);
-    server.get("/nowhere").says(404, &["there is no page /nowhere"]);
-    server.get("/%3Cscript%3E/%ff").says(404, &["there is no page"]);
-    server.get("/path/%ff").says(400, &["UTF-8"]);
-    server.get("/path/%3Cscript%3Ealert(1)%3C%2Fscript%3E").says(404, &["&lt;script&gt;"]);
-    server.post("/tour", "").says(405, &["POST is not allowed"]);
-    server.post("/run", "nonsense").says(400, &["`scenario` is missing"]);
-    server.post("/run", "scenario=nope").says(404, &["no scenario is named"]);
-    server.post("/run", "scenario=fact7-classic&states=0").says(400, &["at least 1"]);
+        .assert_contains(404, &["has no property named", "/trace/s3-empty-restart/mutual-exclusion"]);
+    server
+        .get_after_search("/trace/fact7-classic/mutual-exclusion")
+        .assert_contains(404, &["there is no trace"]);
+    server
+        .get("/path/s3-empty-restart?steps=0.99")
+        .assert_contains(404, &["step 2 is not possible: action 99"]);
+    server.get("/path/s3-empty-restart?steps=0.x").assert_contains(400, &["steps are numbers"]);
+    server.get("/path/s3-empty-restart?steps=-1").assert_contains(400, &["steps are numbers"]);
+    server
+        .get("/path/s3-empty-restart?steps=99999999999999999999999")
+        .assert_contains(400, &["steps are numbers"]);
+    server
+        .get(&format!("/path/s3-empty-restart?steps=0{}", ".0".repeat(1_000)))
+        .assert_contains(400, &["at most 1000"]);
+    server.get("/path/s3-empty-restart?steps=0&at=7").assert_contains(404, &["there is no step 7"]);
+    server.get("/path/s3-empty-restart?at=many").assert_contains(400, &["number of a step"]);
+    server.get("/path/s3-empty-restart/pdf").assert_contains(404, &["json, svg or html"]);
+    server.get("/compare").assert_contains(400, &["is missing"]);
+    server.get("/compare?a=s3-empty-restart&b=x").assert_contains(400, &["is not SCENARIO/PROPERTY"]);
+    server.get("/nowhere").assert_contains(404, &["there is no page /nowhere"]);
+    server.get("/%3Cscript%3E/%ff").assert_contains(404, &["there is no page"]);
+    server.get("/path/%ff").assert_contains(400, &["UTF-8"]);
+    server.get("/path/%3Cscript%3Ealert(1)%3C%2Fscript%3E").assert_contains(404, &["&lt;script&gt;"]);
+    server.post("/tour", "").assert_contains(405, &["POST is not allowed"]);
+    server.post("/run", "nonsense").assert_contains(400, &["`scenario` is missing"]);
+    server.post("/run", "scenario=nope").assert_contains(404, &["no scenario is named"]);
+    server.post("/run", "scenario=fact7-classic&states=0").assert_contains(400, &["at least 1"]);
     server
         .post("/run", "scenario=fact7-classic&states=99999999999")
-        .says(400, &["more than this page searches"]);
+        .assert_contains(400, &["more than this page searches"]);
 }
 
 #[test]
-fn only_this_machine_is_answered_and_only_this_page_starts_anything() {
+fn foreign_hosts_and_cross_origin_posts_are_refused() {
     let server = Server::start();
-    server.say("GET / HTTP/1.1\r\nHost: evil.example", "").says(403, &["only for 127.0.0.1"]);
+    server.request("GET / HTTP/1.1\r\nHost: evil.example", "").assert_contains(403, &["only for 127.0.0.1"]);
     let host = &server.address;
     let foreign = format!("POST /run HTTP/1.1\r\nHost: {host}\r\nOrigin: http://evil.example");
-    server.say(&foreign, "scenario=fact7-classic").says(403, &[]);
+    server.request(&foreign, "scenario=fact7-classic").assert_contains(403, &[]);
     let own = format!("POST /run HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}");
-    server.say(&own, "scenario=fact7-classic").says(303, &[]);
+    server.request(&own, "scenario=fact7-classic").assert_contains(303, &[]);
 }
 
 #[test]
-fn a_search_tells_how_far_it_is_and_what_it_found() {
+fn a_search_reports_its_progress_and_outcome() {
     let server = Server::start();
     assert_eq!(server.progress()["running"], false);
-    server.post("/run", "scenario=fact7-classic").says(303, &[]);
+    server.post("/run", "scenario=fact7-classic").assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["ended"], serde_json::Value::Null);
     assert_eq!(end["outcome"]["ok"], true, "{end}");
     assert_eq!(end["states"], end["outcome"]["expected_states"]);
-    server.get("/run").says(200, &["as expected", "complete"]);
-    server.get("/scenarios").says(200, &["found as expected in this session"]);
+    server.get("/run").assert_contains(200, &["as expected", "complete"]);
+    server.get("/scenarios").assert_contains(200, &["found as expected in this session"]);
 }
 
 #[test]
 fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
     let server = Server::start();
-    server.post("/run", "scenario=v2-five-nodes&states=20000&seconds=60").says(303, &[]);
+    server.post("/run", "scenario=v2-five-nodes&states=20000&seconds=60").assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["ended"], "state limit reached");
-    server.get("/run").says(200, &["not searched exhaustively"]);
-    server.post("/run", "scenario=v2-five-nodes").says(303, &[]);
-    server.post("/run", "scenario=fact7-classic").says(409, &["one search at a time"]);
-    server.get("/run").says(200, &["Cancel"]);
-    server.get("/path/fact7-classic?steps=0").says(200, &["step 1 of 1"]);
-    server.post("/run/cancel", "").says(303, &[]);
+    server.get("/run").assert_contains(200, &["not searched exhaustively"]);
+    server.post("/run", "scenario=v2-five-nodes").assert_contains(303, &[]);
+    server.post("/run", "scenario=fact7-classic").assert_contains(409, &["one search at a time"]);
+    server.get("/run").assert_contains(200, &["Cancel"]);
+    server.get("/path/fact7-classic?steps=0").assert_contains(200, &["step 1 of 1"]);
+    server.post("/run/cancel", "").assert_contains(303, &[]);
     assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
 }
 
@@ -276,18 +286,20 @@ fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
 #[test]
 fn a_picture_of_a_mutant_does_not_wait_for_a_search_of_the_shipped_protocol() {
     let server = Server::start();
-    server.post("/run", "scenario=v2-five-nodes").says(303, &[]);
-    server.get("/trace/f3-no-write-back/token-order/svg").says(200, &["</svg>"]);
-    server.get("/path/f3-no-write-back?steps=0").says(200, &["step 1 of 1"]);
+    server.post("/run", "scenario=v2-five-nodes").assert_contains(303, &[]);
+    server.get("/trace/f3-no-write-back/token-order/svg").assert_contains(200, &["</svg>"]);
+    server.get("/path/f3-no-write-back?steps=0").assert_contains(200, &["step 1 of 1"]);
     assert_eq!(server.progress()["running"], true, "the search goes on");
-    server.post("/run/cancel", "").says(303, &[]);
+    server.post("/run/cancel", "").assert_contains(303, &[]);
     assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
 }
 
 #[test]
 fn a_scenario_can_be_changed_and_what_is_found_can_be_stepped_through() {
     let server = Server::start();
-    server.post("/run", "scenario=fact7-classic&empty-restart=1&pause=&margin=1&seconds=60").says(303, &[]);
+    server
+        .post("/run", "scenario=fact7-classic&empty-restart=1&pause=&margin=1&seconds=60")
+        .assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["scenario"], "fact7-classic~empty-restart=1", "{end}");
     let found = end["outcome"]["properties"].as_array().expect("a list");
@@ -297,20 +309,21 @@ fn a_scenario_can_be_changed_and_what_is_found_can_be_stepped_through() {
         (&exclusion["found"], &exclusion["steps"]),
         (&serde_json::json!("violated"), &serde_json::json!(11))
     );
-    server
-        .get("/run")
-        .says(200, &["A changed scenario", "/trace/fact7-classic~empty-restart=1/mutual-exclusion"]);
-    let trace = server.get_found("/trace/fact7-classic~empty-restart=1/mutual-exclusion");
-    trace.says(200, &["step 11 of 11", "WIPE"]);
-    server.get("/path/fact7-classic~margin=3").says(400, &["margin", "at most 2"]);
-    server.get("/path/fact7-classic~sunshine=1").says(400, &["sunshine"]);
-    server.get("/path/fact7-classic~pause=many").says(400, &["not a number"]);
-    server.get("/path/fact3-tokens~margin=1").says(400, &["no clocks"]);
-    server.get("/path/nothing~pause=1").says(404, &["no scenario is named"]);
+    server.get("/run").assert_contains(
+        200,
+        &["A changed scenario", "/trace/fact7-classic~empty-restart=1/mutual-exclusion"],
+    );
+    let trace = server.get_after_search("/trace/fact7-classic~empty-restart=1/mutual-exclusion");
+    trace.assert_contains(200, &["step 11 of 11", "WIPE"]);
+    server.get("/path/fact7-classic~margin=3").assert_contains(400, &["margin", "at most 2"]);
+    server.get("/path/fact7-classic~sunshine=1").assert_contains(400, &["sunshine"]);
+    server.get("/path/fact7-classic~pause=many").assert_contains(400, &["not a number"]);
+    server.get("/path/fact3-tokens~margin=1").assert_contains(400, &["no clocks"]);
+    server.get("/path/nothing~pause=1").assert_contains(404, &["no scenario is named"]);
 }
 
 #[test]
-fn a_taken_port_is_said_clearly() {
+fn a_port_in_use_is_reported() {
     let server = Server::start();
     let port = server.address.rsplit(':').next().expect("a port");
     for args in [vec!["serve", "--port", port], vec!["--port", port]] {
@@ -330,19 +343,19 @@ fn traces_from_files_have_pages_of_their_own() {
     let server = Server::with(&["--no-prefetch", "--trace", &first, &second]);
     server
         .get("/file/1")
-        .says(200, &["step 11 of 11", "WIPE 0", "mutual-exclusion violated", "<svg", &second]);
-    server.get("/file/2?at=8").says(200, &["step 8 of 21", "A PAUSES", "href=\"/file/2?at=9\""]);
-    server.get("/file/2?at=22").says(404, &["21 steps"]);
-    server.get("/file/3").says(404, &["2 were given", "/file/1"]);
-    server.get("/file/x").says(400, &[]);
-    Server::start().get("/file/1").says(404, &["--trace FILE"]);
+        .assert_contains(200, &["step 11 of 11", "WIPE 0", "mutual-exclusion violated", "<svg", &second]);
+    server.get("/file/2?at=8").assert_contains(200, &["step 8 of 21", "A PAUSES", "href=\"/file/2?at=9\""]);
+    server.get("/file/2?at=22").assert_contains(404, &["21 steps"]);
+    server.get("/file/3").assert_contains(404, &["2 were given", "/file/1"]);
+    server.get("/file/x").assert_contains(400, &[]);
+    Server::start().get("/file/1").assert_contains(404, &["--trace FILE"]);
 }
 
 #[test]
 fn former_names_work_in_addresses_and_forms() {
     let server = Server::start();
-    server.get_found("/trace/s6-failover/belief").says(200, &["mutual-exclusion"]);
-    server.get("/path/v2-two-nodes~other-resource=1").says(200, &["other-slot"]);
-    server.post("/run", "scenario=v2-two-nodes&operator-loss=1").says(303, &[]);
+    server.get_after_search("/trace/s6-failover/belief").assert_contains(200, &["mutual-exclusion"]);
+    server.get("/path/v2-two-nodes~other-resource=1").assert_contains(200, &["other-slot"]);
+    server.post("/run", "scenario=v2-two-nodes&operator-loss=1").assert_contains(303, &[]);
     assert_eq!(server.wait_for_the_run()["scenario"], "v2-two-nodes~joiner-loss=1");
 }

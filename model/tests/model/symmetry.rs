@@ -8,20 +8,20 @@ use redfence_model::check::Control;
 use redfence_model::scenario::{self, Outcome, Scenario};
 use redfence_model::world::{Action, Property, Reduction, Settings, State, World};
 
-fn found(scenario: &Scenario) -> Outcome {
+fn check(scenario: &Scenario) -> Outcome {
     scenario::check(scenario, 2, &Control::default())
 }
 
 /// Scenarios small enough to be searched without symmetry, and of every kind: time, faults, tokens,
 /// violated, holding.
-const COMPARED: [&str; 3] = ["fact7-classic", "s16-minority", "v2-two-nodes"];
+const SMALL_SCENARIOS: [&str; 3] = ["fact7-classic", "s16-minority", "v2-two-nodes"];
 
 #[test]
 fn symmetric_and_plain_searches_agree() {
-    for name in COMPARED {
+    for name in SMALL_SCENARIOS {
         let symmetric = scenario::find(name).expect("a scenario of that name");
         let plain = Scenario { settings: symmetric.settings.plain(), states: None, ..symmetric.clone() };
-        let (one, other) = (found(&symmetric), found(&plain));
+        let (one, other) = (check(&symmetric), check(&plain));
         let verdicts = |outcome: &Outcome| -> Vec<_> {
             outcome.properties.iter().map(|p| (p.expect.property, p.found, p.steps)).collect()
         };
@@ -34,13 +34,13 @@ fn symmetric_and_plain_searches_agree() {
 }
 
 #[test]
-fn what_is_left_out_changes_no_verdict() {
+fn omitting_session_cleanup_changes_no_verdict() {
     for name in ["s1-clock-jump", "s3-empty-restart", "s7-eviction", "s16-minority"] {
         let short = scenario::find(name).expect("a scenario of that name");
         let mut full = Scenario { states: None, ..short.clone() };
         full.settings.reduction = Reduction::None;
         full.expect.retain(|expect| expect.property == Property::MutualExclusion);
-        for property in found(&full).properties {
+        for property in check(&full).properties {
             assert!(property.is_ok(), "{name}: {property:?}");
         }
     }
@@ -48,7 +48,7 @@ fn what_is_left_out_changes_no_verdict() {
 
 /// Partial-order reduction keeps the verdicts of the shipped protocol, and still catches the token mutants.
 #[test]
-fn fewer_steps_find_what_all_steps_find() {
+fn partial_order_reduction_changes_no_verdict() {
     for name in ["v2-two-nodes", "v2-repeated-request", "v4b-empty-node-never-votes", "v7-takeover"] {
         let reduced = scenario::find(name).expect("a scenario of that name");
         assert_eq!(reduced.settings.reduction, Reduction::PartialOrder, "{name}");
@@ -60,27 +60,27 @@ fn fewer_steps_find_what_all_steps_find() {
         let verdicts = |found: Outcome| {
             found.properties.iter().map(|p| (p.expect.property, p.found)).collect::<Vec<_>>()
         };
-        let (one, other) = (found(&reduced), found(&long));
+        let (one, other) = (check(&reduced), check(&long));
         println!("{name} on two nodes: {} states, {} with every step", one.states, other.states);
         assert!(one.states < other.states, "{name}");
         assert_eq!(verdicts(one), verdicts(other), "{name}");
     }
     let mutants = scenario::all().into_iter().filter(|scenario| {
-        let wrong = |expect: &scenario::Expect| {
+        let violates_order = |expect: &scenario::Expect| {
             (expect.property, expect.verdict) == (Property::TokenOrder, scenario::Verdict::Violated)
         };
         let Settings { reduction, .. } = scenario.settings;
         scenario.mutant().is_some()
             && reduction == Reduction::LoseReleases
             && scenario.size == scenario::Size::Quick
-            && scenario.expect.iter().any(wrong)
+            && scenario.expect.iter().any(violates_order)
     });
     let mut compared = 0;
     for mutant in mutants {
         let mut reduced = mutant.clone();
         reduced.settings.reduction = Reduction::PartialOrder;
         reduced.expect.retain(|expect| expect.property == Property::TokenOrder);
-        let found = found(&reduced);
+        let found = check(&reduced);
         let steps = found.properties[0].steps.expect(mutant.name);
         assert!(Some(steps) <= mutant.expect[0].steps, "{}: {steps} steps", mutant.name);
         compared += 1;
@@ -90,18 +90,18 @@ fn fewer_steps_find_what_all_steps_find() {
 
 /// The search expands only one state per fingerprint, so all such states must have equivalent successors.
 #[test]
-fn states_with_one_fingerprint_lead_to_the_same() {
+fn states_with_one_fingerprint_have_equivalent_successors() {
     let max = std::env::var("REDFENCE_SYMMETRY_STATES").map_or(6_000, |max| max.parse().expect("a number"));
     let mut compared = 0;
     // Skip mutants, which may treat nodes asymmetrically.
     for scenario in scenario::all().into_iter().filter(|s| s.mutant().is_none() && s.settings.symmetric) {
         let settings = scenario.settings;
         compared += match (settings.nodes, settings.clients) {
-            (2, 2) => compare_futures(scenario.name, &World::<2, 2>::new(settings), max),
-            (3, 1) => compare_futures(scenario.name, &World::<3, 1>::new(settings), max),
-            (3, 2) => compare_futures(scenario.name, &World::<3, 2>::new(settings), max),
-            (3, 3) => compare_futures(scenario.name, &World::<3, 3>::new(settings), max),
-            (4, 2) => compare_futures(scenario.name, &World::<4, 2>::new(settings), max),
+            (2, 2) => compare_successors(scenario.name, &World::<2, 2>::new(settings), max),
+            (3, 1) => compare_successors(scenario.name, &World::<3, 1>::new(settings), max),
+            (3, 2) => compare_successors(scenario.name, &World::<3, 2>::new(settings), max),
+            (3, 3) => compare_successors(scenario.name, &World::<3, 3>::new(settings), max),
+            (4, 2) => compare_successors(scenario.name, &World::<4, 2>::new(settings), max),
             _ => 0,
         };
     }
@@ -110,25 +110,25 @@ fn states_with_one_fingerprint_lead_to_the_same() {
 }
 
 /// Expands states in random order, because those near the initial state have little variety.
-fn compare_futures<const N: usize, const C: usize>(name: &str, world: &World<N, C>, max: usize) -> usize {
+fn compare_successors<const N: usize, const C: usize>(name: &str, world: &World<N, C>, max: usize) -> usize {
     let concrete = |state: &State<N, C>| State { symmetric: false, ..state.clone() }.fingerprint();
-    let mut futures: HashMap<u64, (State<N, C>, BTreeSet<u64>)> = HashMap::new();
+    let mut successor_sets: HashMap<u64, (State<N, C>, BTreeSet<u64>)> = HashMap::new();
     let (mut seen, mut open) = (HashSet::new(), vec![world.start()]);
     let (mut random, mut compared) = (42, 0);
     while seen.len() < max && !open.is_empty() {
-        let state = open.swap_remove(draw(&mut random) % open.len());
+        let state = open.swap_remove(next_random(&mut random) % open.len());
         if !seen.insert(concrete(&state)) {
             continue;
         }
         let mut actions = Vec::new();
         world.enabled(&state, &mut actions);
         let next: Vec<_> = actions.iter().map(|&action| world.step(&state, action)).collect();
-        let future: BTreeSet<u64> = next.iter().map(State::fingerprint).collect();
-        match futures.entry(state.fingerprint()) {
-            Entry::Vacant(empty) => _ = empty.insert((state, future)),
+        let successors: BTreeSet<u64> = next.iter().map(State::fingerprint).collect();
+        match successor_sets.entry(state.fingerprint()) {
+            Entry::Vacant(empty) => _ = empty.insert((state, successors)),
             Entry::Occupied(other) => {
                 let (twin, known) = other.get();
-                let differ: Vec<_> = known.symmetric_difference(&future).collect();
+                let differ: Vec<_> = known.symmetric_difference(&successors).collect();
                 assert!(differ.is_empty(), "{name}: {differ:?}\n{state:#?}\nand its twin\n{twin:#?}");
                 compared += 1;
             }
@@ -138,7 +138,7 @@ fn compare_futures<const N: usize, const C: usize>(name: &str, world: &World<N, 
     compared
 }
 
-fn draw(random: &mut u64) -> usize {
+fn next_random(random: &mut u64) -> usize {
     *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*random >> 33) as usize
 }
@@ -182,7 +182,7 @@ fn renumbered_paths_lead_to_states_with_one_fingerprint() {
             if actions.is_empty() {
                 break;
             }
-            let action = actions[draw(&mut random) % actions.len()];
+            let action = actions[next_random(&mut random) % actions.len()];
             state = world.step(&state, action);
             other = world.step(&other, renumbered(action));
             path.push(action);

@@ -5,12 +5,12 @@ use redfence_model::scenario::{self, Scenario};
 use redfence_model::trace::{self, Error, MarkKind, SCHEMA, Trace};
 use redfence_model::world::Property;
 
-fn named(name: &str) -> Scenario {
+fn find_scenario(name: &str) -> Scenario {
     scenario::find(name).expect("a scenario of this name")
 }
 
 fn shortest(name: &str, property: Property) -> (Vec<usize>, Trace) {
-    let scenario = named(name);
+    let scenario = find_scenario(name);
     let path = trace::shortest(&scenario, property, &Control::default()).expect("not ended").expect("a path");
     let trace = trace::record(&scenario, &path).expect("every step of it is possible");
     (path, trace)
@@ -18,7 +18,7 @@ fn shortest(name: &str, property: Property) -> (Vec<usize>, Trace) {
 
 #[test]
 fn the_shortest_path_is_as_long_as_expected_and_ends_with_the_violation() {
-    let asked = [
+    let cases = [
         ("s1-clock-jump", Property::MutualExclusion),
         ("s3-empty-restart", Property::MutualExclusion),
         ("s6-failover", Property::NoLostUpdate),
@@ -26,10 +26,14 @@ fn the_shortest_path_is_as_long_as_expected_and_ends_with_the_violation() {
         ("f3-no-write-back", Property::TokenOrder),
         ("l1-jump-back", Property::Orphan),
     ];
-    for (name, property) in asked {
+    for (name, property) in cases {
         let (path, trace) = shortest(name, property);
-        let expected =
-            named(name).expect.iter().find(|expect| expect.property == property).expect("asked").steps;
+        let expected = find_scenario(name)
+            .expect
+            .iter()
+            .find(|expect| expect.property == property)
+            .expect("asked")
+            .steps;
         assert_eq!(Some(path.len()), expected, "{name}");
         assert_eq!(trace.path().as_ref(), Some(&path), "{name}");
         let violated = |step: usize| trace.moment(step).violated.contains(&property.name());
@@ -40,21 +44,22 @@ fn the_shortest_path_is_as_long_as_expected_and_ends_with_the_violation() {
 }
 
 #[test]
-fn what_holds_has_no_path() {
-    let none = trace::shortest(&named("fact7-classic"), Property::MutualExclusion, &Control::default());
+fn an_invariant_that_holds_has_no_path() {
+    let none =
+        trace::shortest(&find_scenario("fact7-classic"), Property::MutualExclusion, &Control::default());
     assert_eq!(none, Ok(None));
 }
 
 #[test]
-fn a_search_that_is_stopped_says_so() {
+fn a_stopped_search_returns_an_error() {
     let control = Control::default();
     control.stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    let ended = trace::shortest(&named("fact7-classic"), Property::MutualExclusion, &control);
+    let ended = trace::shortest(&find_scenario("fact7-classic"), Property::MutualExclusion, &control);
     assert_eq!(ended, Err(Error::Ended));
 }
 
 #[test]
-fn the_violation_is_two_validities_over_the_keys_of_one() {
+fn the_violation_has_two_valid_leases_but_only_one_quorum_of_keys() {
     let (_, trace) = shortest("s3-empty-restart", Property::MutualExclusion);
     let last = trace.moment(trace.steps.len());
     assert!(
@@ -70,7 +75,7 @@ fn the_violation_is_two_validities_over_the_keys_of_one() {
 }
 
 #[test]
-fn messages_go_forward_and_a_grant_is_asked_before_it_is_told() {
+fn messages_arrive_after_they_are_sent_and_replies_follow_requests() {
     let (_, trace) = shortest("s1-clock-jump", Property::NoLostUpdate);
     assert!(!trace.messages.is_empty());
     let lanes: Vec<&str> = trace.lanes.iter().map(|lane| lane.id.as_str()).collect();
@@ -82,12 +87,12 @@ fn messages_go_forward_and_a_grant_is_asked_before_it_is_told() {
         let after = message.arrives.or(message.lost);
         assert!(after.is_none_or(|after| after >= message.sent && after <= trace.steps.len()), "{message:?}");
         if message.answer {
-            let asked = |other: &trace::Message| {
+            let is_its_request = |other: &trace::Message| {
                 !other.answer
                     && (&other.from, &other.to) == (&message.to, &message.from)
                     && other.arrives == Some(message.sent)
             };
-            assert!(trace.messages.iter().any(asked), "nobody asked for {message:?}");
+            assert!(trace.messages.iter().any(is_its_request), "nobody asked for {message:?}");
         }
     }
     let writes =
@@ -96,20 +101,20 @@ fn messages_go_forward_and_a_grant_is_asked_before_it_is_told() {
 }
 
 /// Extends `path` with the first enabled action whose description contains `text`.
-fn choose(scenario: &Scenario, path: &mut Vec<usize>, says: &str) {
+fn choose(scenario: &Scenario, path: &mut Vec<usize>, text: &str) {
     let choices = trace::choices(scenario, path).expect("possible");
-    let found = choices.iter().find(|choice| choice.sentence.contains(says));
-    path.push(found.unwrap_or_else(|| panic!("nothing says {says}: {choices:?}")).action);
+    let found = choices.iter().find(|choice| choice.sentence.contains(text));
+    path.push(found.unwrap_or_else(|| panic!("nothing says {text}: {choices:?}")).action);
 }
 
 #[test]
 fn a_request_given_up_arrives_late() {
-    let scenario = named("l3-late-grant");
+    let scenario = find_scenario("l3-late-grant");
     let mut path = Vec::new();
-    for says in
+    for text in
         ["A starts", "A gives up waiting for node 0", "late, over the old connection: node 0 grants A"]
     {
-        choose(&scenario, &mut path, says);
+        choose(&scenario, &mut path, text);
     }
     let trace = trace::record(&scenario, &path).expect("possible");
     let late: Vec<_> = trace.messages.iter().filter(|message| message.late).collect();
@@ -120,7 +125,7 @@ fn a_request_given_up_arrives_late() {
 
 #[test]
 fn a_fork_takes_another_action_and_goes_on() {
-    let scenario = named("s3-empty-restart");
+    let scenario = find_scenario("s3-empty-restart");
     let (path, original) = shortest("s3-empty-restart", Property::MutualExclusion);
     let choices = trace::choices(&scenario, &path[..8]).expect("possible");
     let other = choices.iter().find(|choice| choice.action != path[8]).expect("more than one choice");
@@ -134,7 +139,7 @@ fn a_fork_takes_another_action_and_goes_on() {
 
 #[test]
 fn an_impossible_action_is_an_error_that_says_what_is_possible() {
-    let scenario = named("s3-empty-restart");
+    let scenario = find_scenario("s3-empty-restart");
     let error = trace::record(&scenario, &[0, 999]).expect_err("impossible");
     let Error::Impossible { step: 2, action: 999, choices } = error else { panic!("{error:?}") };
     assert!(choices > 0);
@@ -143,9 +148,9 @@ fn an_impossible_action_is_an_error_that_says_what_is_possible() {
 }
 
 #[test]
-fn the_repair_is_where_the_failure_cannot_go_on() {
+fn a_counterexample_cannot_be_completed_in_its_repair() {
     let (path, _) = shortest("s3-empty-restart", Property::MutualExclusion);
-    let (failure, repair) = (named("s3-empty-restart"), named("s3-empty-restart-repaired"));
+    let (failure, repair) = (find_scenario("s3-empty-restart"), find_scenario("s3-empty-restart-repaired"));
     let followed = trace::follow(&failure, &path, &repair).expect("possible");
     assert!(followed.len() < path.len(), "the repaired world does not go along to the end");
     let trace = trace::record(&repair, &followed).expect("possible");

@@ -21,21 +21,21 @@ const JOINERS: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(4), JoinTask::new
 const TIMED: Settings =
     Settings { time: Time::Timed { ttl: 8, margin: 2, fast: 1, slow: 1 }, abandon: false, ..LARGE };
 
-fn safe(settings: Settings, properties: &[Property]) {
-    safe_in(&World::<5, 3>::new(settings), 3_000, properties);
+fn assert_safe(settings: Settings, properties: &[Property]) {
+    assert_safe_in(&World::<5, 3>::new(settings), 3_000, properties);
 }
 
-fn safe_in(world: &World<5, 3>, walks: u64, properties: &[Property]) {
-    let seen = walk(world, 0..walks, 400, properties);
-    println!("{seen:?}");
-    assert_eq!(seen.wrong, None, "a seed to walk again");
-    assert!(seen.contended > 100, "two clients often win in one walk: {seen:?}");
+fn assert_safe_in(world: &World<5, 3>, walks: u64, properties: &[Property]) {
+    let outcome = walk(world, 0..walks, 400, properties);
+    println!("{outcome:?}");
+    assert_eq!(outcome.wrong, None, "a seed to walk again");
+    assert!(outcome.contended > 100, "two clients often win in one walk: {outcome:?}");
 }
 
 #[test]
 fn tokens_and_data_are_safe_without_any_clock() {
     let faults = Faults { loss: 12, crash: 1, wipe: 1, ..Faults::NONE };
-    safe(Settings { faults, ..LARGE }, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
+    assert_safe(Settings { faults, ..LARGE }, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
 }
 
 #[test]
@@ -52,13 +52,13 @@ fn tokens_are_safe_while_nodes_lose_their_data_and_join_again() {
         ..Faults::NONE
     };
     let world = World::<5, 3>::new(Settings { faults, joiners: JOINERS, ..LARGE });
-    safe_in(&world, 6_000, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
+    assert_safe_in(&world, 6_000, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
 }
 
 #[test]
 fn exclusion_holds_with_clocks_within_their_drift() {
     let faults = Faults { loss: 6, extend: 4, crash: 1, ..Faults::NONE };
-    safe(
+    assert_safe(
         Settings { faults, ..TIMED },
         &[MutualExclusion, TokenOrder, NoLostUpdate, ReleaseSafety, NoWakeUpLoop],
     );
@@ -90,10 +90,10 @@ const RECOVERING: Settings = Settings {
 #[test]
 fn exclusion_holds_through_rejoins_and_stateless_rounds() {
     let properties = [MutualExclusion, NoFreeQuorum, Finality, TokenOrder, NoWakeUpLoop];
-    safe(RECOVERING, &properties);
+    assert_safe(RECOVERING, &properties);
 
     // Few of those walks depend on a copy. Here the lease needs a node that has lost its data.
-    const LOST: &[Move] = &[
+    const LOST_KEY_PREFIX: &[Move] = &[
         Move::Do(Action::Begin { client: 1, hint: 0, slow: 0 }),
         Move::Serve(1, &[2]),
         Move::Do(Action::Begin { client: 0, hint: 0, slow: 0 }),
@@ -101,25 +101,26 @@ fn exclusion_holds_through_rejoins_and_stateless_rounds() {
         Move::Do(Action::Wipe(0)),
     ];
     let faults = Faults { restart: 0, breaks: 0, ..RECOVERING.faults };
-    let settings = Settings { nodes: 3, prefix: LOST, in_turn: true, release: false, faults, ..RECOVERING };
+    let settings =
+        Settings { nodes: 3, prefix: LOST_KEY_PREFIX, in_turn: true, release: false, faults, ..RECOVERING };
     assert_eq!(walk(&World::<3, 3>::new(settings), 0..3_000, 400, &properties).wrong, None);
     let mutants = Mutants::named("no-copy").expect("a mutant");
-    let seen = walk(&World::<3, 3>::new(Settings { mutants, ..settings }), 0..3_000, 400, &properties);
-    assert!(seen.wrong.is_some(), "no walk depends on a copy: {seen:?}");
+    let outcome = walk(&World::<3, 3>::new(Settings { mutants, ..settings }), 0..3_000, 400, &properties);
+    assert!(outcome.wrong.is_some(), "no walk depends on a copy: {outcome:?}");
 }
 
 #[test]
 fn data_is_safe_when_clocks_are_not() {
     let faults =
         Faults { loss: 6, jump: 2, pause: 2, stop: 2, delay: 2, evict: 1, extend: 2, ..Faults::NONE };
-    safe(Settings { faults, ..TIMED }, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
+    assert_safe(Settings { faults, ..TIMED }, &[TokenOrder, NoLostUpdate, ReleaseSafety]);
 }
 
 #[test]
-fn walks_find_what_is_easy_to_find() {
+fn walks_find_a_shallow_violation_reproducibly() {
     let faults = Faults { jump: 2, ..Faults::NONE };
-    let seen = walk(&World::<5, 3>::new(Settings { faults, ..TIMED }), 0..3_000, 400, &[MutualExclusion]);
-    let wrong = seen.wrong.expect("clock jumps make two holders");
+    let outcome = walk(&World::<5, 3>::new(Settings { faults, ..TIMED }), 0..3_000, 400, &[MutualExclusion]);
+    let wrong = outcome.wrong.expect("clock jumps make two holders");
     let again = walk(
         &World::<5, 3>::new(Settings { faults, ..TIMED }),
         wrong.seed..wrong.seed + 1,

@@ -9,12 +9,12 @@ impl Moment {
         for client in &self.clients {
             let mut add = |field, value: String| fields.push((client.lane.clone(), field, value));
             add("does", client.does.clone());
-            add("validity", validity(client));
-            add("token", optional(client.token));
+            add("validity", describe_validity(client));
+            add("token", number_or_none(client.token));
             add("attempt", client.attempt.to_string());
             add("clock", client.clock.to_string());
             add("pace", client.pace.clone());
-            add("read is outdated", yes(client.outdated));
+            add("read is outdated", yes_or_no(client.outdated));
         }
         for node in &self.nodes {
             let mut add = |field, value: String| fields.push((node.lane.clone(), field, value));
@@ -22,7 +22,7 @@ impl Moment {
             add("number", node.number.to_string());
             add("largest number", node.largest.to_string());
             add("epoch", node.epoch.map_or("none: non-voting".into(), |epoch| epoch.to_string()));
-            add("claimed for epoch", optional(node.joining));
+            add("claimed for epoch", number_or_none(node.joining));
             add("silent for", node.silent.to_string());
         }
         for operator in &self.operators {
@@ -64,7 +64,7 @@ impl Moment {
     }
 }
 
-fn validity(client: &Client) -> String {
+fn describe_validity(client: &Client) -> String {
     match (client.in_validity, client.validity_left) {
         (false, _) => "no".into(),
         (true, None) => "yes".into(),
@@ -78,10 +78,10 @@ fn key(key: &Key) -> String {
     format!("{}'s{attempt}{left}", key.client)
 }
 
-fn optional(number: Option<u64>) -> String {
+fn number_or_none(number: Option<u64>) -> String {
     number.map_or("none".into(), |number| number.to_string())
 }
 
-fn yes(is: bool) -> String {
-    if is { "yes" } else { "no" }.into()
+fn yes_or_no(flag: bool) -> String {
+    if flag { "yes" } else { "no" }.into()
 }

@@ -12,8 +12,8 @@ use redfence_model::report;
 use redfence_model::scenario::Size;
 
 use crate::json::{self, CheckedScenario};
-use crate::lookup::named;
-use crate::output::{USAGE, print_json, say};
+use crate::lookup::find_scenario;
+use crate::output::{USAGE_ERROR, print_json, print_line};
 use crate::progress::ProgressLine;
 
 #[derive(clap::Args)]
@@ -33,7 +33,7 @@ pub(crate) struct Check {
     #[arg(long)]
     json: bool,
     /// Threads per search.
-    #[arg(long, default_value_t = threads())]
+    #[arg(long, default_value_t = default_threads())]
     threads: usize,
     /// The model checker to use.
     #[arg(long, value_enum, default_value_t = Checker::Native)]
@@ -52,7 +52,7 @@ impl Check {
             queues: true,
             models: true,
             json: false,
-            threads: threads(),
+            threads: default_threads(),
             checker: Checker::Native,
             max_memory: None,
         }
@@ -62,28 +62,28 @@ impl Check {
     pub(crate) fn run(&self, control: &Control) -> ExitCode {
         if self.max_memory.is_some() && report::memory_kib().is_none() {
             eprintln!("explore: --max-memory needs /proc/self/status, which cannot be read on this system");
-            return ExitCode::from(USAGE);
+            return ExitCode::from(USAGE_ERROR);
         }
         let jobs = match self.jobs() {
             Ok(jobs) => jobs,
             Err(code) => return code,
         };
         let results = self.search_all(&jobs, control);
-        let wrong = results.iter().filter(|result| !result.ok).count();
-        let ok = wrong == 0 && results.len() == jobs.len();
+        let failures = results.iter().filter(|result| !result.ok).count();
+        let ok = failures == 0 && results.len() == jobs.len();
         if self.json {
             print_json(&json::report(self.checker, results, ok));
         } else if results.len() > 1 {
             let states = results.iter().map(|result| result.states).sum();
             let seconds = results.iter().map(|result| result.seconds).sum();
-            say(&report::totals(results.len(), wrong, states, seconds));
+            print_line(&report::totals(results.len(), failures, states, seconds));
         }
         if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
     fn jobs(&self) -> Result<Vec<Entry>, ExitCode> {
         if !self.scenarios.is_empty() {
-            return self.scenarios.iter().map(|name| named(name)).collect();
+            return self.scenarios.iter().map(|name| find_scenario(name)).collect();
         }
         let mut jobs = registry::everything();
         jobs.retain(|job| job.size == Size::Quick || (self.all && job.size == Size::Full));
@@ -92,7 +92,7 @@ impl Check {
         });
         if self.checker == Checker::Stateright {
             // The run is long. With the smallest first, an interrupted run has covered the most.
-            jobs.sort_by_key(size);
+            jobs.sort_by_key(estimated_states);
         }
         Ok(jobs)
     }
@@ -104,11 +104,11 @@ impl Check {
             let progress = std::io::stderr().is_terminal().then(|| ProgressLine::start(title, control));
             let (line, result) = match self.max_memory {
                 None => self.search(job, control),
-                Some(mib) => self.search_within(mib, job, control),
+                Some(mib) => self.search_with_memory_limit(mib, job, control),
             };
             drop(progress);
             if !self.json {
-                say(&line);
+                print_line(&line);
             }
             results.push(result);
             if control.stop.load(Ordering::Relaxed) {
@@ -120,7 +120,12 @@ impl Check {
     }
 
     /// Searches under a stop flag of its own, so that the memory limit ends this scenario only.
-    fn search_within(&self, mib: u64, job: &Entry, control: &Control) -> (String, CheckedScenario) {
+    fn search_with_memory_limit(
+        &self,
+        mib: u64,
+        job: &Entry,
+        control: &Control,
+    ) -> (String, CheckedScenario) {
         let limited = &Control { progress: control.progress.clone(), ..Control::default() };
         std::thread::scope(|scope| {
             let (_searching, finished) = mpsc::channel::<()>();
@@ -148,10 +153,10 @@ impl Check {
 
 /// An estimate for ordering. A long scenario without a state count is a deep breadth-first
 /// search, which needs the most memory.
-fn size(job: &Entry) -> u64 {
+fn estimated_states(job: &Entry) -> u64 {
     job.states.unwrap_or(if job.size == Size::Quick { 0 } else { u64::MAX })
 }
 
-fn threads() -> usize {
+fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

@@ -6,7 +6,7 @@ use redfence_model::trace::{SCHEMA, Trace};
 use serde_json::Value;
 
 /// A trace that was given with `--trace`.
-pub(crate) struct File {
+pub(crate) struct TraceFile {
     /// The file's path.
     pub(crate) name: String,
     pub(crate) trace: Trace,
@@ -15,7 +15,7 @@ pub(crate) struct File {
 /// Reads a trace, or says what is wrong with the file.
 pub(crate) fn read(path: &Path) -> Result<Trace, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-    text.and_then(|text| parse(&text)).map_err(|why| format!("{}: {why}", path.display()))
+    text.and_then(|text| parse(&text)).map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
 fn parse(text: &str) -> Result<Trace, String> {

@@ -72,7 +72,7 @@ pub(crate) fn list(scenarios: &[Entry]) -> List {
             Size::Open => "open",
         },
         mutant: scenario.mutant,
-        assumptions: assumed(scenario),
+        assumptions: assumption_map(scenario),
         bounds: scenario.bounds.iter().cloned().collect(),
         properties: scenario.expect.iter().map(|expect| expect.property.into()).collect(),
     };
@@ -101,7 +101,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
     CheckedScenario {
         name: entry.name,
         model: entry.model.name,
-        assumptions: assumed(entry),
+        assumptions: assumption_map(entry),
         bounds: entry.bounds.iter().cloned().collect(),
         states: outcome.states,
         expected_states: entry.states,
@@ -122,7 +122,7 @@ fn kind(kind: Kind) -> &'static str {
     }
 }
 
-fn assumed(scenario: &Entry) -> BTreeMap<&'static str, String> {
+fn assumption_map(scenario: &Entry) -> BTreeMap<&'static str, String> {
     let mut assumed: BTreeMap<_, _> = scenario.assumptions.iter().cloned().collect();
     if let Some(joiners) = assumed.get("joiners").cloned() {
         // The field's name in release 0.1.0.

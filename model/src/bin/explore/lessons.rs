@@ -20,10 +20,13 @@ impl Lessons {
     pub(crate) fn write(&self) -> ExitCode {
         match self.write_files() {
             Ok(()) => {
-                output::say(&format!("wrote the lessons; open {}", self.dir.join("index.html").display()));
+                output::print_line(&format!(
+                    "wrote the lessons; open {}",
+                    self.dir.join("index.html").display()
+                ));
                 ExitCode::SUCCESS
             }
-            Err(error) => output::failed(&*error),
+            Err(error) => output::report_error(&*error),
         }
     }
 

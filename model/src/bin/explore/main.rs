@@ -16,11 +16,12 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use redfence_model::check::Control;
 use redfence_model::registry;
+use redfence_model::report;
 use redfence_model::scenario::{self, Size};
 use redfence_model::{draw, trace};
 
-use lookup::{chosen, named};
-use output::{USAGE, failed, print_json, say};
+use lookup::{find_scenario, select_property};
+use output::{USAGE_ERROR, print_json, print_line, report_error};
 
 /// Model-check the lock protocol, and show Redlock's failures as counterexample traces.
 ///
@@ -136,7 +137,7 @@ fn list(json: bool) -> ExitCode {
             Size::Full => " (long)",
             Size::Open => " (open)",
         };
-        say(&format!("{:width$}  {}{size}", scenario.name, scenario.shows));
+        print_line(&format!("{:width$}  {}{size}", scenario.name, scenario.shows));
     }
     ExitCode::SUCCESS
 }
@@ -148,23 +149,24 @@ fn print_trace(
     svg: Option<&Path>,
     control: &Control,
 ) -> ExitCode {
-    let (entry, asked) =
-        match named(name).and_then(|entry| chosen(&entry, property).map(|asked| (entry, asked))) {
-            Ok(both) => both,
-            Err(code) => return code,
-        };
+    let (entry, target) = match find_scenario(name)
+        .and_then(|entry| select_property(&entry, property).map(|target| (entry, target)))
+    {
+        Ok(both) => both,
+        Err(code) => return code,
+    };
     if svg.is_some() && entry.scenario().is_none() {
         eprintln!(
             "explore: {name} belongs to the model `{}`, which has no diagram; omit --svg",
             entry.model.name
         );
-        return ExitCode::from(USAGE);
+        return ExitCode::from(USAGE_ERROR);
     }
-    match entry.shortest(asked.property, control) {
+    match entry.shortest(target.property, control) {
         Ok(Some(path)) => {
             let trace = match entry.record(&path) {
                 Ok(trace) => trace,
-                Err(error) => return failed(&error),
+                Err(error) => return report_error(&error),
             };
             if let Some(file) = svg
                 && let Err(code) = draw_into(file, &trace)
@@ -174,13 +176,13 @@ fn print_trace(
             if json {
                 return print_json(&trace);
             }
-            say(report::story(&trace, asked).trim_end());
+            print_line(report::story(&trace, target).trim_end());
         }
-        Ok(None) => say(&format!(
+        Ok(None) => print_line(&format!(
             "{name}: no state {}: there is no trace",
-            report::looked_for(asked.property, asked.kind)
+            report::looked_for(target.property, target.kind)
         )),
-        Err(error) => return failed(&error),
+        Err(error) => return report_error(&error),
     }
     ExitCode::SUCCESS
 }
@@ -193,9 +195,9 @@ fn draw_into(file: &Path, trace: &trace::Trace) -> Result<(), ExitCode> {
 }
 
 fn from_file(file: &Path) -> Result<trace::Trace, ExitCode> {
-    file::read(file).map_err(|why| {
-        eprintln!("explore: {why}");
-        ExitCode::from(USAGE)
+    file::read(file).map_err(|reason| {
+        eprintln!("explore: {reason}");
+        ExitCode::from(USAGE_ERROR)
     })
 }
 
@@ -203,7 +205,7 @@ fn draw_file(file: &Path, svg: Option<&Path>) -> ExitCode {
     let drawn = from_file(file).and_then(|trace| match svg {
         Some(svg) => draw_into(svg, &trace),
         None => {
-            say(report::told(&trace).trim_end());
+            print_line(report::told(&trace).trim_end());
             Ok(())
         }
     });
@@ -213,7 +215,7 @@ fn draw_file(file: &Path, svg: Option<&Path>) -> ExitCode {
 fn serve_page(serve: Serve, control: &Control) -> ExitCode {
     let read = |path: &PathBuf| {
         let name = path.display().to_string();
-        from_file(path).map(|trace| file::File { name, trace })
+        from_file(path).map(|trace| file::TraceFile { name, trace })
     };
     match serve.traces.iter().map(read).collect() {
         Ok(files) => serve::serve(serve.port, files, &control.stop),

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 /// The exit status for invalid arguments.
-pub(crate) const USAGE: u8 = 2;
+pub(crate) const USAGE_ERROR: u8 = 2;
 
 /// Prints a line. Exits successfully if stdout cannot be written, as after a closed pipe.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_line(text: &str) {
     use std::io::Write;
     if writeln!(std::io::stdout(), "{text}").is_err() {
         std::process::exit(0);
@@ -15,7 +15,7 @@ pub(crate) fn say(text: &str) {
 
 pub(crate) fn print_json(document: &impl serde::Serialize) -> ExitCode {
     match serde_json::to_string_pretty(document) {
-        Ok(text) => say(&text),
+        Ok(text) => print_line(&text),
         Err(error) => {
             eprintln!("explore: {error}");
             return ExitCode::FAILURE;
@@ -24,7 +24,7 @@ pub(crate) fn print_json(document: &impl serde::Serialize) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-pub(crate) fn failed(error: &dyn std::error::Error) -> ExitCode {
+pub(crate) fn report_error(error: &dyn std::error::Error) -> ExitCode {
     eprintln!("explore: {error}");
     ExitCode::FAILURE
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redfence_model::check::{Control, Progress};
 
-const PERIOD: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A line on stderr while a search runs; wiped when dropped.
 pub(crate) struct ProgressLine {
@@ -39,11 +39,11 @@ impl Drop for ProgressLine {
 fn show(title: &str, progress: &Progress, ended: &AtomicBool) {
     let mut last = 0;
     while !ended.load(Ordering::Relaxed) {
-        std::thread::park_timeout(PERIOD);
+        std::thread::park_timeout(POLL_INTERVAL);
         let states = progress.states.load(Ordering::Relaxed);
         let frontier = progress.frontier.load(Ordering::Relaxed);
         let depth = progress.depth.load(Ordering::Relaxed);
-        let rate = states.saturating_sub(last) * 1_000 / PERIOD.as_millis() as u64;
+        let rate = states.saturating_sub(last) * 1_000 / POLL_INTERVAL.as_millis() as u64;
         last = states;
         eprint!("\r\x1b[K{title}: {states} states, {rate}/s, depth {depth}");
         if frontier > 0 {

@@ -4,19 +4,19 @@ use std::process::ExitCode;
 
 use redfence_model::semaphore::{Design, PERMITS, Verdict};
 
-use crate::output::say;
+use crate::output::print_line;
 
 pub(crate) fn print() -> ExitCode {
-    say(&format!("3 nodes, 3 clients, {PERMITS} permits"));
+    print_line(&format!("3 nodes, 3 clients, {PERMITS} permits"));
     for design in Design::ALL {
         let verdict = design.search();
-        say(&format!("\n{}: {verdict}\n{}", design.title(), design.rule()));
+        print_line(&format!("\n{}: {verdict}\n{}", design.title(), design.rule()));
         if let Verdict::Violated(steps) = verdict {
-            say(&format!("\n{:24}node 0  node 1  node 2  admitted", "step"));
+            print_line(&format!("\n{:24}node 0  node 1  node 2  admitted", "step"));
             for (number, (action, state)) in (1..).zip(steps) {
                 let grants = state.grants().map(|names| format!("{:8}", names.join(" "))).concat();
                 let step = format!("{number}. {action}");
-                say(format!("{step:24}{grants}{}", state.holders().join(" ")).trim_end());
+                print_line(format!("{step:24}{grants}{}", state.holders().join(" ")).trim_end());
             }
         }
     }

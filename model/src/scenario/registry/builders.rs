@@ -52,7 +52,7 @@ pub(super) fn scenario(
 }
 
 /// A scenario that violates token order, too deep in the search to pin the shortest trace.
-pub(super) fn broken(name: &'static str, shows: &'static str, settings: Settings) -> Scenario {
+pub(super) fn breaks_token_order(name: &'static str, shows: &'static str, settings: Settings) -> Scenario {
     scenario(name, shows, settings, 0, &[expect(Property::TokenOrder, Verdict::Violated, None)])
 }
 
@@ -68,7 +68,7 @@ pub(super) fn open(scenario: Scenario) -> Scenario {
 
 /// The base for token scenarios: no resource, releases or abandoned attempts. A client that waits forever
 /// subsumes one that gives up.
-pub(super) const TOKENS: Settings = Settings {
+pub(super) const TOKENS_ONLY: Settings = Settings {
     workload: Workload::Nothing,
     reduction: Reduction::LoseReleases,
     release: false,
@@ -76,14 +76,14 @@ pub(super) const TOKENS: Settings = Settings {
     ..Settings::BASIC
 };
 
-/// `TOKENS` with partial-order reduction.
-pub(super) const REDUCED: Settings = Settings { reduction: Reduction::PartialOrder, ..TOKENS };
+/// `TOKENS_ONLY` with partial-order reduction.
+pub(super) const REDUCED: Settings = Settings { reduction: Reduction::PartialOrder, ..TOKENS_ONLY };
 
 /// The fenced protocol with time, the resource fenced on reads and writes.
 pub(super) const FENCED: Settings =
     Settings { time: Time::Timed { ttl: 3, margin: 1, fast: 0, slow: 0 }, abandon: false, ..Settings::BASIC };
 
-pub(super) const fn numbers(settings: Settings, numbers: [u8; 5]) -> Settings {
+pub(super) const fn with_counters(settings: Settings, numbers: [u8; 5]) -> Settings {
     Settings { numbers, ..settings }
 }
 
@@ -100,7 +100,7 @@ pub(super) const fn guard(settings: Settings, guard: Guard) -> Settings {
 }
 
 /// Activates the named mutant in a scenario.
-pub(super) fn with(mutant: &'static str, scenario: Scenario) -> Scenario {
+pub(super) fn with_mutant(mutant: &'static str, scenario: Scenario) -> Scenario {
     let mutants = Mutants::named(mutant).expect("a mutant that exists");
     Scenario { settings: Settings { mutants, ..scenario.settings }, ..scenario }
 }

@@ -1,7 +1,7 @@
 //! Scenarios for the claims that the design relies on.
 
 use super::builders::{
-    FENCED, TOKENS, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,
+    FENCED, TOKENS_ONLY, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,
 };
 use crate::scenario::Scenario;
 use crate::world::Property::{
@@ -23,14 +23,14 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         scenario(
             "fact3-tokens",
             "tokens are unique and ordered with no clock at all; grants that agree need one round trip",
-            Settings { abandon: true, ..TOKENS },
+            Settings { abandon: true, ..TOKENS_ONLY },
             206_096,
             &[holds(TokenOrder), reached(AllWin), reached_in(Win, 5), reached(Confirm), reached(Failure)],
         ),
         long(scenario(
             "fact3-tokens-lossy",
             "the same when any number of replies are lost and requests arrive late",
-            faults(TOKENS, Faults { loss: UNLIMITED, ..Faults::NONE }),
+            faults(TOKENS_ONLY, Faults { loss: UNLIMITED, ..Faults::NONE }),
             3_464_619,
             &[holds(TokenOrder), reached(AllWin)],
         )),
@@ -65,7 +65,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         scenario(
             "fact6-empty-node-votes",
             "one node that restarts empty and votes breaks token order",
-            Settings { rejoin: Rejoin::AsIfNew, ..faults(TOKENS, Faults { wipe: 1, ..Faults::NONE }) },
+            Settings { rejoin: Rejoin::AsIfNew, ..faults(TOKENS_ONLY, Faults { wipe: 1, ..Faults::NONE }) },
             0,
             &[violated(TokenOrder, 11)],
         ),

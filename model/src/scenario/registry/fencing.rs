@@ -1,7 +1,7 @@
 //! F1 to F6: fencing designs that fail.
 
 use super::builders::{
-    FENCED, TOKENS, expect, faults, guard, holds, long, numbers, reached, scenario, violated,
+    FENCED, TOKENS_ONLY, expect, faults, guard, holds, long, reached, scenario, violated, with_counters,
 };
 use crate::scenario::{Scenario, Verdict};
 use crate::world::Property::{AllWin, FenceRefuses, LockOrder, NoLostUpdate, TokenOrder};
@@ -21,28 +21,28 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         scenario(
             "f2-one-counter",
             "a counter on one node that reverts to an old copy: tokens repeat",
-            Settings { nodes: 1, trusted: true, ..faults(TOKENS, Faults { rollback: 1, ..NONE }) },
+            Settings { nodes: 1, trusted: true, ..faults(TOKENS_ONLY, Faults { rollback: 1, ..NONE }) },
             0,
             &[violated(TokenOrder, 7)],
         ),
         long(scenario(
             "f3-no-write-back-behind-repaired",
             "from counters 3,0,0, the largest is written back to a quorum: token order holds",
-            Settings { hint: Hint::None, ..numbers(TOKENS, [3, 0, 0, 0, 0]) },
+            Settings { hint: Hint::None, ..with_counters(TOKENS_ONLY, [3, 0, 0, 0, 0]) },
             2_894_495,
             &[holds(TokenOrder), reached(AllWin)],
         )),
         scenario(
             "f4-lost-counter",
             "a node loses its counter on restart and keeps voting: tokens repeat",
-            Settings { rejoin: Rejoin::AsIfNew, ..faults(TOKENS, Faults { wipe: 1, ..NONE }) },
+            Settings { rejoin: Rejoin::AsIfNew, ..faults(TOKENS_ONLY, Faults { wipe: 1, ..NONE }) },
             0,
             &[violated(TokenOrder, 11)],
         ),
         scenario(
             "f4-lost-counter-repaired",
             "the wiped node does not vote: token order holds",
-            Settings { abandon: true, ..faults(TOKENS, Faults { wipe: 1, ..NONE }) },
+            Settings { abandon: true, ..faults(TOKENS_ONLY, Faults { wipe: 1, ..NONE }) },
             775_633,
             &[holds(TokenOrder)],
         ),

@@ -4,9 +4,10 @@
 //! Most need only one client: while its keys occupy a quorum, no other client can acquire the lock.
 
 use super::builders::{
-    FENCED, broken, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated, with,
+    FENCED, breaks_token_order, faults, holds, long, reached, reached_in, scenario, unreached, violated,
+    with_counters, with_mutant,
 };
-use super::joins::{ONE, TWO, joined};
+use super::joins::{ONE_JOINER, TWO_JOINERS, with_joiners};
 use crate::scenario::Scenario;
 use crate::world::Property::{
     AllWin, Extended, HeldToTheEnd, HoldBounded, Joined, KeyLeftBehind, MutualExclusion, NoLostUpdate,
@@ -23,26 +24,26 @@ const fn timed(ttl: u8, margin: u8) -> Time {
 }
 
 /// One holder of a fenced lock.
-const ALONE: Settings = Settings { clients: 1, workload: Workload::Nothing, ..FENCED };
+const ONE_HOLDER: Settings = Settings { clients: 1, workload: Workload::Nothing, ..FENCED };
 
 /// A holder with automatic extension, and a node timeout below the TTL.
-const AUTOMATIC: Settings = Settings {
+const AUTO_EXTENSION: Settings = Settings {
     time: timed(3, 0),
     node_timeout: 1,
     automatic: Some(Automatic { interval: 1, max_hold: 6 }),
-    ..faults(ALONE, LOSS)
+    ..faults(ONE_HOLDER, LOSS)
 };
 
 /// Two clients that compete for a fenced lock.
-const PAIR: Settings = Settings { clients: 2, time: timed(2, 0), ..ALONE };
+const TWO_CLIENTS: Settings = Settings { clients: 2, time: timed(2, 0), ..ONE_HOLDER };
 
 /// A holder extends by hand, and asks for this TTL.
-const fn by_hand(extended_ttl: u8) -> Settings {
-    Settings { extended_ttl, ..faults(ALONE, EXTENSION) }
+const fn manual_extension(extended_ttl: u8) -> Settings {
+    Settings { extended_ttl, ..faults(ONE_HOLDER, EXTENSION) }
 }
 
 /// Extends to two ticks, because the model encodes a check as an extension to one.
-const SHORTER: Settings = Settings { time: timed(3, 0), ..by_hand(2) };
+const SHORTER_EXTENSION: Settings = Settings { time: timed(3, 0), ..manual_extension(2) };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     [extensions(), timeouts(), releases(), evictions(), joins()].concat()
@@ -54,33 +55,33 @@ fn extensions() -> Vec<Scenario> {
         scenario(
             "s17-automatic",
             "automatic extension: a quorum stays locked while the lease is valid, at most for the maximum hold",
-            AUTOMATIC,
+            AUTO_EXTENSION,
             25_991,
             &[&locked[..], &[holds(HoldBounded), reached(HeldToTheEnd)]].concat(),
         ),
         long(scenario(
             "s17-automatic-two-clients",
             "the same with a contender: never two holders",
-            Settings { automatic: Some(Automatic { interval: 1, max_hold: 3 }), ..PAIR },
+            Settings { automatic: Some(Automatic { interval: 1, max_hold: 3 }), ..TWO_CLIENTS },
             435_309,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(AllWin)],
         )),
-        with(
+        with_mutant(
             "cap-moves",
             scenario(
                 "l6-cap-moves",
                 "every extension postpones the end of the maximum hold",
-                AUTOMATIC,
+                AUTO_EXTENSION,
                 0,
                 &[violated(HoldBounded, 23)],
             ),
         ),
-        with(
+        with_mutant(
             "rounds-mixed",
             scenario(
                 "s17-rounds-mixed",
                 "a reply to an older extension counts for the latest",
-                AUTOMATIC,
+                AUTO_EXTENSION,
                 0,
                 &[violated(QuorumLocked, 19)],
             ),
@@ -88,28 +89,28 @@ fn extensions() -> Vec<Scenario> {
         scenario(
             "s17-shorter",
             "an extension with a shorter TTL does not shorten the lease",
-            SHORTER,
+            SHORTER_EXTENSION,
             1_516,
             &[holds(QuorumLocked), reached(AllWin)],
         ),
-        with(
+        with_mutant(
             "extend-shortens",
             scenario(
                 "s17-shortened",
                 "an extension with a shorter TTL makes the key expire earlier",
-                SHORTER,
+                SHORTER_EXTENSION,
                 0,
                 &[violated(QuorumLocked, 9)],
             ),
         ),
-        scenario("s17-longer", "an extension with a longer TTL", by_hand(5), 1_035, &locked),
+        scenario("s17-longer", "an extension with a longer TTL", manual_extension(5), 1_035, &locked),
         scenario(
             "s17-raised",
             "a writer raises its TTL when it is admitted, and automatic extensions keep the new TTL",
             Settings {
                 raises_ttl: true,
                 automatic: Some(Automatic { interval: 2, max_hold: 7 }),
-                ..by_hand(4)
+                ..manual_extension(4)
             },
             3_191,
             &[&locked[..], &[holds(HoldBounded), reached(HeldToTheEnd)]].concat(),
@@ -117,7 +118,7 @@ fn extensions() -> Vec<Scenario> {
         long(scenario(
             "s17-fenced",
             "an extension of a fenced lock while the holder accesses the resource",
-            Settings { workload: FENCED.workload, ..faults(PAIR, EXTENSION) },
+            Settings { workload: FENCED.workload, ..faults(TWO_CLIENTS, EXTENSION) },
             1_175_215,
             &[
                 holds(MutualExclusion),
@@ -135,28 +136,28 @@ fn timeouts() -> Vec<Scenario> {
     vec![scenario(
         "s8p-short-timeout",
         "the node timeout is shorter than the TTL, and an abandoned request arrives late",
-        Settings { node_timeout: 1, ..faults(PAIR, LOSS) },
+        Settings { node_timeout: 1, ..faults(TWO_CLIENTS, LOSS) },
         985_302,
         &[holds(MutualExclusion), holds(TokenOrder), holds(ReleaseSafety), reached(AllWin)],
     )]
 }
 
 fn releases() -> Vec<Scenario> {
-    let tidy = Settings { release_rounds: 2, ..faults(super::liveness::TIDY, LOSS) };
+    let full_cleanup = Settings { release_rounds: 2, ..faults(super::liveness::FULL_CLEANUP, LOSS) };
     vec![
         scenario(
             "l3-repeated-release",
             "a release is retried where the grant is in doubt: a late grant is released too",
-            tidy,
+            full_cleanup,
             2_388,
             &[unreached(KeyLeftBehind)],
         ),
-        with(
+        with_mutant(
             "absent-settles",
             scenario(
                 "l3-absent-settles",
                 "a node's reply that it lacks the key is taken as final, although its grant is in doubt",
-                tidy,
+                full_cleanup,
                 0,
                 &[reached_in(KeyLeftBehind, 14)],
             ),
@@ -169,7 +170,7 @@ fn releases() -> Vec<Scenario> {
                 attempts: 2,
                 release_rounds: 2,
                 reduction: Reduction::None,
-                ..faults(PAIR, LOSS)
+                ..faults(TWO_CLIENTS, LOSS)
             },
             1_553_888,
             &[holds(ReleaseSafety), holds(MutualExclusion), reached(AllWin)],
@@ -192,14 +193,14 @@ fn evictions() -> Vec<Scenario> {
         long(scenario(
             "j1-record-evicted",
             "a node rejoins after its record was evicted, with the lock key that it kept; the key may be evicted too",
-            numbers(joined(ONE, Faults { evict: 1, ..record }), [1, 0, 0, 0, 0]),
+            with_counters(with_joiners(ONE_JOINER, Faults { evict: 1, ..record }), [1, 0, 0, 0, 0]),
             813_144,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin), reached(Joined)],
         )),
         long(scenario(
             "s7-record-evicted-extended",
             "the same while a holder extends",
-            Settings { time: timed(2, 0), ..faults(PAIR, Faults { extend: 1, evict: 0, ..record }) },
+            Settings { time: timed(2, 0), ..faults(TWO_CLIENTS, Faults { extend: 1, evict: 0, ..record }) },
             2_739_886,
             &[holds(MutualExclusion), holds(TokenOrder), reached(Extended), reached(Restored)],
         )),
@@ -209,29 +210,29 @@ fn evictions() -> Vec<Scenario> {
 fn joins() -> Vec<Scenario> {
     let wipe = Faults { wipe: 1, ..NONE };
     vec![
-        with(
+        with_mutant(
             "confirm-forgets-high",
-            broken(
+            breaks_token_order(
                 "m-confirm-forgets-high",
                 "a confirm does not raise the upper bound on all counters",
-                numbers(joined(ONE, wipe), [3, 0, 0, 0, 0]),
+                with_counters(with_joiners(ONE_JOINER, wipe), [3, 0, 0, 0, 0]),
             ),
         ),
-        with(
+        with_mutant(
             "unheard-raise-counts",
-            broken(
+            breaks_token_order(
                 "m-unheard-raise-counts",
                 "a node that has not answered a raise counts as raised",
-                numbers(joined(ONE, Faults { joiner_loss: 1, ..wipe }), [3, 3, 0, 0, 0]),
+                with_counters(with_joiners(ONE_JOINER, Faults { joiner_loss: 1, ..wipe }), [3, 3, 0, 0, 0]),
             ),
         ),
-        long(with(
+        long(with_mutant(
             "part-of-answers",
-            broken(
+            breaks_token_order(
                 "m-part-of-answers",
                 "a bootstrap proceeds when one reply to its second probe is missing",
                 // The mutant ignores the node with the highest number, so the nodes are not interchangeable.
-                Settings { fresh: true, ..joined(TWO, wipe) }.plain(),
+                Settings { fresh: true, ..with_joiners(TWO_JOINERS, wipe) }.plain(),
             ),
         )),
     ]

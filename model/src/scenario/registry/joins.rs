@@ -4,7 +4,8 @@
 //! `j5` lost lock keys. A joiner can always stop at any step, since its requests may never arrive.
 
 use super::builders::{
-    REDUCED, broken, faults, holds, long, numbers, open, reached, scenario, violated, with,
+    REDUCED, breaks_token_order, faults, holds, long, open, reached, scenario, violated, with_counters,
+    with_mutant,
 };
 use crate::scenario::Scenario;
 use crate::world::Property::{AllWin, Joined, MutualExclusion, SecondWin, TokenOrder};
@@ -14,27 +15,27 @@ const NONE: Faults = Faults::NONE;
 const WIPE: Faults = Faults { wipe: 1, ..NONE };
 
 /// Two attempts of one client, the second at any moment after the first began.
-const LONE: Settings = Settings { hint: Hint::None, clients: 1, attempts: 2, ..REDUCED };
+const ONE_CLIENT_TWO_ATTEMPTS: Settings = Settings { hint: Hint::None, clients: 1, attempts: 2, ..REDUCED };
 
 /// Initial counters with the smallest difference that allows a repeated token.
-const AHEAD: [u8; 5] = [1, 0, 0, 0, 0];
+const ONE_COUNTER_AHEAD: [u8; 5] = [1, 0, 0, 0, 0];
 
-pub(super) const ONE: &[JoinTask] = &[JoinTask::new(2)];
-pub(super) const TWO: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3)];
-pub(super) const THREE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3), JoinTask::new(4)];
-const ALIKE: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(2)];
+pub(super) const ONE_JOINER: &[JoinTask] = &[JoinTask::new(2)];
+pub(super) const TWO_JOINERS: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3)];
+pub(super) const THREE_JOINERS: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(3), JoinTask::new(4)];
+const SAME_EPOCH_JOINERS: &[JoinTask] = &[JoinTask::new(2), JoinTask::new(2)];
 /// A joiner that lists only the first two nodes.
-const SHORT: &[JoinTask] = &[JoinTask { list: 0b011, ..JoinTask::new(2) }];
+const SHORT_LIST_JOINER: &[JoinTask] = &[JoinTask { list: 0b011, ..JoinTask::new(2) }];
 
-pub(super) const fn joined(joiners: &'static [JoinTask], all: Faults) -> Settings {
-    Settings { joiners, ..faults(LONE, all) }
+pub(super) const fn with_joiners(joiners: &'static [JoinTask], all: Faults) -> Settings {
+    Settings { joiners, ..faults(ONE_CLIENT_TWO_ATTEMPTS, all) }
 }
 
-const fn at_once(joiners: &'static [JoinTask], all: Faults) -> Settings {
-    Settings { snapshots: true, ..joined(joiners, all) }
+const fn with_atomic_probes(joiners: &'static [JoinTask], all: Faults) -> Settings {
+    Settings { snapshots: true, ..with_joiners(joiners, all) }
 }
 
-const fn pair(settings: Settings) -> Settings {
+const fn two_clients(settings: Settings) -> Settings {
     Settings { clients: 2, attempts: 1, ..settings }
 }
 
@@ -50,11 +51,11 @@ const TIMED: Settings = Settings {
     release: true,
     atomic_reads: true,
     ticks: 0,
-    ..pair(at_once(ONE, WIPE))
+    ..two_clients(with_atomic_probes(ONE_JOINER, WIPE))
 };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [one(), several(), starts(), lists(), exclusion(), mutants()].concat()
+    [one_joiner(), concurrent_joiners(), bootstraps(), node_lists(), exclusion(), mutants()].concat()
 }
 
 fn safe(name: &'static str, states: u64, shows: &'static str, settings: Settings) -> Scenario {
@@ -62,139 +63,150 @@ fn safe(name: &'static str, states: u64, shows: &'static str, settings: Settings
     scenario(name, shows, settings, states, &expect)
 }
 
-fn one() -> Vec<Scenario> {
+fn one_joiner() -> Vec<Scenario> {
     vec![
         safe(
             "j1-lost-data",
             200_627,
             "a node loses its data and rejoins above every counter, between and during two attempts",
-            numbers(joined(ONE, WIPE), AHEAD),
+            with_counters(with_joiners(ONE_JOINER, WIPE), ONE_COUNTER_AHEAD),
         ),
         safe(
             "j1-lost-data-twice",
             157_841,
             "the same with two data losses, including on a node that is still joining",
-            joined(ONE, Faults { wipe: 2, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 2, ..NONE }),
         ),
         safe(
             "j1-restart",
             234_452,
             "a node restarts with its data, including the lock key: it does not vote until it has rejoined",
-            numbers(joined(ONE, Faults { restart: 1, ..NONE }), AHEAD),
+            with_counters(with_joiners(ONE_JOINER, Faults { restart: 1, ..NONE }), ONE_COUNTER_AHEAD),
         ),
         long(safe(
             "j1-restart-of-all",
             733_030,
             "every node may restart: a bootstrap continues above the counters that they kept",
-            joined(ONE, Faults { restart: 3, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { restart: 3, ..NONE }),
         )),
         safe(
             "j1-old-copy",
             310_290,
             "a node restarts with older data, which may bring a lock key back",
-            joined(ONE, Faults { rollback: 1, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { rollback: 1, ..NONE }),
         ),
         safe(
             "j1-late-requests",
             341_510,
             "the joiner gives up waiting for a node, and its request arrives at any later time",
-            joined(ONE, Faults { wipe: 2, joiner_loss: 1, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 2, joiner_loss: 1, ..NONE }),
         ),
         long(safe(
             "j1-lossy",
             636_723,
             "two of the client's requests or replies are lost or late",
-            joined(ONE, Faults { wipe: 1, loss: 2, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 1, loss: 2, ..NONE }),
         )),
         long(safe(
             "j1-other-slot",
             525_774,
             "counters of other slots increase: slots share only the upper bound on all counters",
-            joined(ONE, Faults { wipe: 1, neighbour: 2, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 1, neighbour: 2, ..NONE }),
         )),
         safe(
             "j1-same-slot",
             491_103,
             "another lock in the same slot is acquired: they share a counter",
-            joined(ONE, Faults { wipe: 1, slot: 1, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 1, slot: 1, ..NONE }),
         ),
-        long(broken(
+        long(breaks_token_order(
             "j1-requests-twice",
             "claim and admission arrive a second time, at a node that had joined, granted and lost its data again: a token repeats, hence each is sent once",
-            numbers(joined(ONE, Faults { wipe: 2, joiner_repeat: 2, ..NONE }), AHEAD),
+            with_counters(
+                with_joiners(ONE_JOINER, Faults { wipe: 2, joiner_repeat: 2, ..NONE }),
+                ONE_COUNTER_AHEAD,
+            ),
         )),
     ]
 }
 
-fn several() -> Vec<Scenario> {
+fn concurrent_joiners() -> Vec<Scenario> {
     let two_losses = Faults { wipe: 2, ..NONE };
     vec![
-        long(safe("j2-two-joiners", 1_300_567, "two joiners at once", at_once(TWO, WIPE))),
+        long(safe("j2-two-joiners", 1_300_567, "two joiners at once", with_atomic_probes(TWO_JOINERS, WIPE))),
         long(safe(
             "j2-two-joiners-every-look",
             6_655_722,
             "the same, with each probe as a separate step",
-            joined(TWO, WIPE),
+            with_joiners(TWO_JOINERS, WIPE),
         )),
         long(safe(
             "j2-two-joiners-two-losses",
             8_828_500,
             "two joiners at once, two data losses",
-            at_once(TWO, two_losses),
+            with_atomic_probes(TWO_JOINERS, two_losses),
         )),
         long(safe(
             "j2-joiner-dies",
             3_522_377,
             "one of two joiners crashes at any step; what it has sent may still arrive",
-            at_once(TWO, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
+            with_atomic_probes(TWO_JOINERS, Faults { wipe: 1, joiner_crash: 1, ..NONE }),
         )),
         open(safe(
             "j2-late-raise",
             0,
             "a raise arrives after its join has ended and its node has rejoined",
-            numbers(at_once(TWO, Faults { wipe: 1, restart: 1, ..NONE }), AHEAD),
+            with_counters(
+                with_atomic_probes(TWO_JOINERS, Faults { wipe: 1, restart: 1, ..NONE }),
+                ONE_COUNTER_AHEAD,
+            ),
         )),
-        open(safe("j2-three-joiners", 0, "three joiners at once", at_once(THREE, WIPE))),
+        open(safe("j2-three-joiners", 0, "three joiners at once", with_atomic_probes(THREE_JOINERS, WIPE))),
         open(safe(
             "j2-five-nodes",
             0,
             "two joiners at once on five nodes, two data losses",
-            Settings { nodes: 5, ..at_once(TWO, two_losses) },
+            Settings { nodes: 5, ..with_atomic_probes(TWO_JOINERS, two_losses) },
         )),
         open(safe(
             "j2-five-nodes-three-joiners",
             0,
             "three joiners at once on five nodes, two data losses",
-            Settings { nodes: 5, ..at_once(THREE, two_losses) },
+            Settings { nodes: 5, ..with_atomic_probes(THREE_JOINERS, two_losses) },
         )),
-        long(broken(
+        long(breaks_token_order(
             "j2-one-epoch",
             "two joiners choose the same epoch: a token repeats, hence an epoch is 53 random bits",
-            numbers(at_once(ALIKE, two_losses), AHEAD),
+            with_counters(with_atomic_probes(SAME_EPOCH_JOINERS, two_losses), ONE_COUNTER_AHEAD),
         )),
     ]
 }
 
-fn starts() -> Vec<Scenario> {
+fn bootstraps() -> Vec<Scenario> {
     vec![
         safe(
             "j3-first-start",
             8_735,
             "new nodes bootstrap while two clients are already acquiring",
-            pair(fresh(joined(ONE, NONE))),
+            two_clients(fresh(with_joiners(ONE_JOINER, NONE))),
         ),
-        safe("j3-two-first-starts", 405_635, "two bootstraps at once", fresh(joined(TWO, NONE))),
+        safe(
+            "j3-two-first-starts",
+            405_635,
+            "two bootstraps at once",
+            fresh(with_joiners(TWO_JOINERS, NONE)),
+        ),
         long(safe(
             "j3-late-first-start",
             1_908_013,
             "a bootstrap that began before a grant reaches its node after it was wiped, and races with a join",
-            fresh(at_once(TWO, WIPE)),
+            fresh(with_atomic_probes(TWO_JOINERS, WIPE)),
         )),
     ]
 }
 
-fn lists() -> Vec<Scenario> {
-    let short = numbers(joined(SHORT, WIPE), AHEAD).plain();
+fn node_lists() -> Vec<Scenario> {
+    let short = with_counters(with_joiners(SHORT_LIST_JOINER, WIPE), ONE_COUNTER_AHEAD).plain();
     vec![
         scenario(
             "j4-shorter-list",
@@ -222,7 +234,7 @@ fn exclusion() -> Vec<Scenario> {
             2_815_596,
             &[holds(MutualExclusion), holds(TokenOrder), reached(AllWin), reached(Joined)],
         )),
-        long(with(
+        long(with_mutant(
             "no-copy",
             scenario(
                 "j5-forgotten-lock-no-wait",
@@ -236,12 +248,13 @@ fn exclusion() -> Vec<Scenario> {
 }
 
 fn mutants() -> Vec<Scenario> {
-    let lost = numbers(joined(ONE, WIPE), AHEAD);
+    let lost = with_counters(with_joiners(ONE_JOINER, WIPE), ONE_COUNTER_AHEAD);
     let mutated = |mutant, name, shows, settings, steps| {
-        with(mutant, scenario(name, shows, settings, 0, &[violated(TokenOrder, steps)]))
+        with_mutant(mutant, scenario(name, shows, settings, 0, &[violated(TokenOrder, steps)]))
     };
-    let found = |mutant, name, shows, settings| long(with(mutant, broken(name, shows, settings)));
-    let old_copy = faults(LONE, Faults { rollback: 1, ..NONE });
+    let deep_mutant =
+        |mutant, name, shows, settings| long(with_mutant(mutant, breaks_token_order(name, shows, settings)));
+    let old_copy = faults(ONE_CLIENT_TWO_ATTEMPTS, Faults { rollback: 1, ..NONE });
     vec![
         mutated("epoch-ignored", "m-epoch-ignored", "votes from different epochs count as equal", lost, 25),
         mutated("raise-keeps-epoch", "m-raise-keeps-epoch", "a join begins no new epoch", lost, 25),
@@ -278,42 +291,45 @@ fn mutants() -> Vec<Scenario> {
             "start-without-second-look",
             "m-start-without-second-look",
             "a bootstrap does not recheck its claims",
-            fresh(joined(TWO, WIPE)),
+            fresh(with_joiners(TWO_JOINERS, WIPE)),
             28,
         ),
         long(mutated(
             "floor-not-above",
             "m-floor-not-above",
             "a node joins at the largest counter and not above it, with a lock key that survived its restart",
-            pair(joined(ONE, Faults { restart: 1, ..NONE })),
+            two_clients(with_joiners(ONE_JOINER, Faults { restart: 1, ..NONE })),
             24,
         )),
         long(mutated(
             "admit-unclaimed",
             "m-admit-unclaimed",
             "a node is admitted regardless of who claimed it, and an admission arrives twice",
-            numbers(joined(ONE, Faults { wipe: 2, joiner_repeat: 1, ..NONE }), AHEAD),
+            with_counters(
+                with_joiners(ONE_JOINER, Faults { wipe: 2, joiner_repeat: 1, ..NONE }),
+                ONE_COUNTER_AHEAD,
+            ),
             27,
         )),
-        found(
+        deep_mutant(
             "raise-before-claims",
             "m-raise-before-claims",
             "a join raises the other nodes before it claims the non-voting ones",
-            joined(ONE, Faults { wipe: 1, restart: 1, slot: 1, ..NONE }),
+            with_joiners(ONE_JOINER, Faults { wipe: 1, restart: 1, slot: 1, ..NONE }),
         ),
-        found(
+        deep_mutant(
             "start-on-quorum",
             "m-start-on-quorum",
             "a bootstrap proceeds after claiming only a quorum",
-            fresh(joined(TWO, WIPE)),
+            fresh(with_joiners(TWO_JOINERS, WIPE)),
         ),
-        long(with(
+        long(with_mutant(
             "forget-any-epoch",
             safe(
                 "h-forget-any-epoch",
                 405_635,
                 "a node leaves its epoch even if the joiner saw another: as safe for tokens as a restart, but it undoes a join",
-                fresh(joined(TWO, NONE)),
+                fresh(with_joiners(TWO_JOINERS, NONE)),
             ),
         )),
     ]

@@ -4,8 +4,8 @@
 //! Most begin with a held lease and have no rival, which `no-free-quorum` replaces. Each mutant uses the
 //! settings of the scenario that shows the shipped rule to be safe.
 
-use super::builders::{FENCED, faults, holds, long, reached, scenario, violated, with};
-use super::joins::{ONE, THREE, TWO};
+use super::builders::{FENCED, faults, holds, long, reached, scenario, violated, with_mutant};
+use super::joins::{ONE_JOINER, THREE_JOINERS, TWO_JOINERS};
 use crate::scenario::Scenario;
 use crate::world::Move::{Do, Join, Serve};
 use crate::world::Property::{
@@ -21,7 +21,7 @@ const WIPE: Faults = Faults { wipe: 1, ..NONE };
 
 pub(super) const A: u8 = 0;
 pub(super) const B: u8 = 1;
-pub(super) const ALL: &[u8] = &[0, 1, 2];
+pub(super) const ALL_NODES: &[u8] = &[0, 1, 2];
 
 pub(super) const fn begin(client: u8) -> Move {
     Do(Action::Begin { client, hint: 0, slow: 0 })
@@ -48,7 +48,7 @@ pub(super) const HELD: Settings = Settings {
     workload: Workload::Nothing,
     release: false,
     prefix: &[begin(A), Serve(A, &[0, 1])],
-    joiners: ONE,
+    joiners: ONE_JOINER,
     snapshots: true,
     ..faults(FENCED, WIPE)
 };
@@ -58,22 +58,27 @@ const PORTABLE: Settings = Settings {
     clients: 2,
     agents: 1,
     portable: true,
-    prefix: &[begin(A), Serve(A, ALL), hand_over()],
+    prefix: &[begin(A), Serve(A, ALL_NODES), hand_over()],
     atomic_reads: true,
     ..HELD
 };
 
 /// Joiners that do not overlap.
-const IN_TURN: Settings = Settings { atomic_reads: true, in_turn: true, ..HELD };
+const SEQUENTIAL_JOINS: Settings = Settings { atomic_reads: true, in_turn: true, ..HELD };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [copies(), rounds(), endings(), bootstraps(), replacements()].concat()
+    [copies(), rounds(), breaks_and_releases(), bootstraps(), replacements()].concat()
 }
 
 /// The mutant after which the scenario is named violates this property.
-fn caught(name: &'static str, shows: &'static str, settings: Settings, harm: (Property, usize)) -> Scenario {
+fn caught_mutant(
+    name: &'static str,
+    shows: &'static str,
+    settings: Settings,
+    violation: (Property, usize),
+) -> Scenario {
     let mutant = name.strip_prefix("m-").expect("the name of a mutant's scenario");
-    with(mutant, scenario(name, shows, settings, 0, &[violated(harm.0, harm.1)]))
+    with_mutant(mutant, scenario(name, shows, settings, 0, &[violated(violation.0, violation.1)]))
 }
 
 fn copies() -> Vec<Scenario> {
@@ -91,7 +96,7 @@ fn copies() -> Vec<Scenario> {
         prefix: const {
             &[
                 begin(A),
-                Serve(A, ALL),
+                Serve(A, ALL_NODES),
                 hand_over(),
                 agent(2, Stateless::Break),
                 Serve(2, &[1]),
@@ -105,16 +110,16 @@ fn copies() -> Vec<Scenario> {
     let conflict = Settings {
         clients: 2,
         abandon: true,
-        joiners: TWO,
+        joiners: TWO_JOINERS,
         prefix: const { &[begin(B), Serve(B, &[0, 1]), begin(A), Serve(A, &[2])] },
-        ..faults(IN_TURN, Faults { wipe: 2, ..NONE })
+        ..faults(SEQUENTIAL_JOINS, Faults { wipe: 2, ..NONE })
     };
     let rolling = Settings {
-        joiners: THREE,
+        joiners: THREE_JOINERS,
         roster: true,
         ticks: 2,
-        prefix: const { &[begin(A), Serve(A, ALL), wipe(0), Join(0), wipe(1), Join(1), wipe(2)] },
-        ..faults(IN_TURN, Faults { wipe: 3, extend: 1, ..NONE }).plain()
+        prefix: const { &[begin(A), Serve(A, ALL_NODES), wipe(0), Join(0), wipe(1), Join(1), wipe(2)] },
+        ..faults(SEQUENTIAL_JOINS, Faults { wipe: 3, extend: 1, ..NONE }).plain()
     };
     vec![
         scenario(
@@ -124,8 +129,8 @@ fn copies() -> Vec<Scenario> {
             326_520,
             &[holds(NoFreeQuorum), reached(Survives)],
         ),
-        caught("m-no-copy", "a rejoin copies no lease", HELD, (NoFreeQuorum, 22)),
-        caught(
+        caught_mutant("m-no-copy", "a rejoin copies no lease", HELD, (NoFreeQuorum, 22)),
+        caught_mutant(
             "m-one-absence-refutes",
             "a rejoin drops a lease that one node lacks",
             HELD,
@@ -134,7 +139,7 @@ fn copies() -> Vec<Scenario> {
         scenario(
             "r6-two-rejoins",
             "two rejoins overlap while a lease is held",
-            Settings { joiners: TWO, atomic_reads: true, ..HELD },
+            Settings { joiners: TWO_JOINERS, atomic_reads: true, ..HELD },
             2_031,
             &[holds(NoFreeQuorum), reached(Survives)],
         ),
@@ -143,8 +148,8 @@ fn copies() -> Vec<Scenario> {
             "a lease on three of five nodes, of which two lose their data",
             Settings {
                 nodes: 5,
-                prefix: const { &[begin(A), Serve(A, ALL)] },
-                ..faults(IN_TURN, Faults { wipe: 2, ..NONE })
+                prefix: const { &[begin(A), Serve(A, ALL_NODES)] },
+                ..faults(SEQUENTIAL_JOINS, Faults { wipe: 2, ..NONE })
             },
             1_270,
             &[holds(NoFreeQuorum), reached(Survives)],
@@ -156,7 +161,7 @@ fn copies() -> Vec<Scenario> {
             1_829,
             &[holds(NoFreeQuorum), reached(Survives)],
         ),
-        caught("m-first-page-only", "a rejoin reads only the first page", paged, (NoFreeQuorum, 30)),
+        caught_mutant("m-first-page-only", "a rejoin reads only the first page", paged, (NoFreeQuorum, 30)),
         scenario(
             "r8-conflict",
             "the sources have keys of two owners: the conflict value protects the holder, also through a second rejoin",
@@ -164,7 +169,7 @@ fn copies() -> Vec<Scenario> {
             23_878,
             &[holds(NoFreeQuorum), holds(MutualExclusion), reached(Conflict)],
         ),
-        caught(
+        caught_mutant(
             "m-conflict-picks-one",
             "a rejoin copies one of two owners, who then releases its key",
             conflict,
@@ -188,7 +193,7 @@ fn copies() -> Vec<Scenario> {
 }
 
 fn rounds() -> Vec<Scenario> {
-    let longer = Settings { extended_ttl: 4, ticks: 2, ..IN_TURN };
+    let longer = Settings { extended_ttl: 4, ticks: 2, ..SEQUENTIAL_JOINS };
     let extended = faults(longer, Faults { extend: 1, ..WIPE });
     let portable = Settings { extended_ttl: 4, ticks: 2, ..PORTABLE };
     let overlapping = Settings {
@@ -216,7 +221,7 @@ fn rounds() -> Vec<Scenario> {
             63_964,
             &[holds(NoFreeQuorum), reached(Extended), reached(Restored), reached(Survives)],
         ),
-        caught(
+        caught_mutant(
             "m-extension-ignores-epoch",
             "replies to a holder's extension count together whatever their epochs",
             extended,
@@ -254,9 +259,9 @@ fn rounds() -> Vec<Scenario> {
             "r10-two-rejoins",
             "a node extends the key to a longer TTL and loses its data, and two rejoins overlap the rest of that round",
             Settings {
-                joiners: TWO,
+                joiners: TWO_JOINERS,
                 in_turn: false,
-                prefix: const { &[begin(A), Serve(A, ALL), Do(Action::Extend(A)), Serve(A, &[0]), wipe(0)] },
+                prefix: const { &[begin(A), Serve(A, ALL_NODES), Do(Action::Extend(A)), Serve(A, &[0]), wipe(0)] },
                 ..extended
             },
             868_959,
@@ -279,9 +284,9 @@ fn rounds() -> Vec<Scenario> {
     ]
 }
 
-fn endings() -> Vec<Scenario> {
+fn breaks_and_releases() -> Vec<Scenario> {
     let broken = faults(PORTABLE, Faults { breaks: 1, renew: 1, loss: 1, ..WIPE });
-    let attended = Settings {
+    let with_holder = Settings {
         portable: false,
         joiners: &[],
         prefix: const {
@@ -289,7 +294,7 @@ fn endings() -> Vec<Scenario> {
                 begin(A),
                 Do(Action::Execute { client: A, node: 0, early: 0 }),
                 Do(Action::Repeat { client: A, node: 0 }),
-                Serve(A, ALL),
+                Serve(A, ALL_NODES),
             ]
         },
         ..faults(PORTABLE, Faults { breaks: 1, extend: 2, repeat: 1, ..NONE })
@@ -299,24 +304,24 @@ fn endings() -> Vec<Scenario> {
         agents: 2,
         joiners: &[],
         prefix: const {
-            &[begin(A), Serve(A, ALL), hand_over(), Do(Action::Evict(0)), agent(1, Stateless::Renew(2))]
+            &[begin(A), Serve(A, ALL_NODES), hand_over(), Do(Action::Evict(0)), agent(1, Stateless::Renew(2))]
         },
         ..faults(PORTABLE, Faults { end: 1, renew: 1, verify: 1, evict: 1, ..NONE })
     };
     let missed = Settings {
         release: true,
         reduction: Reduction::None,
-        joiners: TWO,
+        joiners: TWO_JOINERS,
         prefix: const {
             &[
                 begin(A),
-                Serve(A, ALL),
+                Serve(A, ALL_NODES),
                 Do(Action::Release(A)),
                 Do(Action::GiveUp { client: A, node: 2 }),
                 Serve(A, &[0, 1]),
             ]
         },
-        ..faults(IN_TURN, Faults { wipe: 2, loss: 1, ..NONE })
+        ..faults(SEQUENTIAL_JOINS, Faults { wipe: 2, loss: 1, ..NONE })
     };
     vec![
         scenario(
@@ -326,13 +331,13 @@ fn endings() -> Vec<Scenario> {
             85_808,
             &[holds(Finality), reached(Ended), reached(Joined)],
         ),
-        caught(
+        caught_mutant(
             "m-break-ignores-epoch",
             "a break succeeds with tombstones of two epochs",
             broken,
             (Finality, 30),
         ),
-        caught(
+        caught_mutant(
             "m-tombstone-not-copied",
             "a rejoin copies a broken lease, and no tombstone",
             broken,
@@ -341,14 +346,14 @@ fn endings() -> Vec<Scenario> {
         scenario(
             "r11-break-of-a-holder",
             "a holder cannot undo a break by extending, by restoring keys, or by a grant that arrives twice",
-            attended,
+            with_holder,
             6_709,
             &[holds(Finality), reached(Ended)],
         ),
-        caught(
+        caught_mutant(
             "m-tombstone-ignored",
             "a late grant and an extension ignore the tombstone",
-            attended,
+            with_holder,
             (Finality, 19),
         ),
         scenario(
@@ -365,7 +370,7 @@ fn endings() -> Vec<Scenario> {
             322,
             &[holds(StaysReleased), reached(Joined)],
         ),
-        with(
+        with_mutant(
             "tombstone-not-copied",
             scenario(
                 "r11-missed-release-returns",
@@ -379,10 +384,11 @@ fn endings() -> Vec<Scenario> {
 }
 
 fn bootstraps() -> Vec<Scenario> {
-    let kept = Settings { cap: 1, ticks: 1, ..faults(IN_TURN, Faults { restart: 1, ..WIPE }) };
-    let lost = Settings { total_loss: true, ticks: 2, ..faults(IN_TURN, Faults { wipe: 2, ..NONE }) };
-    let again = Settings {
-        joiners: THREE,
+    let data_kept = Settings { cap: 1, ticks: 1, ..faults(SEQUENTIAL_JOINS, Faults { restart: 1, ..WIPE }) };
+    let lost =
+        Settings { total_loss: true, ticks: 2, ..faults(SEQUENTIAL_JOINS, Faults { wipe: 2, ..NONE }) };
+    let repeated_loss = Settings {
+        joiners: THREE_JOINERS,
         prefix: const {
             &[begin(A), Serve(A, &[0, 1]), wipe(0), wipe(1), Join(0), Serve(A, &[2]), wipe(0), Join(1)]
         },
@@ -391,7 +397,7 @@ fn bootstraps() -> Vec<Scenario> {
     // A is granted in two epochs, and has not received the second grant when B wins.
     let late = Settings {
         clients: 2,
-        joiners: TWO,
+        joiners: TWO_JOINERS,
         ticks: 0,
         prefix: const {
             &[
@@ -412,14 +418,14 @@ fn bootstraps() -> Vec<Scenario> {
         scenario(
             "r12-bootstrap",
             "two nodes restart, one with its data: a bootstrap copies a lease that is longer than the quarantine",
-            kept,
+            data_kept,
             2_034,
             &[holds(NoFreeQuorum), reached(Quarantined), reached(Survives)],
         ),
-        caught(
+        caught_mutant(
             "m-bootstrap-prunes-by-count",
             "a bootstrap drops a lease that two nodes lack",
-            kept,
+            data_kept,
             (NoFreeQuorum, 24),
         ),
         scenario(
@@ -429,8 +435,8 @@ fn bootstraps() -> Vec<Scenario> {
             18_642,
             &[holds(NoFreeQuorum), reached(Quarantined)],
         ),
-        caught("m-no-quarantine", "a bootstrap sets no quarantine", lost, (NoFreeQuorum, 20)),
-        caught(
+        caught_mutant("m-no-quarantine", "a bootstrap sets no quarantine", lost, (NoFreeQuorum, 20)),
+        caught_mutant(
             "m-page-without-vote",
             "a node that has lost its data since the raise counts as a source",
             lost,
@@ -439,11 +445,16 @@ fn bootstraps() -> Vec<Scenario> {
         scenario(
             "r12-quarantine-copied",
             "two nodes lose their data again during the quarantine, and their rejoins copy it",
-            again,
+            repeated_loss,
             478,
             &[holds(NoFreeQuorum), reached(Quarantined), reached(Joined)],
         ),
-        caught("m-quarantine-not-copied", "a rejoin does not copy the quarantine", again, (NoFreeQuorum, 43)),
+        caught_mutant(
+            "m-quarantine-not-copied",
+            "a rejoin does not copy the quarantine",
+            repeated_loss,
+            (NoFreeQuorum, 43),
+        ),
         scenario(
             "r12-confirm-at-a-copy",
             "a bootstrap spreads the key of an unfinished attempt, whose confirms do not count in the quarantine",
@@ -451,7 +462,7 @@ fn bootstraps() -> Vec<Scenario> {
             7_566,
             &[holds(MutualExclusion), reached(Quarantined), reached(Joined)],
         ),
-        caught(
+        caught_mutant(
             "m-confirm-counts-copy",
             "a confirm counts at a node that has only a copy of the key",
             late,
@@ -479,7 +490,7 @@ fn replacements() -> Vec<Scenario> {
         fresh: true,
         joiners: const { &[old_list(2), new_list(3), old_list(4), new_list(5)] },
         prefix: const { &[Join(0), Join(1)] },
-        ..faults(IN_TURN, NONE).plain()
+        ..faults(SEQUENTIAL_JOINS, NONE).plain()
     };
     // The nodes have no seats yet, as after an upgrade. A's lease needs node 2, and B is its agent.
     let racing = Settings {
@@ -498,7 +509,7 @@ fn replacements() -> Vec<Scenario> {
             109_923,
             &[holds(MutualExclusion), holds(NoFreeQuorum), reached(Joined)],
         ),
-        caught(
+        caught_mutant(
             "m-replaced-node-raised",
             "a replaced node is raised like any other voter",
             replaced,

@@ -15,7 +15,7 @@ const NONE: Faults = Faults::NONE;
 
 /// One client without reductions, so that all its cleanup is modelled. The model is untimed, because a
 /// session stops tracking a request that has been in flight for longer than a TTL.
-pub(super) const TIDY: Settings =
+pub(super) const FULL_CLEANUP: Settings =
     Settings { clients: 1, reduction: Reduction::None, time: Time::Untimed, abandon: true, ..CLASSIC };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -37,14 +37,14 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         scenario(
             "l3-late-grant",
             "a grant arrives after its release: the key stays for a TTL though nobody wants it",
-            faults(TIDY, Faults { loss: 2, ..NONE }),
+            faults(FULL_CLEANUP, Faults { loss: 2, ..NONE }),
             0,
             &[reached_in(KeyLeftBehind, 12)],
         ),
         scenario(
             "l3-late-grant-repaired",
             "with replies late but not lost, no key is left when a session is done",
-            TIDY,
+            FULL_CLEANUP,
             677,
             &[unreached(KeyLeftBehind)],
         ),

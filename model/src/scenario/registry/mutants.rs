@@ -3,8 +3,8 @@
 use redfence_proto::session::Mode;
 
 use super::builders::{
-    FENCED, TOKENS, drift, faults, holds, long, numbers, reached, reached_in, scenario, unreached, violated,
-    with,
+    FENCED, TOKENS_ONLY, drift, faults, holds, long, reached, reached_in, scenario, unreached, violated,
+    with_counters, with_mutant,
 };
 use super::leases::{A, begin};
 use crate::scenario::Scenario;
@@ -20,7 +20,7 @@ const CLASSIC: Settings = Settings::CLASSIC;
 const NONE: Faults = Faults::NONE;
 
 /// Two of the three addresses are one node's.
-const CLASSIC_TWICE: Settings = Settings { topology: Topology::OneNodeTwice, ..CLASSIC };
+const DUPLICATE_ADDRESS: Settings = Settings { topology: Topology::OneNodeTwice, ..CLASSIC };
 
 const TWO_TICKS: Time = Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 };
 
@@ -35,22 +35,22 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 /// Mutants that preserve token order, for which the checker must report no violation.
 fn harmless() -> Vec<Scenario> {
     vec![
-        with(
+        with_mutant(
             "never-confirms",
             scenario(
                 "h-never-confirms",
                 "differing grants are never reconciled: attempts only fail more often",
-                Settings { hint: Hint::None, abandon: true, ..TOKENS },
+                Settings { hint: Hint::None, abandon: true, ..TOKENS_ONLY },
                 9050,
                 &[holds(TokenOrder), reached(AllWin)],
             ),
         ),
-        long(with(
+        long(with_mutant(
             "plain-delete",
             scenario(
                 "h-plain-delete-tokens",
                 "a release that deletes any key breaks exclusion, but affects tokens no more than an early expiry",
-                Settings { reduction: Reduction::Leave, hint: Hint::None, release: true, ..TOKENS },
+                Settings { reduction: Reduction::Leave, hint: Hint::None, release: true, ..TOKENS_ONLY },
                 557_152,
                 &[holds(TokenOrder), reached(AllWin)],
             ),
@@ -60,15 +60,15 @@ fn harmless() -> Vec<Scenario> {
 
 fn classic() -> Vec<Scenario> {
     let late = Faults { loss: 1, ..NONE };
-    let pairs = Settings { workload: Workload::Nothing, ..CLASSIC };
+    let lock_only = Settings { workload: Workload::Nothing, ..CLASSIC };
     let retried = Settings {
         attempts: 2,
         time: Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 },
         abandon: true,
-        ..faults(pairs, late)
+        ..faults(lock_only, late)
     };
     vec![
-        with(
+        with_mutant(
             "plain-delete",
             scenario(
                 "s12-plain-delete",
@@ -85,7 +85,7 @@ fn classic() -> Vec<Scenario> {
             20_510,
             &[holds(ReleaseSafety), holds(MutualExclusion)],
         ),
-        with(
+        with_mutant(
             "set-overwrites",
             scenario(
                 "s12-set-overwrites",
@@ -116,7 +116,7 @@ fn classic() -> Vec<Scenario> {
             21_022,
             &[holds(MutualExclusion), holds(ReleaseSafety)],
         ),
-        with(
+        with_mutant(
             "validity-from-end",
             scenario(
                 "s14-validity-from-end",
@@ -133,7 +133,7 @@ fn classic() -> Vec<Scenario> {
             20_510,
             &[holds(MutualExclusion), holds(NoExpiredGrant)],
         ),
-        with(
+        with_mutant(
             "no-drift",
             scenario(
                 "s15-no-margin",
@@ -143,7 +143,7 @@ fn classic() -> Vec<Scenario> {
                 &[violated(MutualExclusion, 12)],
             ),
         ),
-        with(
+        with_mutant(
             "no-elapsed-check",
             scenario(
                 "s15-no-elapsed-check",
@@ -153,11 +153,11 @@ fn classic() -> Vec<Scenario> {
                 &[violated(NoExpiredGrant, 7)],
             ),
         ),
-        with(
+        with_mutant(
             "fast-path-minority",
             scenario("s16-minority", "quorum off by one", CLASSIC, 0, &[violated(MutualExclusion, 6)]),
         ),
-        with(
+        with_mutant(
             "majority-of-answers",
             scenario(
                 "s16-majority-of-answers",
@@ -167,7 +167,7 @@ fn classic() -> Vec<Scenario> {
                 &[violated(MutualExclusion, 6)],
             ),
         ),
-        with(
+        with_mutant(
             "unknown-is-grant",
             scenario(
                 "s16-unknown-is-grant",
@@ -177,12 +177,12 @@ fn classic() -> Vec<Scenario> {
                 &[violated(MutualExclusion, 9)],
             ),
         ),
-        with(
+        with_mutant(
             "fast-path-minority",
             scenario(
                 "s16-half",
                 "half of an even number of nodes",
-                Settings { nodes: 4, ..pairs },
+                Settings { nodes: 4, ..lock_only },
                 0,
                 &[violated(MutualExclusion, 10)],
             ),
@@ -190,14 +190,14 @@ fn classic() -> Vec<Scenario> {
         scenario(
             "s16-one-node-twice",
             "two addresses of one node counted as two: its key is refused the second time, so it stays safe",
-            CLASSIC_TWICE.plain(),
+            DUPLICATE_ADDRESS.plain(),
             106_118,
             &[holds(MutualExclusion), reached(AllWin), reached(NobodyWins)],
         ),
         scenario(
             "s16-two-lists",
             "two clients with different node lists: majorities that do not intersect",
-            Settings { nodes: 5, topology: Topology::OwnLists, ..pairs }.plain(),
+            Settings { nodes: 5, topology: Topology::OwnLists, ..lock_only }.plain(),
             0,
             &[violated(MutualExclusion, 10)],
         ),
@@ -215,12 +215,12 @@ fn classic() -> Vec<Scenario> {
             31_872,
             &[holds(Orphan), holds(MutualExclusion)],
         ),
-        with(
+        with_mutant(
             "release-only-signed",
             scenario(
                 "l3-release-only-signed",
                 "a failed attempt releases only where it knows of a key",
-                super::liveness::TIDY,
+                super::liveness::FULL_CLEANUP,
                 0,
                 &[reached_in(KeyLeftBehind, 3)],
             ),
@@ -229,25 +229,25 @@ fn classic() -> Vec<Scenario> {
 }
 
 fn extensions() -> Vec<Scenario> {
-    let once = faults(
+    let one_extension = faults(
         Settings { workload: Workload::Nothing, ..drift(CLASSIC, 0, 0, 0) },
         Faults { extend: 1, ..NONE },
     );
     let extend = Faults { extend: 1, ..NONE };
     let fenced = Settings { mode: Mode::Fenced, ..drift(CLASSIC, 0, 0, 0) };
     let fenced = Settings { workload: Workload::Nothing, time: TWO_TICKS, ..fenced };
-    let returning =
+    let delayed_restart =
         Settings { rejoin: Rejoin::AfterSilence(2), ..faults(fenced, Faults { wipe: 1, ..extend }) };
     let resumed =
         Settings { nodes: 3, clients: 1, late_wake: true, ..faults(fenced, Faults { pause: 1, ..extend }) };
-    let tidy = Settings {
+    let full_cleanup = Settings {
         mode: Mode::Fenced,
         workload: Workload::Nothing,
         release_rounds: 2,
-        ..faults(super::liveness::TIDY, Faults { loss: 1, evict: 1, ..extend })
+        ..faults(super::liveness::FULL_CLEANUP, Faults { loss: 1, evict: 1, ..extend })
     };
     let mutated = |mutant, name, shows, steps| {
-        with(mutant, scenario(name, shows, once, 0, &[violated(MutualExclusion, steps)]))
+        with_mutant(mutant, scenario(name, shows, one_extension, 0, &[violated(MutualExclusion, steps)]))
     };
     vec![
         mutated("extend-minority", "s17-minority", "an extension accepted from a minority", 16),
@@ -258,12 +258,12 @@ fn extensions() -> Vec<Scenario> {
             18,
         ),
         mutated("extend-any-key", "s17-any-key", "an extension that does not check the key's owner", 20),
-        with(
+        with_mutant(
             "extend-creates",
             scenario(
                 "s17-creates",
                 "an extension that creates a missing key",
-                once,
+                one_extension,
                 0,
                 &[violated(ReleaseSafety, 10)],
             ),
@@ -271,11 +271,11 @@ fn extensions() -> Vec<Scenario> {
         long(scenario(
             "s17-restored",
             "a wiped node votes after a restart delay of one TTL, and the holder restores its key there: never two holders",
-            returning,
+            delayed_restart,
             3_426_798,
             &[holds(MutualExclusion), holds(ReleaseSafety), reached(Restored), reached(AllWin)],
         )),
-        with(
+        with_mutant(
             "restore-unanswered",
             scenario(
                 "s17-restore-unanswered",
@@ -285,17 +285,17 @@ fn extensions() -> Vec<Scenario> {
                 &[violated(MutualExclusion, 20)],
             ),
         ),
-        with(
+        with_mutant(
             "set-overwrites",
             scenario(
                 "s17-restore-overwrites",
                 "the same with a plain SET: another owner's key is overwritten",
-                returning,
+                delayed_restart,
                 0,
                 &[violated(ReleaseSafety, 4)],
             ),
         ),
-        with(
+        with_mutant(
             "restore-expired",
             scenario(
                 "s17-restore-expired",
@@ -312,12 +312,12 @@ fn extensions() -> Vec<Scenario> {
             2_181,
             &[holds(NoRevival), reached(Win)],
         ),
-        with(
+        with_mutant(
             "restore-forgotten",
             scenario(
                 "l3-restore-forgotten",
                 "a restored key is not released where the reply was lost",
-                tidy,
+                full_cleanup,
                 0,
                 &[reached_in(KeyLeftBehind, 23)],
             ),
@@ -325,14 +325,14 @@ fn extensions() -> Vec<Scenario> {
         scenario(
             "l3-restore-forgotten-repaired",
             "a release is retried where a key may have been restored",
-            tidy,
+            full_cleanup,
             39_636,
             &[unreached(KeyLeftBehind), reached(Restored)],
         ),
         scenario(
             "s17-repaired",
             "an extension with a quorum, counted from its beginning, that never creates a key",
-            once,
+            one_extension,
             246_421,
             &[holds(MutualExclusion), holds(ReleaseSafety), holds(NoWakeUpLoop), reached(AllWin)],
         ),
@@ -340,11 +340,11 @@ fn extensions() -> Vec<Scenario> {
 }
 
 fn tokens() -> Vec<Scenario> {
-    let late = faults(TOKENS, Faults { loss: 1, ..NONE });
+    let late = faults(TOKENS_ONLY, Faults { loss: 1, ..NONE });
     let order = |mutant, name, shows, settings, steps| {
-        with(mutant, scenario(name, shows, settings, 0, &[violated(TokenOrder, steps)]))
+        with_mutant(mutant, scenario(name, shows, settings, 0, &[violated(TokenOrder, steps)]))
     };
-    let no_hint = Settings { hint: Hint::None, ..TOKENS };
+    let no_hint = Settings { hint: Hint::None, ..TOKENS_ONLY };
     vec![
         order(
             "no-write-back",
@@ -357,7 +357,7 @@ fn tokens() -> Vec<Scenario> {
             "no-write-back",
             "f3-no-write-back-behind",
             "the largest of a quorum of grants, from counters 3,0,0: tokens decrease",
-            numbers(no_hint, [3, 0, 0, 0, 0]),
+            with_counters(no_hint, [3, 0, 0, 0, 0]),
             11,
         ),
         order("fast-path-minority", "m-fast-path-minority", "one matching vote too few", no_hint, 6),
@@ -381,14 +381,14 @@ fn tokens() -> Vec<Scenario> {
             "hint-assigned",
             "m-hint-assigned",
             "a hint is taken even if it is smaller",
-            Settings { hint: Hint::Any(1), ..TOKENS },
+            Settings { hint: Hint::Any(1), ..TOKENS_ONLY },
             11,
         ),
         order(
             "hint-not-above",
             "m-hint-not-above",
             "a hint equal to the counter counts as an increment",
-            Settings { hint: Hint::Any(1), ..TOKENS },
+            Settings { hint: Hint::Any(1), ..TOKENS_ONLY },
             11,
         ),
         order(
@@ -434,7 +434,7 @@ fn tokens() -> Vec<Scenario> {
             faults(no_hint, Faults { wipe: 1, ..NONE }),
             11,
         ),
-        with(
+        with_mutant(
             "plain-delete",
             scenario(
                 "m-plain-delete-fenced",

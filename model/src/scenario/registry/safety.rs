@@ -8,12 +8,12 @@ use crate::world::{Faults, Guard, Rejoin, Settings};
 const CLASSIC: Settings = Settings::CLASSIC;
 const NONE: Faults = Faults::NONE;
 
-const fn silent(settings: Settings, ticks: u8) -> Settings {
+const fn with_restart_delay(settings: Settings, ticks: u8) -> Settings {
     Settings { rejoin: Rejoin::AfterSilence(ticks), ..settings }
 }
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [clocks(), data(), clients()].concat()
+    [clocks(), data_loss(), clients()].concat()
 }
 
 fn clocks() -> Vec<Scenario> {
@@ -78,7 +78,7 @@ fn clocks() -> Vec<Scenario> {
     ]
 }
 
-fn data() -> Vec<Scenario> {
+fn data_loss() -> Vec<Scenario> {
     let wipe = Faults { wipe: 1, ..NONE };
     let rollback = Faults { rollback: 1, ..NONE };
     vec![
@@ -92,7 +92,7 @@ fn data() -> Vec<Scenario> {
         scenario(
             "s3-empty-restart-repaired",
             "with a restart delay of a whole TTL, exclusion holds",
-            silent(faults(CLASSIC, wipe), 3),
+            with_restart_delay(faults(CLASSIC, wipe), 3),
             138_733,
             &[holds(MutualExclusion), holds(NoLostUpdate), reached(AllWin)],
         ),
@@ -134,21 +134,21 @@ fn data() -> Vec<Scenario> {
         scenario(
             "s5-delayed-restart-jump",
             "a restart delay needs an accurate clock: a jump cuts it short",
-            silent(faults(CLASSIC, Faults { wipe: 1, jump: 1, ..NONE }), 3),
+            with_restart_delay(faults(CLASSIC, Faults { wipe: 1, jump: 1, ..NONE }), 3),
             0,
             &[violated(MutualExclusion, 11)],
         ),
         scenario(
             "s5-short-silence",
             "a restart delay shorter than the longest TTL in use",
-            silent(faults(CLASSIC, wipe), 1),
+            with_restart_delay(faults(CLASSIC, wipe), 1),
             0,
             &[violated(MutualExclusion, 12)],
         ),
         long(scenario(
             "s5-extension",
             "an extension does not defeat a restart delay of one TTL: it needs a quorum without the delayed node",
-            silent(faults(CLASSIC, Faults { wipe: 1, extend: 1, ..NONE }), 3),
+            with_restart_delay(faults(CLASSIC, Faults { wipe: 1, extend: 1, ..NONE }), 3),
             1_162_339,
             &[holds(MutualExclusion), holds(NoLostUpdate)],
         )),

@@ -3,9 +3,9 @@
 //! Each is searched twice from the same prefix: with the mutant that removes the rule against it, and as
 //! shipped. A rival that acquires step by step takes part in all of them.
 
-use super::builders::{holds, reached, scenario, violated, with};
-use super::joins::{ONE, TWO};
-use super::leases::{A, ALL, B, HELD, agent, begin, hand_over, wipe};
+use super::builders::{holds, reached, scenario, violated, with_mutant};
+use super::joins::{ONE_JOINER, TWO_JOINERS};
+use super::leases::{A, ALL_NODES, B, HELD, agent, begin, hand_over, wipe};
 use crate::scenario::{Expect, Scenario};
 use crate::world::Move::{Do, Join, JoinUntilWrite, Serve};
 use crate::world::Property::{AllWin, Ended, Finality, Joined, MutualExclusion, TokenOrder, Win};
@@ -22,7 +22,7 @@ const EARLY_COPY: &[Move] = &[begin(A), Serve(A, &[0]), wipe(0)];
 
 const LONGER_TTL: &[Move] = &[
     begin(A),
-    Serve(A, ALL),
+    Serve(A, ALL_NODES),
     agent(C, Stateless::Renew(4)),
     Serve(C, &[0]),
     wipe(0),
@@ -32,7 +32,7 @@ const LONGER_TTL: &[Move] = &[
 
 const OLD_DUMP: &[Move] = &[
     begin(A),
-    Serve(A, ALL),
+    Serve(A, ALL_NODES),
     hand_over(),
     Do(Action::Save(1)),
     agent(C, Stateless::Break),
@@ -54,7 +54,7 @@ const LATE_DELETION: &[Move] = &[
 
 const SLOW_HEARTBEAT: &[Move] = &[
     begin(A),
-    Serve(A, ALL),
+    Serve(A, ALL_NODES),
     hand_over(),
     agent(C, Stateless::Renew(4)),
     Serve(C, &[0]),
@@ -137,7 +137,7 @@ const SCHEDULES: [Schedule; 5] = [
         mutant: "write-without-claim",
         settings: Settings {
             prefix: LATE_DELETION,
-            joiners: TWO,
+            joiners: TWO_JOINERS,
             extended_ttl: 4,
             ticks: 2,
             faults: Faults { restart: 1, extend: 1, ..NONE },
@@ -159,7 +159,7 @@ const SCHEDULES: [Schedule; 5] = [
             agents: 1,
             portable: true,
             prefix: SLOW_HEARTBEAT,
-            joiners: ONE,
+            joiners: ONE_JOINER,
             extended_ttl: 4,
             ticks: 2,
             faults: Faults { wipe: 1, renew: 1, ..NONE },
@@ -174,7 +174,10 @@ const SCHEDULES: [Schedule; 5] = [
 pub(super) fn scenarios() -> Vec<Scenario> {
     let both = |Schedule { names, shows, mutant, settings, steps, states, repaired }| {
         [
-            with(mutant, scenario(names[0], shows[0], settings, 0, &[violated(MutualExclusion, steps)])),
+            with_mutant(
+                mutant,
+                scenario(names[0], shows[0], settings, 0, &[violated(MutualExclusion, steps)]),
+            ),
             scenario(names[1], shows[1], settings, states, &[&[holds(MutualExclusion)], repaired].concat()),
         ]
     };

@@ -1,23 +1,23 @@
 //! Variants of the token protocol, with no clock at all.
 
-use super::builders::{REDUCED, faults, holds, long, numbers, open, reached, scenario, violated};
+use super::builders::{REDUCED, faults, holds, long, open, reached, scenario, violated, with_counters};
 use crate::scenario::Scenario;
 use crate::world::Property::{AllWin, Confirm, SecondWin, TakeoverOrder, TokenOrder};
 use crate::world::{Faults, Hint, Owners, Rejoin, Settings, UNLIMITED};
 
 const NONE: Faults = Faults::NONE;
-const APART: [u8; 5] = [2, 0, 0, 0, 0];
-const STEPS: [u8; 5] = [3, 1, 0, 0, 0];
+const UNEQUAL_COUNTERS: [u8; 5] = [2, 0, 0, 0, 0];
+const DISTINCT_COUNTERS: [u8; 5] = [3, 1, 0, 0, 0];
 const NO_HINT: Settings = Settings { hint: Hint::None, ..REDUCED };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [numbers_and_nodes(), hints_and_repeats(), takeovers(), lost_data()].concat()
+    [counters_and_nodes(), hints_and_repeats(), takeovers(), lost_data()].concat()
 }
 
-fn numbers_and_nodes() -> Vec<Scenario> {
-    let three = Settings { clients: 3, ..NO_HINT };
-    let five = Settings { nodes: 5, ..NO_HINT };
-    let again = Settings { attempts: 2, ..NO_HINT };
+fn counters_and_nodes() -> Vec<Scenario> {
+    let three_clients = Settings { clients: 3, ..NO_HINT };
+    let five_nodes = Settings { nodes: 5, ..NO_HINT };
+    let two_attempts = Settings { attempts: 2, ..NO_HINT };
     let safe = |name, states, shows, settings| {
         scenario(
             name,
@@ -32,22 +32,47 @@ fn numbers_and_nodes() -> Vec<Scenario> {
             "v2-numbers-apart",
             211_719,
             "counters differ initially: one confirm round reconciles them",
-            numbers(REDUCED, APART),
+            with_counters(REDUCED, UNEQUAL_COUNTERS),
         ),
-        long(safe("v2-numbers-all-apart", 533_971, "the same from counters 3,1,0", numbers(REDUCED, STEPS))),
-        open(safe("v2-three-clients", 0, "three clients", three)),
-        open(safe("v2-three-clients-apart", 0, "three clients from counters 2,0,0", numbers(three, APART))),
+        long(safe(
+            "v2-numbers-all-apart",
+            533_971,
+            "the same from counters 3,1,0",
+            with_counters(REDUCED, DISTINCT_COUNTERS),
+        )),
+        open(safe("v2-three-clients", 0, "three clients", three_clients)),
+        open(safe(
+            "v2-three-clients-apart",
+            0,
+            "three clients from counters 2,0,0",
+            with_counters(three_clients, UNEQUAL_COUNTERS),
+        )),
         open(safe(
             "v2-three-clients-all-apart",
             0,
             "three clients from counters 3,1,0",
-            numbers(three, STEPS),
+            with_counters(three_clients, DISTINCT_COUNTERS),
         )),
-        open(safe("v2-two-attempts", 0, "two clients, two attempts each, run to completion", again)),
-        open(safe("v2-two-attempts-apart", 0, "the same from counters 2,0,0", numbers(again, APART))),
-        open(safe("v2-five-nodes", 0, "five nodes", five)),
-        open(safe("v2-five-nodes-apart", 0, "five nodes from counters 2,0,0,0,0", numbers(five, APART))),
-        open(safe("v2-five-nodes-all-apart", 0, "five nodes from counters 3,1,0,0,0", numbers(five, STEPS))),
+        open(safe("v2-two-attempts", 0, "two clients, two attempts each, run to completion", two_attempts)),
+        open(safe(
+            "v2-two-attempts-apart",
+            0,
+            "the same from counters 2,0,0",
+            with_counters(two_attempts, UNEQUAL_COUNTERS),
+        )),
+        open(safe("v2-five-nodes", 0, "five nodes", five_nodes)),
+        open(safe(
+            "v2-five-nodes-apart",
+            0,
+            "five nodes from counters 2,0,0,0,0",
+            with_counters(five_nodes, UNEQUAL_COUNTERS),
+        )),
+        open(safe(
+            "v2-five-nodes-all-apart",
+            0,
+            "five nodes from counters 3,1,0,0,0",
+            with_counters(five_nodes, DISTINCT_COUNTERS),
+        )),
         long(safe(
             "v2-four-nodes",
             2_048_783,
@@ -58,7 +83,7 @@ fn numbers_and_nodes() -> Vec<Scenario> {
             "v2-two-nodes",
             558,
             "two nodes: the quorum is both",
-            Settings { nodes: 2, abandon: true, ..numbers(REDUCED, APART) },
+            Settings { nodes: 2, abandon: true, ..with_counters(REDUCED, UNEQUAL_COUNTERS) },
         ),
     ]
 }
@@ -68,7 +93,7 @@ fn hints_and_repeats() -> Vec<Scenario> {
         long(scenario(
             "v3-any-hint",
             "hints are advisory: any value is safe",
-            Settings { hint: Hint::Any(3), ..numbers(REDUCED, APART) },
+            Settings { hint: Hint::Any(3), ..with_counters(REDUCED, UNEQUAL_COUNTERS) },
             545_616,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         )),
@@ -82,14 +107,14 @@ fn hints_and_repeats() -> Vec<Scenario> {
         open(scenario(
             "v2-repeated-requests-apart",
             "two duplicates, with differing counters",
-            faults(numbers(NO_HINT, APART), Faults { repeat: 2, ..NONE }),
+            faults(with_counters(NO_HINT, UNEQUAL_COUNTERS), Faults { repeat: 2, ..NONE }),
             0,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         )),
         long(scenario(
             "v2-lossy-numbers-apart",
             "any number of losses and late arrivals, with differing counters",
-            faults(numbers(NO_HINT, APART), Faults { loss: UNLIMITED, ..NONE }),
+            faults(with_counters(NO_HINT, UNEQUAL_COUNTERS), Faults { loss: UNLIMITED, ..NONE }),
             6_377_729,
             &[holds(TokenOrder), reached(AllWin), reached(SecondWin)],
         )),
@@ -98,8 +123,8 @@ fn hints_and_repeats() -> Vec<Scenario> {
 
 /// Scenarios for the `takeover-order` property.
 fn takeovers() -> Vec<Scenario> {
-    let watched = Settings { takeovers: true, ..NO_HINT };
-    let again = Settings { attempts: 2, ..watched };
+    let with_takeovers = Settings { takeovers: true, ..NO_HINT };
+    let two_attempts = Settings { attempts: 2, ..with_takeovers };
     let safe = |name, states, shows, settings| {
         scenario(name, shows, settings, states, &[holds(TakeoverOrder), reached(AllWin), reached(SecondWin)])
     };
@@ -108,14 +133,24 @@ fn takeovers() -> Vec<Scenario> {
             "v7-takeover",
             8_694,
             "a client that took over from another at every node they share has the larger token",
-            watched,
+            with_takeovers,
         ),
-        safe("v7-takeover-apart", 212_852, "the same from counters 2,0,0", numbers(watched, APART)),
-        safe("v7-takeover-two-attempts", 215, "two attempts of one client", Settings { clients: 1, ..again }),
+        safe(
+            "v7-takeover-apart",
+            212_852,
+            "the same from counters 2,0,0",
+            with_counters(with_takeovers, UNEQUAL_COUNTERS),
+        ),
+        safe(
+            "v7-takeover-two-attempts",
+            215,
+            "two attempts of one client",
+            Settings { clients: 1, ..two_attempts },
+        ),
         scenario(
             "v7-owner-reused",
             "one owner value for all attempts of a client: its new attempt wins with its old key",
-            Settings { owners: Owners::PerClient, ..again },
+            Settings { owners: Owners::PerClient, ..two_attempts },
             0,
             &[violated(TakeoverOrder, 11)],
         ),
@@ -128,7 +163,7 @@ fn lost_data() -> Vec<Scenario> {
         scenario(
             "v4a-wiped-node-votes",
             "a wiped node votes as if new, from counters 2,0,0",
-            Settings { rejoin: Rejoin::AsIfNew, ..faults(numbers(NO_HINT, APART), wipe) },
+            Settings { rejoin: Rejoin::AsIfNew, ..faults(with_counters(NO_HINT, UNEQUAL_COUNTERS), wipe) },
             0,
             &[violated(TokenOrder, 11)],
         ),

@@ -13,28 +13,28 @@ pub(super) struct PageError {
     status: StatusCode,
     text: String,
     /// Similar names with their URLs, for a name that was not found.
-    near: Vec<(String, String)>,
+    suggestions: Vec<(String, String)>,
     /// The error is temporary, so the page reloads itself.
-    again: bool,
+    is_temporary: bool,
 }
 
 impl PageError {
     pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into(), near: Vec::new(), again: false }
+        Self { status, text: text.into(), suggestions: Vec::new(), is_temporary: false }
     }
 
     /// Creates an error whose page reloads until the result is available.
-    pub(super) fn soon(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { again: true, ..Self::new(status, text) }
+    pub(super) fn temporary(status: StatusCode, text: impl Into<String>) -> Self {
+        Self { is_temporary: true, ..Self::new(status, text) }
     }
 
-    pub(super) fn is_soon(&self) -> bool {
-        self.again
+    pub(super) fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 
     /// Suggests other pages.
-    pub(super) fn near(self, near: Vec<(String, String)>) -> Self {
-        Self { near, ..self }
+    pub(super) fn with_suggestions(self, suggestions: Vec<(String, String)>) -> Self {
+        Self { suggestions, ..self }
     }
 }
 
@@ -63,18 +63,18 @@ impl From<FormRejection> for PageError {
 
 impl IntoResponse for PageError {
     fn into_response(self) -> Response {
-        let title = if self.again { "One moment" } else { "Not here" };
+        let title = if self.is_temporary { "One moment" } else { "Not here" };
         let body = html! {
-            @if self.again { meta http-equiv="refresh" content="1"; }
+            @if self.is_temporary { meta http-equiv="refresh" content="1"; }
             h1 { (title) }
-            p class="error" role=[self.again.then_some("status")] { (self.text) }
-            @if !self.near.is_empty() {
+            p class="error" role=[self.is_temporary.then_some("status")] { (self.text) }
+            @if !self.suggestions.is_empty() {
                 p { "Did you mean" }
-                ul { @for (name, href) in &self.near { li { a href=(href) { (name) } } } }
+                ul { @for (name, href) in &self.suggestions { li { a href=(href) { (name) } } } }
             }
             p { a href="/scenarios" { "All scenarios" } }
         };
-        let page = pages::shell(title, "", &body).into_string();
+        let page = pages::served_page(title, "", &body).into_string();
         (self.status, [(axum::http::header::CONTENT_TYPE, "text/html; charset=utf-8")], page).into_response()
     }
 }

@@ -7,7 +7,7 @@ mod error;
 mod pages;
 mod paths;
 mod run;
-mod story;
+mod selection;
 mod variant;
 
 use std::collections::HashMap;
@@ -28,46 +28,47 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use maud::Markup;
 
-use crate::file::File;
+use crate::file::TraceFile;
 use crate::output;
 use error::PageError;
 pub(crate) use pages::tour::files as lesson_files;
-use paths::Paths;
+use paths::ShortestPaths;
 use run::Runs;
-use story::{Export, Story};
+use selection::{Export, SelectedTrace};
 
 /// The state that all requests share.
 struct AppState {
-    paths: Paths,
+    paths: ShortestPaths,
     runs: Runs,
-    files: Vec<File>,
+    files: Vec<TraceFile>,
 }
 
-type Parameters = Query<HashMap<String, String>>;
-type Answer = Result<Response, PageError>;
+type QueryParameters = Query<HashMap<String, String>>;
+type PageResult = Result<Response, PageError>;
 
 /// The content security policy, which allows resources from this server only.
-const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; img-src 'self'; \
-                      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+const SECURITY_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; \
+    script-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
+    frame-ancestors 'none'";
 
 /// Serves the explorer until `stop` is set.
-pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> ExitCode {
+pub(crate) fn serve(port: u16, files: Vec<TraceFile>, stop: &Arc<AtomicBool>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&format!("no runtime: {error}")),
+        Err(error) => return report_error(&format!("no runtime: {error}")),
     };
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let served = runtime.block_on(async {
         let listener = tokio::net::TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        output::say(&format!("http://{address}/   (Ctrl-C ends it)"));
+        output::print_line(&format!("http://{address}/   (Ctrl-C ends it)"));
         for (index, file) in files.iter().enumerate() {
-            output::say(&format!("http://{address}/file/{}   {}", index + 1, file.name));
+            output::print_line(&format!("http://{address}/file/{}   {}", index + 1, file.name));
         }
-        let shared = Arc::new(AppState { paths: Paths::default(), runs: Runs::default(), files });
+        let app = Arc::new(AppState { paths: ShortestPaths::default(), runs: Runs::default(), files });
         // The server has no persistent state, so it needs no graceful shutdown.
         tokio::select! {
-            served = async { axum::serve(listener, router(shared)).await } => served,
+            served = async { axum::serve(listener, router(app)).await } => served,
             () = stopped(stop.clone()) => Ok(()),
         }
     });
@@ -75,15 +76,15 @@ pub(crate) fn serve(port: u16, files: Vec<File>, stop: &Arc<AtomicBool>) -> Exit
     runtime.shutdown_background();
     match served {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => failed(&format!(
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => report_error(&format!(
             "port {port} of 127.0.0.1 is in use; choose another with `explore serve --port PORT`"
         )),
-        Err(error) => failed(&format!("{address}: {error}")),
+        Err(error) => report_error(&format!("{address}: {error}")),
     }
 }
 
-fn failed(why: &str) -> ExitCode {
-    eprintln!("explore: {why}");
+fn report_error(reason: &str) -> ExitCode {
+    eprintln!("explore: {reason}");
     ExitCode::FAILURE
 }
 
@@ -93,9 +94,9 @@ async fn stopped(stop: Arc<AtomicBool>) {
     }
 }
 
-fn router(shared: Arc<AppState>) -> Router {
+fn router(app: Arc<AppState>) -> Router {
     Router::new()
-        .route("/", get(front))
+        .route("/", get(front_page))
         .route("/scenarios", get(matrix))
         .route("/tour", get(tour))
         .route("/tour/{lesson}", get(lesson))
@@ -112,13 +113,13 @@ fn router(shared: Arc<AppState>) -> Router {
         .route("/run/progress", get(run_progress))
         .route("/run/cancel", post(run_cancel))
         .route("/style.css", get(|| asset("text/css", pages::STYLE)))
-        .route("/stepper.js", get(|| asset("text/javascript", pages::STEPPER)))
+        .route("/stepper.js", get(|| asset("text/javascript", pages::STEPPER_SCRIPT)))
         .route("/app.js", get(|| asset("text/javascript", include_str!("app.js"))))
         .route("/favicon.ico", get(|| asset("image/svg+xml", include_str!("icon.svg"))))
-        .fallback(nowhere)
+        .fallback(not_found)
         .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn(guard))
-        .with_state(shared)
+        .layer(middleware::from_fn(check_origin))
+        .with_state(app)
 }
 
 async fn asset(kind: &'static str, text: &'static str) -> Response {
@@ -126,15 +127,18 @@ async fn asset(kind: &'static str, text: &'static str) -> Response {
 }
 
 /// Rejects requests whose `Host` is not local, and cross-origin requests other than GET.
-async fn guard(request: Request, next: Next) -> Response {
+async fn check_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
-    let refused = !is_local(headers) || (request.method() != "GET" && is_foreign(headers));
+    let refused = !is_local(headers) || (request.method() != "GET" && is_cross_origin(headers));
     let mut response = match refused {
         true => PageError::new(StatusCode::FORBIDDEN, "this page is only for 127.0.0.1 and localhost")
             .into_response(),
         false => next.run(request).await,
     };
-    response.headers_mut().entry(CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(POLICY));
+    response
+        .headers_mut()
+        .entry(CONTENT_SECURITY_POLICY)
+        .or_insert(HeaderValue::from_static(SECURITY_POLICY));
     response
 }
 
@@ -144,13 +148,13 @@ fn is_local(headers: &HeaderMap) -> bool {
     ["127.0.0.1", "localhost"].contains(&name)
 }
 
-fn is_foreign(headers: &HeaderMap) -> bool {
+fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     text(ORIGIN)
         .is_some_and(|origin| Some(origin) != text(HOST).map(|host| format!("http://{host}")).as_deref())
 }
 
-async fn nowhere(request: Request) -> PageError {
+async fn not_found(request: Request) -> PageError {
     PageError::new(StatusCode::NOT_FOUND, format!("there is no page {}", request.uri().path()))
 }
 
@@ -160,140 +164,145 @@ async fn wrong_method(request: Request) -> PageError {
 }
 
 /// Runs a slow handler on the blocking thread pool.
-async fn work(job: impl FnOnce() -> Answer + Send + 'static) -> Answer {
+async fn run_blocking(job: impl FnOnce() -> PageResult + Send + 'static) -> PageResult {
     tokio::task::spawn_blocking(job).await.unwrap_or_else(|_| {
         Err(PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "this page is broken; please report it"))
     })
 }
 
-fn page(markup: Markup) -> Answer {
+fn page(markup: Markup) -> PageResult {
     Ok(([(CONTENT_TYPE, "text/html; charset=utf-8")], markup.into_string()).into_response())
 }
 
 /// The first lesson. Links with a query lead to the table of scenarios, which releases up to 0.4 serve here;
 /// `app.js` does the same for fragments.
-async fn front(RawQuery(query): RawQuery) -> Answer {
+async fn front_page(RawQuery(query): RawQuery) -> PageResult {
     match query.filter(|query| !query.is_empty()) {
         Some(query) => Ok(Redirect::temporary(&format!("/scenarios?{query}")).into_response()),
-        None => work(|| page(pages::tour::lesson(None)?)).await,
+        None => run_blocking(|| page(pages::tour::lesson(None)?)).await,
     }
 }
 
-async fn matrix(State(shared): State<Arc<AppState>>) -> Answer {
-    page(pages::matrix::page(&shared.runs.outcomes()))
+async fn matrix(State(app): State<Arc<AppState>>) -> PageResult {
+    page(pages::matrix::page(&app.runs.outcomes()))
 }
 
-async fn tour() -> Answer {
+async fn tour() -> PageResult {
     page(pages::tour::page())
 }
 
-async fn lesson(place: Result<Path<String>, PathRejection>) -> Answer {
-    let Path(name) = place?;
-    work(move || page(pages::tour::lesson(Some(&name))?)).await
+async fn lesson(segments: Result<Path<String>, PathRejection>) -> PageResult {
+    let Path(name) = segments?;
+    run_blocking(move || page(pages::tour::lesson(Some(&name))?)).await
 }
 
-async fn models() -> Answer {
+async fn models() -> PageResult {
     page(pages::models::page())
 }
 
 async fn model_trace(
-    State(shared): State<Arc<AppState>>,
-    place: Result<Path<(String, String)>, PathRejection>,
-) -> Answer {
-    let Path((scenario, property)) = place?;
-    work(move || page(pages::models::trace(&shared.paths, &scenario, &property)?)).await
+    State(app): State<Arc<AppState>>,
+    segments: Result<Path<(String, String)>, PathRejection>,
+) -> PageResult {
+    let Path((scenario, property)) = segments?;
+    run_blocking(move || page(pages::models::trace(&app.paths, &scenario, &property)?)).await
 }
 
-async fn semaphore() -> Answer {
-    work(|| page(pages::semaphore::page())).await
+async fn semaphore() -> PageResult {
+    run_blocking(|| page(pages::semaphore::page())).await
 }
 
 async fn trace(
-    State(shared): State<Arc<AppState>>,
-    place: Result<Path<(String, String)>, PathRejection>,
-    Query(query): Parameters,
-) -> Answer {
-    let Path((scenario, property)) = place?;
-    work(move || {
-        let at = story::at(&query)?;
-        let story = Story::shortest(&shared.paths, &scenario, &property, paths::A_MOMENT)?;
-        page(pages::story::page(&story, at, None)?)
+    State(app): State<Arc<AppState>>,
+    segments: Result<Path<(String, String)>, PathRejection>,
+    Query(query): QueryParameters,
+) -> PageResult {
+    let Path((scenario, property)) = segments?;
+    run_blocking(move || {
+        let at = selection::parse_step(&query)?;
+        let selected = SelectedTrace::shortest(&app.paths, &scenario, &property, paths::PAGE_TIMEOUT)?;
+        page(pages::trace::page(&selected, at, None)?)
     })
     .await
 }
 
 async fn trace_export(
-    State(shared): State<Arc<AppState>>,
-    place: Result<Path<(String, String, String)>, PathRejection>,
-) -> Answer {
-    let Path((scenario, property, export)) = place?;
-    work(move || {
+    State(app): State<Arc<AppState>>,
+    segments: Result<Path<(String, String, String)>, PathRejection>,
+) -> PageResult {
+    let Path((scenario, property, export)) = segments?;
+    run_blocking(move || {
         let export = Export::named(&export)?;
-        let story =
-            paths::patiently(|| Story::shortest(&shared.paths, &scenario, &property, paths::A_MOMENT))?;
-        pages::export::answer(&story, export)
+        let selected = paths::retry_while_pending(|| {
+            SelectedTrace::shortest(&app.paths, &scenario, &property, paths::PAGE_TIMEOUT)
+        })?;
+        pages::export::response(&selected, export)
     })
     .await
 }
 
 async fn path(
-    State(shared): State<Arc<AppState>>,
-    place: Result<Path<String>, PathRejection>,
-    Query(query): Parameters,
-) -> Answer {
-    let Path(scenario) = place?;
-    work(move || {
-        let story = Story::chosen(&scenario, &query)?;
-        page(pages::story::page(&story, story::at(&query)?, story.origin(&shared.paths).as_ref())?)
+    State(app): State<Arc<AppState>>,
+    segments: Result<Path<String>, PathRejection>,
+    Query(query): QueryParameters,
+) -> PageResult {
+    let Path(scenario) = segments?;
+    run_blocking(move || {
+        let selected = SelectedTrace::chosen(&scenario, &query)?;
+        page(pages::trace::page(
+            &selected,
+            selection::parse_step(&query)?,
+            selected.origin(&app.paths).as_ref(),
+        )?)
     })
     .await
 }
 
 async fn path_export(
-    place: Result<Path<(String, String)>, PathRejection>,
-    Query(query): Parameters,
-) -> Answer {
-    let Path((scenario, export)) = place?;
-    work(move || {
+    segments: Result<Path<(String, String)>, PathRejection>,
+    Query(query): QueryParameters,
+) -> PageResult {
+    let Path((scenario, export)) = segments?;
+    run_blocking(move || {
         let export = Export::named(&export)?;
-        let story = paths::patiently(|| Story::chosen(&scenario, &query))?;
-        pages::export::answer(&story, export)
+        let selected = paths::retry_while_pending(|| SelectedTrace::chosen(&scenario, &query))?;
+        pages::export::response(&selected, export)
     })
     .await
 }
 
 async fn file(
-    State(shared): State<Arc<AppState>>,
-    place: Result<Path<usize>, PathRejection>,
-    Query(query): Parameters,
-) -> Answer {
-    let Path(number) = place?;
-    page(pages::file::page(&shared.files, number, story::at(&query)?)?)
+    State(app): State<Arc<AppState>>,
+    segments: Result<Path<usize>, PathRejection>,
+    Query(query): QueryParameters,
+) -> PageResult {
+    let Path(number) = segments?;
+    page(pages::file::page(&app.files, number, selection::parse_step(&query)?)?)
 }
 
-async fn compare(State(shared): State<Arc<AppState>>, Query(query): Parameters) -> Answer {
-    work(move || page(pages::compare::page(&shared.paths, &query)?)).await
+async fn compare(State(app): State<Arc<AppState>>, Query(query): QueryParameters) -> PageResult {
+    run_blocking(move || page(pages::compare::page(&app.paths, &query)?)).await
 }
 
-async fn run_page(State(shared): State<Arc<AppState>>, Query(query): Parameters) -> Answer {
-    let chosen = query.get("scenario").map(|name| story::scenario(name)).transpose()?;
-    page(pages::run::page(&shared.runs.look(), chosen.as_ref()))
+async fn run_page(State(app): State<Arc<AppState>>, Query(query): QueryParameters) -> PageResult {
+    let chosen = query.get("scenario").map(|name| selection::scenario(name)).transpose()?;
+    page(pages::run::page(&app.runs.status(), chosen.as_ref()))
 }
 
 async fn run_start(
-    State(shared): State<Arc<AppState>>,
+    State(app): State<Arc<AppState>>,
     form: Result<Form<HashMap<String, String>>, FormRejection>,
-) -> Answer {
+) -> PageResult {
     let Form(form) = form?;
-    shared.runs.start(&form)?;
+    app.runs.start(&form)?;
     Ok(Redirect::to("/run").into_response())
 }
 
-async fn run_progress(State(shared): State<Arc<AppState>>) -> Response {
-    axum::Json(shared.runs.look()).into_response()
+async fn run_progress(State(app): State<Arc<AppState>>) -> Response {
+    axum::Json(app.runs.status()).into_response()
 }
 
-async fn run_cancel(State(shared): State<Arc<AppState>>) -> Redirect {
-    shared.runs.cancel();
+async fn run_cancel(State(app): State<Arc<AppState>>) -> Redirect {
+    app.runs.cancel();
     Redirect::to("/run")
 }

@@ -16,106 +16,106 @@ use tokio::time::Instant;
 use super::error::PageError;
 
 /// How long a page waits for its search before it reports progress instead.
-pub(super) const A_MOMENT: Duration = Duration::from_millis(900);
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long an export or a comparison waits for its search.
-pub(super) const TO_THE_END: Duration = Duration::from_secs(90);
+pub(super) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The limit on concurrent searches.
-const MAX_RUNS: usize = 2;
+const MAX_SEARCHES: usize = 2;
 /// Bounds of one search.
 const MAX_STATES: u64 = 8_000_000;
-const LONGEST: Duration = Duration::from_secs(90);
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(90);
 /// A search stops after `MAX_IDLE_POLLS` of these intervals without a request for its result.
-const PERIOD: Duration = Duration::from_millis(100);
-const UNWATCHED: u32 = 300;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_IDLE_POLLS: u32 = 300;
 /// How long a timeout stays cached. The search is then retried, since the machine may have been busy.
-const NOT_NOW: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Retries `request` while its error is temporary. Unlike a page, a download cannot reload itself.
-pub(super) fn patiently<T>(ask: impl Fn() -> Result<T, PageError>) -> Result<T, PageError> {
+pub(super) fn retry_while_pending<T>(request: impl Fn() -> Result<T, PageError>) -> Result<T, PageError> {
     let begun = Instant::now();
     loop {
-        match ask() {
+        match request() {
             // No sleep is needed: `request` waits before it returns a temporary error.
-            Err(error) if error.is_soon() && begun.elapsed() < TO_THE_END => {}
-            answer => return answer,
+            Err(error) if error.is_temporary() && begun.elapsed() < DOWNLOAD_TIMEOUT => {}
+            result => return result,
         }
     }
 }
 
-type Name = (&'static str, &'static str);
+type CacheKey = (&'static str, &'static str);
 
 /// The results of completed searches, and the searches in progress.
 #[derive(Clone, Default)]
-pub(super) struct Paths {
+pub(super) struct ShortestPaths {
     cache: Arc<Cache>,
 }
 
 #[derive(Default)]
 struct Cache {
-    entries: Mutex<HashMap<Name, Entry>>,
-    news: Condvar,
+    entries: Mutex<HashMap<CacheKey, CacheEntry>>,
+    changed: Condvar,
 }
 
-enum Entry {
+enum CacheEntry {
     Searching {
         control: Control,
-        unwatched: u32,
+        idle_polls: u32,
     },
     Found(Option<Vec<usize>>),
     /// The search reached its state limit, which is final, or its time limit, which is cached for a while.
-    TooLong {
+    LimitReached {
         states: u64,
-        until: Option<Instant>,
+        retry_at: Option<Instant>,
     },
 }
 
-impl Entry {
-    fn is_over(&self) -> bool {
-        matches!(self, Self::TooLong { until: Some(until), .. } if *until <= Instant::now())
+impl CacheEntry {
+    fn is_retry_due(&self) -> bool {
+        matches!(self, Self::LimitReached { retry_at: Some(retry_at), .. } if *retry_at <= Instant::now())
     }
 }
 
 impl Cache {
-    fn entries(&self) -> MutexGuard<'_, HashMap<Name, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, HashMap<CacheKey, CacheEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Paths {
+impl ShortestPaths {
     /// The shortest path to a violation or an instance of the property, if there is one. Waits up to
     /// `timeout` for the search to start, and as long again for its result.
     pub(super) fn shortest(
         &self,
         scenario: &registry::Entry,
         property: &'static str,
-        node_timeout: Duration,
+        timeout: Duration,
     ) -> Result<Option<Vec<usize>>, PageError> {
         let name = (scenario.name, property);
-        let full = |entries: &mut HashMap<Name, Entry>| {
-            !entries.contains_key(&name) && under_way(entries) >= MAX_RUNS
+        let full = |entries: &mut HashMap<CacheKey, CacheEntry>| {
+            !entries.contains_key(&name) && running_searches(entries) >= MAX_SEARCHES
         };
-        let waited = self.cache.news.wait_timeout_while(self.cache.entries(), node_timeout, full);
-        let (mut entries, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        if timeout.timed_out() {
-            return Err(PageError::soon(StatusCode::ACCEPTED, "waiting for another search to end"));
+        let waited = self.cache.changed.wait_timeout_while(self.cache.entries(), timeout, full);
+        let (mut entries, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+        if wait.timed_out() {
+            return Err(PageError::temporary(StatusCode::ACCEPTED, "waiting for another search to end"));
         }
-        self.begin(&mut entries, scenario, property);
-        let searching = |entries: &mut HashMap<Name, Entry>| match entries.get_mut(&name) {
-            Some(Entry::Searching { unwatched, .. }) => {
-                *unwatched = 0;
+        self.start_search(&mut entries, scenario, property);
+        let searching = |entries: &mut HashMap<CacheKey, CacheEntry>| match entries.get_mut(&name) {
+            Some(CacheEntry::Searching { idle_polls, .. }) => {
+                *idle_polls = 0;
                 true
             }
             _ => false,
         };
         let (entries, _) = self
             .cache
-            .news
-            .wait_timeout_while(entries, node_timeout, searching)
+            .changed
+            .wait_timeout_while(entries, timeout, searching)
             .unwrap_or_else(PoisonError::into_inner);
         match entries.get(&name) {
-            Some(Entry::Found(path)) => Ok(path.clone()),
-            Some(Entry::TooLong { states, .. }) => Err(PageError::new(
+            Some(CacheEntry::Found(path)) => Ok(path.clone()),
+            Some(CacheEntry::LimitReached { states, .. }) => Err(PageError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
                     "no state found in {states} states, which is as far as this page searches; \
@@ -123,35 +123,40 @@ impl Paths {
                     scenario.name
                 ),
             )),
-            Some(Entry::Searching { control, .. }) => {
+            Some(CacheEntry::Searching { control, .. }) => {
                 let states = control.progress.states.load(Ordering::Relaxed);
                 let depth = control.progress.depth.load(Ordering::Relaxed);
-                Err(PageError::soon(
+                Err(PageError::temporary(
                     StatusCode::ACCEPTED,
                     format!("searching for the shortest trace: {states} states, {depth} steps deep"),
                 ))
             }
-            None => Err(PageError::soon(
+            None => Err(PageError::temporary(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the search was interrupted before it found anything; it restarts on the next request",
             )),
         }
     }
 
-    fn begin(&self, entries: &mut HashMap<Name, Entry>, scenario: &registry::Entry, property: &'static str) {
+    fn start_search(
+        &self,
+        entries: &mut HashMap<CacheKey, CacheEntry>,
+        scenario: &registry::Entry,
+        property: &'static str,
+    ) {
         let name = (scenario.name, property);
-        if entries.get(&name).is_some_and(|entry| !entry.is_over()) {
+        if entries.get(&name).is_some_and(|entry| !entry.is_retry_due()) {
             return;
         }
         let control = Control::default();
-        entries.insert(name, Entry::Searching { control: control.clone(), unwatched: 0 });
+        entries.insert(name, CacheEntry::Searching { control: control.clone(), idle_polls: 0 });
         let (cache, scenario) = (self.cache.clone(), scenario.clone());
         std::thread::spawn(move || cache.search(&scenario, property, &control));
     }
 }
 
-fn under_way(entries: &HashMap<Name, Entry>) -> usize {
-    entries.values().filter(|entry| matches!(entry, Entry::Searching { .. })).count()
+fn running_searches(entries: &HashMap<CacheKey, CacheEntry>) -> usize {
+    entries.values().filter(|entry| matches!(entry, CacheEntry::Searching { .. })).count()
 }
 
 impl Cache {
@@ -159,42 +164,43 @@ impl Cache {
         let name = (scenario.name, property);
         let cache = self.clone();
         let watched = control.clone();
-        std::thread::spawn(move || cache.watch(name, &watched));
+        std::thread::spawn(move || cache.enforce_limits(name, &watched));
         let search = || scenario.shortest(property, control);
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(search));
         let states = control.progress.states.load(Ordering::Relaxed);
         let mut entries = self.entries();
-        let unwatched = match entries.remove(&name) {
-            Some(Entry::Searching { unwatched, .. }) => unwatched,
+        let idle_polls = match entries.remove(&name) {
+            Some(CacheEntry::Searching { idle_polls, .. }) => idle_polls,
             _ => 0,
         };
         match found {
             Ok(Ok(path)) => {
-                entries.insert(name, Entry::Found(path));
+                entries.insert(name, CacheEntry::Found(path));
             }
-            Ok(Err(Error::Ended)) if unwatched < UNWATCHED => {
-                let until = (states <= MAX_STATES).then(|| Instant::now() + NOT_NOW);
-                entries.insert(name, Entry::TooLong { states, until });
+            Ok(Err(Error::Ended)) if idle_polls < MAX_IDLE_POLLS => {
+                let retry_at = (states <= MAX_STATES).then(|| Instant::now() + RETRY_DELAY);
+                entries.insert(name, CacheEntry::LimitReached { states, retry_at });
             }
             // The search was abandoned or panicked. The next request starts a new one.
             Ok(Err(_)) | Err(_) => {}
         }
-        self.news.notify_all();
+        self.changed.notify_all();
     }
 
     /// Stops the search when it exceeds a limit, or when requests for its result have ceased.
-    fn watch(&self, name: Name, control: &Control) {
-        let mut periods = 0;
+    fn enforce_limits(&self, name: CacheKey, control: &Control) {
+        let mut polls = 0;
         loop {
-            std::thread::sleep(PERIOD);
-            periods += 1;
+            std::thread::sleep(POLL_INTERVAL);
+            polls += 1;
             let mut entries = self.entries();
-            let Some(Entry::Searching { unwatched, .. }) = entries.get_mut(&name) else { return };
-            *unwatched += 1;
+            let Some(CacheEntry::Searching { idle_polls, .. }) = entries.get_mut(&name) else { return };
+            *idle_polls += 1;
             // Waiting requests wake up and reset `idle_polls`.
-            self.news.notify_all();
-            let far = control.progress.states.load(Ordering::Relaxed) > MAX_STATES;
-            if far || PERIOD * periods > LONGEST || *unwatched >= UNWATCHED {
+            self.changed.notify_all();
+            let has_too_many_states = control.progress.states.load(Ordering::Relaxed) > MAX_STATES;
+            if has_too_many_states || POLL_INTERVAL * polls > MAX_SEARCH_TIME || *idle_polls >= MAX_IDLE_POLLS
+            {
                 control.stop.store(true, Ordering::Relaxed);
             }
         }
@@ -209,14 +215,14 @@ mod tests {
     fn a_search_that_ran_out_of_time_is_tried_again_and_one_that_ran_out_of_states_is_not() {
         let scenario = registry::find("s3-empty-restart").expect("a scenario");
         let name = (scenario.name, "mutual-exclusion");
-        let asked = |until: Option<Instant>| {
-            let paths = Paths::default();
-            paths.cache.entries().insert(name, Entry::TooLong { states: 7, until });
-            paths.shortest(&scenario, "mutual-exclusion", TO_THE_END)
+        let request = |retry_at: Option<Instant>| {
+            let paths = ShortestPaths::default();
+            paths.cache.entries().insert(name, CacheEntry::LimitReached { states: 7, retry_at });
+            paths.shortest(&scenario, "mutual-exclusion", DOWNLOAD_TIMEOUT)
         };
-        assert!(asked(Some(Instant::now() + TO_THE_END)).is_err());
-        assert!(asked(None).is_err());
-        let path = asked(Some(Instant::now())).expect("an answer").expect("a path");
+        assert!(request(Some(Instant::now() + DOWNLOAD_TIMEOUT)).is_err());
+        assert!(request(None).is_err());
+        let path = request(Some(Instant::now())).expect("an answer").expect("a path");
         assert_eq!(path.len(), 11);
     }
 }

@@ -12,27 +12,27 @@ use redfence_model::scenario::{self, Outcome, Scenario};
 use serde::Serialize;
 
 use super::error::PageError;
-use super::{story, variant};
+use super::{selection, variant};
 use crate::json::{CheckedScenario, outcome};
 
 /// How often a run is checked against its limits.
-const PERIOD: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A run stops if its status has not been requested for this long.
-const UNWATCHED: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A run stops when the process's resident memory exceeds this.
 const MAX_KIB: u64 = 4 << 20;
 /// The default and the maximum of each limit.
-const STATES: (u64, u64) = (5_000_000, 50_000_000);
-const SECONDS: (u64, u64) = (120, 3_600);
+const STATE_LIMITS: (u64, u64) = (5_000_000, 50_000_000);
+const TIME_LIMITS: (u64, u64) = (120, 3_600);
 
 /// The run under way or the last one, and what all runs of this process have found.
 #[derive(Default)]
 pub(super) struct Runs {
-    now: Arc<Mutex<Now>>,
+    state: Arc<Mutex<RunsState>>,
 }
 
 #[derive(Default)]
-struct Now {
+struct RunsState {
     run: Option<Run>,
     outcomes: BTreeMap<&'static str, Outcome>,
 }
@@ -40,19 +40,19 @@ struct Now {
 struct Run {
     scenario: &'static str,
     control: Control,
-    most_states: u64,
-    max: Duration,
-    took: Duration,
-    unwatched: Duration,
+    max_states: u64,
+    max_duration: Duration,
+    elapsed: Duration,
+    idle: Duration,
     /// Recent samples of the state count, from which the rate is computed.
-    lately: Vec<u64>,
+    samples: Vec<u64>,
     ended: Option<&'static str>,
     done: bool,
 }
 
 /// The status of the latest run, as `/run/progress` returns it.
 #[derive(Serialize)]
-pub(super) struct Look {
+pub(super) struct RunStatus {
     schema: &'static str,
     pub(super) running: bool,
     pub(super) scenario: Option<&'static str>,
@@ -69,13 +69,13 @@ pub(super) struct Look {
 }
 
 impl Runs {
-    fn now(&self) -> MutexGuard<'_, Now> {
-        lock(&self.now)
+    fn state(&self) -> MutexGuard<'_, RunsState> {
+        lock(&self.state)
     }
 
     /// The latest outcome of each scenario that this process has searched.
     pub(super) fn outcomes(&self) -> BTreeMap<&'static str, Outcome> {
-        self.now().outcomes.clone()
+        self.state().outcomes.clone()
     }
 
     /// Begins the run that a form asks for.
@@ -83,82 +83,81 @@ impl Runs {
         let Some(name) = form.get("scenario") else {
             return Err(PageError::new(StatusCode::BAD_REQUEST, "the parameter `scenario` is missing"));
         };
-        let scenario = variant::wanted(&story::scenario(name)?, form)?;
-        let most_states = within("states", form.get("states"), STATES)?;
-        let max = Duration::from_secs(within("seconds", form.get("seconds"), SECONDS)?);
-        let mut now = self.now();
-        if let Some(run) = now.run.as_ref().filter(|run| !run.done) {
+        let scenario = variant::from_form(&selection::scenario(name)?, form)?;
+        let max_states = parse_limit("states", form.get("states"), STATE_LIMITS)?;
+        let max_duration = Duration::from_secs(parse_limit("seconds", form.get("seconds"), TIME_LIMITS)?);
+        let mut state = self.state();
+        if let Some(run) = state.run.as_ref().filter(|run| !run.done) {
             let text = format!("{} is being searched; one search at a time", run.scenario);
-            return Err(
-                PageError::new(StatusCode::CONFLICT, text).near(vec![("the search".into(), "/run".into())])
-            );
+            return Err(PageError::new(StatusCode::CONFLICT, text)
+                .with_suggestions(vec![("the search".into(), "/run".into())]));
         }
         let control = Control::default();
-        now.run = Some(Run {
+        state.run = Some(Run {
             scenario: scenario.name,
             control: control.clone(),
-            most_states,
-            max,
-            took: Duration::ZERO,
-            unwatched: Duration::ZERO,
-            lately: Vec::new(),
+            max_states,
+            max_duration,
+            elapsed: Duration::ZERO,
+            idle: Duration::ZERO,
+            samples: Vec::new(),
             ended: None,
             done: false,
         });
-        let (shared, watched) = (self.now.clone(), control.clone());
+        let (shared, watched) = (self.state.clone(), control.clone());
         std::thread::spawn(move || {
-            while watch(&mut lock(&shared), &watched) {
-                std::thread::sleep(PERIOD);
+            while enforce_limits(&mut lock(&shared), &watched) {
+                std::thread::sleep(POLL_INTERVAL);
             }
         });
-        let shared = self.now.clone();
+        let shared = self.state.clone();
         std::thread::spawn(move || search(&shared, &scenario, &control));
         Ok(())
     }
 
     /// Stops the current run, if any.
     pub(super) fn cancel(&self) {
-        if let Some(run) = self.now().run.as_mut().filter(|run| !run.done) {
+        if let Some(run) = self.state().run.as_mut().filter(|run| !run.done) {
             run.end("cancelled");
         }
     }
 
     /// Returns the run's status, and resets its idle timeout.
-    pub(super) fn look(&self) -> Look {
-        let mut now = self.now();
-        let Now { run, outcomes } = &mut *now;
-        let Some(run) = run else { return Look::nothing() };
-        run.unwatched = Duration::ZERO;
+    pub(super) fn status(&self) -> RunStatus {
+        let mut state = self.state();
+        let RunsState { run, outcomes } = &mut *state;
+        let Some(run) = run else { return RunStatus::idle() };
+        run.idle = Duration::ZERO;
         let progress = &run.control.progress;
         let states = progress.states.load(Ordering::Relaxed);
-        let looks = u64::try_from(run.lately.len()).unwrap_or(1).max(1);
-        let risen = run.lately.first().map_or(0, |first| states.saturating_sub(*first));
+        let sample_count = u64::try_from(run.samples.len()).unwrap_or(1).max(1);
+        let new_states = run.samples.first().map_or(0, |first| states.saturating_sub(*first));
         let found = outcomes.get(run.scenario).filter(|_| run.done);
-        Look {
+        RunStatus {
             running: !run.done,
             scenario: Some(run.scenario),
             states: found.map_or(states, |outcome| outcome.states),
             states_per_second: match found {
                 Some(outcome) => redfence_model::report::rate(outcome),
-                None => risen * 1_000 / (looks * PERIOD.as_millis() as u64),
+                None => new_states * 1_000 / (sample_count * POLL_INTERVAL.as_millis() as u64),
             },
             depth: found.map_or(progress.depth.load(Ordering::Relaxed), |outcome| outcome.depth),
             frontier: match run.done {
                 true => 0,
                 false => progress.frontier.load(Ordering::Relaxed),
             },
-            seconds: run.took.as_secs_f64(),
-            most_states: run.most_states,
-            most_seconds: run.max.as_secs(),
+            seconds: run.elapsed.as_secs_f64(),
+            most_states: run.max_states,
+            most_seconds: run.max_duration.as_secs(),
             ended: run.ended,
             outcome: found.map(|found| outcome(&found.into())),
-            ..Look::nothing()
+            ..RunStatus::idle()
         }
     }
 }
 
-impl Look {
-    fn nothing() -> Self {
+impl RunStatus {
+    fn idle() -> Self {
         Self {
             schema: "redfence-explore-run/1",
             running: false,
@@ -168,8 +167,8 @@ impl Look {
             depth: 0,
             frontier: 0,
             seconds: 0.0,
-            most_states: STATES.0,
-            most_seconds: SECONDS.0,
+            most_states: STATE_LIMITS.0,
+            most_seconds: TIME_LIMITS.0,
             ended: None,
             outcome: None,
         }
@@ -177,35 +176,35 @@ impl Look {
 }
 
 impl Run {
-    fn end(&mut self, why: &'static str) {
-        self.ended.get_or_insert(why);
+    fn end(&mut self, reason: &'static str) {
+        self.ended.get_or_insert(reason);
         self.control.stop.store(true, Ordering::Relaxed);
     }
 }
 
-fn lock(now: &Mutex<Now>) -> MutexGuard<'_, Now> {
-    now.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<RunsState>) -> MutexGuard<'_, RunsState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn within(what: &str, wanted: Option<&String>, (usual, max): (u64, u64)) -> Result<u64, PageError> {
-    let wrong = |text: String| Err(PageError::new(StatusCode::BAD_REQUEST, text));
-    let Some(text) = wanted else { return Ok(usual) };
+fn parse_limit(what: &str, requested: Option<&String>, (default, max): (u64, u64)) -> Result<u64, PageError> {
+    let invalid = |text: String| Err(PageError::new(StatusCode::BAD_REQUEST, text));
+    let Some(text) = requested else { return Ok(default) };
     match text.parse() {
-        Ok(0) => wrong(format!("{what}: at least 1")),
-        Ok(wanted) if wanted > max => {
-            wrong(format!("{what}: {wanted} is more than this page searches, {max}"))
+        Ok(0) => invalid(format!("{what}: at least 1")),
+        Ok(requested) if requested > max => {
+            invalid(format!("{what}: {requested} is more than this page searches, {max}"))
         }
-        Ok(wanted) => Ok(wanted),
-        Err(_) => wrong(format!("{what}: `{text}` is not a number")),
+        Ok(requested) => Ok(requested),
+        Err(_) => invalid(format!("{what}: `{text}` is not a number")),
     }
 }
 
-fn search(now: &Mutex<Now>, scenario: &Scenario, control: &Control) {
+fn search(state: &Mutex<RunsState>, scenario: &Scenario, control: &Control) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checked = || scenario::check(scenario, threads, control);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(checked));
-    let mut now = lock(now);
-    let Now { run, outcomes } = &mut *now;
+    let mut state = lock(state);
+    let RunsState { run, outcomes } = &mut *state;
     if let Some(run) = run {
         run.done = true;
         match outcome {
@@ -218,25 +217,25 @@ fn search(now: &Mutex<Now>, scenario: &Scenario, control: &Control) {
 }
 
 /// Enforces the limits of the run that uses `control`. Returns whether that run is still active.
-fn watch(now: &mut Now, control: &Control) -> bool {
-    let mine = |run: &&mut Run| !run.done && Arc::ptr_eq(&run.control.stop, &control.stop);
-    let Some(run) = now.run.as_mut().filter(mine) else { return false };
-    run.took += PERIOD;
-    run.unwatched += PERIOD;
+fn enforce_limits(state: &mut RunsState, control: &Control) -> bool {
+    let is_this_run = |run: &&mut Run| !run.done && Arc::ptr_eq(&run.control.stop, &control.stop);
+    let Some(run) = state.run.as_mut().filter(is_this_run) else { return false };
+    run.elapsed += POLL_INTERVAL;
+    run.idle += POLL_INTERVAL;
     let states = run.control.progress.states.load(Ordering::Relaxed);
     // A run is several searches, each counted from zero.
-    if run.lately.last().is_some_and(|last| states < *last) {
-        run.lately.clear();
+    if run.samples.last().is_some_and(|last| states < *last) {
+        run.samples.clear();
     }
-    run.lately.push(states);
-    if run.lately.len() > 20 {
-        run.lately.remove(0);
+    run.samples.push(states);
+    if run.samples.len() > 20 {
+        run.samples.remove(0);
     }
-    if states > run.most_states {
+    if states > run.max_states {
         run.end("state limit reached");
-    } else if run.took > run.max {
+    } else if run.elapsed > run.max_duration {
         run.end("time limit reached");
-    } else if run.unwatched > UNWATCHED {
+    } else if run.idle > IDLE_TIMEOUT {
         run.end("the page was closed");
     } else if memory_kib().is_some_and(|kib| kib > MAX_KIB) {
         run.end("memory limit reached");

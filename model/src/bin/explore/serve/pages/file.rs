@@ -4,20 +4,24 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 
 use super::super::error::PageError;
-use super::shell;
-use super::stepper::{Addressed, Pane, stepper};
-use super::story::{as_table, assumptions, differences, whole_state};
-use crate::file::File;
+use super::served_page;
+use super::stepper::{Pane, StepLinks, stepper};
+use super::trace::{assumptions, collapsed_table, differences, state_tables};
+use crate::file::TraceFile;
 
 /// Renders a trace file at step `at`, by default the last.
-pub(in super::super) fn page(files: &[File], number: usize, at: Option<usize>) -> Result<Markup, PageError> {
+pub(in super::super) fn page(
+    files: &[TraceFile],
+    number: usize,
+    at: Option<usize>,
+) -> Result<Markup, PageError> {
     let file = number.checked_sub(1).and_then(|index| files.get(index)).ok_or_else(|| {
         let count = files.len();
         let text =
             format!("there is no file {number}: {count} were given with `explore serve --trace FILE..`");
-        let near =
+        let suggestions =
             files.iter().enumerate().map(|(index, file)| (file.name.clone(), address(index + 1, None)));
-        PageError::new(StatusCode::NOT_FOUND, text).near(near.collect())
+        PageError::new(StatusCode::NOT_FOUND, text).with_suggestions(suggestions.collect())
     })?;
     let trace = &file.trace;
     let last = trace.steps.len();
@@ -27,28 +31,32 @@ pub(in super::super) fn page(files: &[File], number: usize, at: Option<usize>) -
             StatusCode::NOT_FOUND,
             format!("there is no step {at}: the trace has {last} steps"),
         )
-        .near(vec![(format!("step {last}"), address(number, Some(last)))]));
+        .with_suggestions(vec![(format!("step {last}"), address(number, Some(last)))]));
     }
     let link = |step: usize| address(number, Some(step));
     let body = html! {
         h1 class="small" { (trace.scenario) ": " (trace.shows) " " small { (file.name) } }
         div class="story" {
-            (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], Some(Addressed { at, link: &link })))
+            (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], Some(StepLinks { at, link: &link })))
             div class="panel" {
                 (differences(trace, at))
                 (assumptions(trace))
                 @if files.len() > 1 {
                     h2 { "Files" }
                     ol { @for (index, other) in files.iter().enumerate() {
-                        li { a href=(address(index + 1, None)) aria-current=[(index + 1 == number).then_some("page")] { (other.name) } }
+                        li {
+                            a href=(address(index + 1, None)) aria-current=[(index + 1 == number).then_some("page")] {
+                                (other.name)
+                            }
+                        }
                     } }
                 }
             }
         }
-        (whole_state(trace, at))
-        (as_table(trace, at, &link))
+        (state_tables(trace, at))
+        (collapsed_table(trace, at, &link))
     };
-    Ok(shell(&format!("{} step {at}", trace.scenario), "", &body))
+    Ok(served_page(&format!("{} step {at}", trace.scenario), "", &body))
 }
 
 fn address(number: usize, at: Option<usize>) -> String {

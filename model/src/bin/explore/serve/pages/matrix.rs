@@ -6,13 +6,13 @@ use maud::{Markup, html};
 use redfence_model::scenario::{self, Expect, Outcome, Scenario, Size, Verdict};
 use redfence_model::world::Property;
 
-use super::shell;
+use super::served_page;
 
 /// The safety invariants, each of which has its own column.
 const COLUMNS: [Property; 5] = Property::SAFETY;
 
 /// The table's sections: a title, and the name prefixes of its scenarios.
-const PARTS: [(&str, &[&str]); 7] = [
+const SECTIONS: [(&str, &[&str]); 7] = [
     (
         "Faults of nodes and clients",
         &["s1-", "s2-", "s3-", "s4-", "s5-", "s6-", "s7-", "s8", "s9-", "s10-", "s11-"],
@@ -29,12 +29,12 @@ const PARTS: [(&str, &[&str]); 7] = [
 ];
 
 /// The manual's page that tabulates the claims of the Redlock debate.
-const LIMITATIONS: &str = include_str!("../../../../../../docs/reference/redlock-failures.md");
+const CLAIMS_PAGE: &str = include_str!("../../../../../../docs/reference/redlock-failures.md");
 
 /// Renders the table, marking the verdicts that this process has checked.
 pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup {
     let all = scenario::all();
-    shell(
+    served_page(
         "Scenarios",
         "/scenarios",
         &html! {
@@ -46,34 +46,37 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }
                 a href="#open" { "Not searched exhaustively" }
-                @for (index, (title, _)) in PARTS.iter().enumerate() { a href=(format!("#part-{index}")) { (title) } }
+                @for (index, (title, _)) in SECTIONS.iter().enumerate() {
+                    a href=(format!("#part-{index}")) { (title) }
+                }
             }
-            @for (index, (title, prefixes)) in PARTS.iter().enumerate() {
+            @for (index, (title, prefixes)) in SECTIONS.iter().enumerate() {
                 (part(index, title, &rows(&all, prefixes), found))
                 @if index == 0 { (debate()) }
             }
-            (open())
+            (open_scenarios())
         },
     )
 }
 
 /// The scenarios of a section. A repair is flagged, and follows the scenario that it repairs.
 fn rows<'a>(all: &'a [Scenario], prefixes: &[&str]) -> Vec<(bool, &'a Scenario)> {
-    let here: Vec<&Scenario> = all
+    let in_section: Vec<&Scenario> = all
         .iter()
         .filter(|scenario| prefixes.iter().any(|prefix| scenario.name.starts_with(prefix)))
         .collect();
     let mut rows = Vec::new();
-    for scenario in here.iter().filter(|scenario| repairs(scenario.name, all).is_none()) {
+    for scenario in in_section.iter().filter(|scenario| repaired_scenario(scenario.name, all).is_none()) {
         rows.push((false, *scenario));
-        let mine = here.iter().filter(|other| repairs(other.name, all) == Some(scenario.name));
-        rows.extend(mine.map(|other| (true, *other)));
+        let repairs =
+            in_section.iter().filter(|other| repaired_scenario(other.name, all) == Some(scenario.name));
+        rows.extend(repairs.map(|other| (true, *other)));
     }
     rows
 }
 
 /// The scenario that this one repairs.
-pub(in super::super) fn repairs<'a>(name: &str, all: &'a [Scenario]) -> Option<&'a str> {
+pub(in super::super) fn repaired_scenario<'a>(name: &str, all: &'a [Scenario]) -> Option<&'a str> {
     if name == "fact5-fence" {
         return Some("fact4-fence-on-writes");
     }
@@ -97,25 +100,33 @@ fn part(
                     th scope="col" { "other properties" }
                     th scope="col" class="number" { "states" }
                 } }
-                tbody { @for (repair, scenario) in rows { (row(*repair, scenario, found.get(scenario.name))) } }
+                tbody {
+                    @for (repair, scenario) in rows { (row(*repair, scenario, found.get(scenario.name))) }
+                }
             } }
         }
     }
 }
 
 fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
-    let of = |property| scenario.expect.iter().find(|expect| expect.property == property);
+    let expectation = |property| scenario.expect.iter().find(|expect| expect.property == property);
     let others = scenario.expect.iter().filter(|expect| !COLUMNS.contains(&expect.property));
     html! {
         tr class=[repair.then_some("repair")] id=(scenario.name) {
             th scope="row" {
-                @if repair { span class="mend" { "\u{21b3} " (if scenario.name.ends_with("-fenced") { "fenced" } else { "repaired" }) " " } }
-                a href=(format!("/path/{}", scenario.name)) title="step through it by hand" { (scenario.name) }
+                @if repair {
+                    span class="mend" {
+                        "\u{21b3} " (if scenario.name.ends_with("-fenced") { "fenced" } else { "repaired" }) " "
+                    }
+                }
+                a href=(format!("/path/{}", scenario.name)) title="step through it by hand" {
+                    (scenario.name)
+                }
                 @if scenario.size == Size::Full { small { " long" } }
                 span class="shows" { (scenario.shows) }
             }
             @for column in COLUMNS {
-                td { @match of(column) {
+                td { @match expectation(column) {
                     Some(expect) => (cell(scenario, expect, found)),
                     None => span class="none" title="not asked" { "\u{b7}" },
                 } }
@@ -138,8 +149,9 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
         Some(steps) => format!("{} in {steps}", verdict.name()),
         None => verdict.name().to_owned(),
     };
-    let seen = found.and_then(|outcome| outcome.properties.iter().find(|seen| seen.expect == *expect));
-    let seen = html! { @match seen.map(|seen| seen.is_ok()) {
+    let checked =
+        found.and_then(|outcome| outcome.properties.iter().find(|checked| checked.expect == *expect));
+    let checked = html! { @match checked.map(|checked| checked.is_ok()) {
         Some(true) => span title="found as expected in this session" { " \u{2713}" },
         Some(false) => span title="not found as expected in this session" { " !" },
         None => {}
@@ -147,22 +159,26 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
     let class = format!("verdict {}", verdict.name());
     html! {
         @if matches!(verdict, Verdict::Violated | Verdict::Reached) {
-            a class=(class) href=(format!("/trace/{}/{}", scenario.name, property.name())) { (text) (seen) }
+            a class=(class) href=(format!("/trace/{}/{}", scenario.name, property.name())) {
+                (text) (checked)
+            }
         } @else {
-            span class=(class) { (text) (seen) }
+            span class=(class) { (text) (checked) }
         }
     }
 }
 
 /// Lists the scenarios that are too large to search exhaustively.
-fn open() -> Markup {
-    let open: Vec<Scenario> =
+fn open_scenarios() -> Markup {
+    let open_scenarios: Vec<Scenario> =
         scenario::everything().into_iter().filter(|scenario| scenario.size == Size::Open).collect();
-    html! { @if !open.is_empty() {
+    html! { @if !open_scenarios.is_empty() {
         section {
             h2 id="open" { "Not searched exhaustively" }
-            p { "These have no verdict: their searches are too long. They can be stepped through, and searched until cancelled." }
-            ul { @for scenario in &open {
+            p {
+                "These have no verdict: their searches are too long. They can be stepped through, and searched until cancelled."
+            }
+            ul { @for scenario in &open_scenarios {
                 li id=(scenario.name) { a href=(format!("/path/{}", scenario.name)) { (scenario.name) } ": " (scenario.shows)
                     " (" a href=(format!("/run?scenario={}", scenario.name)) { "search" } ")" }
             } }
@@ -175,15 +191,25 @@ fn debate() -> Markup {
     html! {
         section {
             h2 id="debate" { "The debate, decided" }
-            p { "Kleppmann (\u{201c}How to do distributed locking\u{201d}, 2016) and antirez (\u{201c}Is Redlock safe?\u{201d}, 2016), claim by claim." }
+            p {
+                "Kleppmann (\u{201c}How to do distributed locking\u{201d}, 2016) and antirez (\u{201c}Is Redlock safe?\u{201d}, 2016), claim by claim."
+            }
             div class="wide" { table class="debate" {
-                thead { tr { @for title in ["claim", "by", "verdict", "scenarios"] { th scope="col" { (title) } } } }
-                tbody { @for [claim, by, verdict, scenarios] in claims(LIMITATIONS) {
+                thead {
+                    tr {
+                        @for title in ["claim", "by", "verdict", "scenarios"] { th scope="col" { (title) } }
+                    }
+                }
+                tbody { @for [claim, by, verdict, scenarios] in claims(CLAIMS_PAGE) {
                     tr {
                         th scope="row" { (claim) }
                         td { (by) }
                         td { (verdict) }
-                        td { @for name in scenarios.split('`').skip(1).step_by(2) { (named(name, all)) " " } }
+                        td {
+                            @for name in scenarios.split('`').skip(1).step_by(2) {
+                                (scenario_link(name, all)) " "
+                            }
+                        }
                     }
                 } }
             } }
@@ -191,7 +217,7 @@ fn debate() -> Markup {
     }
 }
 
-fn named(name: &str, all: &[Scenario]) -> Markup {
+fn scenario_link(name: &str, all: &[Scenario]) -> Markup {
     let scenario = all.iter().find(|scenario| scenario.name == name);
     let violated = scenario.and_then(|scenario| {
         scenario
@@ -227,15 +253,15 @@ mod tests {
 
     #[test]
     fn the_document_has_nine_claims() {
-        let claims = claims(LIMITATIONS);
+        let claims = claims(CLAIMS_PAGE);
         assert_eq!(claims.len(), 9);
         assert!(claims.iter().all(|[claim, ..]| claim.starts_with('C')));
     }
 
     #[test]
-    fn every_scenario_has_its_place_and_only_one() {
+    fn every_scenario_is_in_exactly_one_section() {
         let all = scenario::all();
-        let mut shown: Vec<&str> = PARTS
+        let mut shown: Vec<&str> = SECTIONS
             .iter()
             .flat_map(|(_, prefixes)| rows(&all, prefixes))
             .map(|(_, scenario)| scenario.name)

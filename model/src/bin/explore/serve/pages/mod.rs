@@ -8,15 +8,15 @@ pub(super) mod models;
 pub(super) mod run;
 pub(super) mod semaphore;
 mod stepper;
-pub(super) mod story;
 pub(super) mod tour;
+pub(super) mod trace;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The style sheet of every page.
 pub(super) const STYLE: &str = concat!(include_str!("../style.css"), include_str!("../stepper.css"));
 /// The stepper's script.
-pub(super) const STEPPER: &str = include_str!("../stepper.js");
+pub(super) const STEPPER_SCRIPT: &str = include_str!("../stepper.js");
 
 /// A document; `assets` are its style and scripts, and `links` its navigation, if any.
 fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) -> Markup {
@@ -42,8 +42,8 @@ fn document(title: &str, assets: &Markup, links: Option<Markup>, main: &Markup) 
     }
 }
 
-/// A page of the server; `here` is the address of the section that it belongs to.
-pub(super) fn shell(title: &str, here: &str, main: &Markup) -> Markup {
+/// A page of the server; `current_section` is the address of the section that it belongs to.
+pub(super) fn served_page(title: &str, current_section: &str, main: &Markup) -> Markup {
     let sections = [
         ("/tour", "Tour"),
         ("/scenarios", "Scenarios"),
@@ -58,13 +58,15 @@ pub(super) fn shell(title: &str, here: &str, main: &Markup) -> Markup {
         script src="/app.js" defer {}
     };
     let links = html! {
-        @for (href, name) in sections { a href=(href) aria-current=[(href == here).then_some("page")] { (name) } }
+        @for (href, name) in sections {
+            a href=(href) aria-current=[(href == current_section).then_some("page")] { (name) }
+        }
     };
     document(title, &assets, Some(links), main)
 }
 
 /// A page that needs no server and no other file.
 fn standalone(title: &str, links: Option<Markup>, main: &Markup) -> String {
-    let assets = html! { style { (PreEscaped(STYLE)) } script { (PreEscaped(STEPPER)) } };
+    let assets = html! { style { (PreEscaped(STYLE)) } script { (PreEscaped(STEPPER_SCRIPT)) } };
     document(title, &assets, links, main).into_string()
 }

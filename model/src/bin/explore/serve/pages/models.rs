@@ -7,8 +7,8 @@ use redfence_model::report;
 use redfence_model::scenario::{Size, Verdict};
 
 use super::super::error::PageError;
-use super::super::paths::{A_MOMENT, Paths};
-use super::shell;
+use super::super::paths::{PAGE_TIMEOUT, ShortestPaths};
+use super::served_page;
 use super::tour::prose;
 
 /// Every scenario outside the main model, with its expected verdicts.
@@ -31,13 +31,17 @@ pub(in super::super) fn page() -> Markup {
                 h2 id=(format!("model-{}", model.name)) { (model.title) }
                 p { (model.about) }
                 div class="wide" { table class="matrix" {
-                    thead { tr { @for title in ["scenario", "properties", "states"] { th scope="col" { (title) } } } }
+                    thead {
+                        tr {
+                            @for title in ["scenario", "properties", "states"] { th scope="col" { (title) } }
+                        }
+                    }
                     tbody { @for entry in entries { (row(entry)) } }
                 } }
             }
         }
     };
-    shell("Other models", "/models", &body)
+    served_page("Other models", "/models", &body)
 }
 
 fn row(entry: &Entry) -> Markup {
@@ -61,20 +65,24 @@ fn row(entry: &Entry) -> Markup {
 }
 
 /// The shortest trace to a violation or an instance of a property.
-pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Result<Markup, PageError> {
+pub(in super::super) fn trace(
+    paths: &ShortestPaths,
+    name: &str,
+    property: &str,
+) -> Result<Markup, PageError> {
     let missing = |text: String| PageError::new(StatusCode::NOT_FOUND, text);
-    let entry = registry::find(name).map_err(|near| {
-        let near = near.into_iter().map(|name| (name.to_owned(), format!("/models#{name}")));
-        missing(format!("no scenario is named `{name}`")).near(near.collect())
+    let entry = registry::find(name).map_err(|suggestions| {
+        let suggestions = suggestions.into_iter().map(|name| (name.to_owned(), format!("/models#{name}")));
+        missing(format!("no scenario is named `{name}`")).with_suggestions(suggestions.collect())
     })?;
     let expect = entry.property(property).ok_or_else(|| {
         let link =
             |expect: &Finding| (expect.property.to_owned(), format!("/models/{name}/{}", expect.property));
         missing(format!("{name} has no property named `{property}`"))
-            .near(entry.expect.iter().map(link).collect())
+            .with_suggestions(entry.expect.iter().map(link).collect())
     })?;
     let goal = report::looked_for(expect.property, expect.kind);
-    let path = paths.shortest(&entry, expect.property, A_MOMENT)?;
+    let path = paths.shortest(&entry, expect.property, PAGE_TIMEOUT)?;
     let trace =
         entry.record(&path.ok_or_else(|| missing(format!("{name}: no state {goal}: there is no trace")))?)?;
     let body = html! {
@@ -83,7 +91,9 @@ pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Resu
         @if let Some(meaning) = registry::meaning(expect.property) {
             p class="lead" { "The invariant " code { (expect.property) } " requires that " (meaning) "." }
         }
-        @for assumption in &trace.assumptions { p class="keys" { "Assumptions: " (prose(&assumption.value)) "." } }
+        @for assumption in &trace.assumptions {
+            p class="keys" { "Assumptions: " (prose(&assumption.value)) "." }
+        }
         ol { @for step in &trace.steps {
             li {
                 (step.sentence)
@@ -93,5 +103,5 @@ pub(in super::super) fn trace(paths: &Paths, name: &str, property: &str) -> Resu
         } }
         p { a href=(format!("/models#{name}")) { "All scenarios of this model" } }
     };
-    Ok(shell(name, "/models", &body))
+    Ok(served_page(name, "/models", &body))
 }

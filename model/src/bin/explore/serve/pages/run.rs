@@ -3,14 +3,14 @@
 use maud::{Markup, html};
 use redfence_model::scenario::{self, Scenario, Size};
 
-use super::super::run::Look;
+use super::super::run::RunStatus;
 use super::super::variant;
-use super::shell;
+use super::served_page;
 
 /// Renders the search form and the status of the latest search.
-pub(in super::super) fn page(look: &Look, chosen: Option<&Scenario>) -> Markup {
-    let name = chosen.map(|scenario| scenario.name).or(look.scenario);
-    shell(
+pub(in super::super) fn page(status: &RunStatus, chosen: Option<&Scenario>) -> Markup {
+    let name = chosen.map(|scenario| scenario.name).or(status.scenario);
+    served_page(
         "Search",
         "/run",
         &html! {
@@ -22,7 +22,7 @@ pub(in super::super) fn page(look: &Look, chosen: Option<&Scenario>) -> Markup {
             form method="post" action="/run" class="run" {
                 label { "Scenario "
                     select name="scenario" { @for scenario in scenario::everything() {
-                        option value=(scenario.name) selected[name.is_some_and(|name| name.split(variant::MARK).next() == Some(scenario.name))] {
+                        option value=(scenario.name) selected[name.is_some_and(|name| name.split(variant::SEPARATOR).next() == Some(scenario.name))] {
                             (scenario.name)
                             @match scenario.size {
                                 Size::Quick => {}
@@ -32,55 +32,65 @@ pub(in super::super) fn page(look: &Look, chosen: Option<&Scenario>) -> Markup {
                         }
                     } }
                 }
-                label { "at most " input type="number" name="states" min="1" max="50000000" value=(look.most_states); " states" }
-                label { "and " input type="number" name="seconds" min="1" max="3600" value=(look.most_seconds); " seconds" }
-                button type="submit" disabled[look.running] { "Search" }
-            (changes(name.unwrap_or_default()))
+                label {
+                    "at most " input type="number" name="states" min="1" max="50000000" value=(status.most_states); " states"
+                }
+                label {
+                    "and " input type="number" name="seconds" min="1" max="3600" value=(status.most_seconds); " seconds"
+                }
+                button type="submit" disabled[status.running] { "Search" }
+            (override_fields(name.unwrap_or_default()))
             }
-            @if look.scenario.is_some() { (status(look)) }
-            @if look.running { noscript { meta http-equiv="refresh" content="2"; } }
+            @if status.scenario.is_some() { (status_section(status)) }
+            @if status.running { noscript { meta http-equiv="refresh" content="2"; } }
         },
     )
 }
 
 /// The form fields that override faults and bounds. An empty field keeps the scenario's value.
-fn changes(name: &str) -> Markup {
-    let now: Vec<(&str, &str)> =
-        name.split(variant::MARK).filter_map(|change| change.split_once('=')).collect();
-    let value = |knob: &str| now.iter().find(|(name, _)| *name == knob).map(|(_, value)| *value);
+fn override_fields(name: &str) -> Markup {
+    let overrides: Vec<(&str, &str)> =
+        name.split(variant::SEPARATOR).filter_map(|change| change.split_once('=')).collect();
+    let value = |setting: &str| overrides.iter().find(|(name, _)| *name == setting).map(|(_, value)| *value);
     html! {
-        details open[!now.is_empty()] {
+        details open[!overrides.is_empty()] {
             summary { "Change its faults and bounds" }
-            p { "Leave a field empty to keep its value. A changed scenario has no expected verdict, but its results still have traces." }
-            div class="fields" { @for knob in variant::knobs() {
-                label { input type="number" name=(knob.name) min="0" max=(knob.max) value=[value(knob.name)]; " " (knob.name) }
+            p {
+                "Leave a field empty to keep its value. A changed scenario has no expected verdict, but its results still have traces."
+            }
+            div class="fields" { @for setting in variant::adjustable_settings() {
+                label {
+                    input type="number" name=(setting.name) min="0" max=(setting.max) value=[value(setting.name)]; " " (setting.name)
+                }
             } }
         }
     }
 }
 
-fn status(look: &Look) -> Markup {
+fn status_section(status: &RunStatus) -> Markup {
     let rows = [
-        ("states", look.states.to_string()),
-        ("states_per_second", look.states_per_second.to_string()),
-        ("depth", look.depth.to_string()),
-        ("frontier", look.frontier.to_string()),
-        ("seconds", format!("{:.1}", look.seconds)),
+        ("states", status.states.to_string()),
+        ("states_per_second", status.states_per_second.to_string()),
+        ("depth", status.depth.to_string()),
+        ("frontier", status.frontier.to_string()),
+        ("seconds", format!("{:.1}", status.seconds)),
     ];
     html! {
-        section id="progress" data-running=(look.running) {
-            h2 { (look.scenario.unwrap_or_default()) }
-            p role="status" { @match (look.running, look.ended) {
+        section id="progress" data-running=(status.running) {
+            h2 { (status.scenario.unwrap_or_default()) }
+            p role="status" { @match (status.running, status.ended) {
                 (true, _) => "searching \u{2026}",
-                (false, Some(why)) => { "ended early: " (why) }
+                (false, Some(reason)) => { "ended early: " (reason) }
                 (false, None) => "complete",
             } }
             dl class="numbers" { @for (name, value) in rows {
                 dt { (name.replace('_', " ").replace("per second", "/ s")) } dd data-field=(name) { (value) }
             } }
-            @if look.running { form method="post" action="/run/cancel" { button type="submit" { "Cancel" } } }
-            @if let (Some(outcome), Some(name)) = (&look.outcome, look.scenario) {
-                @let changed = name.contains(variant::MARK);
+            @if status.running {
+                form method="post" action="/run/cancel" { button type="submit" { "Cancel" } }
+            }
+            @if let (Some(outcome), Some(name)) = (&status.outcome, status.scenario) {
+                @let changed = name.contains(variant::SEPARATOR);
                 p { @match (outcome.ok, outcome.complete) {
                     _ if changed => "A changed scenario has no expected verdict.",
                     (true, _) => span class="verdict holds" { "as expected" },
@@ -88,7 +98,13 @@ fn status(look: &Look) -> Markup {
                     (false, true) => span class="verdict violated" { "NOT as expected" },
                 } }
                 table class="changes" {
-                    thead { tr { @for title in ["property", "expected", "found", "steps"] { th scope="col" { (title) } } } }
+                    thead {
+                        tr {
+                            @for title in ["property", "expected", "found", "steps"] {
+                                th scope="col" { (title) }
+                            }
+                        }
+                    }
                     tbody { @for property in &outcome.properties { tr {
                         th scope="row" { @if ["violated", "reached"].contains(&property.found) {
                             a href=(format!("/trace/{name}/{}", property.name)) { (property.name) }

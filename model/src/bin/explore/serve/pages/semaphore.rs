@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use redfence_model::semaphore::{Action, Design, PERMITS, State, Verdict};
 
-use super::shell;
+use super::served_page;
 
 /// Searches both designs, and shows the results.
 pub(in super::super) fn page() -> Markup {
@@ -29,13 +29,19 @@ pub(in super::super) fn page() -> Markup {
             }
         }
     };
-    shell("Semaphore", "/semaphore", &body)
+    served_page("Semaphore", "/semaphore", &body)
 }
 
 fn table(steps: &[(Action, State)]) -> Markup {
     html! {
         div class="wide" { table class="steps" {
-            thead { tr { @for name in ["step", "node 0", "node 1", "node 2", "admitted"] { th scope="col" { (name) } } } }
+            thead {
+                tr {
+                    @for name in ["step", "node 0", "node 1", "node 2", "admitted"] {
+                        th scope="col" { (name) }
+                    }
+                }
+            }
             tbody { @for (number, (action, state)) in (1..).zip(steps) {
                 @let holders = state.holders();
                 tr class=[(holders.len() > PERMITS).then_some("at")] {

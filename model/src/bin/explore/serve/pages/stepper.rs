@@ -17,19 +17,19 @@ pub(super) struct Pane<'a> {
 
 /// The step that a page's address selects, and the address of each step.
 #[derive(Clone, Copy)]
-pub(super) struct Addressed<'a> {
+pub(super) struct StepLinks<'a> {
     pub(super) at: usize,
     pub(super) link: &'a dyn Fn(usize) -> String,
 }
 
-/// The stepper. Unless it is `addressed`, it begins at step 0 and keeps its step in the URL's fragment.
-pub(super) fn stepper(panes: &[Pane<'_>], addressed: Option<Addressed<'_>>) -> Markup {
+/// The stepper. Unless it is `step_links`, it begins at step 0 and keeps its step in the URL's fragment.
+pub(super) fn stepper(panes: &[Pane<'_>], step_links: Option<StepLinks<'_>>) -> Markup {
     let last = panes.iter().map(|pane| pane.trace.steps.len()).max().unwrap_or(0);
-    let at = addressed.map_or(last, |addressed| addressed.at);
-    let options = Options { link: addressed.map(|it| it.link), bare: panes.len() > 1, ..Options::default() };
+    let at = step_links.map_or(last, |step_links| step_links.at);
+    let options = Options { link: step_links.map(|it| it.link), bare: panes.len() > 1, ..Options::default() };
     html! {
-        section class="stepper" aria-label="Steps" data-at=[addressed.map(|_| at)] {
-            @if addressed.is_none() {
+        section class="stepper" aria-label="Steps" data-at=[step_links.map(|_| at)] {
+            @if step_links.is_none() {
                 div class="anchors" { @for step in 0..=last { span id=(format!("step-{step}")) {} } }
             }
             div class="controls" {
@@ -38,7 +38,9 @@ pub(super) fn stepper(panes: &[Pane<'_>], addressed: Option<Addressed<'_>>) -> M
                 (button("previous", "\u{2039}", "Previous step (left arrow)"))
                 (button("next", "\u{203a}", "Next step (right arrow)"))
                 (button("last", "\u{bb}", "Last step (End)"))
-                button type="button" name="event" title="Next acquisition, fault or violation (n)" { "Next event" }
+                button type="button" name="event" title="Next acquisition, fault or violation (n)" {
+                    "Next event"
+                }
                 input class="slider" type="range" min="0" max=(last) value=(at) aria-label="Step";
                 strong class="position" { "step " (at) " of " (last) }
             }
@@ -66,7 +68,9 @@ fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'
                             None => "Nothing has happened yet.",
                         } }
                         p class="standing" {
-                            @if has_value { span class="fact value" { "Stored value " b { (stored_value(trace, number)) } } " " }
+                            @if has_value {
+                                span class="fact value" { "Stored value " b { (stored_value(trace, number)) } } " "
+                            }
                             @for name in &moment.violated {
                                 span class="verdict violated" { "\u{2717} " (name) " violated" } " "
                             }

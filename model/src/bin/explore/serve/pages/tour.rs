@@ -7,18 +7,18 @@ use redfence_model::trace::Error;
 use redfence_model::world::Property;
 
 use super::super::error::PageError;
-use super::super::story::spelled;
+use super::super::selection::format_path;
 use super::stepper::{self, Pane, stepper};
-use super::{shell, standalone};
+use super::{served_page, standalone};
 
 /// Where a lesson's page is read from. Files have no links to pages that only the server can compute.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Host {
+enum Destination {
     Server,
     Files,
 }
 
-impl Host {
+impl Destination {
     fn address(self, lesson: &Lesson) -> String {
         match self {
             Self::Server => format!("/tour/{}", lesson.name),
@@ -29,10 +29,10 @@ impl Host {
 
 /// The list of lessons.
 pub(in super::super) fn page() -> Markup {
-    shell(
+    served_page(
         "Tour",
         "/tour",
-        &html! { article class="lesson" { h1 { (tour::TITLE) } (contents(Host::Server)) } },
+        &html! { article class="lesson" { h1 { (tour::TITLE) } (contents(Destination::Server)) } },
     )
 }
 
@@ -41,11 +41,12 @@ pub(in super::super) fn lesson(name: Option<&str>) -> Result<Markup, PageError> 
     let mut numbered = (1..).zip(tour::lessons());
     let Some((number, lesson)) = numbered.find(|(_, lesson)| name.is_none_or(|name| lesson.name == name))
     else {
-        let all = tour::lessons().map(|lesson| (lesson.title.to_owned(), Host::Server.address(lesson)));
+        let all =
+            tour::lessons().map(|lesson| (lesson.title.to_owned(), Destination::Server.address(lesson)));
         let text = format!("no lesson is named `{}`", name.unwrap_or_default());
-        return Err(PageError::new(StatusCode::NOT_FOUND, text).near(all.collect()));
+        return Err(PageError::new(StatusCode::NOT_FOUND, text).with_suggestions(all.collect()));
     };
-    Ok(shell(lesson.title, "/tour", &article(number, lesson, Host::Server)?))
+    Ok(served_page(lesson.title, "/tour", &article(number, lesson, Destination::Server)?))
 }
 
 /// The name and content of each file that `explore lessons` writes.
@@ -53,40 +54,42 @@ pub(crate) fn files(manual: Option<&str>) -> Result<Vec<(String, String)>, Error
     let mut files = Vec::new();
     for (number, lesson) in (1..).zip(tour::lessons()) {
         let links = html! { a href="#lessons" { "All lessons" } @if let Some(manual) = manual { a href=(manual) { "Manual" } } };
-        let text = standalone(lesson.title, Some(links), &article(number, lesson, Host::Files)?);
+        let text = standalone(lesson.title, Some(links), &article(number, lesson, Destination::Files)?);
         if number == 1 {
             files.push(("index.html".to_owned(), text.clone()));
         }
-        files.push((Host::Files.address(lesson), text));
+        files.push((Destination::Files.address(lesson), text));
     }
     Ok(files)
 }
 
 /// A link to a lesson on the server.
 pub(super) fn link(lesson: &Lesson) -> Markup {
-    html! { a href=(Host::Server.address(lesson)) { (lesson.title) } }
+    html! { a href=(Destination::Server.address(lesson)) { (lesson.title) } }
 }
 
-fn contents(host: Host) -> Markup {
+fn contents(destination: Destination) -> Markup {
     html! {
         @for paragraph in tour::INTRODUCTION { p { (prose(paragraph)) } }
-        ol { @for lesson in tour::lessons() { li { a href=(host.address(lesson)) { (lesson.title) } } } }
+        ol {
+            @for lesson in tour::lessons() { li { a href=(destination.address(lesson)) { (lesson.title) } } }
+        }
     }
 }
 
-fn article(number: usize, lesson: &Lesson, host: Host) -> Result<Markup, Error> {
+fn article(number: usize, lesson: &Lesson, destination: Destination) -> Result<Markup, Error> {
     let runs = lesson.runs()?;
     let sides = || lesson.sides.iter().zip(&runs);
     let panes: Vec<Pane<'_>> = ["Failure", "Repair"]
         .into_iter()
         .zip(sides())
-        .map(|(role, (side, run))| pane(role, side, run, lesson.property, host))
+        .map(|(role, (side, run))| pane(role, side, run, lesson.property, destination))
         .collect();
     let repair = lesson.sides[1].scenario;
     Ok(html! {
         article class="lesson" {
             div class="stage" {
-                header { h1 { (number) ". " (lesson.title) } (pager(number, host)) }
+                header { h1 { (number) ". " (lesson.title) } (pager(number, destination)) }
                 p class="setting" {
                     (prose(lesson.setting))
                     @if number == 1 { " " a href="#lessons" { "New to Redlock?" } }
@@ -98,48 +101,56 @@ fn article(number: usize, lesson: &Lesson, host: Host) -> Result<Markup, Error> 
             h2 id="conclusion" { "Conclusion" }
             p { (prose(lesson.conclusion)) }
             p {
-                @match host {
-                    Host::Server => { "A " a href=(format!("/scenarios#{repair}")) { "search" } " of the repair" },
-                    Host::Files => { "A search of the repair, " code { "explore check " (repair) } "," },
+                @match destination {
+                    Destination::Server => { "A " a href=(format!("/scenarios#{repair}")) { "search" } " of the repair" },
+                    Destination::Files => { "A search of the repair, " code { "explore check " (repair) } "," },
                 }
                 " finds no schedule within its bounds that violates " code { (lesson.property.as_str()) } "."
             }
             @if let Some(next) = tour::lessons().nth(number) {
-                p { a class="button primary" rel="next" href=(host.address(next)) { "Next: " (next.title) } }
+                p {
+                    a class="button primary" rel="next" href=(destination.address(next)) {
+                        "Next: " (next.title)
+                    }
+                }
             }
             div class="sides" { @for (side, run) in sides() { (table(side, run)) } }
             p class="keys" { (tour::explanation(&runs)) }
             h2 id="lessons" { (tour::TITLE) }
-            (contents(host))
+            (contents(destination))
         }
     })
 }
 
-fn pager(current: usize, host: Host) -> Markup {
+fn pager(current: usize, destination: Destination) -> Markup {
     html! {
         nav class="pager" aria-label="Lessons" { @for (number, lesson) in (1..).zip(tour::lessons()) {
-            a href=(host.address(lesson)) title=(lesson.title) aria-label=(format!("{number}. {}", lesson.title))
+            a href=(destination.address(lesson)) title=(lesson.title) aria-label=(format!("{number}. {}", lesson.title))
                 aria-current=[(number == current).then_some("page")] { (number) }
         } }
     }
 }
 
-fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, host: Host) -> Pane<'a> {
+fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, destination: Destination) -> Pane<'a> {
     let trace = &run.trace;
     let heading = html! {
         h2 { span class=(role.to_lowercase()) { (role) ":" } " " (side.title) }
-        @if host == Host::Server { a class="details" href=(start(run)) { "Step through it" } }
+        @if destination == Destination::Server {
+            a class="details" href=(trace_url(run)) { "Step through it" }
+        }
     };
     // The stepper shows the stored value itself.
     let columns: Vec<_> = run.columns().into_iter().filter(|(heading, _)| *heading != "Value").collect();
-    let is_kept = !trace.moments().any(|moment| moment.violated.contains(&property.name()));
+    let holds = !trace.moments().any(|moment| moment.violated.contains(&property.name()));
     let note = |at: usize| {
         html! {
-            @if is_kept && at == trace.steps.len() {
+            @if holds && at == trace.steps.len() {
                 span class="verdict holds" { "\u{2713} " (property.name()) " holds" } " "
                 a class="fact" href="#conclusion" { "Conclusion \u{2193}" } " "
             }
-            @for (heading, cell) in &columns { span class="fact" { (heading) " " b { (cell(trace, at)) } } " " }
+            @for (heading, cell) in &columns {
+                span class="fact" { (heading) " " b { (cell(trace, at)) } } " "
+            }
             @match run.scenes.iter().find(|(_, steps)| steps.contains(&at)) {
                 Some((Scene(caption, ..), steps)) => span class="caption" { (tour::numbers(steps)) ": " (caption) },
                 None => span class="caption" { "Press Play, or step with the arrow keys." },
@@ -163,7 +174,9 @@ fn table(side: &Side, run: &Run) -> Markup {
                 tbody { @for (Scene(caption, ..), steps) in &run.scenes {
                     @let end = *steps.end();
                     tr class=[run.violates(steps).then_some("violated")] {
-                        th scope="row" { a href=(format!("#step-{end}")) data-go=(end) { (tour::numbers(steps)) } }
+                        th scope="row" {
+                            a href=(format!("#step-{end}")) data-go=(end) { (tour::numbers(steps)) }
+                        }
                         td { (caption) }
                         @for (_, cell) in &columns { td { (cell(trace, end)) } }
                     }
@@ -174,8 +187,8 @@ fn table(side: &Side, run: &Run) -> Markup {
 }
 
 /// The address of a run's trace page, at step 0.
-fn start(run: &Run) -> String {
-    format!("/path/{}?steps={}&at=0", run.trace.scenario, spelled(&run.trace.path().unwrap_or_default()))
+fn trace_url(run: &Run) -> String {
+    format!("/path/{}?steps={}&at=0", run.trace.scenario, format_path(&run.trace.path().unwrap_or_default()))
 }
 
 /// Text with code between backticks.

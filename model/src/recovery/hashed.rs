@@ -4,27 +4,27 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::world::mix;
+use crate::world::hash_with;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shared<T> {
+pub(super) struct Hashed<T> {
     digest: u64,
     value: Arc<T>,
 }
 
-impl<T: Clone + Hash> Shared<T> {
+impl<T: Clone + Hash> Hashed<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { digest: mix(|hasher| value.hash(hasher)), value: Arc::new(value) }
+        Self { digest: hash_with(|hasher| value.hash(hasher)), value: Arc::new(value) }
     }
 
-    pub(super) fn change<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> R {
-        let result = change(Arc::make_mut(&mut self.value));
-        self.digest = mix(|hasher| self.value.hash(hasher));
+    pub(super) fn update<R>(&mut self, update: impl FnOnce(&mut T) -> R) -> R {
+        let result = update(Arc::make_mut(&mut self.value));
+        self.digest = hash_with(|hasher| self.value.hash(hasher));
         result
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for Hashed<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -32,7 +32,7 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-impl<T> Hash for Shared<T> {
+impl<T> Hash for Hashed<T> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write_u64(self.digest);
     }

@@ -9,23 +9,23 @@ use redfence_model::trace::{self, Trace};
 use redfence_model::world::Property;
 
 use super::error::PageError;
-use super::paths::Paths;
+use super::paths::ShortestPaths;
 use super::variant;
 
 /// Paths with more steps are refused.
-const LONGEST: usize = 1_000;
+const MAX_STEPS: usize = 1_000;
 
 /// A path through a scenario, with its trace and how it was selected.
-pub(super) struct Story {
+pub(super) struct SelectedTrace {
     pub(super) scenario: Scenario,
     pub(super) path: Vec<usize>,
-    pub(super) source: Source,
+    pub(super) source: PathSource,
     pub(super) trace: Trace,
 }
 
 /// Where a path comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum PathSource {
     /// The shortest path to a violation or an instance of this property.
     Shortest(Property),
     /// A path chosen step by step, possibly forked from the shortest path for this property.
@@ -55,17 +55,17 @@ impl Export {
     }
 }
 
-impl Story {
+impl SelectedTrace {
     /// The shortest trace to a violation or an instance of a property.
     pub(super) fn shortest(
-        paths: &Paths,
+        paths: &ShortestPaths,
         name: &str,
         property: &str,
-        node_timeout: Duration,
+        timeout: Duration,
     ) -> Result<Self, PageError> {
         let scenario = scenario(name)?;
         let property = self::property(&scenario, property)?;
-        let Some(path) = paths.shortest(&scenario.clone().into(), property.as_str(), node_timeout)? else {
+        let Some(path) = paths.shortest(&scenario.clone().into(), property.as_str(), timeout)? else {
             return Err(PageError::new(
                 StatusCode::NOT_FOUND,
                 format!(
@@ -73,9 +73,9 @@ impl Story {
                     redfence_model::report::looked_for(property.as_str(), property.kind())
                 ),
             )
-            .near(vec![(format!("search {name} again"), format!("/run?scenario={name}"))]));
+            .with_suggestions(vec![(format!("search {name} again"), format!("/run?scenario={name}"))]));
         };
-        Self::new(scenario, path, Source::Shortest(property))
+        Self::new(scenario, path, PathSource::Shortest(property))
     }
 
     /// Builds the trace whose steps a URL lists.
@@ -83,17 +83,17 @@ impl Story {
         let scenario = scenario(name)?;
         let from = query.get("from").map(|from| property(&scenario, from)).transpose()?;
         let path = steps(query.get("steps").map_or("", String::as_str))?;
-        Self::new(scenario, path, Source::Chosen(from))
+        Self::new(scenario, path, PathSource::Chosen(from))
     }
 
     /// The trace that this one was forked from, if any, provided that its search has finished.
-    pub(super) fn origin(&self, paths: &Paths) -> Option<Self> {
-        let Source::Chosen(Some(property)) = self.source else { return None };
-        Self::shortest(paths, self.scenario.name, &property.name(), super::paths::A_MOMENT).ok()
+    pub(super) fn origin(&self, paths: &ShortestPaths) -> Option<Self> {
+        let PathSource::Chosen(Some(property)) = self.source else { return None };
+        Self::shortest(paths, self.scenario.name, &property.name(), super::paths::PAGE_TIMEOUT).ok()
     }
 
     /// Replays `path` to record its trace.
-    pub(super) fn new(scenario: Scenario, path: Vec<usize>, source: Source) -> Result<Self, PageError> {
+    pub(super) fn new(scenario: Scenario, path: Vec<usize>, source: PathSource) -> Result<Self, PageError> {
         let trace = trace::record(&scenario, &path)?;
         Ok(Self { scenario, path, source, trace })
     }
@@ -104,29 +104,29 @@ impl Story {
     }
 
     /// The URL of this trace at step `at`.
-    pub(super) fn at(&self, at: usize) -> String {
+    pub(super) fn url_at(&self, at: usize) -> String {
         let name = self.scenario.name;
         match self.source {
-            Source::Shortest(property) => format!("/trace/{name}/{}?at={at}", property.name()),
-            Source::Chosen(_) => self.chosen_at(&self.path, at),
+            PathSource::Shortest(property) => format!("/trace/{name}/{}?at={at}", property.name()),
+            PathSource::Chosen(_) => self.path_url(&self.path, at),
         }
     }
 
     /// The URL of the fork that takes `action` after step `at`.
     pub(super) fn fork(&self, at: usize, action: usize) -> String {
-        self.chosen_at(&[&self.path[..at], &[action]].concat(), at + 1)
+        self.path_url(&[&self.path[..at], &[action]].concat(), at + 1)
     }
 
-    fn chosen_at(&self, path: &[usize], at: usize) -> String {
+    fn path_url(&self, path: &[usize], at: usize) -> String {
         let from = self.property().map_or(String::new(), |property| format!("&from={}", property.name()));
-        format!("/path/{}?steps={}&at={at}{from}", self.scenario.name, spelled(path))
+        format!("/path/{}?steps={}&at={at}{from}", self.scenario.name, format_path(path))
     }
 
     /// The property of this shortest trace, or of the one that it was forked from.
     pub(super) fn property(&self) -> Option<Property> {
         match self.source {
-            Source::Shortest(property) => Some(property),
-            Source::Chosen(from) => from,
+            PathSource::Shortest(property) => Some(property),
+            PathSource::Chosen(from) => from,
         }
     }
 
@@ -134,22 +134,22 @@ impl Story {
     pub(super) fn export(&self, form: &str) -> String {
         let name = self.scenario.name;
         match self.source {
-            Source::Shortest(property) => format!("/trace/{name}/{}/{form}", property.name()),
-            Source::Chosen(_) => format!("/path/{name}/{form}?steps={}", spelled(&self.path)),
+            PathSource::Shortest(property) => format!("/trace/{name}/{}/{form}", property.name()),
+            PathSource::Chosen(_) => format!("/path/{name}/{form}?steps={}", format_path(&self.path)),
         }
     }
 
     /// The value that identifies this trace in a `/compare` URL.
-    pub(super) fn reference(&self) -> String {
+    pub(super) fn trace_id(&self) -> String {
         match self.source {
-            Source::Shortest(property) => format!("{}/{}", self.scenario.name, property.name()),
-            Source::Chosen(_) => format!("{}/{}", self.scenario.name, spelled(&self.path)),
+            PathSource::Shortest(property) => format!("{}/{}", self.scenario.name, property.name()),
+            PathSource::Chosen(_) => format!("{}/{}", self.scenario.name, format_path(&self.path)),
         }
     }
 }
 
 /// Formats a path for a URL; `-` is the empty path.
-pub(super) fn spelled(path: &[usize]) -> String {
+pub(super) fn format_path(path: &[usize]) -> String {
     match path {
         [] => "-".into(),
         path => path.iter().map(usize::to_string).collect::<Vec<_>>().join("."),
@@ -161,22 +161,22 @@ pub(super) fn steps(text: &str) -> Result<Vec<usize>, PageError> {
     if text.is_empty() || text == "-" {
         return Ok(Vec::new());
     }
-    let wrong = |step: &str| {
+    let invalid = |step: &str| {
         PageError::new(
             StatusCode::BAD_REQUEST,
             format!("steps are numbers separated by dots, as in 0.2.1, not `{step}`"),
         )
     };
     let path: Vec<usize> =
-        text.split('.').map(|step| step.parse().map_err(|_| wrong(step))).collect::<Result<_, _>>()?;
-    if path.len() > LONGEST {
-        return Err(PageError::new(StatusCode::BAD_REQUEST, format!("a path has at most {LONGEST} steps")));
+        text.split('.').map(|step| step.parse().map_err(|_| invalid(step))).collect::<Result<_, _>>()?;
+    if path.len() > MAX_STEPS {
+        return Err(PageError::new(StatusCode::BAD_REQUEST, format!("a path has at most {MAX_STEPS} steps")));
     }
     Ok(path)
 }
 
 /// Parses the `at` parameter, which selects a step.
-pub(super) fn at(query: &HashMap<String, String>) -> Result<Option<usize>, PageError> {
+pub(super) fn parse_step(query: &HashMap<String, String>) -> Result<Option<usize>, PageError> {
     let number = |text: &String| {
         text.parse().map_err(|_| {
             PageError::new(StatusCode::BAD_REQUEST, format!("`at` is the number of a step, not `{text}`"))
@@ -187,12 +187,14 @@ pub(super) fn at(query: &HashMap<String, String>) -> Result<Option<usize>, PageE
 
 /// Finds a scenario, and applies any overrides in its name, such as `~pause=1`.
 pub(super) fn scenario(name: &str) -> Result<Scenario, PageError> {
-    if let Some((base, changes)) = name.split_once(variant::MARK) {
-        return variant::changed(scenario(base)?, changes);
+    if let Some((base, changes)) = name.split_once(variant::SEPARATOR) {
+        return variant::with_overrides(scenario(base)?, changes);
     }
-    scenario::find(name).map_err(|near| {
-        let near = near.into_iter().map(|name| (name.to_owned(), format!("/path/{name}"))).collect();
-        PageError::new(StatusCode::NOT_FOUND, format!("no scenario is named `{name}`")).near(near)
+    scenario::find(name).map_err(|suggestions| {
+        let suggestions =
+            suggestions.into_iter().map(|name| (name.to_owned(), format!("/path/{name}"))).collect();
+        PageError::new(StatusCode::NOT_FOUND, format!("no scenario is named `{name}`"))
+            .with_suggestions(suggestions)
     })
 }
 
@@ -204,11 +206,12 @@ pub(super) fn property(scenario: &Scenario, name: &str) -> Result<Property, Page
         return Ok(*property);
     }
     let names = || all.iter().map(|(name, _)| name.as_str());
-    let near = match similar(name, names()) {
-        near if near.is_empty() => names().collect(),
-        near => near,
+    let suggestions = match similar(name, names()) {
+        suggestions if suggestions.is_empty() => names().collect(),
+        suggestions => suggestions,
     };
     let link = |property: &str| (property.to_owned(), format!("/trace/{}/{property}", scenario.name));
     let text = format!("{} has no property named `{name}`", scenario.name);
-    Err(PageError::new(StatusCode::NOT_FOUND, text).near(near.into_iter().map(link).collect()))
+    Err(PageError::new(StatusCode::NOT_FOUND, text)
+        .with_suggestions(suggestions.into_iter().map(link).collect()))
 }

@@ -13,7 +13,7 @@ use std::hash::{Hash, Hasher};
 use ahash::AHasher;
 use redfence_proto::{ByNode, NodeId};
 
-use super::digests::{Digests, mix};
+use super::digests::{Digests, hash_with};
 use super::entries::Entries;
 use super::node::{Common, Node};
 use super::state::{Client, Resource, State};
@@ -30,7 +30,7 @@ impl<const N: usize, const C: usize> State<N, C> {
             for at in 0..N {
                 let link = || before.is_none_or(|before| before.links[index][at] != self.links[index][at]);
                 if client || link() {
-                    self.digests.cells[index][at] = self.cell_digest(index, at);
+                    self.digests.connections[index][at] = self.connection_digest(index, at);
                 }
             }
         }
@@ -41,21 +41,21 @@ impl<const N: usize, const C: usize> State<N, C> {
     pub fn fingerprint(&self) -> u64 {
         let identity: [usize; C] = std::array::from_fn(|index| index);
         if !self.symmetric || !self.alike {
-            return self.numbered(&identity, self.symmetric);
+            return self.hash_permuted(&identity, self.symmetric);
         }
-        let rank: [u64; C] = std::array::from_fn(|index| self.digests.rank(index));
+        let sort_key: [u64; C] = std::array::from_fn(|index| self.digests.sort_key(index));
         let mut order = identity;
-        order.sort_unstable_by_key(|&index| rank[index]);
-        let mut least = u64::MAX;
-        each_order(&mut order, 0, &rank, &mut |order| {
-            least = least.min(self.numbered(order, true));
+        order.sort_unstable_by_key(|&index| sort_key[index]);
+        let mut min = u64::MAX;
+        for_each_tied_order(&mut order, 0, &sort_key, &mut |order| {
+            min = min.min(self.hash_permuted(order, true));
         });
-        least
+        min
     }
 
     fn client_digest(&self, client: &Client<N>) -> u64 {
-        mix(|h| {
-            let small = [
+        hash_with(|h| {
+            let bytes = [
                 client.attempt,
                 client.best,
                 client.clock.cast_unsigned(),
@@ -65,7 +65,7 @@ impl<const N: usize, const C: usize> State<N, C> {
                 client.before,
                 u8::from(client.outdated) | u8::from(client.too_late) << 1,
             ];
-            h.write_u64(u64::from_le_bytes(small));
+            h.write_u64(u64::from_le_bytes(bytes));
             match &client.session {
                 None => h.write_u8(0),
                 Some(session) => session.hash_shared(h),
@@ -74,8 +74,8 @@ impl<const N: usize, const C: usize> State<N, C> {
     }
 
     /// The digest of a client's connection to a node, and of what its session knows of that node.
-    fn cell_digest(&self, index: usize, at: usize) -> u64 {
-        mix(|h| {
+    fn connection_digest(&self, index: usize, at: usize) -> u64 {
+        hash_with(|h| {
             self.links[index][at].words().iter().for_each(|&word| h.write_u64(word));
             if let Some(session) = &self.clients[index].session {
                 session.hash_node(NodeId::new(at), h);
@@ -84,72 +84,72 @@ impl<const N: usize, const C: usize> State<N, C> {
     }
 
     /// A sort key for a node that is independent of the numbering of nodes and clients.
-    pub(super) fn column(&self, at: usize) -> u64 {
+    pub(super) fn node_sort_key(&self, at: usize) -> u64 {
         let node = &self.nodes[at];
         let saved = self.saved.as_ref().map(|saved| &saved[at]);
         let mut clients: [u64; C] = std::array::from_fn(|index| {
-            let signature = |node: &Node| {
-                let signed = node.signer.client().is_some_and(|client| usize::from(client) == index);
-                if signed { node.signer.attempt() + 1 } else { 0 }
+            let owning_attempt = |node: &Node| {
+                let is_owner = node.signer.client().is_some_and(|client| usize::from(client) == index);
+                if is_owner { node.signer.attempt() + 1 } else { 0 }
             };
-            mix(|h| {
-                h.write_u64(self.digests.rank(index));
-                h.write_u64(self.digests.cells[index][at]);
-                h.write_u8(signature(node));
-                h.write_u8(saved.map_or(0, signature));
+            hash_with(|h| {
+                h.write_u64(self.digests.sort_key(index));
+                h.write_u64(self.digests.connections[index][at]);
+                h.write_u8(owning_attempt(node));
+                h.write_u8(saved.map_or(0, owning_attempt));
             })
         });
         if self.alike {
             clients.sort_unstable();
         }
-        mix(|h| {
+        hash_with(|h| {
             for node in [Some(node), saved].into_iter().flatten() {
-                h.write_u64(node.word(&[0; C]));
+                h.write_u64(node.pack_word(&[0; C]));
             }
             clients.iter().for_each(|&client| h.write_u64(client));
             self.joiners.iter().for_each(|joiner| joiner.hash_node(NodeId::new(at), h));
         })
     }
 
-    fn numbered(&self, order: &[usize; C], sort: bool) -> u64 {
-        let Digests { clients, cells } = &self.digests;
-        let mut place = [0u8; C];
+    fn hash_permuted(&self, order: &[usize; C], sort: bool) -> u64 {
+        let Digests { clients, connections } = &self.digests;
+        let mut permutation = [0u8; C];
         for (to, &from) in (0u8..).zip(order) {
-            place[from] = to;
+            permutation[from] = to;
         }
         let mut columns: [u64; N] = std::array::from_fn(|at| {
-            mix(|h| {
-                self.nodes[at].feed(&place, h);
+            hash_with(|h| {
+                self.nodes[at].hash_into(&permutation, h);
                 if let Some(saved) = &self.saved {
-                    saved[at].feed(&place, h);
+                    saved[at].hash_into(&permutation, h);
                 }
-                order.iter().for_each(|&index| h.write_u64(cells[index][at]));
+                order.iter().for_each(|&index| h.write_u64(connections[index][at]));
                 self.joiners.iter().for_each(|joiner| joiner.hash_node(NodeId::new(at), h));
                 if let Some(takeovers) = &self.takeovers {
-                    takeovers.hash_node(at, &place, h);
+                    takeovers.hash_node(at, &permutation, h);
                 }
             })
         });
         if sort {
             columns.sort_unstable();
         }
-        mix(|h| {
+        hash_with(|h| {
             columns.iter().for_each(|&column| h.write_u64(column));
             order.iter().for_each(|&index| h.write_u64(clients[index]));
             self.joiners.iter().for_each(|joiner| joiner.hash_shared(h));
             h.write_u64(self.issued);
             if let Some(takeovers) = &self.takeovers {
-                takeovers.hash_shared(&place, h);
+                takeovers.hash_shared(&permutation, h);
             }
             // With `Guard::Claim`, `mark` identifies a client, so it is renumbered too.
             let mark = match self.resource {
-                Resource { mark, claimed } if claimed > 0 => place[usize::from(mark - 1)] + 1,
+                Resource { mark, claimed } if claimed > 0 => permutation[usize::from(mark - 1)] + 1,
                 Resource { mark, .. } => mark,
             };
             let [low, high] = self.breaches.bits().to_le_bytes();
             let (claimed, Lease { stage, promised }) = (self.resource.claimed, self.lease);
-            let small = [mark, claimed, low, high, stage as u8, promised, self.ticks, self.cue];
-            h.write_u64(u64::from_le_bytes(small));
+            let bytes = [mark, claimed, low, high, stage as u8, promised, self.ticks, self.cue];
+            h.write_u64(u64::from_le_bytes(bytes));
             h.write(&self.budget);
         })
     }
@@ -157,17 +157,17 @@ impl<const N: usize, const C: usize> State<N, C> {
 
 impl Node {
     /// Hashes the whole node, with clients renumbered by `permutation`.
-    fn feed(&self, place: &[u8], hasher: &mut AHasher) {
-        hasher.write_u64(self.word(place));
+    fn hash_into(&self, permutation: &[u8], hasher: &mut AHasher) {
+        hasher.write_u64(self.pack_word(permutation));
         if self.entries != Entries::default() {
-            hasher.write_u32(self.entries.word(|owner| owner.placed(place)));
+            hasher.write_u32(self.entries.pack_word(|owner| owner.permuted(permutation)));
             hasher.write_u128(self.entries.seating_word());
         }
     }
 
     /// Packs all fields except `entries` into one word, with clients renumbered by `permutation`.
-    pub(crate) fn word(&self, place: &[u8]) -> u64 {
-        let signer = u64::from(self.signer.placed(place).bits());
+    pub(crate) fn pack_word(&self, permutation: &[u8]) -> u64 {
+        let signer = u64::from(self.signer.permuted(permutation).bits());
         let Common { cluster, nodes, longest, trusted } = self.terms;
         let parts = [
             // The top bit of `nodes` is stored separately. This word breaks ties between clients, so shifting
@@ -193,7 +193,7 @@ impl Node {
 }
 
 /// Every order of the clients in which their digests ascend.
-pub(crate) fn each_order<const C: usize>(
+pub(crate) fn for_each_tied_order<const C: usize>(
     order: &mut [usize; C],
     from: usize,
     digests: &[u64; C],
@@ -205,7 +205,7 @@ pub(crate) fn each_order<const C: usize>(
     for other in from..C {
         if digests[order[other]] == digests[order[from]] {
             order.swap(from, other);
-            each_order(order, from + 1, digests, visit);
+            for_each_tied_order(order, from + 1, digests, visit);
             order.swap(from, other);
         }
     }

@@ -7,76 +7,81 @@ use redfence_model::world::{Kind, Property};
 use redfence_model::{scenario, tour};
 
 use super::super::error::PageError;
-use super::super::story::{Source, Story};
-use super::matrix::repairs;
-use super::shell;
-use super::stepper::{self, Addressed, Pane, stepper};
+use super::super::selection::{PathSource, SelectedTrace};
+use super::matrix::repaired_scenario;
+use super::served_page;
+use super::stepper::{self, Pane, StepLinks, stepper};
 
 /// Renders the trace at step `at`, by default the last. A fork also shows the trace that it came from.
 pub(in super::super) fn page(
-    story: &Story,
+    selected: &SelectedTrace,
     at: Option<usize>,
-    origin: Option<&Story>,
+    origin: Option<&SelectedTrace>,
 ) -> Result<Markup, PageError> {
-    let last = story.len();
+    let last = selected.len();
     let at = at.unwrap_or(last);
     if at > last {
         return Err(PageError::new(
             StatusCode::NOT_FOUND,
             format!("there is no step {at}: the trace has {last} steps"),
         )
-        .near(vec![(format!("step {last}"), story.at(last))]));
+        .with_suggestions(vec![(format!("step {last}"), selected.url_at(last))]));
     }
-    let possible = choices(&story.scenario, &story.path[..at])?;
-    let trace = &story.trace;
-    let link = |step: usize| story.at(step);
-    let pane = Pane { trace, heading: None, notes: (0..=last).map(|at| standing(story, at)).collect() };
-    let title = format!("{} step {at}", story.scenario.name);
-    Ok(shell(
+    let possible = choices(&selected.scenario, &selected.path[..at])?;
+    let trace = &selected.trace;
+    let link = |step: usize| selected.url_at(step);
+    let pane =
+        Pane { trace, heading: None, notes: (0..=last).map(|at| property_badges(selected, at)).collect() };
+    let title = format!("{} step {at}", selected.scenario.name);
+    Ok(served_page(
         &title,
         "",
         &html! {
-            h1 class="small" { (heading(story)) }
+            h1 class="small" { (heading(selected)) }
             div class="story" {
                 div {
-                    (stepper(&[pane], Some(Addressed { at, link: &link })))
-                    @if let Some(origin) = origin { (forked(story, origin)) }
+                    (stepper(&[pane], Some(StepLinks { at, link: &link })))
+                    @if let Some(origin) = origin { (fork_origin(selected, origin)) }
                 }
                 div class="panel" {
-                    (what_if(story, at, &possible))
+                    (next_steps(selected, at, &possible))
                     (differences(trace, at))
-                    (links(story))
+                    (links(selected))
                 }
             }
-            (whole_state(trace, at))
-            (as_table(trace, at, &link))
+            (state_tables(trace, at))
+            (collapsed_table(trace, at, &link))
         },
     ))
 }
 
-fn heading(story: &Story) -> Markup {
-    let name = story.scenario.name;
+fn heading(selected: &SelectedTrace) -> Markup {
+    let name = selected.scenario.name;
     html! {
-        @match story.source {
-            Source::Shortest(property) => { (name) ": shortest trace to " em { (property.name()) } },
-            Source::Chosen(Some(property)) => {
+        @match selected.source {
+            PathSource::Shortest(property) => { (name) ": shortest trace to " em { (property.name()) } },
+            PathSource::Chosen(Some(property)) => {
                 (name) ": what if? "
-                small { "forked from " a href=(format!("/trace/{name}/{}", property.name())) { "the trace to " (property.name()) } }
+                small {
+                    "forked from " a href=(format!("/trace/{name}/{}", property.name())) {
+                        "the trace to " (property.name())
+                    }
+                }
             }
-            Source::Chosen(None) => { (name) ": step by step" },
+            PathSource::Chosen(None) => { (name) ": step by step" },
         }
     }
 }
 
 /// The trace that a fork comes from, with the last step they share marked.
-fn forked(story: &Story, origin: &Story) -> Markup {
-    let shared = story.path.iter().zip(&origin.path).take_while(|(one, other)| one == other).count();
+fn fork_origin(selected: &SelectedTrace, origin: &SelectedTrace) -> Markup {
+    let shared = selected.path.iter().zip(&origin.path).take_while(|(one, other)| one == other).count();
     html! {
         section {
             h2 { "The trace it was forked from" @if shared < origin.len() { ", after step " (shared) } }
             ol class="origin" { @for step in &origin.trace.steps {
                 li class=[(step.number > shared).then_some("other-way")] {
-                    a href=(origin.at(step.number)) { (step.sentence) }
+                    a href=(origin.url_at(step.number)) { (step.sentence) }
                     @for name in &step.after.violated { " " span class="verdict violated" { (name) } }
                 }
             } }
@@ -85,10 +90,10 @@ fn forked(story: &Story, origin: &Story) -> Markup {
 }
 
 /// The properties that still hold after a step, and those that it reaches.
-fn standing(story: &Story, at: usize) -> Markup {
-    let violated = &story.trace.moment(at).violated;
-    let step = at.checked_sub(1).map(|index| &story.trace.steps[index]);
-    let expect = story.scenario.expect.iter().map(|expect| expect.property);
+fn property_badges(selected: &SelectedTrace, at: usize) -> Markup {
+    let violated = &selected.trace.moment(at).violated;
+    let step = at.checked_sub(1).map(|index| &selected.trace.steps[index]);
+    let expect = selected.scenario.expect.iter().map(|expect| expect.property);
     let always = expect.filter(|property| property.kind() == Kind::Always).map(Property::name);
     html! {
         @for name in always.filter(|name| !violated.contains(name)) {
@@ -109,9 +114,15 @@ pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
                 p { "Only the messages in flight." }
             } @else {
                 table class="changes" {
-                    thead { tr { @for title in ["whose", "what", "before", "after"] { th scope="col" { (title) } } } }
+                    thead {
+                        tr {
+                            @for title in ["whose", "what", "before", "after"] { th scope="col" { (title) } }
+                        }
+                    }
                     tbody { @for change in changes {
-                        tr { th scope="row" { (change.lane) } td { (field_label(&change.field)) } td { (change.before) } td { ins { (change.after) } } }
+                        tr {
+                            th scope="row" { (change.lane) } td { (field_label(&change.field)) } td { (change.before) } td { ins { (change.after) } }
+                        }
                     } }
                 }
             }
@@ -119,20 +130,20 @@ pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
     }
 }
 
-fn what_if(story: &Story, at: usize, possible: &[Choice]) -> Markup {
-    let taken = story.path.get(at);
+fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice]) -> Markup {
+    let taken = selected.path.get(at);
     html! {
         section id="choices" data-follows {
             h2 { "What can happen next" }
             @if possible.is_empty() { p { "No further step is possible." } }
             ol class="choices" {
                 @for choice in possible {
-                    @let here = taken == Some(&choice.action);
+                    @let is_taken = taken == Some(&choice.action);
                     li class=[choice.fault.then_some("fault")] {
-                        @if here {
-                            a href=(story.at(at + 1)) data-go=(at + 1) { (choice.sentence) } small { " \u{2014} happened here" }
+                        @if is_taken {
+                            a href=(selected.url_at(at + 1)) data-go=(at + 1) { (choice.sentence) } small { " \u{2014} happened here" }
                         } @else {
-                            a href=(story.fork(at, choice.action)) { (choice.sentence) }
+                            a href=(selected.fork(at, choice.action)) { (choice.sentence) }
                         }
                         @for name in &choice.violates { " " span class="verdict violated" { (name) } }
                     }
@@ -142,12 +153,12 @@ fn what_if(story: &Story, at: usize, possible: &[Choice]) -> Markup {
     }
 }
 
-fn links(story: &Story) -> Markup {
+fn links(selected: &SelectedTrace) -> Markup {
     let all = scenario::all();
-    let name = story.scenario.name;
-    let mine = story.reference();
-    let compare = |other: &str| format!("/compare?a={mine}&b={other}");
-    let failure = repairs(name, &all);
+    let name = selected.scenario.name;
+    let trace_id = selected.trace_id();
+    let compare = |other: &str| format!("/compare?a={trace_id}&b={other}");
+    let failure = repaired_scenario(name, &all);
     html! {
         section {
             h2 { "Beside it" }
@@ -155,23 +166,29 @@ fn links(story: &Story) -> Markup {
                 @for lesson in tour::lessons().filter(|lesson| lesson.sides.iter().any(|side| side.scenario == name)) {
                     li { "lesson: " (super::tour::link(lesson)) }
                 }
-                @for repair in all.iter().filter(|other| repairs(other.name, &all) == Some(name)) {
+                @for repair in all.iter().filter(|other| repaired_scenario(other.name, &all) == Some(name)) {
                     li { a href=(compare(repair.name)) { "the same steps in " (repair.name) } }
                 }
-                @if let Some(failure) = failure { li { a href=(format!("/scenarios#{failure}")) { "repairs " (failure) } } }
-                @if let (Source::Chosen(Some(property)), true) = (story.source, story.len() > 0) {
-                    li { a href=(format!("/compare?a={name}/{}&b={mine}", property.name())) { "side by side with the trace it was forked from" } }
+                @if let Some(failure) = failure {
+                    li { a href=(format!("/scenarios#{failure}")) { "repairs " (failure) } }
+                }
+                @if let (PathSource::Chosen(Some(property)), true) = (selected.source, selected.len() > 0) {
+                    li {
+                        a href=(format!("/compare?a={name}/{}&b={trace_id}", property.name())) {
+                            "side by side with the trace it was forked from"
+                        }
+                    }
                 }
                 li { "take it away: "
-                    a href=(story.export("json")) download { "JSON" } ", "
-                    a href=(story.export("svg")) download { "SVG" } ", "
-                    a href=(story.export("html")) download { "one HTML file" } }
+                    a href=(selected.export("json")) download { "JSON" } ", "
+                    a href=(selected.export("svg")) download { "SVG" } ", "
+                    a href=(selected.export("html")) download { "one HTML file" } }
                 li { a href=(format!("/run?scenario={name}")) { "search this scenario" } }
             }
             p class="keys" {
                 (stepper::keys()) ", " kbd { "1" } "\u{2013}" kbd { "9" } " what happens next"
             }
-            (assumptions(&story.trace))
+            (assumptions(&selected.trace))
         }
     }
 }
@@ -180,13 +197,15 @@ fn links(story: &Story) -> Markup {
 pub(super) fn assumptions(trace: &Trace) -> Markup {
     html! {
         details { summary { "What is assumed" }
-            dl { @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } } }
+            dl {
+                @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } }
+            }
         }
     }
 }
 
 /// Every field at a moment; what the last step changed is marked.
-pub(super) fn whole_state(trace: &Trace, at: usize) -> Markup {
+pub(super) fn state_tables(trace: &Trace, at: usize) -> Markup {
     let fields = trace.moment(at).fields();
     let changes: &[Change] = at.checked_sub(1).map_or(&[], |index| &trace.steps[index].changes);
     let changed =
@@ -196,10 +215,10 @@ pub(super) fn whole_state(trace: &Trace, at: usize) -> Markup {
             h2 { "Everything after step " (at) }
             div class="cards" {
                 @for lane in &trace.lanes {
-                    @let mine = fields.iter().filter(|(whose, _, _)| *whose == lane.id);
+                    @let lane_fields = fields.iter().filter(|(lane_id, _, _)| *lane_id == lane.id);
                     table class="card" {
                         caption { (lane.id) }
-                        tbody { @for (_, field, value) in mine {
+                        tbody { @for (_, field, value) in lane_fields {
                             tr class=[changed(&lane.id, field).then_some("changed")] {
                                 th scope="row" { (field_label(field)) }
                                 td { @if changed(&lane.id, field) { ins { (value) } } @else { (value) } }
@@ -226,7 +245,7 @@ fn field_label(field: &str) -> &str {
 }
 
 /// The table of steps, in a collapsed section.
-pub(super) fn as_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Markup {
+pub(super) fn collapsed_table(trace: &Trace, at: usize, link: &dyn Fn(usize) -> String) -> Markup {
     html! {
         details class="table-form" {
             summary { "The diagram as a table" }
@@ -279,7 +298,9 @@ pub(in super::super) fn table(
                             @if let Some(token) = client.token { ", token " (token) } }
                     } }
                     td { @for node in &moment.nodes { @if let Some(key) = &node.key {
-                        span class="sent" { (node.lane) ": " (key.client) @if let Some(left) = key.left { " for " (left) } }
+                        span class="sent" {
+                            (node.lane) ": " (key.client) @if let Some(left) = key.left { " for " (left) }
+                        }
                     } } }
                     td { (moment.violated.join(", ")) }
                 }
