@@ -17,6 +17,7 @@ pub(crate) fn tests() -> Vec<Live> {
             no_ordinary_call_converts_the_nodes_under_an_old_holder,
             a_holder_is_found_among_many_keys_and_by_a_limited_user,
             an_old_holder_is_named_while_a_node_is_down,
+            a_leftover_key_decides_nothing_while_a_node_is_down,
             an_idle_client_converts_nothing_when_a_node_restarts,
             a_leftover_key_does_not_postpone_the_conversion,
             an_old_lease_is_extended_and_released_by_its_owner_value,
@@ -106,6 +107,17 @@ async fn an_old_holder_is_named_while_a_node_is_down() {
     assert_refused(&locks(&nodes), NAME).await;
 }
 
+async fn a_leftover_key_decides_nothing_while_a_node_is_down() {
+    let (nodes, _) = with_an_old_lease();
+    nodes[0].kill();
+    nodes[1].ask::<()>(&["DEL", NAME]);
+    let client = locks(&nodes);
+    let error = client.try_acquire("new").await.expect_err("the lease may be held");
+    assert!(error.is_retryable(), "{error}");
+    client.extend_owner(NAME, old::owner(1), TTL).await.expect("a name");
+    assert!(nodes.iter().skip(1).all(|node| field(node, "version").as_deref() == Some("2")));
+}
+
 async fn an_idle_client_converts_nothing_when_a_node_restarts() {
     let nodes = old::start();
     nodes[0].restart(Restart::Empty);
@@ -181,7 +193,7 @@ async fn an_old_portable_lease_is_resumed() {
     assert!(resume(2).await.is_err(), "another owner");
     resume(1).await.expect("held before the conversion").extend(TTL * 2).await.expect("extended");
     eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
-    // An extension returns at a quorum, and a check reports the shortest life in its own quorum.
+    // An extension returns at a quorum, and a check reports the shortest TTL in its own quorum.
     assert!(client.drain(SHORT_DEADLINE).await);
     let lease = resume(1).await.expect("held after the conversion");
     assert!(lease.owner() == old::owner(1) && lease.remaining() > TTL);

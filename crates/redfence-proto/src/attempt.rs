@@ -61,7 +61,7 @@ impl Retries {
     /// Decides what follows this failure.
     pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
         let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed, .. } = failure;
-        if failure.is_converting && !self.has_awaited_conversion {
+        if failure.is_converting && reason != AcquireFailure::GivenUp && !self.has_awaited_conversion {
             self.has_awaited_conversion = true;
             return Next::AwaitConnections;
         }
@@ -107,6 +107,10 @@ mod tests {
     #[test]
     fn a_conversion_is_awaited_once() {
         let (mut retries, slow) = (Retries::default(), Failure { is_converting: true, ..failure() });
+        assert_eq!(
+            retries.after(Quorum::of(3), Failure { reason: AcquireFailure::GivenUp, ..slow }),
+            Next::Report
+        );
         assert_eq!(
             [slow; 2].map(|slow| retries.after(Quorum::of(3), slow)),
             [Next::AwaitConnections, Next::Report]

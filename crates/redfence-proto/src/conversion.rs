@@ -6,16 +6,17 @@
 //!
 //! Safety does not depend on these rules. A holder that they miss is stopped by the conversion.
 
-use crate::{Quorum, Refusals};
+use crate::{Quorum, Refusals, Verdict};
 
 /// Whether a lease of 0.3.0 exists, on one node or in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OlderLease {
-    /// A node has such a key. For the cluster: and the lease can still have a quorum.
+    /// The node has such a key. For the cluster: a quorum of nodes has one, though possibly of different
+    /// locks.
     Found,
-    /// The node has no such key, or is converted. For the cluster: too many are like that for a quorum.
+    /// The node has no such key, or is converted. For the cluster: the remaining nodes are no quorum.
     Absent,
-    /// The request failed. For the cluster: too many did.
+    /// The request failed. For the cluster: the result depends on nodes that failed, so the caller retries.
     Unknown,
 }
 
@@ -23,11 +24,10 @@ impl OlderLease {
     /// Combines the results that have arrived, one for each node. Returns `None` if more are needed.
     pub fn in_cluster(quorum: Quorum, results: &[Self]) -> Option<Self> {
         let count = |kind| results.iter().filter(|result| **result == kind).count();
-        match count(Self::Found) {
-            _ if quorum.is_blocked_by(count(Self::Absent)) => Some(Self::Absent),
-            found if !quorum.is_reached_by(found) && results.len() < quorum.nodes() => None,
-            0 => Some(Self::Unknown),
-            _ => Some(Self::Found),
+        match quorum.verdict(count(Self::Found), count(Self::Absent)) {
+            Verdict::Won => Some(Self::Found),
+            Verdict::Lost => Some(Self::Absent),
+            Verdict::Pending => (results.len() == quorum.nodes()).then_some(Self::Unknown),
         }
     }
 }
@@ -56,14 +56,16 @@ mod tests {
     use crate::session::AcquireFailure;
 
     #[test]
-    fn a_lease_is_absent_only_if_it_cannot_have_a_quorum_and_an_early_verdict_is_final() {
+    fn a_failed_node_decides_nothing_and_an_early_verdict_is_final() {
         for nodes in 1..=5 {
             for case in 0..3_usize.pow(nodes) {
                 let result = |node| [Found, Absent, Unknown][case / 3_usize.pow(node) % 3];
                 let results: Vec<_> = (0..nodes).map(result).collect();
                 let possible = results.iter().filter(|result| **result != Absent).count();
                 let expected = match possible * 2 > results.len() {
-                    true if results.contains(&Found) => Found,
+                    true if results.iter().filter(|result| **result == Found).count() * 2 > results.len() => {
+                        Found
+                    }
                     true => Unknown,
                     false => Absent,
                 };

@@ -244,7 +244,7 @@ async fn send_singly(
     unconverted: Option<Owner>,
 ) -> Result<Answer, NodeError> {
     if let Some(owner) = unconverted {
-        node.convert_lease(&request.keys, owner).await?;
+        node.convert_lease(&request, owner).await?;
     }
     // The classic extension does not return the remaining TTL, so a classic check reads the key instead.
     let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = request.operation else {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::backend::redlock::wire::SessionRequest;
 use crate::lease::report::NodeError;
 use crate::proto::Timestamp;
 
@@ -25,6 +26,12 @@ pub(super) enum Trigger {
     Release,
     /// A readiness probe, which checks whether a write could convert the nodes.
     Probe,
+}
+
+impl Trigger {
+    pub(super) const fn of(request: &SessionRequest) -> Self {
+        if request.is_release() { Self::Release } else { Self::Write }
+    }
 }
 
 pub(super) struct Search {

@@ -152,7 +152,7 @@ impl Node {
         self.handshake_for(connection, Trigger::Write).await
     }
 
-    async fn handshake_for(
+    pub(super) async fn handshake_for(
         self: &Arc<Self>,
         connection: &Connection,
         trigger: Trigger,

@@ -122,8 +122,7 @@ impl NodePipeline {
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.pipeline.first());
         let pending_reply = |connection: Connection, generation| async move {
-            let trigger = if first.is_release() { Trigger::Release } else { Trigger::Write };
-            node.handshake_if_due(&connection, generation, self.began, trigger).await?;
+            node.handshake_if_due(&connection, generation, self.began, Trigger::of(first)).await?;
             node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
             if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {

@@ -109,7 +109,9 @@ impl Node {
             let value: Option<String> = node.query(("GET", key)).await?;
             Ok(value.filter(|value| *value == owner.to_string()))
         };
-        if let Ok(Some(_)) = self.search_cluster(has_lease).await {
+        // Without a limit, the nodes could be converted after the call has failed.
+        let limit = self.context.settings.node_timeout;
+        if let Ok(Ok(Some(_))) = tokio::time::timeout(limit, self.search_cluster(has_lease)).await {
             self.context.conversion.allow();
         }
     }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
+use super::conversion::Trigger;
 use super::listing;
 use super::node::Node;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::handshake;
-use crate::backend::redlock::wire::layout::Keys;
+use crate::backend::redlock::wire::{SessionRequest, handshake};
 use crate::lease::report::NodeError;
 use crate::proto::Owner;
 use crate::proto::lua::Script;
@@ -48,7 +48,12 @@ impl Node {
     }
 
     /// Converts one lease ahead of the scan, if the node has it.
-    pub(crate) async fn convert_lease(self: &Arc<Self>, keys: &Keys, owner: Owner) -> Result<(), NodeError> {
+    pub(crate) async fn convert_lease(
+        self: &Arc<Self>,
+        request: &SessionRequest,
+        owner: Owner,
+    ) -> Result<(), NodeError> {
+        let keys = &request.keys;
         let converting = |connection, _| async move {
             if !self.context.conversion.is_allowed()
                 && handshake::peek(&connection, &self.context.layout).await?.had_older_record()
@@ -57,7 +62,7 @@ impl Node {
                 self.allow_conversion_for(&keys.lock, owner).await;
                 self.link.advance();
             }
-            self.handshake(&connection).await?;
+            self.handshake_for(&connection, Trigger::of(request)).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
             Ok::<_, Fault>(())
         };
