@@ -20,7 +20,7 @@ pub(crate) struct PendingReleases {
     by_name: Mutex<HashMap<String, usize>>,
     /// The total. It is usually zero, which saves locking the map.
     all: AtomicUsize,
-    sent: Notify,
+    answered: Notify,
 }
 
 /// One release, which is pending until this is dropped.
@@ -47,16 +47,16 @@ impl PendingReleases {
     }
 
     /// Waits briefly until no release of this lock is pending.
-    pub(crate) async fn wait_until_sent(&self, lock_name: &str) {
+    pub(crate) async fn wait_until_answered(&self, lock_name: &str) {
         let all = async {
             loop {
-                let sent = self.sent.notified();
-                tokio::pin!(sent);
-                sent.as_mut().enable();
+                let answered = self.answered.notified();
+                tokio::pin!(answered);
+                answered.as_mut().enable();
                 if !self.is_pending(lock_name) {
                     return;
                 }
-                sent.await;
+                answered.await;
             }
         };
         let _ = tokio::time::timeout(MAX_WAIT, all).await;
@@ -74,7 +74,7 @@ impl Drop for PendingRelease {
         }
         drop(by_name);
         self.releases.all.fetch_sub(1, Ordering::Release);
-        self.releases.sent.notify_waiters();
+        self.releases.answered.notify_waiters();
     }
 }
 
@@ -88,10 +88,10 @@ mod tests {
         #[expect(clippy::disallowed_methods, reason = "virtual time")]
         let started = tokio::time::Instant::now();
         let (one, other) = (releases.begin("a"), releases.begin("a"));
-        releases.wait_until_sent("b").await;
+        releases.wait_until_answered("b").await;
         assert_eq!(started.elapsed(), Duration::ZERO);
         let waits = Arc::clone(&releases);
-        let waiting = tokio::spawn(async move { waits.wait_until_sent("a").await });
+        let waiting = tokio::spawn(async move { waits.wait_until_answered("a").await });
         drop(one);
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
@@ -99,7 +99,7 @@ mod tests {
         waiting.await.unwrap();
         assert_eq!(started.elapsed(), Duration::ZERO);
         let _silent = releases.begin("a");
-        releases.wait_until_sent("a").await;
+        releases.wait_until_answered("a").await;
         assert_eq!(started.elapsed(), MAX_WAIT);
     }
 }

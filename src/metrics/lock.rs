@@ -52,7 +52,7 @@ pub(crate) fn extension(backend: &'static str, outcome: &'static str) {
     EXTENSIONS.count(&[backend, outcome], None);
 }
 
-/// A lock that is held. Its end is counted once, whoever notices it first.
+/// The metrics of a held lock. Its end is counted only once.
 #[derive(Debug)]
 pub(crate) struct Hold {
     backend: &'static str,

@@ -177,7 +177,7 @@ async fn each_connection_asks_for_credentials(kind: StoreKind) {
     assert_write_resumes(&*store, 2).await;
 }
 
-/// The first write must load its script. The connection ends between these two commands.
+/// The first write gets `NOSCRIPT`, and the connection closes before the client can load the script.
 async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >first ~* +@all").start();
     let (proxy, file) = (Proxy::to(server.addr()), tempfile::NamedTempFile::new().expect("a file"));

@@ -64,7 +64,7 @@ fn the_commands_of_the_readme_name_one_binary_each() {
     }
 }
 
-/// A number of a field report and a test that shows it: `("37", "tests/live/extend.rs", "b37_..")`.
+/// The number of a field report, the file of its test, and the test's name.
 type ReportTests = BTreeSet<(String, String, String)>;
 
 #[test]

@@ -14,7 +14,7 @@ const MAX_UNANSWERED: usize = 128;
 /// The most requests in flight once one has ended without a reply. They detect the node's return.
 const MAX_AFTER_FAILURE: usize = 4;
 
-/// Tracks one client's requests to one node.
+/// Tracks one client's requests to one node. Requests that are sent in one pipeline count as one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Traffic {
     in_flight: usize,

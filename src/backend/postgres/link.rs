@@ -49,7 +49,7 @@ pub(super) struct Link {
     /// Limits enqueuing to half of the connections, so that many new waiters do not delay renewals.
     enqueue_permits: Semaphore,
     /// One permit, held by the request that uses the pool's only connection.
-    only_connection: Arc<Semaphore>,
+    sole_connection: Arc<Semaphore>,
     /// The schema was seen, with a version that this client knows.
     has_schema: AtomicBool,
 }
@@ -60,7 +60,7 @@ struct Connection {
     _permits: Permits,
 }
 
-/// A permit of `connections`, and perhaps that of `only_connection`.
+/// A permit of `connections`, and perhaps that of `sole_connection`.
 pub(super) type Permits = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// Whether a request creates a missing schema, or returns no rows.
@@ -79,7 +79,7 @@ impl Link {
             timeout,
             connections: Arc::new(Semaphore::new(size)),
             enqueue_permits: Semaphore::new(size.div_ceil(2)),
-            only_connection: Arc::new(Semaphore::new(1)),
+            sole_connection: Arc::new(Semaphore::new(1)),
             has_schema: AtomicBool::new(false),
         }
     }
@@ -224,13 +224,15 @@ impl Link {
     }
 
     async fn permits(&self, limits: WaitLimits) -> Result<Permits, NodeError> {
-        let only = Arc::clone(&self.only_connection);
-        let only = match limits.reuse_wait.is_zero() || self.pool.status().size > 1 {
-            true => only.try_acquire_owned().ok(),
-            false => timeout(limits.reuse_wait, only.acquire_owned()).await.ok().and_then(Result::ok),
+        let sole_connection = Arc::clone(&self.sole_connection);
+        let sole_connection = match limits.reuse_wait.is_zero() || self.pool.status().size > 1 {
+            true => sole_connection.try_acquire_owned().ok(),
+            false => {
+                timeout(limits.reuse_wait, sole_connection.acquire_owned()).await.ok().and_then(Result::ok)
+            }
         };
         let permit = Arc::clone(&self.connections).acquire_owned().await;
-        Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, only))
+        Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, sole_connection))
     }
 
     async fn primary(&self, limits: WaitLimits) -> Result<Object<Connector>, NodeError> {

@@ -59,7 +59,7 @@ impl Redlock {
             clock,
             entropy,
             max_ttl_ms: AtomicU64::new(1),
-            max_counter: AtomicU64::new(0),
+            counter_bound: AtomicU64::new(0),
             identities,
             #[cfg(feature = "metrics")]
             votes: crate::metrics::Votes::new(quorum),

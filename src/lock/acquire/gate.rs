@@ -67,7 +67,7 @@ impl LockRequest {
     ) -> Result<LockGuard, AcquireError> {
         let (backend, latest_error) = (&self.locks.inner.backend, waiter.latest_error.clone());
         let started = backend.clock().now();
-        // A wait would also last through an outage, which a single attempt reports at once.
+        // Try once before queuing, so that an outage is reported at once instead of waited out.
         if waiter.until_first.is_none() {
             match self.try_once().await {
                 Err(held @ AcquireError::Contended { .. }) => latest_error.set(held),

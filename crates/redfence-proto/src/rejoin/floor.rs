@@ -14,7 +14,7 @@ pub(crate) struct Floor {
     /// The latest wall clock of this client or any node, in microseconds.
     clock: u64,
     /// The largest counter of any node.
-    max_counter: u64,
+    counter_bound: u64,
     /// The largest token that this client has seen.
     token: u64,
 }
@@ -30,7 +30,7 @@ impl Floor {
 
     pub(crate) fn note(&mut self, record: Record, clock: u64) {
         self.observe(clock, 0);
-        self.max_counter = self.max_counter.max(record.high.unwrap_or(0));
+        self.counter_bound = self.counter_bound.max(record.high.unwrap_or(0));
     }
 
     pub(crate) const fn has_clock(self) -> bool {
@@ -39,14 +39,14 @@ impl Floor {
 
     /// How far the counters are ahead of every clock.
     pub(crate) const fn lead(self) -> u64 {
-        self.max_counter.saturating_sub(self.clock + HIGH_LEAD + 1)
+        self.counter_bound.saturating_sub(self.clock + HIGH_LEAD + 1)
     }
 
     /// The floor. With `exact` it is 0 if no node has counters, so that only the operator's floor applies.
     pub(crate) fn value(self, exact: bool) -> u64 {
-        if exact && self.max_counter == 0 {
+        if exact && self.counter_bound == 0 {
             return 0;
         }
-        self.max_counter.saturating_add(self.lead().min(MAX_SKIPPED_TOKENS)).max(self.clock).max(self.token)
+        self.counter_bound.saturating_add(self.lead().min(MAX_SKIPPED_TOKENS)).max(self.clock).max(self.token)
     }
 }

@@ -158,8 +158,9 @@ impl Schedule {
         }
     }
 
-    /// For how many node timeouts after its first round a caller waits, if its latest began at `began`. It is
-    /// more than one only for a rejoin that is making requests, so nobody waits for a quarantine.
+    /// How long a caller waits for a rejoin, in node timeouts from its first round. It waits for several if a
+    /// rejoin can run now, if it is extending, or if the goal was met since its latest round `began`.
+    /// Otherwise it waits for one, so that no acquisition waits out a quarantine.
     pub fn patience(&self, goal: Goal, began: Timestamp) -> u32 {
         let is_due = self.last_availability.is_none_or(|(seen, _)| seen == RECOVERABLE_NOW);
         if is_due || goal == Goal::Extend || self.meets(goal, began) { REJOIN_WAIT_TIMEOUTS } else { 1 }

@@ -24,7 +24,8 @@ pub enum Sequel {
     Run,
     /// Another run, after this pause.
     Pause(Duration),
-    /// Another run, in which the host simulates a new server for each of these lost nodes.
+    /// Another run, in which the host answers as a new server would for each node that the operator has
+    /// declared lost (`redfence init --without`).
     StandIn(NodeSet),
     /// The failure of the last run, or what all runs achieved together.
     Done(JoinOutcome),

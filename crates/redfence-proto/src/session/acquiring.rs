@@ -110,7 +110,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             let reason = if slow { AcquireFailure::ValidityExhausted } else { AcquireFailure::NoQuorum };
             return Decision::Lost(reason);
         }
-        // Confirm each new largest counter only once, so that the confirm rounds of an attempt end.
+        // Counters only rise, so confirming each new largest one only once bounds the confirm rounds.
         let largest = self.latest_votes.iter().flatten().map(|vote| vote.number).max().unwrap_or(0);
         if granted >= quorum.needed()
             && largest > self.confirm_counter

@@ -56,8 +56,8 @@ impl Config {
         let interval = self.extend?.interval;
         let at = before + interval;
         let slack = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
-        let early = at.as_micros().checked_rem(slack).unwrap_or(0);
-        Some(Timestamp::from_micros(at.as_micros() - early))
+        let round_down_micros = at.as_micros().checked_rem(slack).unwrap_or(0);
+        Some(Timestamp::from_micros(at.as_micros() - round_down_micros))
     }
 }
 

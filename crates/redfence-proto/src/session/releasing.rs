@@ -54,7 +54,7 @@ pub(super) struct ReleasePhase<const MAX: usize> {
     /// grant.
     late_grant: NodeSet,
     /// Nodes that have still replied `NotMine` after [`ROUNDS_IN_DOUBT`].
-    confirmed_absent: NodeSet,
+    presumed_absent: NodeSet,
     /// Nodes whose latest release failed.
     failed: NodeSet,
     /// Nodes that need another release, to write a tombstone or to compare their epoch.
@@ -85,7 +85,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             absent: NodeSet::EMPTY,
             reply_lost: NodeSet::EMPTY,
             late_grant: NodeSet::EMPTY,
-            confirmed_absent: NodeSet::EMPTY,
+            presumed_absent: NodeSet::EMPTY,
             failed: NodeSet::EMPTY,
             needs_resend: NodeSet::EMPTY,
             tombstones: Votes::NONE,
@@ -134,7 +134,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             Reply::NotMine if late_grant => self.release_late_grant(keys, node, out),
             Reply::NotMine if self.released.contains(node) => {
                 if self.rounds >= ROUNDS_IN_DOUBT {
-                    self.confirmed_absent.insert(node);
+                    self.presumed_absent.insert(node);
                 }
             }
             // An earlier release, whose reply was lost, may have deleted the key.
@@ -144,7 +144,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             Reply::NotMine => {
                 let again = !self.absent.insert(node);
                 if again && self.rounds >= ROUNDS_IN_DOUBT {
-                    self.confirmed_absent.insert(node);
+                    self.presumed_absent.insert(node);
                 }
             }
             Reply::Unknown => {
@@ -160,7 +160,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     /// Repeats the release at a node whose grant may have been executed after it.
     fn release_late_grant(&mut self, keys: &KeyTracker, node: NodeId, out: &mut Vec<Output>) {
         self.absent.remove(node);
-        self.confirmed_absent.remove(node);
+        self.presumed_absent.remove(node);
         if !self.pending.insert(node) {
             self.late_grant.insert(node);
             return;
@@ -315,7 +315,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         let doubtful = match mutated!(config.mutants, AbsentSettles) {
             true => NodeSet::EMPTY,
-            false => keys.in_doubt().without(self.confirmed_absent).without(has_tombstone),
+            false => keys.in_doubt().without(self.presumed_absent).without(has_tombstone),
         };
         let settled = self.released.union(self.absent).without(doubtful);
         // A node that has deleted the key still needs a tombstone, in case the release has missed a copy.
@@ -354,13 +354,12 @@ impl<const MAX: usize> ByNode for ReleasePhase<MAX> {
             absent,
             reply_lost,
             late_grant,
-            confirmed_absent,
+            presumed_absent,
             failed,
             needs_resend,
             ..
         } = *self;
-        let sets =
-            [pending, released, absent, reply_lost, late_grant, confirmed_absent, failed, needs_resend];
+        let sets = [pending, released, absent, reply_lost, late_grant, presumed_absent, failed, needs_resend];
         state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
         self.tombstones.of(node).hash(state);
     }

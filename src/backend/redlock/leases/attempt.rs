@@ -59,7 +59,7 @@ impl Redlock {
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
-                    self.releases.wait_until_sent(&options.lock_name).await;
+                    self.releases.wait_until_answered(&options.lock_name).await;
                     continue;
                 }
                 Next::AwaitConnections => tokio::select! {

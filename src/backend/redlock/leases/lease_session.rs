@@ -69,7 +69,8 @@ pub(super) struct LeaseSession {
     /// Callers of `extend`, by round.
     extensions: Vec<(u32, oneshot::Sender<Result<(), ExtendError>>)>,
     released: Option<oneshot::Sender<ReleaseReport>>,
-    /// Set from the drop of the guard until the first node answers the release.
+    /// Set from the drop of the guard until the release has completed or failed at one node. An attempt of
+    /// this client that meets the old key meanwhile is repeated.
     pending_release: Option<PendingRelease>,
     /// The caller has called `keep`, so the keys are left to expire and no further request is sent.
     kept: bool,
@@ -557,7 +558,7 @@ impl LeaseSession {
             (&self.exchange.cluster.context, self.exchange.keys.slot, self.exchange.session.best());
         if result.is_ok() {
             context.counters.learn(slot, best);
-            context.max_counter.fetch_max(best, Ordering::Relaxed);
+            context.counter_bound.fetch_max(best, Ordering::Relaxed);
         } else {
             context.counters.learn_from_competitor(slot, best);
         }

@@ -166,7 +166,8 @@ impl Cluster {
         self.report(answers.into_iter().map(|(_, answer)| answer))
     }
 
-    /// Asks these nodes at once, each [`with_timeout`](Self::with_timeout) its time. Yields the answers as they arrive.
+    /// Sends a request to these nodes at once, each [with a timeout](Self::with_timeout). Yields the replies
+    /// as they arrive.
     pub(crate) fn request_each<T: Send + 'static, F>(
         &self,
         nodes: NodeSet,

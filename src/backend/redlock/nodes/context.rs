@@ -30,8 +30,8 @@ pub(crate) struct ClientContext {
     pub(crate) entropy: Arc<dyn Entropy>,
     /// The longest TTL that was asked for, in milliseconds.
     pub(crate) max_ttl_ms: AtomicU64,
-    /// The largest token or counter that the nodes have reported.
-    pub(crate) max_counter: AtomicU64,
+    /// An upper bound of the tokens and counters that the nodes have reported.
+    pub(crate) counter_bound: AtomicU64,
     pub(crate) conversion: Conversion,
     pub(crate) identities: Identities,
     #[cfg(feature = "metrics")]

@@ -1,4 +1,4 @@
-//! Reads the state of one lock, and of the nodes themselves.
+//! Reads the state of one lock, and of the nodes themselves. It changes nothing, and converts no node.
 
 use std::sync::Arc;
 

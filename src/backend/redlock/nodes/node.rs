@@ -211,7 +211,7 @@ impl Node {
         }
         if let (None, Some(terms), Some(high)) = (&unusable_reason, record.terms, record.high) {
             self.handshake_state().remembered.reported(terms.longest, self.context.settings.mutants);
-            self.context.max_counter.fetch_max(high, Ordering::Relaxed);
+            self.context.counter_bound.fetch_max(high, Ordering::Relaxed);
         }
         Ok(())
     }

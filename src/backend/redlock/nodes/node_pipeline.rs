@@ -121,7 +121,7 @@ impl NodePipeline {
 
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.pipeline.first());
-        let pending_reply = |connection: Connection, generation| async move {
+        let send = |connection: Connection, generation| async move {
             node.handshake_if_due(&connection, generation, self.began, Trigger::of(first)).await?;
             node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Before the request, so that no key is left at a primary that cannot be confirmed.
@@ -137,7 +137,7 @@ impl NodePipeline {
             let answers = self.confirm(&connection, answers).await?;
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
-        node.link.with_connection(pending_reply).await
+        node.link.with_connection(send).await
     }
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {

@@ -1,7 +1,7 @@
 //! Delivers what the nodes publish to the waiters of this client.
 //!
 //! Notices of the wait lists arrive on one channel for the whole client, and releases on the channel of
-//! their lock. Both are hints: polling finds a release that nobody published or heard.
+//! their lock. Both are hints: polling finds a release whose notice was not sent or was lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;

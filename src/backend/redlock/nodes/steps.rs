@@ -133,7 +133,7 @@ impl Node {
         script: Script,
         step: impl ToRedisArgs,
     ) -> Result<T, NodeError> {
-        let pending_reply = |connection: Connection, _| async move {
+        let send = |connection: Connection, _| async move {
             // Where scripts cannot call INFO, the client must first read the incarnation on this connection.
             if *connection.info_access() != InfoAccess::Scripts || connection.identity() == Identity::Unknown
             {
@@ -151,7 +151,7 @@ impl Node {
                 .await?,
             )
         };
-        Ok(self.link.with_connection(pending_reply).await?)
+        Ok(self.link.with_connection(send).await?)
     }
 
     /// Fails unless a join may use the server of this connection.

@@ -243,7 +243,7 @@ impl<'a, F: FnMut(JoinStep), G: FnMut(Seen)> RejoinRuns<'a, F, G> {
             if let Some(history) = history {
                 rejoin.learn(id, history);
             }
-            rejoin.observe(cluster.clock.unix_micros(), cluster.max_counter.load(Ordering::Relaxed));
+            rejoin.observe(cluster.clock.unix_micros(), cluster.counter_bound.load(Ordering::Relaxed));
             if let Some(step) = rejoin.handle(cluster.clock.now(), id, response) {
                 return Some(step);
             }

@@ -28,7 +28,7 @@ pub(crate) struct HandshakeReply {
     pub(crate) history: History,
     /// `None` where INFO is denied: restarts of the node cannot be seen.
     pub(crate) incarnation: Option<String>,
-    /// Where the search for the leases of older clients continues, while it is incomplete.
+    /// The `SCAN` cursor of an unfinished conversion, which finds the leases of 0.3.0.
     pub(crate) scan: Option<u64>,
     /// What this handshake found: `old`, `restart` or `replication`.
     events: String,
@@ -101,7 +101,7 @@ impl HandshakeReply {
     }
 }
 
-/// Performs the handshake, which must precede all other requests on a connection.
+/// Performs the handshake, which must precede every request for a vote on a connection.
 pub(crate) async fn perform(
     connection: &Connection,
     layout: &Arc<Layout>,
@@ -116,7 +116,7 @@ pub(crate) async fn peek(connection: &Connection, layout: &Arc<Layout>) -> Resul
     run_handshake(connection, layout, "peek", |_| {}).await
 }
 
-/// Runs one step of a script that begins with the handshake.
+/// Calls `script`, which performs the handshake and then the operation in `step`.
 pub(crate) async fn step<T: FromRedisValue>(
     connection: &Connection,
     layout: &Arc<Layout>,

@@ -292,7 +292,7 @@ async fn fenced_with_cause(
     headers: &HeaderMap,
     seen: FencingToken,
 ) -> Problem {
-    let behind = async {
+    let find_cause = async {
         let lease = server
             .client_leases
             .find(LeaseHeader::parse(headers).ok()?.lock?, client, Lookup::Unverified)
@@ -306,7 +306,7 @@ async fn fenced_with_cause(
             false => ("tokens_behind", behind.to_string()),
         })
     };
-    let Some((reason, cause)) = behind.await else { return fenced(seen) };
+    let Some((reason, cause)) = find_cause.await else { return fenced(seen) };
     Problem::new(StatusCode::CONFLICT, "fenced", cause)
         .with(|document| (document.seen, document.reason) = (Some(seen.get()), Some(reason.to_owned())))
 }
