@@ -21,7 +21,6 @@ mod runner;
 mod servers;
 #[cfg(feature = "servers")]
 mod specification;
-#[cfg(feature = "servers")]
 mod waiting;
 
 #[cfg(feature = "servers")]
@@ -36,7 +35,6 @@ pub use runner::{
 pub use servers::*;
 #[cfg(feature = "servers")]
 pub use specification::ReferenceNode;
+pub use waiting::{CheckResult, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, wait_until};
 #[cfg(feature = "servers")]
-pub use waiting::{
-    CheckResult, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, eventually, eventually_async, wait_until,
-};
+pub use waiting::{eventually, eventually_async};

@@ -62,7 +62,7 @@ impl<T, E: Debug> CheckResult for Result<T, E> {
 
 /// Blocks until the condition holds, and returns its value. Panics after `limit`.
 ///
-/// In a current-thread runtime this also blocks the background tasks; use [`eventually`] there.
+/// In a current-thread runtime this also blocks the background tasks; use `eventually` there.
 #[track_caller]
 pub fn wait_until<C: CheckResult>(limit: Duration, mut check: impl FnMut() -> C) -> C::Value {
     let deadline = Deadline::new(limit, Location::caller());
@@ -76,6 +76,7 @@ pub fn wait_until<C: CheckResult>(limit: Duration, mut check: impl FnMut() -> C)
 
 /// Like [`wait_until`], but lets other tasks run between two checks.
 #[track_caller]
+#[cfg(feature = "servers")]
 pub fn eventually<C: CheckResult>(
     limit: Duration,
     mut check: impl FnMut() -> C,
@@ -85,6 +86,7 @@ pub fn eventually<C: CheckResult>(
 
 /// Like [`eventually`], for a check that awaits.
 #[track_caller]
+#[cfg(feature = "servers")]
 pub fn eventually_async<C: CheckResult, F: Future<Output = C>>(
     limit: Duration,
     check: impl FnMut() -> F,
@@ -121,6 +123,7 @@ impl Deadline {
     }
 
     /// Like [`eventually_async`], at a slower pace for a check that is costly or disturbs the system.
+    #[cfg(feature = "servers")]
     pub async fn poll_every<C: CheckResult, F: Future<Output = C>>(
         self,
         interval: Duration,

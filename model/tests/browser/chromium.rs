@@ -5,6 +5,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use redfence_testing::{DEADLINE, Deadline};
 use serde_json::{Value, json};
 
 /// The executable names to try.
@@ -134,8 +135,9 @@ impl Browser {
     /// Waits until the page has loaded and a JavaScript expression is true.
     #[track_caller]
     pub(crate) fn wait_for(&mut self, expression: &str) {
-        // Two minutes: a loaded machine searches for a while before it can draw.
-        for _ in 0..2_400 {
+        // A loaded machine searches for a while before it can draw.
+        let deadline = Deadline::after(DEADLINE * 2);
+        while !deadline.has_passed() {
             let condition = format!("document.readyState === 'complete' && Boolean({expression})");
             // An evaluation fails if a navigation replaces the page under it.
             let reply = self.exchange("Runtime.evaluate", json!({"expression": condition}));

@@ -3,7 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
+
+use redfence_testing::{DEADLINE, wait_until};
 
 use crate::server::Server;
 
@@ -14,7 +15,7 @@ impl Server {
 
     fn request(&self, head: &str, body: &str) -> Reply {
         let mut stream = TcpStream::connect(&self.address).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
         let length = body.len();
         let form = "Content-Type: application/x-www-form-urlencoded";
         write!(stream, "{head}\r\n{form}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
@@ -37,14 +38,7 @@ impl Server {
 
     /// Repeats a GET request until its search has finished.
     fn get_after_search(&self, path: &str) -> Reply {
-        for _ in 0..600 {
-            let reply = self.get(path);
-            if reply.status != 202 {
-                return reply;
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
-        panic!("{path} is still being searched");
+        wait_until(DEADLINE * 2, || Some(self.get(path)).filter(|reply| reply.status != 202))
     }
 
     fn progress(&self) -> serde_json::Value {
@@ -52,14 +46,7 @@ impl Server {
     }
 
     fn wait_for_the_run(&self) -> serde_json::Value {
-        for _ in 0..1_200 {
-            let now = self.progress();
-            if now["running"] == false {
-                return now;
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        panic!("the run does not end");
+        wait_until(DEADLINE, || Some(self.progress()).filter(|progress| progress["running"] == false))
     }
 }
 
