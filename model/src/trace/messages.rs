@@ -108,6 +108,8 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
         let current = connection.current;
         let (from, to) = (client_lane(client), node_lane(before.meant(index, at)));
         let is_this_link = |who: u8, at: u8| (who, at) == (client, node);
+        // A link keeps its two late requests sorted, and `Action::Late` counts them in that order.
+        let late_position = if old.late().next() == new.late().next() { connection.late.len() } else { 0 };
         // Whether the connection's current message has arrived, or was lost or abandoned.
         let is_vacated = match action {
             Action::Execute { client, node, .. }
@@ -130,7 +132,7 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
                 match (old.slot, current) {
                     (Slot::Asked(_), Some(message)) => {
                         self.messages[message].late = true;
-                        connection.late.push(message);
+                        connection.late.insert(late_position, message);
                     }
                     _ => self.mark_lost(current, number),
                 }
@@ -145,7 +147,7 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
                 if let Slot::Answered(packet, _) = old.slot {
                     let copy = self.send(from.clone(), to.clone(), asked(packet), number);
                     self.messages[copy].late = true;
-                    connection.late.push(copy);
+                    connection.late.insert(late_position, copy);
                 }
                 false
             }
@@ -248,6 +250,37 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
                         Some(self.send(from, node_lane(at), commanded(request), number));
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::{Ask, Packet, Settings, World};
+
+    #[test]
+    fn the_late_request_that_the_node_executes_is_the_one_that_arrives() {
+        for counters in [[1, 2], [2, 1]] {
+            let mut state = World::<3, 2>::new(Settings::BASIC).start();
+            let mut log = MessageLog::new(&state);
+            let mut step = |action, change: &dyn Fn(&mut Link)| {
+                let before = state.clone();
+                change(&mut state.links[0][0]);
+                log.record(&Transition { number: 1, before: &before, action, after: &state, value: None });
+            };
+            let confirm = |number| Packet { attempt: 1, ask: Ask::Confirm, number, ttl: 0 };
+            for packet in counters.map(confirm) {
+                step(Action::Tick, &|link| link.slot = Slot::Asked(packet));
+                step(Action::GiveUp { client: 0, node: 0 }, &|link| {
+                    link.slot = Slot::Idle;
+                    link.delay(packet);
+                });
+            }
+            let late = Action::Late { client: 0, node: 0, number: 0 };
+            step(late, &|link| assert_eq!(link.take_late(0), Some(confirm(1))));
+            let arrived: Vec<_> = log.messages.iter().map(|message| message.arrives.is_some()).collect();
+            assert_eq!(arrived, counters.map(|counter| counter == 1));
         }
     }
 }
