@@ -76,6 +76,11 @@ async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
     let before = nodes.each(RedisServer::snapshot);
     let extended = client.extend_owner("own", old::owner(3), TTL).await.expect("a name");
     assert_eq!(extended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::OlderHolder(_)))), 3);
+    let released = client.release_owner("own", old::owner(3)).await.expect("a name");
+    assert!(
+        released.to_string().contains("0.3.0 holds") || released.to_string().contains("older release"),
+        "{released}"
+    );
     assert!(client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 2);

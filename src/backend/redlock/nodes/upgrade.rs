@@ -53,16 +53,19 @@ impl Node {
         request: &SessionRequest,
         owner: Owner,
     ) -> Result<(), NodeError> {
-        let keys = &request.keys;
+        // Only a call's first request may start the conversion: a release is repeated after its caller has left.
+        let (keys, is_first) = (&request.keys, request.id.is_first());
+        let trigger = if is_first { Trigger::Write } else { Trigger::of(request) };
         let converting = |connection, _| async move {
-            if !self.context.conversion.is_allowed()
+            if is_first
+                && !self.context.conversion.is_allowed()
                 && handshake::peek(&connection, &self.context.layout).await?.had_older_record()
             {
                 self.link.advance();
                 self.allow_conversion_for(&keys.lock, owner).await;
                 self.link.advance();
             }
-            self.handshake_for(&connection, Trigger::of(request)).await?;
+            self.handshake_for(&connection, trigger).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
             Ok::<_, Fault>(())
         };

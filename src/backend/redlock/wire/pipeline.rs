@@ -1,4 +1,4 @@
-//! The requests of one flush, encoded once for all nodes.
+//! Sorts the requests of a flush into pipelines, each of which is encoded once for all its nodes.
 
 use std::sync::{Arc, OnceLock};
 

@@ -20,11 +20,17 @@ use crate::proto::operation::Tombstone;
 use crate::proto::tally::MAX_NODES;
 use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
 
-/// Names a request: its session, and its number there.
+/// Identifies a request by its session and its serial number there, from 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestId {
     pub(crate) session: u64,
     pub(crate) serial: u32,
+}
+
+impl RequestId {
+    pub(crate) const fn is_first(self) -> bool {
+        self.serial == 1
+    }
 }
 
 /// One request, shared by all nodes that receive it.
