@@ -130,7 +130,11 @@ impl Deadline {
         mut check: impl FnMut() -> F,
     ) -> C::Value {
         loop {
-            if let Some(value) = self.evaluate(self.has_passed(), check().await) {
+            let started_late = self.has_passed();
+            let Ok(result) = tokio::time::timeout(self.limit, check()).await else {
+                panic!("a check of the wait at {} hung for {:?}", self.caller, self.limit);
+            };
+            if let Some(value) = self.evaluate(started_late, result) {
                 return value;
             }
             tokio::time::sleep(interval).await;

@@ -89,7 +89,7 @@ fn the_cron_line_runs_its_job_on_one_machine_of_three() {
     let (deployment, job) = (Deployment::start(), cron_job());
     let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(deployment.cron(job))).collect();
     // On the machine that runs the job, the process remains until --min-hold ends.
-    wait_until(DEADLINE, || {
+    wait_until(DEADLINE / 2, || {
         machines.retain_mut(|machine| {
             let ended = machine.process.has_ended();
             assert!(!ended || machine.wait_for_exit() == Some(0), "a machine that skips the job succeeds");
