@@ -45,10 +45,10 @@ impl Redlock {
                 Ok(handle) => return Ok(handle),
                 Err(failed) => failed,
             };
-            let AttemptFailure { reason, signs, lost_a_reply, ref report, .. } = failed;
+            let AttemptFailure { reason, rejoin_signs, lost_a_reply, ref report, .. } = failed;
             let failure = Failure {
                 reason,
-                signs,
+                signs: rejoin_signs,
                 lost_a_reply,
                 non_voting: report.count(|answer| *answer == NodeAnswer::Empty),
                 unreachable: report
@@ -119,7 +119,7 @@ impl Redlock {
             reason: AcquireFailure::GivenUp,
             elapsed: Duration::ZERO,
             report: self.cluster.silent_report(),
-            signs: Signs::default(),
+            rejoin_signs: Signs::default(),
             lost_a_reply: false,
         }
     }

@@ -204,7 +204,7 @@ impl Redlock {
             |report, answer| (LeaseStatus::Lost, self.without_quorum(report, answer, NodeAnswer::NotMine));
         loop {
             let call = self.call((lock_name, owner, ttl), ReleaseNotice::default(), wait_for, begin);
-            let OwnerCallResult { outcome, report, signs, .. } = call.await;
+            let OwnerCallResult { outcome, report, rejoin_signs, .. } = call.await;
             match outcome {
                 Some(Event::Extended { valid_until, .. }) => return (LeaseStatus::Held(valid_until), report),
                 // No node was asked.
@@ -212,7 +212,7 @@ impl Redlock {
                 Some(Event::NotExtended { reason: ExtendFailure::Lost, .. }) => {
                     return lost(report, &NodeAnswer::Extended);
                 }
-                _ if signs.need_a_join()
+                _ if rejoin_signs.need_a_join()
                     && self.joins.wait_for_voters(Goal::Extend, first, began, None).await => {}
                 _ => {
                     return (

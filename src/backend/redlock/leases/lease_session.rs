@@ -34,7 +34,7 @@ pub(super) struct AttemptFailure {
     pub(super) elapsed: Duration,
     pub(super) report: Report,
     /// Whether nodes must join.
-    pub(super) signs: Signs,
+    pub(super) rejoin_signs: Signs,
     pub(super) lost_a_reply: bool,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct LeaseSession {
     /// Each node's latest reply.
     answers: Vec<NodeAnswer>,
     /// What the replies show of the nodes' epochs, since the attempt or the latest extension began.
-    signs: Signs,
+    rejoin_signs: Signs,
     lost_a_reply: bool,
     /// Nodes that answered the first request without granting it.
     ungranted: NodeSet,
@@ -171,7 +171,7 @@ impl LeaseSession {
             has_initial_ttl: initial_ttl.is_some(),
             exchange: Exchange { precedence: precedence.clone(), ..exchange },
             start,
-            signs: Signs::default(),
+            rejoin_signs: Signs::default(),
             lost_a_reply: false,
             ungranted: NodeSet::EMPTY,
             result_sender: Some(result_sender),
@@ -226,7 +226,7 @@ impl LeaseSession {
         if let (Round::Extend(round), Request::Extend { ttl, .. }) = (round, request) {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
             let began = self.exchange.cluster.clock.now();
-            self.signs = Signs::default();
+            self.rejoin_signs = Signs::default();
             self.lease.iter().for_each(|lease| lease.tried_to_extend());
             self.extending = Some(Extending { round, ttl, first: began, began, is_joining: false });
         }
@@ -276,7 +276,7 @@ impl LeaseSession {
             self.unanswered.remove(node);
             self.leave_lists();
         }
-        if round != Round::Release && self.signs.note(node, answer.reply) {
+        if round != Round::Release && self.rejoin_signs.note(node, answer.reply) {
             self.restart_monitor.joins.start();
         }
         self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
@@ -396,7 +396,7 @@ impl LeaseSession {
                         reason,
                         elapsed,
                         report,
-                        signs: self.signs,
+                        rejoin_signs: self.rejoin_signs,
                         lost_a_reply: self.lost_a_reply,
                     }),
                     outbox,
@@ -460,7 +460,7 @@ impl LeaseSession {
     /// Holds the failure of this round back if a join may cure it. Returns whether it does.
     fn wait_for_join(&mut self, round: u32, outbox: &mut Outbox) -> bool {
         let latest =
-            self.extending.as_mut().filter(|latest| latest.round == round && self.signs.need_a_join());
+            self.extending.as_mut().filter(|latest| latest.round == round && self.rejoin_signs.need_a_join());
         let Some(Extending { first, began, is_joining, .. }) = latest else { return false };
         *is_joining = true;
         let (joins, id, first, began) =

@@ -44,7 +44,7 @@ pub(crate) enum AwaitedReplies {
 pub(super) struct OwnerCallResult {
     pub(super) outcome: Option<Event>,
     pub(super) report: Report,
-    pub(super) signs: Signs,
+    pub(super) rejoin_signs: Signs,
     pub(super) is_final: bool,
 }
 
@@ -81,7 +81,7 @@ impl Redlock {
         let undecided = OwnerCallResult {
             outcome: None,
             report: cluster.silent_report(),
-            signs: Signs::default(),
+            rejoin_signs: Signs::default(),
             is_final: false,
         };
         let (keys, joins, result, span) =
@@ -182,7 +182,9 @@ impl OwnerSession {
             if Some(round) == self.round {
                 let epoch_reply =
                     if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
-                if self.exchange.config.mode == Mode::Fenced && self.result.signs.note(node, epoch_reply) {
+                if self.exchange.config.mode == Mode::Fenced
+                    && self.result.rejoin_signs.note(node, epoch_reply)
+                {
                     self.joins.start();
                 }
                 // The session ignores a non-voting node, so the report must not show it as a vote against the

@@ -82,7 +82,7 @@ impl NodePipeline {
             let answers = async {
                 let answers =
                     self.pipeline.conclude(command, (self.node.id, &connection), reply?, false).await?;
-                self.confirm(&connection, answers).await
+                self.validate(&connection, answers).await
             };
             let failed = |error| vec![Answer::failed(explain(&error, true)); members.len()];
             self.record_answers(members, answers.await.unwrap_or_else(failed))
@@ -134,7 +134,7 @@ impl NodePipeline {
                 self.pipeline.conclude(*command, (node.id, &connection), reply, again)
             };
             let answers = try_join_all(replies.map(conclude).collect::<Vec<_>>()).await?.concat();
-            let answers = self.confirm(&connection, answers).await?;
+            let answers = self.validate(&connection, answers).await?;
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
         node.link.with_connection(send).await
@@ -147,7 +147,7 @@ impl NodePipeline {
 
     /// An answer counts once its server is known to be no other node's (`R29`), and a grant once the node has
     /// named its cluster in the grant's own epoch.
-    async fn confirm(
+    async fn validate(
         &self,
         connection: &Connection,
         mut answers: Vec<Answer>,
