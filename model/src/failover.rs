@@ -38,7 +38,8 @@ pub struct FailoverModel {
 /// How clients detect that a replica was promoted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sight {
-    /// By its new incarnation. It rejoins after one TTL, with a counter above its clock.
+    /// The handshake shows a new incarnation. The new primary rejoins after one TTL, with a counter above its
+    /// clock.
     Incarnation,
     /// The promotion is undetected, but every token is at least the server's clock.
     ClockBound,
@@ -54,12 +55,13 @@ pub struct State {
     /// The replica receives the old primary's writes.
     replica_attached: bool,
     nodes: [NodeState; 2],
-    /// Each value is the set of clients that have written it. A separate store is the first.
+    /// The store on each server, whose value is a bit mask of the clients that have written it. Without
+    /// `shared_store`, only the first element is used.
     stores: [Guarded<u8>; 2],
     /// When a client first found the new primary without a vote.
     non_voting_since: Option<Timestamp>,
     clients: [Client; 2],
-    /// The tokens that count, in the order in which they were granted.
+    /// The client and token of each grant, in order of execution.
     grants: Vec<(usize, u64)>,
     /// The clients whose write was acknowledged.
     written: u8,
@@ -78,7 +80,7 @@ enum Phase {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Client {
     connection: Option<(usize, Replication)>,
-    /// An operation that was executed, and whether its `WAIT` has fallen short.
+    /// An operation that was executed, and whether its `WAIT` has reported too few replicas.
     pending: Option<(Effect, bool)>,
     lease: Option<(u64, Timestamp)>,
     extended: bool,
@@ -86,7 +88,7 @@ struct Client {
     done: bool,
 }
 
-/// What a client learns if its operation counts.
+/// The result that a client accepts once its operation is sufficiently replicated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Effect {
     Lease { token: u64, until: Timestamp },
@@ -111,7 +113,8 @@ pub enum Action {
     Request(usize),
     /// The first client's extension is executed.
     Extend,
-    /// This client's `WAIT` returns, or its confirmation does.
+    /// This client's `WAIT` returns. If it has already reported too few replicas, the Sentinels instead
+    /// answer whether the server is still the primary.
     Settle(usize),
 }
 
@@ -154,7 +157,7 @@ impl FailoverModel {
         }
     }
 
-    /// `None` if the node refuses.
+    /// Executes a grant, after rejoining the node if that is due. Returns `None` if the node refuses.
     fn acquire(&self, state: &mut State, client: usize, server: usize) -> Option<Effect> {
         let (now, clock) = (state.now, state.clock());
         let node = &mut state.nodes[server];

@@ -8,7 +8,8 @@ use redfence_proto::leadership::{Candidacy, Change, Input, Observer, Reading, St
 use redfence_proto::{FencingToken, Timestamp};
 use stateright::{Model, Property};
 
-/// When a reported leader's lock expires. A reading is applied either before that or then.
+/// The time at which a reported leader's lock expires. The observer gets each reading either before or at
+/// this time.
 const EXPIRY: Timestamp = Timestamp::from_millis(1);
 
 /// The model's bounds.
@@ -20,7 +21,7 @@ pub struct LeadershipModel {
     pub mutant: Option<Mutant>,
 }
 
-/// A mistake in hosting the machines.
+/// A deliberate mistake in the code that drives the state machines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// A grant is not checked against the clock.

@@ -82,7 +82,8 @@ impl<Y: Specification> Model for LockModel<Y> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        // A condition is a function pointer and cannot capture its property: each index has its own.
+        // Instantiate one function per index, because stateright takes function pointers, which cannot
+        // capture a property.
         macro_rules! conditions {
             ($($index:literal)+) => { [$(Self::condition::<$index>),+] };
         }

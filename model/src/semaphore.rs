@@ -48,9 +48,9 @@ enum Stage {
 /// One step of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// The client chooses this permit after a survey.
+    /// The client chooses this permit, after reading which permits are free.
     Choose(usize, usize),
-    /// A node grants its request. A refusal changes nothing, and is not a step.
+    /// A node grants the client's request. A refusal changes nothing, and is not a step.
     Grant(usize, NodeId),
     /// The client's release reaches a node.
     Release(usize, NodeId),
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// The permits that a survey can advise, with at most one node silent.
+    /// The permits that `Survey` can choose in this state, if at most one node fails to reply.
     fn advised_permits(&self) -> Vec<usize> {
         let mut permits = Vec::new();
         for silent in QUORUM.all().iter().map(NodeSet::only).chain([NodeSet::EMPTY]) {

@@ -1,9 +1,9 @@
 //! One client counts the replies of a round with the shipped [`Servers`], while its addresses are rerouted
 //! (R29).
 //!
-//! Each of two nodes connects twice, to either of two servers. The round begins at any moment and has no time
-//! limit. It asks on every connection that is open from then on, also before the handshake. Handshakes and
-//! replies can be processed after their connection has broken.
+//! Each of two nodes has up to two successive connections, each to either of two servers. The round begins at
+//! any moment and has no time limit. Its request is sent on every connection that is open from then on, even
+//! before the handshake. Handshakes and replies can be processed after their connection has broken.
 
 use redfence_proto::NodeId;
 use redfence_proto::mutant::Mutants;

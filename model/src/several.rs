@@ -1,4 +1,5 @@
-//! Three clients each acquire two of three locks with the shipped [`Chain`]. They name them in a cycle.
+//! Three clients each acquire two of three locks with the shipped [`Chain`]. Their requests form a cycle:
+//! locks 0 and 1, 1 and 2, and 2 and 0.
 //!
 //! Each lock is assumed to be exclusive, which the other models check. Any lease can end at any moment, and a
 //! client can give up at any step. A client may first try both locks at once, and each attempt may fail.
@@ -6,14 +7,14 @@
 use redfence_proto::several::{Chain, Step, ended, order};
 use stateright::{Model, Property};
 
-/// The property that waiting never depends on an expiry or a timeout: some waiter can go on, or waits for
-/// a client that does not wait.
+/// The property that clients never wait for each other in a cycle, which only an expiry or a timeout could
+/// end.
 pub const NO_DEADLOCK: &str = "no-deadlock";
 
 /// The property that a caller is only given leases that were all valid after its last wait.
 pub const ALL_OR_NONE: &str = "all-or-none";
 
-/// The locks that each client names. One is repeated.
+/// The locks that each client requests. The second client lists lock 1 twice.
 const REQUESTED_LOCKS: [&[usize]; 3] = [&[0, 1], &[1, 2, 1], &[2, 0]];
 
 /// The correct driver of the state machine, or a variant of it.

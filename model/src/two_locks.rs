@@ -1,4 +1,6 @@
-//! Holders of two locks around one key, decided by the shipped [`Fencing`] rule.
+//! Holders of two different locks write one key, and the shipped [`Fencing`] rule accepts or refuses each
+//! access. A lock's *mark* is the largest of its tokens that the key has seen. A write under the other lock
+//! makes the mark *stale*.
 //!
 //! The locks themselves are not modeled. Each holder has a fixed token and may act at any time, so
 //! any holder can be late, and the two locks never exclude each other. A holder computes each write
@@ -59,7 +61,7 @@ struct Write {
 struct Holder {
     /// The version that the holder last read or wrote.
     base_version: Option<u64>,
-    /// Its latest refused write.
+    /// The holder's latest refused write.
     refused: Option<Write>,
     /// Whether one of its writes was refused because of the token.
     fenced: bool,
@@ -92,7 +94,7 @@ pub enum Action {
     Write(usize),
     /// The holder writes with its token and an expected version.
     VersionedWrite(usize),
-    /// A copy of its refused write arrives.
+    /// A copy of the holder's refused write arrives.
     Late(usize),
 }
 
@@ -254,7 +256,7 @@ impl Model for TwoLocksModel {
                 let locks: Vec<_> = fenced.map(|who| model.holders[who].0).collect();
                 locks.iter().any(|lock| *lock != locks[0])
             }),
-            // No larger token can have refused this holder, so the stale flag did.
+            // No larger token exists that could fence out this holder, so a stale mark caused the refusal.
             Property::sometimes("stale-write-refused", |model: &Self, state: &State| {
                 (0..model.holders.len()).any(|who| model.is_newest(who) && state.holders[who].fenced)
             }),

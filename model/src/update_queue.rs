@@ -34,7 +34,7 @@ pub struct UpdateQueueModel {
 pub enum Mutant {
     /// A task inherits a value even if it joined after the request for that value was sent.
     InheritsLate,
-    /// A task passes on its function's input with the version of its write.
+    /// A task passes on the value from before its update, but with the version that its write produced.
     PassesInput,
     /// A lease that nobody inherits is not released.
     LeaksLease,
@@ -47,10 +47,10 @@ pub struct State {
     queue: Option<Queue>,
     /// The value and the token that the previous task offers to its successor.
     offer: (u64, Option<u64>),
-    /// The latest token, and the tasks that have used it.
+    /// The lock's latest token. `lease_users` counts the tasks that have used it.
     latest_token: u64,
     lease_users: u32,
-    /// Whether this process holds the lock, with that token.
+    /// Whether this process holds the lock with `latest_token`.
     held: bool,
     version: u64,
     max_seen_token: u64,
@@ -225,7 +225,9 @@ impl UpdateQueueModel {
         self.advance(state, index);
     }
 
-    /// Offers the lease to any successor, since the driver's successor can change before it begins.
+    /// Advances the queue, and passes on the value and the lease if the task's turn has ended. The lease is
+    /// offered whichever task is next, because in the real driver the successor can change before its turn
+    /// begins.
     fn advance(&self, state: &mut State, index: usize) {
         let (task, usable) = (&mut state.tasks[index], Handover { value: true, lease: true });
         let queue = state.queue.as_mut().filter(|_| task.ticket.is_some());

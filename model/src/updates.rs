@@ -25,7 +25,7 @@ pub struct UpdateModel {
     pub mutant: Option<Mutant>,
 }
 
-/// Wrong rules. The update loop of release 0.2.0 has the first two.
+/// Wrong rules. `TrustRefusal` and `DropWrite` reproduce the update loop of release 0.2.0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// Any refusal of a resent write counts as proof that it was not applied.
@@ -56,7 +56,7 @@ pub struct State {
     runs: u8,
     /// The client's token, until it releases.
     token: Option<u64>,
-    /// The lock's latest token. The client's lease has ended if its own is smaller.
+    /// The lock's latest token. The client's lease has ended if `token` is smaller.
     latest_token: u64,
     delayed: BTreeSet<Write>,
     version: u64,
@@ -67,7 +67,7 @@ pub struct State {
     faults: u8,
     /// Whether a write went unanswered.
     has_unanswered_write: bool,
-    /// Whether the store has dropped the update's operation by age.
+    /// Whether the store has dropped the update's operation ID because of its age.
     operation_id_expired: bool,
 }
 
@@ -86,7 +86,7 @@ pub enum Action {
     EndLease,
     /// The new holder presents its token to the store.
     ShowToken,
-    /// The applied write becomes so old that the store drops its operation.
+    /// The applied write becomes so old that the store drops its operation ID.
     Expire,
 }
 

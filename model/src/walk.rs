@@ -68,7 +68,7 @@ impl SplitMix64 {
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         z ^= z >> 31;
-        // A product of two numbers below 2^64 fits; the upper half is below the bound.
+        // Scale `z` to the range: the upper 64 bits of the product are less than `bound`.
         usize::try_from((u128::from(z) * bound as u128) >> 64).unwrap_or(0)
     }
 }

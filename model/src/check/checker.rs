@@ -23,8 +23,8 @@ pub enum Checker {
 }
 
 impl Checker {
-    /// Searches until one of `targets` has a discovery, or all states are visited. Also returns
-    /// those of `observed` that had a discovery on the way.
+    /// Searches until one of `targets` has a *discovery*, or all states are visited. A discovery is a state
+    /// that violates an invariant or reaches a goal. Also returns the properties in `observed` that had one.
     ///
     /// stateright's breadth-first path is a shortest one only for a single target with nothing
     /// observed; see [`LockModel`].
@@ -45,7 +45,8 @@ impl Checker {
             .checker()
             .finish_when(HasDiscoveries::AnyOf(targets.iter().map(|&target| Y::name(target)).collect()));
         match strategy {
-            // With several threads, stateright's breadth-first search does not go level by level.
+            // Use one thread, because with several, stateright's breadth-first search does not go level by
+            // level.
             Search::Shortest | Search::Length(_) => {
                 finish(&mut builder.spawn_bfs(), &**system, control, targets, observed)
             }
@@ -87,7 +88,7 @@ fn finish<Y: Specification>(
     observed: &[Y::Property],
 ) -> (SearchOutcome<Y>, Vec<Y::Property>) {
     let threads = checker.handles();
-    // stateright measures depth in states, not in steps.
+    // Subtract 1, because stateright measures depth in states, not in steps.
     let counts = || (checker.unique_state_count() as u64, checker.max_depth().saturating_sub(1) as u64);
     join(threads, control, &counts);
     let (states, depth) = counts();

@@ -73,7 +73,7 @@ impl Table {
     }
 
     fn slot_index(&self, fingerprint: u64) -> usize {
-        // A product of two numbers below 2^64 fits; the upper half is below the length.
+        // Scale the fingerprint to the table: the upper 64 bits of the product are less than its length.
         usize::try_from((u128::from(fingerprint) * self.slots.len() as u128) >> 64).unwrap_or(0)
     }
 

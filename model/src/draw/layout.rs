@@ -5,7 +5,7 @@ use crate::trace::{LaneKind, Moment, Trace, Unit};
 
 /// Width of the column of sentences.
 const SENTENCE_WIDTH: i32 = 348;
-/// The width of that column if it has only step numbers.
+/// The width of the column of sentences if it shows only step numbers.
 const STEP_NUMBER_WIDTH: i32 = 44;
 /// Characters per line of a sentence, in regular and in bold type.
 const LINE_CHARS: usize = 50;
@@ -65,7 +65,7 @@ pub(super) struct Layout {
     lanes: Vec<(String, i32)>,
     clients: Vec<String>,
     nodes: Vec<String>,
-    /// Upper and lower edge of each step's row, from the start.
+    /// The upper and lower edge of each step's row. Row 0 is the initial state.
     rows: Vec<(i32, i32)>,
     /// The text of each step, line by line.
     pub(super) texts: Vec<Vec<String>>,

@@ -64,7 +64,8 @@ fn slice(layout: &Layout, class: &str, role: &str, rows: Range<i32>, content: &M
     }
 }
 
-/// Screen readers do not announce links inside an image.
+/// The diagram's ARIA role. A diagram with links is a `group`, because screen readers do not announce links
+/// inside an `img`.
 fn role(options: Options<'_>) -> &'static str {
     if options.link.is_some() { "group" } else { "img" }
 }

@@ -175,7 +175,7 @@ pub(super) fn messages(trace: &Trace, layout: &Layout) -> Markup {
     html! { @for message in &trace.messages { (arrow(layout, message, label(trace, message))) } }
 }
 
-/// A message's label, without a token that the resource ignores.
+/// A message's label. The token is omitted if the resource does not check it.
 fn label<'a>(trace: &Trace, message: &'a Message) -> &'a str {
     let is_ignored = match trace.settings.as_ref().map(|settings| settings.fence) {
         Some(Fence::None) => true,

@@ -12,8 +12,9 @@ pub enum Property {
     /// Always: no two attempts win one token, and one that began after another had won wins a
     /// larger one.
     TokenOrder,
-    /// Always: if two attempts won with votes of the same node, the one that was granted there later has the
-    /// larger token. This is stronger than requiring it only when all their common nodes agree on the order.
+    /// Always: if two attempts won with votes of the same node, the one that this node granted later has the
+    /// larger token. The main model's property is weaker: it applies only if all their common nodes agree on
+    /// the order.
     TakeoverOrder,
     /// Sometimes: an attempt wins.
     Win,

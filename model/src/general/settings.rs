@@ -70,7 +70,7 @@ pub enum Twice {
     Never,
     /// Admissions may be duplicated.
     Admissions,
-    /// Raises and admissions may be duplicated.
+    /// Admissions, and requests that raise a voter to a new epoch, may be duplicated.
     RaisesAndAdmissions,
 }
 

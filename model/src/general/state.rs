@@ -23,8 +23,8 @@ pub struct State<const N: usize, const A: usize> {
     pub answers: [[u64; N]; A],
     /// The largest token won when each attempt began.
     pub before: [u8; A],
-    /// For each attempt and node, a bit mask of the attempts granted there up to and including its latest
-    /// grant.
+    /// For each attempt and node, a bit mask of the attempts that the node had granted by the time of its
+    /// latest grant to this attempt. The mask includes the attempt itself.
     pub(super) granted_before: [[u8; N]; A],
     /// The joiners, which run bootstraps and rejoins.
     pub joiners: Vec<Joiner<N>>,

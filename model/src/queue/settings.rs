@@ -104,8 +104,8 @@ impl Settings {
         }
     }
 
-    /// How long the service keeps an entry after a keep-alive. It may have last renewed a session a third of
-    /// the TTL before the request that it confirms.
+    /// How many ticks the service keeps an entry after a keep-alive. For a session, this is a third less than
+    /// the TTL, because the service may have last renewed the session that long before the keep-alive.
     pub(super) fn keep_alive_ttl(&self) -> u8 {
         match self.liveness {
             Liveness::Lease => self.ttl,

@@ -45,7 +45,8 @@ impl Attempt {
             .map(|&(_, round, operation)| (round, operation))
     }
 
-    /// The timer that can fire now. Those that wait for keys to expire never do.
+    /// The deadline of the session's timer, if it may fire now. Timers that wait for keys to expire never
+    /// fire.
     pub(super) fn timer(&self, config: &Config) -> Option<Timestamp> {
         let horizon = Timestamp::ORIGIN + TTL.as_duration() / 2;
         self.session.poll_timeout(config).filter(|at| self.requests.is_empty() && *at < horizon)

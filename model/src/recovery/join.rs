@@ -18,7 +18,8 @@ pub(super) struct Join {
     pub(super) counts_epoch_change: bool,
 }
 
-/// [`ByNode`] omits what no later step reads, so that joins with the same future count once.
+/// Hashes the rejoin through [`ByNode`], which omits the fields that no later step reads, so that equivalent
+/// states merge.
 impl Hash for Join {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (self.epoch, self.pending, self.counts_epoch_change).hash(hasher);
@@ -48,7 +49,7 @@ impl Join {
         (self.command(first.index()) == Command::Probe).then_some(self.pending)
     }
 
-    /// Takes the machine's next step. Commands to unreachable nodes fail at once.
+    /// Applies the state machine's next step. Commands to unreachable nodes fail at once.
     pub(super) fn apply_step(&mut self, model: &RecoveryModel, client: usize, step: Step) {
         self.pending = match step {
             Step::Ask(nodes) => nodes,

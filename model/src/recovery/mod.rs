@@ -59,7 +59,7 @@ pub enum ClientAction {
     Expire,
     /// The client probes the nodes, and finds that a join is needed.
     BeginJoin,
-    /// These nodes execute the commands of its join.
+    /// These nodes execute the pending commands of the client's join.
     ExecuteCommands(NodeSet),
 }
 
@@ -115,7 +115,8 @@ impl RecoveryModel {
         }
     }
 
-    /// `None` if a rival does not win, or a join has nothing to do.
+    /// Applies a client's action. Returns `None` if `AcquireAtOnce` does not win, or a new join has nothing
+    /// to do.
     fn client_step(&self, mut state: State, client: usize, action: ClientAction) -> Option<State> {
         match action {
             ClientAction::Acquire => {
@@ -139,7 +140,7 @@ impl RecoveryModel {
                     return None;
                 }
                 state.budget.joins[client] -= u8::from(state.budget.joins[client] != UNLIMITED);
-                // Joins that keep interrupting each other never end, so an overlap counts as a fault.
+                // Count an overlap as a fault, because joins that keep interrupting each other never end.
                 if state.joins[1 - client].is_some() {
                     state.budget.overlaps -= 1;
                     state.reset_epoch_changes();
@@ -161,7 +162,8 @@ impl Model for RecoveryModel {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        // Beyond the bound on epochs, the states would be infinitely many.
+        // End the execution once the rival has acquired, or the bound on epoch changes is exceeded. Beyond
+        // that bound, the state space would be infinite.
         if self.budget.rival != state.budget.rival || !property::is_within_bound(self, state) {
             return;
         }

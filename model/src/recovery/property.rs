@@ -11,7 +11,7 @@ use super::server::Server;
 use super::setup::{CLIENTS, CheckedProperties, Network, RecoveryModel};
 use super::state::{State, owner};
 
-/// The joins that a client may run before the attempt that must win.
+/// How many joins a client may run before `released-lock-granted` requires its attempt to win.
 const MAX_JOINS: usize = 2;
 
 pub(super) fn all(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {

@@ -34,7 +34,8 @@ impl Server {
         if self.epoch().is_some() && self.epoch() != before {
             self.lineage = lineage;
         }
-        // Leases outlast any quarantine here, so its end is the worst case for safety.
+        // End any quarantine at once. That is the worst case for safety, since leases in this model outlast
+        // any quarantine.
         self.node.quarantine = 0;
         response
     }

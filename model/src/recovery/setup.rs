@@ -65,11 +65,13 @@ pub enum InitialState {
     Free,
     /// A holds the lock, with a key on every node.
     Held,
-    /// A's grant has reached only the last node, which then restarted. B's join has raised only node 0.
+    /// A's grant has reached only the last node, which then restarted. B's join has raised only node 0 to the
+    /// new epoch.
     Raising,
-    /// The last node has restarted, and B's join has raised all others.
+    /// The last node has restarted, and B's join has raised all other nodes to the new epoch.
     Raised,
-    /// As `Raised`, after which this many clients were each granted one node, and the join ended.
+    /// Like `Raised`, but this many clients have then each been granted the lock on one node, and the join
+    /// has finished.
     KeysCopied(usize),
 }
 
@@ -89,14 +91,15 @@ pub enum CheckedProperties {
 pub struct Budget {
     /// Whether each client makes an attempt whose requests interleave with all other steps.
     pub attempts: [bool; CLIENTS],
-    /// The client that can end an execution, after the other has won, by acquiring on any quorum at one
-    /// moment.
+    /// The client, if any, that may acquire on any quorum in a single step once the other client has won.
+    /// That step ends the execution.
     pub rival: Option<usize>,
     /// The joins of each client, or [`UNLIMITED`].
     pub joins: [u8; CLIENTS],
     /// Joins that begin while the other client's is under way.
     pub overlaps: u8,
-    /// Restarts, each while both clients reach a quorum of other nodes whose original servers vote.
+    /// Node restarts. A node may restart only while each client reaches a quorum of other voters. A copied
+    /// node counts if its original server votes.
     pub restarts: u8,
     /// Grants and restorations that are sent twice.
     pub resends: u8,

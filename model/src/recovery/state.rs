@@ -23,7 +23,8 @@ pub struct State {
     pub(super) budget: Budget,
     /// The largest epoch that a server has seen.
     pub(super) last_epoch: u64,
-    /// The joins that began after the last fault and changed an epoch. Counted only where it is bounded.
+    /// The number of joins that began after the last fault and changed an epoch. They are counted only with
+    /// `CheckedProperties::Epochs`.
     pub(super) epoch_changes: u8,
     /// The token that each client has won.
     pub(super) tokens: [Option<FencingToken>; CLIENTS],
@@ -84,7 +85,7 @@ impl State {
         assert_eq!(self.servers[0].epoch(), Some(2), "node 0 is raised");
     }
 
-    /// Whether the client has started, which B does only once its copy exists.
+    /// Whether the client has started. If B uses a copied server, it starts only once that copy exists.
     pub(super) fn has_started(&self, model: &RecoveryModel, client: usize) -> bool {
         model.server(client, model.nodes - 1).is_none_or(|server| server < self.servers.len())
     }
@@ -99,7 +100,7 @@ impl State {
         self.budget.restarts > 0 && (0..CLIENTS).all(keeps_quorum)
     }
 
-    /// Requests that have not arrived reach the new incarnation, except those on abandoned connections.
+    /// Restarts a node. Requests in flight reach the new incarnation, except those on abandoned connections.
     pub(super) fn restart(&mut self, model: &RecoveryModel, node: usize) {
         let server =
             if model.wipes { Server::default() } else { self.servers[node].restarted(model.mutants) };
@@ -173,8 +174,8 @@ impl State {
         if delivery == Delivery::Resent {
             self.drive(model, client, |_| Input::resent(NodeId::new(node)));
         }
-        // The driver takes an epoch to be new for a fixed time. Here it is new for an attempt that overlaps a
-        // join.
+        // Tell the session that the node's epoch is new if the attempt has overlapped a join. This replaces
+        // the real driver's rule, under which an epoch is new for a fixed time.
         let needs_new_epoch = self.attempts[client].as_ref().is_some_and(|attempt| {
             attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
         });
@@ -289,7 +290,7 @@ impl State {
         join.handle(model, client, node, response);
     }
 
-    /// After a fault, only the joins that begin later count.
+    /// Restarts the count of epoch changes after a fault. Joins that are already running are not counted.
     pub(super) fn reset_epoch_changes(&mut self) {
         self.epoch_changes = 0;
         for join in self.joins.iter_mut().flatten().filter(|join| join.counts_epoch_change) {

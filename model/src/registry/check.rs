@@ -41,8 +41,9 @@ impl Entry {
         }
     }
 
-    /// Properties that need an exhaustive search share one. Each other property gets its own search, unless
-    /// the shared one decided it and its trace length is not pinned.
+    /// Decides the properties of a smaller model. Those that need every state share one exhaustive search.
+    /// Any other property gets its own search, unless the shared search decided it and its trace length is
+    /// not pinned.
     fn decide(&self, model: &dyn Searchable, checker: Checker, threads: usize, control: &Control) -> Outcome {
         let mut outcome = Outcome {
             entry: self.clone(),

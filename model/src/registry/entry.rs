@@ -42,7 +42,8 @@ pub struct Entry {
     pub shows: &'static str,
     /// How long the scenario's search takes.
     pub size: Size,
-    /// The mutant of the protocol crate that is active. A model's own wrong rules are assumptions.
+    /// The active mutant of the protocol crate. A mutant that the model itself defines is listed in
+    /// `assumptions` instead.
     pub mutant: Option<&'static str>,
     /// The name and value of each assumption.
     pub assumptions: Vec<(&'static str, String)>,
@@ -186,7 +187,7 @@ impl From<Scenario> for Entry {
     }
 }
 
-/// The assumption that names a model's wrong rule.
+/// The text to append to a scenario's assumptions if one of the model's own mutants is active.
 pub(super) fn mutant_assumption(mutant: Option<impl std::fmt::Debug>) -> String {
     mutant.map_or(String::new(), |mutant| format!("; wrong rule `{mutant:?}`"))
 }

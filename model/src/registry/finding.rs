@@ -21,7 +21,7 @@ impl Finding {
         Self { property, kind: Kind::Always, verdict: Verdict::Violated, steps }
     }
 
-    /// An invariant holds, or a goal is reached.
+    /// Expects an invariant to hold, or a goal to be reached.
     pub(super) fn expect_satisfied(property: &'static str, kind: Kind) -> Self {
         let verdict = if kind == Kind::Always { Verdict::Holds } else { Verdict::Reached };
         Self { property, kind, verdict, steps: None }
@@ -34,7 +34,7 @@ impl From<scenario::Expect> for Finding {
     }
 }
 
-/// Expects these violations and nothing else, if there are any.
+/// Expects these properties to be violated. Returns `None` if the list is empty.
 pub(super) fn expect_violations(violated: &[&'static str]) -> Option<Vec<Finding>> {
     (!violated.is_empty())
         .then(|| violated.iter().map(|&property| Finding::violated(property, None)).collect())

@@ -1,4 +1,4 @@
-//! Scenarios of the store's side: late writers, one mark per lock (R9), and the update machine.
+//! Scenarios of shared memory: late writers, a separate largest token for each lock (R9), and updates.
 
 use redfence_proto::memory::update::Bounds;
 
@@ -220,7 +220,8 @@ fn two_locks_entry(
     Entry::new(TWO_LOCKS, title, assumptions_text, system, expect)
 }
 
-/// `tests/model/updates.rs` tries the wrong rules with the other strategies too.
+/// Scenarios of one update. Each mutant runs with one strategy; `tests/model/updates.rs` covers the other
+/// strategies.
 pub(super) fn updates() -> Vec<Entry> {
     use updates::Mutant;
     const WINDOW: u64 = 2;

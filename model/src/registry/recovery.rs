@@ -150,7 +150,7 @@ fn releases() -> Vec<Entry> {
     ]
 }
 
-/// A join has copied the keys of attempts that are not yet decided.
+/// Scenarios that begin after a join has copied the keys of undecided attempts.
 fn copied_attempts() -> Vec<Entry> {
     let [one, two] = [1, 2].map(|clients| RecoveryModel {
         checks: CheckedProperties::Release,
@@ -180,7 +180,8 @@ fn copied_attempts() -> Vec<Entry> {
 
 fn epochs() -> Vec<Entry> {
     let budget = Budget { joins: [UNLIMITED; 2], restarts: 2, ..EMPTY_BUDGET };
-    // One join admits a node, one unites voters whose epochs are unrelated, and one lets the last catch up.
+    // Allow three joins to change an epoch: one admits a node, one unites voters whose epochs are unrelated,
+    // and one lets the last voter catch up.
     let checks = CheckedProperties::Epochs(3);
     let model = RecoveryModel {
         nodes: 5,
@@ -219,7 +220,8 @@ fn long(title: Title, model: RecoveryModel) -> Entry {
     Entry { size: Size::Full, ..entry(title, model) }
 }
 
-/// `violated` has each property with the length of its shortest counterexample.
+/// A mutant's scenario. `violated` lists each violated property with the length of its shortest
+/// counterexample.
 fn mutant(
     title: Title,
     (model, mutant): (RecoveryModel, Mutant),

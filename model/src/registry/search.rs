@@ -11,7 +11,7 @@ use crate::check::{Checker, Control, Search, Specification, System};
 use crate::trace::Error;
 use crate::world::Kind;
 
-/// A model whose properties are known by name, and whose actions by index.
+/// A model whose properties are identified by name, and whose actions are identified by index.
 pub(super) trait Searchable: Send + Sync {
     /// As [`Checker::find`].
     fn find(
@@ -26,14 +26,15 @@ pub(super) trait Searchable: Send + Sync {
     /// The strategy for an exhaustive search.
     fn exhaustive(&self, threads: usize) -> Search;
 
-    /// For each step of a path, its sentence and the properties that have a discovery after it.
+    /// For each step of a path, its description and the properties that the resulting state violates or
+    /// reaches.
     fn replay(&self, path: &[usize]) -> Result<Vec<(String, Vec<&'static str>)>, Error>;
 }
 
 /// The result of one search.
 pub(super) struct SearchResult {
     pub(super) path: Option<Vec<usize>>,
-    /// The observed properties that had a discovery.
+    /// The properties in `observed` that the search found violated or reached.
     pub(super) discovered: Vec<&'static str>,
     pub(super) states: u64,
     pub(super) generated: u64,
@@ -142,7 +143,7 @@ where
         (property.name, if is_goal { Kind::Sometimes } else { Kind::Always }, property.condition)
     };
     let properties = model.properties().into_iter().map(named).collect();
-    // These models have cycles, so depth-first paths would be very long.
+    // Search breadth first, because these models have cycles, which make depth-first paths very long.
     DescribedSystem {
         exhaustive: Search::Length,
         ..DescribedSystem::new(StaterightAdapter(model), properties, describe)

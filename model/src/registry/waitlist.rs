@@ -38,7 +38,7 @@ fn faulty(start: Start, rounds: [u8; 3], faults: &'static [Fault], fault_budget:
     WaitlistModel { faults, fault_budget, protection, overtakes_per_fault: 2, ..base }
 }
 
-/// The clients are denied the lists, and have no timers.
+/// Denies all clients access to the wait lists, and disables their timers.
 fn unordered(model: WaitlistModel) -> WaitlistModel {
     WaitlistModel { denied: [true; 3], mutant: Some(Mutant::NoPolling), ..model }
 }

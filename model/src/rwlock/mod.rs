@@ -9,8 +9,8 @@ pub mod shared_gate;
 use redfence_proto::rwlock::{Access, Entry, Input, Step, Valid};
 use stateright::{Model, Property};
 
-/// The property that no writer is valid beside another reader or writer, unless the lease that one of them
-/// was given has been broken.
+/// The property that a writer's valid lease never overlaps that of a reader or another writer, unless one of
+/// the two leases has been broken.
 pub const WRITER_ALONE: &str = "writer-alone";
 
 const SLOTS: u32 = 2;
@@ -62,7 +62,7 @@ struct Client {
 pub enum Action {
     /// The client begins to acquire a read or write lease.
     Begin(usize, Access),
-    /// A writer begins to acquire a read lease under its gate, and will try this slot first.
+    /// A writer begins to acquire a read lease while it holds the gate, and will try this slot first.
     Downgrade(usize, u32),
     /// The client's current step ends with this result, and has acquired this lock.
     Finish(usize, Input, Option<usize>),
@@ -94,7 +94,8 @@ impl State {
         self.callers(access, Self::unbroken)
     }
 
-    /// Whether a caller with a broken lease of this kind is valid beside an unbroken one of the other kind.
+    /// Whether a caller still relies on a broken lease of kind `broken`, while another has an intact lease of
+    /// kind `other`.
     fn has_broken_overlap(&self, broken: Access, other: Access) -> bool {
         self.callers(broken, Self::valid) > self.holders(broken) && self.holders(other) > 0
     }
@@ -194,7 +195,7 @@ impl Model for Host {
                 if let Some(lock) = acquired {
                     next.locks[lock] = Some(index);
                 }
-                // A later release could only keep others waiting.
+                // Release the gate in the same step: a later release could only keep others waiting.
                 if client.entry.step() == Step::ConfirmGate {
                     next.locks[GATE].take_if(|holder| *holder == index);
                     next.broken[index][GATE] = false;

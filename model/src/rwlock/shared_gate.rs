@@ -44,7 +44,8 @@ enum Gate {
 struct Reader {
     entry: Entry,
     slot: Option<u32>,
-    /// The first extension that confirms its slot.
+    /// The number of the gate's first extension that begins after this reader got its slot. An earlier
+    /// extension cannot admit the reader.
     first_confirming_extension: u64,
 }
 

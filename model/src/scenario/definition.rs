@@ -45,7 +45,7 @@ pub struct Expect {
     pub property: Property,
     /// The verdict.
     pub verdict: Verdict,
-    /// Length of the shortest trace, for `Violated` and where it is worth knowing for `Reached`.
+    /// The length of the shortest trace, if it is pinned. Only `Violated` and `Reached` have one.
     pub steps: Option<usize>,
 }
 

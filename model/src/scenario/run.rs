@@ -104,9 +104,9 @@ pub(crate) use with_world;
 
 /// Checks every property of a scenario, on `threads` threads.
 ///
-/// All properties that are expected to hold everywhere, or nowhere, share one complete search: it
-/// ends at the first state that contradicts any of them, and then each is searched on its own. It
-/// also notes what is reached on the way. Every other property gets its own search.
+/// The properties that are expected to hold in every state, or in none, share one exhaustive search. If a
+/// state contradicts one of them, that search ends, and each is searched separately. Any other property gets
+/// its own search, unless the shared search decided it and its trace length is not pinned.
 pub fn check(scenario: &Scenario, threads: usize, control: &Control) -> Outcome {
     check_with(Checker::Native, scenario, threads, control)
 }
@@ -194,7 +194,8 @@ fn check_separately<const N: usize, const C: usize>(
     threads: usize,
 ) -> PropertyOutcome {
     let Expect { property, steps, .. } = expect;
-    // Report the shortest trace for an unexpected result, and where no verdict was expected.
+    // Search for a shortest trace if its length is pinned, or if any trace would be unexpected: either the
+    // expected verdict rules one out, or the scenario has no expected verdict.
     let is_unexpected = expect.verdict.needs_all_states() || expect.verdict == Verdict::Unknown;
     let shortest = steps.is_some() || is_unexpected;
     let began = now();

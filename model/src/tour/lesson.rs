@@ -32,7 +32,7 @@ pub struct Side {
     pub ending: &'static [Scene],
 }
 
-/// A caption, its steps, and what it states about them.
+/// A caption, the steps that it describes, and the facts that it states.
 #[derive(Debug)]
 pub struct Scene(pub &'static str, pub &'static [Move], pub &'static [Claim]);
 

@@ -154,7 +154,7 @@ pub fn numbers(steps: &RangeInclusive<usize>) -> String {
     }
 }
 
-/// A minus sign; browsers break lines after a dash.
+/// The text of an empty cell. It is a minus sign, because browsers may break a line after a dash.
 const EMPTY_CELL: &str = "\u{2212}";
 
 fn each_node(moment: &Moment, text: fn(&trace::Node) -> String) -> String {

@@ -108,7 +108,8 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
         let current = connection.current;
         let (from, to) = (client_lane(client), node_lane(before.meant(index, at)));
         let is_this_link = |who: u8, at: u8| (who, at) == (client, node);
-        // A link keeps its two late requests sorted, and `Action::Late` counts them in that order.
+        // Find the index for a new late request. The log must use the link's sorted order, because
+        // `Action::Late` selects a request by that index.
         let late_position = if old.late().next() == new.late().next() { connection.late.len() } else { 0 };
         // Whether the connection's current message has arrived, or was lost or abandoned.
         let is_vacated = match action {

@@ -153,7 +153,7 @@ pub(super) fn fault(action: Action) -> Option<Fault> {
     })
 }
 
-/// On whose lane a fault is drawn.
+/// The lane on which a fault is drawn.
 fn fault_lane(action: Action) -> String {
     match action {
         Action::Jump(node)

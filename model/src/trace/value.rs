@@ -37,7 +37,7 @@ impl<const C: usize> Values<C> {
         }
     }
 
-    /// Adds that value to the step's sentence.
+    /// Adds the value that the step reads or sends to its sentence.
     pub(super) fn describe<const N: usize>(
         &self,
         sentence: String,

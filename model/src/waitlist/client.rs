@@ -91,7 +91,8 @@ impl Client {
         }
     }
 
-    /// `busy`: the client expects others, and enters the lists without an attempt.
+    /// Begins an acquisition. If `busy`, the client expects contention, and enters the lists without an
+    /// attempt.
     pub(super) fn begin(&mut self, busy: bool, network: &mut Network) {
         let (machine, output) =
             Acquisition::new(&CONFIG, Start { wakeup: Wakeup::Turn, busy, follows: false }, NOW);

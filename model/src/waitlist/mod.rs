@@ -1,8 +1,8 @@
 //! Three nodes with wait lists, and clients that wait with the shipped `Acquisition`.
 //!
-//! The nodes run the shipped `waitlist::node` functions. An attempt is a tally of grants without tokens.
-//! Time is abstract: a waiter's timer, a turn and an abandoned key expire only when no message is in
-//! flight, in any order. The exception is that a running waiter which was called polls before its turn
+//! The nodes run the shipped `waitlist::node` functions. An attempt only counts grants, and has no token.
+//! Time is abstract: a waiter's timer, a turn and an abandoned key expire only when no message is in flight.
+//! They do so in any order, except that a running waiter that was notified of its turn polls before that turn
 //! expires. A subscription takes effect at once.
 
 mod action;

@@ -126,7 +126,7 @@ impl Network {
         self.messages.retain(|(lane, message)| matters(*lane, *message));
     }
 
-    /// Forgets the order between delayed lanes, which has no effect.
+    /// Sorts the delayed lanes, whose relative order has no effect, so that equivalent states merge.
     pub(super) fn normalize(&mut self) {
         let mut messages = std::mem::take(&mut self.messages);
         self.delayed.retain(|lane| messages.iter().any(|(other, _)| other == lane));

@@ -16,7 +16,7 @@ pub(super) struct WaiterHistory {
     is_protected: bool,
     /// The clients whose current acquisition began while this waiter was protected.
     pub(super) later: [bool; CLIENTS],
-    /// How many such acquisitions were served.
+    /// How many acquisitions that began while this waiter was protected were served before it.
     pub(super) overtaken: u8,
 }
 
@@ -25,7 +25,8 @@ impl OrderHistory {
         self.waiters.iter_mut().for_each(|history| history.later[client] = history.is_protected);
     }
 
-    /// `may_lose_protection`: the waiters whose protection ends if their ticket is no longer on a quorum.
+    /// Updates the history after a step. The waiters in `may_lose_protection` lose their protection if their
+    /// ticket is no longer on a quorum.
     pub(super) fn observe(
         &mut self,
         clients: &[Client; CLIENTS],

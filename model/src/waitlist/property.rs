@@ -8,7 +8,7 @@ use super::client::{Client, Stage};
 use super::node::Node;
 use super::settings::{CLIENTS, Fault, Start, WaitlistModel};
 
-/// A continuation that has served nobody after this many steps counts as stuck.
+/// `makes_progress` fails if no client has acquired the lock after this many steps.
 const MAX_STEPS: usize = 400;
 
 pub(super) fn all(model: &WaitlistModel) -> Vec<Property<WaitlistModel>> {
@@ -68,8 +68,9 @@ fn holders(state: &State) -> usize {
     state.clients.iter().filter(|client| client.stage == Stage::Holding).count()
 }
 
-/// If a running client waits, one continuation must serve somebody: messages arrive in order, the holder
-/// releases, and timers fire in rotation. It has no fault and no new request, and no paused waiter resumes.
+/// If a running client waits, checks that some client acquires the lock under one fixed schedule: the holder
+/// releases, messages arrive in order, and timers fire in rotation. In that schedule, no fault occurs, no
+/// acquisition begins, and no paused waiter resumes.
 fn makes_progress(model: &WaitlistModel, state: &State) -> bool {
     if !state.clients.iter().any(|client| client.wants_lock() && !client.paused) {
         return true;

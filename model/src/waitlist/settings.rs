@@ -44,15 +44,16 @@ pub enum Start {
 pub enum Timing {
     /// Requests arrive in any order. Replies and notices arrive at once.
     AnyRequestOrder,
-    /// Messages arrive in the order of sending, but this many times a lane is delayed arbitrarily.
+    /// Messages arrive in the order of sending, except that a lane can be delayed arbitrarily, up to this
+    /// many times.
     Delays(u8),
 }
 
-/// For how long a waiter is protected, once its ticket is on a quorum. An acquisition that begins during
-/// that time counts as later.
+/// How long a waiter is protected from being overtaken, once its ticket is on a quorum. `bounded-overtaking`
+/// counts only the acquisitions that begin during that time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protection {
-    /// Until it is served.
+    /// Until the waiter acquires the lock.
     UntilServed,
     /// Until a fault, or a grant to its own attempt, leaves its ticket on less than a quorum. The protection
     /// begins anew when the ticket is on a quorum again.
@@ -90,8 +91,8 @@ pub enum Mutant {
     FreshTicket,
     /// A waiter relies on notices alone.
     NoPolling,
-    /// A winner does not leave the nodes that refused it.
+    /// A winner stays in the wait lists of the nodes that refused it.
     StaysWhereRefused,
-    /// A winner does not leave the nodes where its attempt may have overtaken a poll.
+    /// A winner stays in the wait lists of the nodes where its attempt may have overtaken its own poll.
     StaysWhereOvertaken,
 }

@@ -235,7 +235,7 @@ impl State {
             script.notices.into_iter().map(|(member, notice)| (member, Message::Notice(member, notice)));
         let from = NodeSet::only(lane.node);
         for (member, message) in announced.chain(notices) {
-            // Repeated notices to a paused waiter would accumulate without bound.
+            // Drop repeated notices to a paused waiter, which would otherwise accumulate without bound.
             let paused = self.clients[usize::from(member.client)].paused;
             if !(paused && self.network.contains(member.client, lane.node, message)) {
                 self.network.send(member.client, from, message);

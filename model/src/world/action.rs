@@ -143,7 +143,7 @@ pub enum Action {
     Die(u8),
     /// A client's clock is set back.
     SetBack(u8),
-    /// A key that was set without a TTL gets it.
+    /// This node's key, which was set without a TTL, gets its TTL.
     Arm(u8),
     /// The holder hands its lease over to the agents.
     HandOver(u8),
@@ -178,7 +178,7 @@ pub enum JoinerAction {
     Die,
 }
 
-/// One or more steps of a prefix.
+/// One or more steps of a scripted schedule, such as a scenario's prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Move {
     /// A single action.

@@ -220,7 +220,7 @@ fn independent_joiner_action<const N: usize, const C: usize>(state: &State<N, C>
     if !joiner.has_begun() {
         return needs_join(state).then_some(Action::Joiner(id, JoinerAction::Begin));
     }
-    // A joiner that crashes may leave a claim unsent.
+    // Do not force a claim while the joiner can still crash, since a crash may keep the claim from arriving.
     let claims = !has_budget(state, Fault::JoinerCrash);
     let pending = ids(N).filter(|(at, _)| match joiner.call(*at) {
         Some(Command::Probe) => true,
@@ -238,7 +238,7 @@ fn needs_join<const N: usize, const C: usize>(state: &State<N, C>) -> bool {
     state.nodes.iter().any(|node| node.epoch == 0 || node.epoch != first_epoch)
 }
 
-/// Whether this node grants when no key is there.
+/// Whether this node would grant the lock if it had no lock key.
 fn grants(settings: &Settings, at: &Node) -> bool {
     Node { signer: Signer::NOBODY, ..*at }.would_grant(settings.mutants).is_some()
 }
@@ -387,7 +387,7 @@ fn node_faults<const N: usize, const C: usize>(
         && saved[at] != *node
         && has_budget(state, Fault::Rollback)
     {
-        // A prefix that saves a node decides which old copy there is.
+        // Allow no further save after one in the scripted prefix, so that a rollback loads the prefix's copy.
         let saves = |step: &Move| matches!(step, Move::Do(Action::Save(_)));
         if !settings.prefix[..state.cue.into()].iter().any(saves) {
             actions.push(Action::Save(id));

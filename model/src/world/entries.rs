@@ -6,7 +6,7 @@ use super::link::to_u8;
 use super::owner::Signer;
 use super::settings::{MAX_NODES, Time};
 
-/// Attempts of one client that can have a tombstone, counted from 0.
+/// Only attempts whose number is below this limit can have a tombstone.
 const MAX_ATTEMPTS: u8 = 4;
 
 /// What an admission adds to the generation of its seat.
@@ -20,7 +20,7 @@ pub struct Entries {
     tombstones: u16,
     /// Ticks until the node grants new locks again.
     pub quarantine: u8,
-    /// Its own seat, counted from 1; 0: none.
+    /// The node's own seat, counted from 1; 0 if it has none.
     seat: u8,
     /// Each seat as [`pack`] encodes it; 0 after the last.
     roster: [u16; MAX_NODES],
@@ -39,12 +39,12 @@ impl Entries {
         u32::from(bits(self.ended().map(permutation))) << 8 | u32::from(self.quarantine)
     }
 
-    /// The seating in one word.
+    /// Packs the node's own seat and its list of all seats into one word.
     pub(super) fn seating_word(self) -> u128 {
         self.roster.into_iter().fold(self.seat.into(), |word, seat| word << 16 | u128::from(seat))
     }
 
-    /// The seating is part of the node record.
+    /// Clears the seats, which are lost together with the node record.
     pub(super) fn without_record(self) -> Self {
         Self { seat: 0, roster: [0; MAX_NODES], ..self }
     }
@@ -72,7 +72,8 @@ impl Entries {
     }
 }
 
-/// Four bits each for the admissions, the replacements and the address. Never 0, even for a vacated seat.
+/// Packs a seat, with four bits each for its admission count, replacement count and address. The result is
+/// never 0, even for a vacated seat.
 fn pack(seat: Seat) -> u16 {
     [seat.generation / GENERATION_STRIDE, seat.generation % GENERATION_STRIDE, seat.place].into_iter().fold(
         1,

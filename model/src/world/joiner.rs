@@ -19,8 +19,8 @@ pub struct Joiner<const N: usize>(Arc<JoinerState<N>>);
 struct JoinerState<const N: usize> {
     task: JoinTask,
     run: RejoinState<N>,
-    /// Requests in flight. Replies need no delay: a joiner waits for all of them, and its next requests can
-    /// take any time.
+    /// The requests in flight. Replies arrive at once: delaying them would add no behaviour, because a joiner
+    /// waits for all of them, and its next requests can take any time.
     calls: [Option<Command>; N],
     /// Abandoned and duplicate requests, which may still arrive in this order.
     stale: [Vec<Command>; N],
@@ -201,7 +201,8 @@ impl<const N: usize> JoinerState<N> {
     }
 
     fn apply_step(&mut self, step: Step) {
-        // A run waits only before it has changed anything, which is the same as beginning later.
+        // End the joiner on `Step::Wait` too. A rejoin waits only before it has changed anything, so a joiner
+        // that begins later covers that case.
         let (Step::Ask(nodes), RejoinState::Running(rejoin)) = (step, &self.run) else { return self.end() };
         self.calls = std::array::from_fn(|node| {
             self.task.id(node).filter(|id| nodes.contains(*id)).map(|id| rejoin.command(id))
@@ -220,7 +221,8 @@ impl<const N: usize> JoinerState<N> {
         }
     }
 
-    /// A late probe or read changes nothing.
+    /// Lets the pending request arrive again later. Probes and reads are skipped, since they would change
+    /// nothing.
     fn repeat(&mut self, node: usize) {
         let writes = |call: &&Command| matches!(call, Command::Join { .. } | Command::Write { .. });
         self.stale[node].extend(self.calls[node].as_ref().filter(writes).cloned());

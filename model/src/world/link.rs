@@ -19,11 +19,11 @@ pub enum Ask {
     Grant,
     /// Raise the counter to the given value.
     Confirm,
-    /// The n-th extension.
+    /// Extend the key's TTL.
     Extend,
     /// Delete the key.
     Release,
-    /// Set the key again, as part of the n-th extension.
+    /// Set a missing key again, as part of an extension.
     Restore,
     /// Delete the key and leave a tombstone.
     End,
@@ -46,7 +46,7 @@ pub struct Packet {
 /// A compact reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
-    /// The sender owns the key. Carries the node's vote: its counter and epoch.
+    /// The sender owns the key. Carries the node's counter, or the remaining TTL for a check, and its epoch.
     Mine(u8, u8),
     /// Another owner has the key. Carries the node's counter.
     Taken(u8),
@@ -261,7 +261,7 @@ impl Link {
         self.late >> PACKET_BITS == 0
     }
 
-    /// This request may arrive at any later moment.
+    /// Adds a late request, which may arrive at any later moment.
     pub fn delay(&mut self, packet: Packet) {
         debug_assert!(self.has_room(), "{self:?}");
         let (existing, new) = (self.late, packet.pack_word().into());

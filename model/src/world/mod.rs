@@ -53,8 +53,8 @@ pub struct World<const N: usize, const C: usize> {
     config: Config,
 }
 
-// In optimized builds, rustc shares an instance of a generic function between crates only if it is
-// `inline(never)`. The attribute keeps the tests from compiling each world size a second time.
+// Some methods are `inline(never)` so that the tests do not compile each world size a second time. In
+// optimized builds, rustc shares an instance of a generic function between crates only with that attribute.
 impl<const N: usize, const C: usize> World<N, C> {
     /// Creates the model.
     ///

@@ -20,7 +20,7 @@ pub(super) const NO_TTL: u8 = u8::MAX;
 pub struct Node {
     /// The node's epoch; 0 if it is non-voting.
     pub epoch: u8,
-    /// The epoch of the joiner that has claimed it, 0 for none.
+    /// The epoch of the joiner that has claimed this node; 0 for none.
     pub joining: u8,
     /// An upper bound on all counters that the node has returned; `None` if it has no counters.
     pub high: Option<u8>,
@@ -38,7 +38,7 @@ pub struct Node {
     pub left: u8,
     /// The remaining restart delay, in ticks.
     pub silent: u8,
-    /// Its tombstones, quarantine and seat.
+    /// The node's tombstones, quarantine and seat.
     pub entries: Entries,
 }
 

@@ -13,7 +13,7 @@ impl Signer {
     /// The conflict value, which a rejoin writes where two owners may hold the lock.
     pub const CONFLICT: Self = Self(15);
 
-    /// A wildcard that the first client to confirm replaces; see
+    /// A wildcard owner: the key belongs to the first client whose confirm request reaches it. See
     /// [`Settings::abstracts_copies`](super::Settings::abstracts_copies).
     pub const ANYBODY: Self = Self(14);
 

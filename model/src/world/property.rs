@@ -50,7 +50,8 @@ pub enum Property {
     /// While a lease is valid, no quorum of one epoch would grant the lock to another owner. This stands
     /// for a rival that reaches all nodes at one moment.
     NoFreeQuorum,
-    /// No extension or check wins that began after a break, or a release by owner value, had succeeded.
+    /// Once a break or a release by owner value has succeeded, every extension or check that begins later
+    /// fails.
     Finality,
     /// Once a holder has completed its release, no quorum has its key.
     StaysReleased,
@@ -78,10 +79,9 @@ pub enum Property {
     MajoritySilent,
     /// Every client waits, every node is locked, and nobody has a quorum.
     SplitVote,
-    /// A client is still inside its validity a TTL after its attempt began, while another has
-    /// failed.
+    /// A client's lease is still valid one TTL after its attempt began, and another client has failed.
     HeldPastTtl,
-    /// A holder is inside its validity although the TTL of its acquisition has passed.
+    /// A holder's lease is valid although the TTL of its acquisition has passed.
     Extended,
     /// A client holds the lock in the last tick of the maximum hold.
     HeldToTheEnd,
@@ -266,7 +266,8 @@ impl Property {
             Self::Restored => (0..C).any(|index| {
                 state.links[index].iter().zip(&state.nodes).any(|(link, node)| match link.slot {
                     Slot::Answered(packet, Answer::Mine(..)) => packet.ask == Ask::Restore,
-                    // An agent's session does not wait for the reply.
+                    // Count a restoration that would succeed, because an agent's session does not wait for
+                    // the reply.
                     Slot::Asked(packet) if packet.ask == Ask::Restore && state.is_agent(index) => {
                         node.would_grant(settings.mutants).is_some()
                     }
@@ -326,7 +327,7 @@ fn has_free_quorum<const N: usize, const C: usize>(settings: &Settings, state: &
     })
 }
 
-/// Lets one more joiner run alone, while no time passes.
+/// Whether all nodes vote in one epoch after one more joiner has run alone, while no time passes.
 fn is_recoverable<const N: usize>(settings: &Settings, mut nodes: [Node; N]) -> bool {
     const UNUSED_EPOCH: u8 = 15;
     let all_vote_in_one_epoch =

@@ -24,7 +24,7 @@ pub struct Settings {
     /// How many of the clients, the last ones, are agents. An agent never acquires: it extends, checks or
     /// ends client A's first lease by its owner value.
     pub agents: usize,
-    /// Client A may hand that lease over to the agents, and then neither extends nor releases it.
+    /// Client A may hand its first lease over to the agents, and then neither extends nor releases it.
     pub portable: bool,
     /// The steps that every run begins with.
     pub prefix: &'static [Move],
@@ -52,10 +52,10 @@ pub struct Settings {
     pub release_rounds: u8,
     /// How long a session waits for nodes, ticks; 0: for a whole TTL.
     pub node_timeout: u8,
-    /// The TTL that a holder asks for when it extends by hand, ticks; 0: that of the acquisition.
-    /// An agent asks for either.
+    /// The TTL of a manual extension, in ticks; 0 means the acquisition's TTL. An agent may ask for either
+    /// TTL.
     pub extended_ttl: u8,
-    /// After an extension by hand, automatic extensions ask for its TTL too.
+    /// After a manual extension, automatic extensions also ask for `extended_ttl`.
     pub raises_ttl: bool,
     /// Automatic extension.
     pub automatic: Option<Automatic>,
@@ -87,7 +87,8 @@ pub struct Settings {
     pub cap: u8,
     /// Any number of nodes may be without their data at once. Joiners then know the TTL.
     pub total_loss: bool,
-    /// Joiners track the membership. Seats tell nodes apart, so this needs a [`plain`](Self::plain) world.
+    /// Joiners track the nodes' seats. Seats distinguish the nodes, so symmetry reduction must be disabled
+    /// with [`plain`](Self::plain).
     pub roster: bool,
     /// A resuming client may receive a reply before it reads its clock.
     pub late_wake: bool,
@@ -159,7 +160,8 @@ pub enum Guard {
     Open,
     /// The token of every write.
     Writes,
-    /// That the writer is the last reader. A read claims the resource with a random, unordered value.
+    /// The resource accepts a write only from the last reader. A read claims it with a random, unordered
+    /// value.
     Claim,
     /// The token of every read and write. Reads also raise the recorded token.
     ReadsAndWrites,
@@ -174,8 +176,8 @@ pub enum Reduction {
     /// ignored. This omits the cleanup after the first release, which could only delete keys that no lease
     /// needs.
     Leave,
-    /// Like `Leave`, and releases are dropped. For untimed scenarios that do not check releases: a key can
-    /// expire there at any moment, which has the same effect.
+    /// Like `Leave`, and releases are dropped. This suits untimed scenarios that do not check releases,
+    /// because their keys can expire at any moment, with the same effect as a release.
     LoseReleases,
     /// Like `LoseReleases`, with a partial-order reduction that merges an unobservable step into the next
     /// one. For untimed scenarios that check only tokens:
@@ -322,18 +324,18 @@ impl Settings {
         client + self.agents >= self.clients
     }
 
-    /// Whether clients may be renamed. Prefixes and agents name clients, and so do the entries that a
-    /// joiner copies.
+    /// Whether symmetry reduction may renumber clients. It may not if a prefix, an agent or the entries that
+    /// a joiner copies refer to a particular client.
     pub fn has_alike_clients(&self) -> bool {
         self.prefix.is_empty() && self.agents == 0 && (self.joiners.is_empty() || self.abstracts_copies())
     }
 
-    /// Whether a joiner's copy is replaced by its worst case for tokens.
+    /// Whether a joiner's copying of leases is replaced by the outcome that is worst for token order.
     ///
-    /// A copy changes no counter or epoch. It either stops the join, which may stop at any step anyway, or
-    /// leaves entries at a non-voting node. Of those, only a lock key enables anything: its owner can confirm
-    /// there. So the copy always succeeds, and each admitted node has a key that belongs to the first client
-    /// to confirm.
+    /// Copying changes no counter or epoch. It either stops the join, which may stop at any step anyway, or
+    /// leaves entries at a non-voting node. The only entry that enables anything is a lock key, whose owner
+    /// can confirm a counter at that node. The model therefore lets the copying succeed at once, and gives
+    /// each admitted node a key that belongs to the first client to confirm.
     pub fn abstracts_copies(&self) -> bool {
         self.reduction >= Reduction::PartialOrder
     }

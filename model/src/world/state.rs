@@ -68,13 +68,13 @@ pub struct Client<const N: usize> {
     pub pace: Pace,
     /// The application's progress.
     pub app: App,
-    /// Its token in this attempt, 0 for none.
+    /// The token of the current attempt; 0 for none.
     pub token: u8,
     /// Largest token won when this attempt began.
     pub before: u8,
     /// Whether the value has been overwritten since this client read it.
     pub outdated: bool,
-    /// Its latest extension or check began after the lease was ended by owner value.
+    /// The client's latest extension or check began after the lease was ended by owner value.
     pub too_late: bool,
 }
 
@@ -164,7 +164,7 @@ pub struct Breaches {
 }
 
 impl Breaches {
-    /// One bit for each rule.
+    /// Packs the flags into one word, for hashing.
     pub(super) fn bits(self) -> u16 {
         let Self {
             token,
@@ -342,7 +342,7 @@ impl<const N: usize, const C: usize> State<N, C> {
         }
     }
 
-    /// The clients that consider themselves the holder, or were promised so by a stateless round.
+    /// The clients that have a valid lease, either by their own clock or as reported to an agent.
     ///
     /// A lease stops counting once its release or break is sent, unless a round that began after the release
     /// or break succeeded has revived it.

@@ -1,7 +1,7 @@
 //! Rounds by owner value: heartbeats, checks, portable releases and breaks.
 //!
-//! They are run by *agents*, the last [`Settings::agents`](super::Settings::agents) clients, and all
-//! concern one lease: the first of client A. Each round is a new session.
+//! These rounds are run by *agents*, the last [`Settings::agents`](super::Settings::agents) clients, and all
+//! concern client A's first lease. Each round is a new session.
 
 use redfence_proto::operation::Ending;
 use redfence_proto::session::Config;
@@ -75,9 +75,9 @@ pub enum Stage {
     Unknown,
     /// The lease was acquired, and the agents know its owner value.
     Granted,
-    /// A release or a break has been sent, so its owner is unprotected.
+    /// A release or a break has been sent, so the lease no longer counts for mutual exclusion.
     Ending,
-    /// A release or a break by owner value has succeeded, or its session calls it final.
+    /// A release or a break by owner value has succeeded, or has left tombstones on a quorum of one epoch.
     Ended,
 }
 

@@ -175,8 +175,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl, hint: 0 };
             // Only the effect on the node matters.
             let _ = execute_mutated(&mut other, request, mutants);
-            // Slots share only the record's upper bound on all counters, which sets the floor of joining
-            // nodes.
+            // Always keep the record: hash slots share only its upper bound on all counters, above which a
+            // joining node starts.
             node.record = other.record;
             if in_same_slot {
                 node.number = other.number;
@@ -332,7 +332,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.state.issued |= 1 << client.token;
     }
 
-    /// The holder is done with the lock, or has lost it. A write under way goes on.
+    /// Releases a lock that the holder has finished with or lost. A write that is under way continues.
     fn release(&mut self, id: u8) {
         let app = &mut self.state.clients[usize::from(id)].app;
         if !matches!(app, App::Checked | App::Sent) {
@@ -387,7 +387,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             let key = self.state.nodes[target].signer;
             let Client { attempt, session, .. } = &self.state.clients[index];
             let (attempt, waits) = (*attempt, session.is_some());
-            // A rejoin may have given the node any key, or may yet.
+            // Keep the confirms to a node that has received a copy of any key in a rejoin, or still can.
             let is_copy = key == Signer::ANYBODY
                 || self.state.nodes[target].epoch == 0 && !self.state.joiners.is_empty();
             let link = &mut self.state.links[index][at];
@@ -417,8 +417,9 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     fn listens(&self, index: usize, attempt: u8) -> bool {
         let client = &self.state.clients[index];
-        // A holder that makes no further attempt and never extends learns nothing more from any
-        // answer, unless it repairs missing keys, which it does after the node timeout.
+        // Drop the replies to a holder that makes no further attempt and never extends, since it cannot act
+        // on them. A holder with a node timeout still needs them, because it restores missing keys after that
+        // timeout.
         let ignores_replies = client.attempt == self.settings.attempts
             && self.settings.faults.extend == 0
             && self.settings.automatic.is_none()
@@ -673,7 +674,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             let at = client.session.as_ref().and_then(|session| session.poll_timeout(config));
             client.app != App::Dead && at.is_some_and(|at| at <= client.now())
         };
-        // A timer that stays due would make the real driver spin.
+        // Report a timer that stays due as a violation, because it would make the real driver spin.
         for _ in 0..MAX_WAKES {
             if !due(self.state, self.config) {
                 return;

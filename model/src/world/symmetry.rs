@@ -170,8 +170,8 @@ impl Node {
         let signer = u64::from(self.signer.permuted(permutation).bits());
         let Common { cluster, nodes, longest, trusted } = self.terms;
         let parts = [
-            // The top bit of `nodes` is stored separately. This word breaks ties between clients, so shifting
-            // the other fields would change the pinned state counts of reduced searches.
+            // Keep this layout, with the top bit of `nodes` stored separately. The word is part of a sort
+            // key, so shifting the other fields would change the pinned state counts of reduced searches.
             (1, u64::from(nodes >> 3)),
             (8, signer),
             (8, u64::from(self.left)),
@@ -192,7 +192,7 @@ impl Node {
     }
 }
 
-/// Every order of the clients in which their digests ascend.
+/// Calls `visit` with every permutation of the sorted `order` that only reorders clients with equal digests.
 pub(crate) fn for_each_tied_order<const C: usize>(
     order: &mut [usize; C],
     from: usize,

@@ -91,7 +91,8 @@ impl Check {
             self.models || job.model == registry::LOCK || (self.queues && job.model == registry::QUEUE)
         });
         if self.checker == Checker::Stateright {
-            // The run is long. With the smallest first, an interrupted run has covered the most.
+            // Search the smallest scenarios first, so that an interrupted run has covered as many as
+            // possible.
             jobs.sort_by_key(estimated_states);
         }
         Ok(jobs)
@@ -151,8 +152,8 @@ impl Check {
     }
 }
 
-/// An estimate for ordering. A long scenario without a state count is a deep breadth-first
-/// search, which needs the most memory.
+/// Estimates a scenario's size, for sorting. A long scenario without a state count sorts last, because it is
+/// a deep breadth-first search, which needs the most memory.
 fn estimated_states(job: &Entry) -> u64 {
     job.states.unwrap_or(if job.size == Size::Quick { 0 } else { u64::MAX })
 }

@@ -125,7 +125,7 @@ fn kind(kind: Kind) -> &'static str {
 fn assumption_map(scenario: &Entry) -> BTreeMap<&'static str, String> {
     let mut assumed: BTreeMap<_, _> = scenario.assumptions.iter().cloned().collect();
     if let Some(joiners) = assumed.get("joiners").cloned() {
-        // The field's name in release 0.1.0.
+        // Also emit the field under the name that readers of release 0.1.0's output expect.
         assumed.insert("operators", joiners);
     }
     assumed

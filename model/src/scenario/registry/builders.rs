@@ -51,7 +51,8 @@ pub(super) fn scenario(
     Scenario { name, shows, settings, expect, states, size: Size::Quick }
 }
 
-/// A scenario that violates token order, too deep in the search to pin the shortest trace.
+/// A scenario that violates token order. The violation is too deep for a breadth-first search, so the length
+/// of its trace is not pinned.
 pub(super) fn breaks_token_order(name: &'static str, shows: &'static str, settings: Settings) -> Scenario {
     scenario(name, shows, settings, 0, &[expect(Property::TokenOrder, Verdict::Violated, None)])
 }

@@ -42,7 +42,8 @@ const fn manual_extension(extended_ttl: u8) -> Settings {
     Settings { extended_ttl, ..faults(ONE_HOLDER, EXTENSION) }
 }
 
-/// Extends to two ticks, because the model encodes a check as an extension to one.
+/// An extension with a shorter TTL. It asks for two ticks, because the model treats an extension to one tick
+/// as a check.
 const SHORTER_EXTENSION: Settings = Settings { time: timed(3, 0), ..manual_extension(2) };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -178,8 +179,8 @@ fn releases() -> Vec<Scenario> {
     ]
 }
 
-/// Under an evicting `maxmemory-policy` a node loses its lock key, its record, or both. The last is
-/// `s3-empty-restart-fenced`.
+/// Under an evicting `maxmemory-policy`, a node loses its lock key, its record, or both.
+/// `s3-empty-restart-fenced` covers the loss of both.
 fn evictions() -> Vec<Scenario> {
     let record = Faults { unrecord: 1, ..NONE };
     vec![
@@ -231,7 +232,7 @@ fn joins() -> Vec<Scenario> {
             breaks_token_order(
                 "m-part-of-answers",
                 "a bootstrap proceeds when one reply to its second probe is missing",
-                // The mutant ignores the node with the highest number, so the nodes are not interchangeable.
+                // Disable symmetry reduction, because the mutant ignores the node with the highest index.
                 Settings { fresh: true, ..with_joiners(TWO_JOINERS, wipe) }.plain(),
             ),
         )),

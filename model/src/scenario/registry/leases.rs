@@ -1,8 +1,8 @@
 //! Leases across restarts (`R11`, `R15`, `R21`, `R22`): copying, stateless rounds, breaks, the quarantine
 //! and replaced nodes.
 //!
-//! Most begin with a held lease and have no rival, which `no-free-quorum` replaces. Each mutant uses the
-//! settings of the scenario that shows the shipped rule to be safe.
+//! Most scenarios begin with a held lease. Instead of running a rival client, they check `no-free-quorum`.
+//! Each mutant uses the settings of the scenario that shows the shipped rule to be safe.
 
 use super::builders::{FENCED, faults, holds, long, reached, scenario, violated, with_mutant};
 use super::joins::{ONE_JOINER, THREE_JOINERS, TWO_JOINERS};
@@ -53,7 +53,7 @@ pub(super) const HELD: Settings = Settings {
     ..faults(FENCED, WIPE)
 };
 
-/// The same lease is portable, and B is its agent.
+/// Like `HELD`, but A's lease is portable and on all nodes. B is an agent, which acts on it by owner value.
 const PORTABLE: Settings = Settings {
     clients: 2,
     agents: 1,
@@ -70,7 +70,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     [copies(), rounds(), breaks_and_releases(), bootstraps(), replacements()].concat()
 }
 
-/// The mutant after which the scenario is named violates this property.
+/// A scenario named `m-MUTANT`, in which that mutant must violate the given property in the given number of
+/// steps.
 fn caught_mutant(
     name: &'static str,
     shows: &'static str,

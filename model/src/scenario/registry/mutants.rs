@@ -19,7 +19,7 @@ use crate::world::{
 const CLASSIC: Settings = Settings::CLASSIC;
 const NONE: Faults = Faults::NONE;
 
-/// Two of the three addresses are one node's.
+/// Two of the three addresses reach the same node.
 const DUPLICATE_ADDRESS: Settings = Settings { topology: Topology::OneNodeTwice, ..CLASSIC };
 
 const TWO_TICKS: Time = Time::Timed { ttl: 2, margin: 0, fast: 0, slow: 0 };

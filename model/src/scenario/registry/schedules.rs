@@ -1,7 +1,8 @@
-//! The five schedules in which release 0.3.0 had two holders after one restart.
+//! Five schedules in which one restart leads to two holders if a rule of the rejoin is missing, as in release
+//! 0.3.0.
 //!
-//! Each is searched twice from the same prefix: with the mutant that removes the rule against it, and as
-//! shipped. A rival that acquires step by step takes part in all of them.
+//! Each schedule is a scripted prefix, from which two searches start: one with the mutant that removes the
+//! rule, and one with the shipped protocol. In all of them, a rival client acquires step by step.
 
 use super::builders::{holds, reached, scenario, violated, with_mutant};
 use super::joins::{ONE_JOINER, TWO_JOINERS};
@@ -70,7 +71,7 @@ struct Schedule {
     settings: Settings,
     /// The length of the shortest path to two holders.
     steps: usize,
-    /// The states of the repaired search, and what else is expected of it.
+    /// The expected state count without the mutant. `repaired` lists that search's further expectations.
     states: u64,
     repaired: &'static [Expect],
 }

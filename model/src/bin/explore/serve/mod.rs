@@ -174,8 +174,8 @@ fn page(markup: Markup) -> PageResult {
     Ok(([(CONTENT_TYPE, "text/html; charset=utf-8")], markup.into_string()).into_response())
 }
 
-/// The first lesson. Links with a query lead to the table of scenarios, which releases up to 0.4 serve here;
-/// `app.js` does the same for fragments.
+/// Serves the first lesson. A URL with a query is redirected to the table of scenarios, because releases up
+/// to 0.4 serve that table at `/`. `app.js` does the same for a URL with a fragment.
 async fn front_page(RawQuery(query): RawQuery) -> PageResult {
     match query.filter(|query| !query.is_empty()) {
         Some(query) => Ok(Redirect::temporary(&format!("/scenarios?{query}")).into_response()),

@@ -63,7 +63,8 @@ enum CacheEntry {
         idle_polls: u32,
     },
     Found(Option<Vec<usize>>),
-    /// The search reached its state limit, which is final, or its time limit, which is cached for a while.
+    /// The search reached a limit. After the time limit, it may be repeated from `retry_at`; after the state
+    /// limit, it is never repeated.
     LimitReached {
         states: u64,
         retry_at: Option<Instant>,
@@ -196,7 +197,7 @@ impl Cache {
             let mut entries = self.entries();
             let Some(CacheEntry::Searching { idle_polls, .. }) = entries.get_mut(&name) else { return };
             *idle_polls += 1;
-            // Waiting requests wake up and reset `idle_polls`.
+            // Wake the waiting requests, so that they reset `idle_polls`.
             self.changed.notify_all();
             let has_too_many_states = control.progress.states.load(Ordering::Relaxed) > MAX_STATES;
             if has_too_many_states || POLL_INTERVAL * polls > MAX_SEARCH_TIME || *idle_polls >= MAX_IDLE_POLLS

@@ -223,7 +223,8 @@ fn enforce_limits(state: &mut RunsState, control: &Control) -> bool {
     run.elapsed += POLL_INTERVAL;
     run.idle += POLL_INTERVAL;
     let states = run.control.progress.states.load(Ordering::Relaxed);
-    // A run is several searches, each counted from zero.
+    // Discard the samples if the count has dropped: a run consists of several searches, and each counts from
+    // zero.
     if run.samples.last().is_some_and(|last| states < *last) {
         run.samples.clear();
     }

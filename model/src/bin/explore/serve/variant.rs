@@ -15,7 +15,7 @@ use super::error::PageError;
 /// Precedes each override in a scenario's name.
 pub(super) const SEPARATOR: char = '~';
 
-/// Scenario names are `'static`, so those of variants are leaked. This bounds the leak.
+/// The limit on distinct variant names. Each is leaked, because scenario names are `'static`.
 const MAX_NAMES: usize = 1_000;
 static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 

@@ -10,7 +10,8 @@ use super::super::error::PageError;
 use super::super::selection::{Export, SelectedTrace};
 use super::stepper::{self, Pane, stepper};
 
-/// The HTML file's script is inline, so it runs in a sandbox without access to the server.
+/// The content security policy of an exported HTML file. It must allow the file's inline script, so it also
+/// sandboxes the page, which denies that script access to the server.
 const SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
     base-uri 'none'; frame-ancestors 'none'; sandbox allow-scripts";
 

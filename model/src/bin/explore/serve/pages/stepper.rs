@@ -9,7 +9,7 @@ use redfence_model::trace::{STORED_VALUE, Trace, stored_value};
 /// A trace in a stepper.
 pub(super) struct Pane<'a> {
     pub(super) trace: &'a Trace,
-    /// Tells two panes apart.
+    /// A heading that distinguishes this pane from the other one.
     pub(super) heading: Option<Markup>,
     /// For each step from 0, what to show beside the stored value. May be empty.
     pub(super) notes: Vec<Markup>,
@@ -22,7 +22,8 @@ pub(super) struct StepLinks<'a> {
     pub(super) link: &'a dyn Fn(usize) -> String,
 }
 
-/// The stepper. Unless it is `step_links`, it begins at step 0 and keeps its step in the URL's fragment.
+/// Renders the stepper. Without `step_links`, it begins at step 0 and keeps the current step in the URL's
+/// fragment.
 pub(super) fn stepper(panes: &[Pane<'_>], step_links: Option<StepLinks<'_>>) -> Markup {
     let last = panes.iter().map(|pane| pane.trace.steps.len()).max().unwrap_or(0);
     let at = step_links.map_or(last, |step_links| step_links.at);

@@ -139,7 +139,7 @@ fn pane<'a>(role: &str, side: &Side, run: &'a Run, property: Property, destinati
             a class="details" href=(trace_url(run)) { "Step through it" }
         }
     };
-    // The stepper shows the stored value itself.
+    // Omit the column of the stored value, which the stepper already shows.
     let columns: Vec<_> = run.columns().into_iter().filter(|(heading, _)| *heading != "Value").collect();
     let holds = !trace.moments().any(|moment| moment.violated.contains(&property.name()));
     let note = |at: usize| {

@@ -193,7 +193,7 @@ fn links(selected: &SelectedTrace) -> Markup {
     }
 }
 
-/// The trace's assumptions, folded.
+/// The trace's assumptions, in a collapsed section.
 pub(super) fn assumptions(trace: &Trace) -> Markup {
     html! {
         details { summary { "What is assumed" }
@@ -204,7 +204,7 @@ pub(super) fn assumptions(trace: &Trace) -> Markup {
     }
 }
 
-/// Every field at a moment; what the last step changed is marked.
+/// Tables of the whole state after step `at`, in which the fields that this step changed are highlighted.
 pub(super) fn state_tables(trace: &Trace, at: usize) -> Markup {
     let fields = trace.moment(at).fields();
     let changes: &[Change] = at.checked_sub(1).map_or(&[], |index| &trace.steps[index].changes);
