@@ -68,8 +68,9 @@ impl fmt::Debug for Credentials {
 pub trait CredentialsProvider: Send + Sync + fmt::Debug {
     /// Returns the credentials for the server at `address`: `host:port`, or the path of a socket.
     ///
-    /// The call counts toward the connection timeout, so cache slow lookups. An error fails this
-    /// connection attempt only. Its text appears in errors and logs, and must not contain a secret.
+    /// Connecting waits for the call, which has 10 s or the request timeout if that is longer, so cache slow
+    /// lookups. An error fails this connection attempt only. Its text appears in errors and logs, and must
+    /// not contain a secret.
     fn credentials<'a>(&'a self, address: &'a str) -> CredentialsFuture<'a>;
 }
 

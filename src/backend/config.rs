@@ -35,7 +35,7 @@ pub(crate) struct BackendConfig {
     pub(crate) auto_join: bool,
     /// What a join does where no quorum of nodes votes.
     pub(crate) start: Start,
-    /// The longest wait of a node that rejoins.
+    /// The longest quarantine, as set by `LockBuilder::max_rejoin_wait`.
     pub(crate) cap: Ttl,
     /// `None` converts older nodes unless a client of 0.3.0 holds a lock.
     pub(crate) upgrade_nodes: Option<bool>,

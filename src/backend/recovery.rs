@@ -58,7 +58,8 @@ impl Backend {
         }
     }
 
-    /// The state of the nodes, where they can lose their votes.
+    /// Probes the nodes' voting state. `None` in classic mode and on other back ends, where no vote can be
+    /// lost.
     pub(crate) async fn survey_votes(&self) -> Option<Survey> {
         Some(self.as_redlock().filter(|redlock| redlock.cluster.layout.is_fenced)?.cluster.survey().await)
     }

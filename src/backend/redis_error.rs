@@ -16,7 +16,8 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Whether the connection broke under the request. One that timed out has ended by itself.
+    /// Whether the connection broke during the request. Timeouts are excluded, because a connection that
+    /// times out closes itself.
     pub(crate) fn is_broken(&self) -> bool {
         let Self::Redis(error) = self else { return false };
         !error.is_timeout() && (error.is_unrecoverable_error() || error.is_connection_dropped())

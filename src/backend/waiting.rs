@@ -39,7 +39,8 @@ pub(crate) struct Waiting<'a> {
     attempts: u32,
     /// When a notice last said that the lock is free.
     freed: Option<Timestamp>,
-    /// The wait began behind a holder in the same client, whose release does not indicate other clients.
+    /// The wait began behind a holder in the same client. A turn that follows its release therefore does not
+    /// show that other clients compete for the lock.
     follows: bool,
     /// The caller has waited behind other clients.
     is_busy: bool,
@@ -104,7 +105,7 @@ impl<'a> Waiting<'a> {
                 }
                 Err(error) => error,
             };
-            // An attempt that too few nodes have answered says less than the failure before it.
+            // If too few nodes answered this attempt, keep the previous error, which is more informative.
             let is_over = options.deadline.is_some_and(|at| at <= clock.now());
             let is_inconclusive = error.is_undecided() || (is_over && error.is_cut_short());
             self.failed(options.latest_error.get().filter(|_| is_inconclusive).unwrap_or(error))?;

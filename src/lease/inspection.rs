@@ -38,7 +38,7 @@ pub struct Inspection {
     pub waiters: Vec<Waiter>,
     /// The server behind a Redis node.
     pub server: Option<Server>,
-    /// The node may have lost a valid lease, so it counts against no owner.
+    /// The node may have lost a valid lease, so a key that it lacks does not show that the lock is free.
     pub(crate) may_lack_leases: bool,
 }
 

@@ -18,7 +18,8 @@ pub struct Label {
     pub text: String,
     /// When it was written, by the writer's wall clock.
     pub since: SystemTime,
-    /// A leader's token, on Redis nodes, whose lock keys do not have it. Other holders write none.
+    /// The fencing token of a leader's term. It is stored in the label because a Redis lock key does not
+    /// contain it. `None` for other holders, and on other back ends.
     pub(crate) token: Option<FencingToken>,
 }
 
@@ -36,7 +37,8 @@ impl Label {
         parts.map_or((None, text), |(agent, purpose)| (Some(agent), purpose))
     }
 
-    /// The token of the term, if this is the value of a leader on Redis. Other back ends do not mark leaders.
+    /// The fencing token of the term, if this label belongs to a leader on Redis. Other back ends store no
+    /// token in a label.
     pub const fn term(&self) -> Option<FencingToken> {
         self.token
     }

@@ -117,7 +117,7 @@ impl Lease {
     /// The fencing token. Pass it to every read and write of the protected resource, which must reject a
     /// token smaller than the largest that it has seen.
     ///
-    /// Extensions do not change it. It is `None` only in classic mode.
+    /// Extensions do not change it. It is `None` only in classic mode, and for the lease of a task's claim.
     pub fn token(&self) -> Option<FencingToken> {
         self.state.token
     }
@@ -199,7 +199,8 @@ impl Lease {
         self.state.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the lease itself shows about a loss that was noticed just now. `None` if `reason` says it all.
+    /// The likely cause of a loss that was just noticed, judged from local state alone. `None` if `reason`
+    /// needs no explanation.
     pub(crate) fn cause(&self, reason: LostReason) -> Option<Cause> {
         match reason {
             LostReason::QuorumGone => Some(Cause::Removed),

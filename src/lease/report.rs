@@ -143,8 +143,8 @@ pub enum NodeAnswer {
     },
     /// The node does not have this owner's key.
     NotMine,
-    /// The node votes, or it lists a waiter and has nothing in its way.
-    /// In reply to a check of a lease, the node also has this owner's key.
+    /// The node votes. In reply to a waiter, it means that no holder or other waiter's turn blocks the lock
+    /// on this node. In reply to a check of a lease, the node also has this owner's key.
     Ready,
     /// The node does not grant locks. Either it is new or has restarted, and has not yet rejoined, or
     /// it is in quarantine.

@@ -9,7 +9,7 @@ use crate::proto::replication::Wait;
 /// The target of the warnings, by which a log filter can turn the checks off.
 const TARGET: &str = "redfence::risk";
 
-/// A replica acknowledges every second.
+/// The lag at which a replica is reported. A healthy one acknowledges every second.
 const MAX_LAG_SECONDS: u64 = 10;
 
 /// A condition that a server does not meet.

@@ -134,8 +134,8 @@ impl LockRequest {
         Self { role: Some(Role::Leader), ..self }
     }
 
-    /// On Redis nodes, the lease has this shorter TTL until it is extended by the requested one. The caller renews
-    /// it until then.
+    /// On Redis nodes, grants the lease with this shorter TTL, which applies until the first extension by the
+    /// requested TTL. The caller must renew the lease until then.
     pub(crate) fn initial_ttl(self, initial_ttl: Option<Duration>) -> Self {
         Self { initial_ttl, ..self }
     }
@@ -201,7 +201,8 @@ impl LockRequest {
         self.wait_in_queue(self.waiter().as_mut()).await
     }
 
-    /// A request that limits its attempts makes them itself, and does not wait behind other tasks.
+    /// Joins this client's local queue for the lock. `None` for a request that limits its attempts, since it
+    /// makes them itself instead of waiting behind other tasks.
     fn waiter(&self) -> Option<LocalWaiter<'_>> {
         self.max_attempts.is_none().then(|| self.locks.inner.local_queues.queue(&self.lock_name))
     }

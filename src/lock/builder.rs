@@ -66,7 +66,7 @@ impl LockBuilder {
     /// | `etcd://host:port,host:port`, or `etcds://..` for TLS | [`etcd`](Self::etcd) |
     /// | `zookeeper://host:port,host:port[/chroot]` | [`zookeeper`](Self::zookeeper) |
     ///
-    /// Percent-encode both in a password. [`build`](Self::build) reports an invalid URL.
+    /// Percent-encode commas and spaces in a password. [`build`](Self::build) reports an invalid URL.
     ///
     /// ```
     /// let locks = redfence::DistributedLock::builder().url("redis://a,redis://b,redis://c").build()?;

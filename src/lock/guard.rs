@@ -123,8 +123,9 @@ impl Drop for LockGuard {
         if self.settled {
             return;
         }
-        // Before the loss, which wakes the next waiter of this process. The driver also ends the lease
-        // before it sends the release.
+        // Record the pending release before marking the lease as lost, which wakes this process's next
+        // waiter. This order is safe, because the driver also marks the lease as lost before it sends the
+        // release.
         if let Some(releases) = &self.handle.releases {
             self.handle.commands.send(Box::new(Command::GuardDropped(releases.begin(self.resource()))));
         }

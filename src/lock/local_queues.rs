@@ -98,7 +98,7 @@ impl LocalQueues {
         let state = self.0.lock();
         let waiters = state.queues.get(queue).into_iter().flat_map(|queue| queue.offers.values());
         for ((_, waiter), permit) in waiters.filter(|(theirs, _)| *theirs == size).zip(permits) {
-            // It may not have read its previous offer yet.
+            // Ignore a full channel: the waiter has not read its previous offer yet.
             let _ = waiter.try_send(permit);
         }
     }

@@ -36,8 +36,8 @@ impl MinHold {
         if self.is_in_the_grant() { self.ttl_until(self.end()) } else { self.ttl }
     }
 
-    /// Whether the grant itself must last for the hold: no extension can exceed it, or an outage could
-    /// prevent the extension.
+    /// Whether the initial TTL must cover the whole hold. It must if the back end cannot extend by more than
+    /// that TTL, or if an outage could prevent the extension.
     pub fn is_in_the_grant(&self) -> bool {
         !self.span.is_zero()
             && self.is_supported()
@@ -88,7 +88,7 @@ impl MinHold {
         }
     }
 
-    /// ZooKeeper's locks end with their process, whatever their TTL.
+    /// Whether the back end can store a hold. ZooKeeper cannot: its locks end with their process.
     pub(super) fn is_supported(&self) -> bool {
         self.locks.capabilities().extend_by_owner
     }

@@ -12,7 +12,7 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::proto::Timestamp;
 use crate::proto::session::LostReason;
 
-/// With the allowance for drift, it fits the longest TTL.
+/// The longest minimum hold. With the drift allowance added, it still fits the longest TTL.
 const MAX_SPAN: Duration = Duration::from_hours(24 * 24);
 
 /// A request with a minimum hold. [`LockRequest::min_hold`] returns it.
@@ -93,7 +93,8 @@ impl MinHoldRequest {
         let guard = request.ttl(hold.ttl()).auto_extend(true).await?;
         let (end, lease) = (hold.end(), guard.lease().clone());
         if let Some(ttl) = hold.extension(&lease, end) {
-            // Other machines may have seen the lock held, and skipped the job.
+            // Retry for as long as the lease lasts, because other machines may have seen the lock held and
+            // skipped the job.
             let ttl = || hold.extension(&lease, end).unwrap_or(ttl);
             let extended = locks.extend_with_retries(&guard, ttl, || false).await;
             if !hold.is_stored(&lease, end) {

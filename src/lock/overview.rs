@@ -68,7 +68,8 @@ impl Overview {
         for (node, holder) in known().filter_map(|node| Some((node, node.holder.as_deref()?))) {
             holders.entry(holder).or_default().push(node);
         }
-        // While the nodes are upgraded, one lease has two values. The older is valid on every node.
+        // During an upgrade from 0.3.0, one lease can have two owner values. Count both under the older one,
+        // which is valid on every node.
         for value in holders.keys().copied().collect::<Vec<_>>() {
             if let Some(keys) = converted(value).and_then(|new| holders.remove(new.as_str())) {
                 holders.entry(value).or_default().extend(keys);
@@ -115,7 +116,7 @@ fn converted(value: &str) -> Option<String> {
     (owner.converted() != owner).then(|| owner.converted().to_string())
 }
 
-/// The waiters that most of these nodes list.
+/// The waiters that at least half of these nodes list.
 fn waiters<'a>(nodes: impl Iterator<Item = &'a Inspection>) -> Vec<Waiter> {
     let (mut listed, mut answers) = (BTreeMap::<&str, Vec<&Waiter>>::new(), 0);
     for node in nodes {

@@ -198,7 +198,7 @@ impl PortableLease {
     /// Repeats the release in the background until the service answers, or the queue entry has expired.
     fn keep_releasing(&self) {
         let (locks, lock_name, owner) = (self.locks.clone(), self.lock_name.clone(), self.owner);
-        // etcd restarts the TTL of every lease when it elects a leader.
+        // Try for twice the TTL, because etcd restarts the TTL of every lease when it elects a leader.
         let end = self.now() + self.ttl.as_duration() * 2;
         tokio::spawn(async move {
             let backend = &locks.inner.backend;

@@ -32,7 +32,8 @@ impl SharedGuard {
         self.state.lock().choose(slot)
     }
 
-    /// Returns whether an extension that began after this call has succeeded. Otherwise the previous deadline applies.
+    /// Extends the lease, sharing one extension among concurrent callers. Returns whether an extension that
+    /// began after this call succeeded. If not, the previous deadline applies.
     pub(crate) async fn renew(&self, mut ttl: Duration) -> bool {
         let needed = self.state.lock().next_extension();
         let _extending = self.extending.lock().await;

@@ -22,7 +22,8 @@ pub fn label_classes(on: bool) {
 /// The class of this lock name, if classes are enabled.
 pub(super) fn class(lock_name: &str) -> Option<String> {
     ON.load(Ordering::Relaxed).then(|| {
-        // The Prometheus exporter renders one backslash and two alike, which would duplicate a series.
+        // Replace backslashes: the Prometheus exporter renders `\` and `\\` alike, which would duplicate a
+        // series.
         let class = lock_name.split([':', '/']).next().unwrap_or_default().replace('\\', "_");
         let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
         let known = seen.contains(&class) || (seen.len() < MAX_CLASSES && seen.insert(class.clone()));

@@ -2,7 +2,7 @@
 
 use super::table::{DUPLICATES, FENCE_REJECTIONS, UPDATE_CONFLICTS, UPDATE_RETRIES, UPDATES};
 
-/// The kind of a store, of which there are few; its name may hold an address.
+/// The kind of a store, for use as a label. The full name can contain an address, and has too many values.
 fn kind(store: &str) -> &'static str {
     const KINDS: [&str; 4] = ["in-process", "sqlite", "redis", "postgres"];
     KINDS.into_iter().find(|kind| store.starts_with(kind)).unwrap_or("other")

@@ -59,7 +59,8 @@ impl Addresses {
                 || watch.policy.get().map_or(Box::pin(async { true }) as _, |policy| policy.follows());
             until_moved(address.ip(), is_cached, |max_age| name.resolve(max_age), follows).await;
             tracing::info!(host = name.host, %address, "reconnecting, because the name no longer has this address");
-            // With a cached answer, a name that rotates would move again at once.
+            // Clear the cached answer. If the name rotates its addresses, a connection opened from that
+            // answer would be replaced again at once.
             name.forget();
             watch.has_moved.store(true, Ordering::Relaxed);
         });

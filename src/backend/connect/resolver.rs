@@ -19,7 +19,7 @@ use crate::sync::Mutex;
 const USE_CACHE_AFTER: Duration = Duration::from_millis(100);
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// A lookup that has taken this long may never end, so another one starts, up to this many for a name.
+/// A lookup that has taken `HUNG_AFTER` may never end, so another one starts, up to `MAX_LOOKUPS` for a name.
 const HUNG_AFTER: Duration = Duration::from_secs(3);
 const MAX_LOOKUPS: usize = 8;
 

@@ -232,7 +232,8 @@ impl<D: Dial> Slot<D> {
         state.attempts += 1;
         let (id, (mut cancellation, _cancel_on_drop)) = (state.attempts, oneshot::channel());
         state.awaited = Some(Attempt { id, _cancel_on_drop });
-        // A provider may charge for each call, so one that is busy is asked again at growing intervals.
+        // While a call to the credentials provider is unfinished, start further ones only at growing
+        // intervals, because a provider may charge for each call.
         let is_due = matches!(&state.latest, Some(Err(Failure { consecutive: 2 | 4 | 8 | 16, .. })));
         let should_dial = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
         let task = AttemptHandle { slot: Arc::downgrade(self), id };
@@ -300,7 +301,8 @@ impl<D: Dial> AttemptHandle<D> {
     }
 }
 
-/// A task also ends with its runtime, or by a panic in a provider or a connector.
+/// Wakes the waiting callers if the attempt's task ends early, with its runtime or by a panic in a
+/// credentials provider or a connector.
 impl<D: Dial> Drop for AttemptHandle<D> {
     fn drop(&mut self) {
         let Some(slot) = self.slot.upgrade() else { return };

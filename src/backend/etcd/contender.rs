@@ -206,7 +206,7 @@ impl Contender for EtcdContender {
     async fn enter(&self, mode: WaitMode, limit: Duration) -> Result<Option<Enqueued>, QueueError> {
         let mut deadline = self.members.deadline(limit);
         let granted = match self.grant(deadline).await {
-            // A caller with a time limit retries by itself.
+            // Retry here only without a time limit, because a caller that has one retries by itself.
             Err(_) if limit == Duration::MAX && self.members.reconnect().await => {
                 deadline = self.members.deadline(limit);
                 self.grant(deadline).await
@@ -272,7 +272,8 @@ impl Contender for EtcdContender {
         }
     }
 
-    /// A lease outlives its deleted key, so a keep-alive alone does not show that the lock is held.
+    /// Sends a keep-alive, and checks that the key exists. An etcd lease survives the deletion of its key, so
+    /// a keep-alive alone does not show that the lock is held.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
         let deadline = self.members.deadline(limit);
         let alive = async { keep_alive(&self.members, self.lease, deadline).await.map_err(gone_or_failed) };

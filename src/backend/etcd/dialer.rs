@@ -110,7 +110,8 @@ impl Dialer {
         let single_use_connector = tower::service_fn(move |_: Uri| {
             std::future::ready(stream.take().ok_or("the connection has ended"))
         });
-        // With https here, a build of tonic that has TLS would add a second layer.
+        // Use `http` even with TLS: the stream is already encrypted, and with `https` tonic could encrypt it
+        // again.
         let endpoint = Endpoint::from_static("http://etcd").origin(self.address.parse()?);
         let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(self.timeout);
         let channel = Channel::Tonic(endpoint.connect_with_connector(single_use_connector).await?);

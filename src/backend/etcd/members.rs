@@ -251,7 +251,8 @@ impl Member {
         silence_timeout: Duration,
         request: impl Fn(Client) -> F,
     ) -> Result<T, MemberError> {
-        // The client renews its token with the password that it was opened with, which may be outdated.
+        // Reconnect after an authentication error. The client library renews its authentication token with
+        // the connection's original password, which may be outdated.
         let is_outdated = |member_error: &MemberError| {
             matches!(member_error, MemberError::Refusal(NodeError::Authentication(_)))
         };

@@ -151,7 +151,8 @@ impl Service for Etcd {
         Ok(Inspection { remaining, ..holder(&first) })
     }
 
-    /// A full database refuses a transaction with a put in either branch. This branch is never taken.
+    /// Sends a transaction with a put in a branch that is never taken. It writes nothing, but a full database
+    /// still refuses it.
     async fn check_writable(&self, queue: &str) -> Result<(), NodeError> {
         let transaction = &Txn::new().or_else([TxnOp::put(key_prefix(queue), "", None)]);
         let checked = self.members.send(move |mut etcd| async move { etcd.txn(transaction.clone()).await });

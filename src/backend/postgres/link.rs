@@ -121,8 +121,8 @@ impl Link {
         let (link, query) = (Arc::clone(self), query.to_owned());
         let request =
             async move { link.run(&query, limits, IfSchemaMissing::Skip, &AtomicBool::new(false)).await };
-        // On the caller's runtime, the renewals of a blocked runtime could occupy the whole pool. `enter` can
-        // occupy only half of it.
+        // Use the executor, because on a blocked caller's runtime, renewals could occupy the whole pool.
+        // `enter` does not need this, since it is limited to half of the pool.
         self.within(limits, self.connector().network.executor.run(Box::pin(request))).await
     }
 
@@ -298,7 +298,7 @@ impl Link {
         if is_usable {
             drop(in_use.0.take());
         } else {
-            // The idle connections lead to the same server.
+            // Close the idle connections too, because they lead to the same server.
             self.pool.retain(|_, _| false);
         }
         reply.map(|reply| reply.map(rows))

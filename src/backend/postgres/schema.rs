@@ -44,7 +44,7 @@ async fn check_version(client: &Client) -> Result<(), NodeError> {
 /// nobody.
 pub(super) async fn create(client: &Client, limit: Duration) -> Result<(), NodeError> {
     let (limit, objects) = (limit.as_millis(), include_str!("schema_1.sql"));
-    // CREATE SCHEMA IF NOT EXISTS would need the privilege even if an administrator has prepared it.
+    // Avoid `CREATE SCHEMA IF NOT EXISTS`, which needs `CREATE` on the database even if the schema exists.
     let statement = format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {limit};
          DO $create$ BEGIN

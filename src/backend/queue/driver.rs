@@ -493,7 +493,8 @@ impl<C: Contender> Driver<C> {
                     lease.prolong(valid_until);
                 }
                 self.complete_extensions(asked, |_| Ok(()));
-                // The write of a label can fail or be lost in a crash, and an election's observers need it.
+                // Write the label again after renewals 1, 2, 4 and so on. A write can fail or be lost in a
+                // crash, and an election's observers need the label.
                 self.renewals = self.renewals.saturating_add(1);
                 if self.renewals.is_power_of_two() {
                     self.write_label();

@@ -122,7 +122,8 @@ fn layout(targets: &[Target], config: &BackendConfig) -> Result<Arc<Layout>, Con
         });
     }
     let is_clustered = targets.iter().any(|target| target.topology == Topology::Cluster);
-    // Such a prefix lets a redis:// URL work on a cluster, with other keys than a redis+cluster:// URL has.
+    // Reject this prefix. It lets a `redis://` URL work on a cluster, but with other keys than a
+    // `redis+cluster://` URL uses, so the two kinds of client would not exclude each other.
     if is_clustered && hash_tag(&config.prefix) == Some(NODE_RECORD) {
         let reason = "redis+cluster:// does not share locks with redis:// clients that use the prefix {redfence:node}; \
                       stop those clients, and remove the prefix";

@@ -82,7 +82,8 @@ impl Trust {
         }
     }
 
-    /// Name constraints are not applied to a Common Name, so it does not count where there are any.
+    /// Whether a named authority or an intermediate has name constraints. They are not applied to a Common
+    /// Name, so in that case a Common Name must not be accepted.
     fn constrains_names(&self, intermediates: &[CertificateDer<'_>]) -> bool {
         let constrains =
             |issuer| parse(issuer).ok().is_none_or(|issuer| has_extension::<NameConstraints>(&issuer));

@@ -131,8 +131,9 @@ pub(crate) fn with_tls_hint(timeout: String) -> String {
     }
 }
 
-/// Groups often report IP addresses that their certificates do not list. A host name in the URL stands in
-/// for those.
+/// Chooses the names for which a server's certificate must be valid. Sentinels and clusters often report IP
+/// addresses that the certificates do not list, so for an IP address any host name in the URL is accepted
+/// too.
 #[cfg(feature = "tls-no-provider")]
 fn verification(target: &Target, host: &str) -> Verify {
     let is_address = |host: &str| host.parse::<std::net::IpAddr>().is_ok();

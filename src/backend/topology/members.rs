@@ -92,7 +92,7 @@ impl Connections {
                 unanswered.1.take();
                 Ok((member.id.clone(), value))
             };
-            // A refusal can be due to the credentials with which the connection was opened.
+            // Retry on a new connection after any error, because the old one may have outdated credentials.
             slot.request(self.access.confirmation_timeout / 3, |_| true, send).await
         })
     }
@@ -126,7 +126,7 @@ impl Dial for Dialer {
         Box::pin(async move {
             if self.is_sentinel() {
                 match self.open(self.target.sentinel_login.clone().unwrap_or_default()).await {
-                    // Sentinels often have the password of the servers that they monitor.
+                    // Try the data servers' credentials next, because Sentinels often share their password.
                     Err(error) if error.code() == Some("NOAUTH") => {}
                     member => return Ok(member?),
                 }

@@ -53,7 +53,7 @@ pub(super) async fn primary_state(
 async fn is_primary(connections: &Connections, address: &ConnectionAddr) -> Result<bool, Fault> {
     match connections.query(address, &redis::cmd("ROLE")).await {
         Ok((_, role)) => Ok(matches!(role, Role::Primary { .. })),
-        // With ?wait=0 a user needs no right to ROLE.
+        // Fall back on `INFO`, because with `?wait=0` the user is not required to have permission for `ROLE`.
         Err(Fault::Redis(error)) if error.code().is_some() => {
             let info = connections.query::<InfoDict>(address, redis::cmd("INFO").arg("replication")).await;
             let (_, info) = info.or(Err(error))?;

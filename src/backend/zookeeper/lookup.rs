@@ -15,8 +15,8 @@ use crate::backend::queue::endpoint::split;
 /// The longest lookup that is left to the client library.
 pub(super) const MAX_LOOKUP: Duration = Duration::from_secs(2);
 
-/// How long the next lookup may take once half have succeeded. The resolver falls back on an earlier answer
-/// sooner.
+/// How long to wait for each further lookup once half have succeeded. This is long enough for the resolver to
+/// fall back on a cached answer.
 const GRACE_PERIOD: Duration = Duration::from_millis(150);
 
 /// The members that a session can connect to.

@@ -77,8 +77,8 @@ impl Session {
         self.client.state().is_terminated()
     }
 
-    /// Whether new calls may use it. The client does not tell which member it is connected to, so no name may
-    /// have moved.
+    /// Whether new calls may use the session. They may not once any member's name has moved, because the
+    /// client library does not say which member it is connected to.
     pub(super) fn is_usable(&self) -> bool {
         !self.has_ended() && !self.members.has_moved()
     }

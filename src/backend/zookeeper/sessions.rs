@@ -103,7 +103,8 @@ impl Sessions {
         let session = self.with_lookups(opening()).await?;
         if session.members.lookup_time() > self.node_timeout / 5 {
             self.with_lookups(self.read_or_replace(session, NO_ZNODE)).await?;
-            // A session that began with a cached answer is retired as soon as the lookup disagrees.
+            // Get the session again: one opened with cached addresses is retired as soon as a lookup gives
+            // others.
             self.with_lookups(opening()).await?;
         }
         Ok(())

@@ -23,8 +23,8 @@ impl Gate {
 }
 
 impl LockRequest {
-    /// Acquires the gate, and shares it with the readers that wait next in this client, or receives it from an earlier
-    /// one. With a timeout of zero it still queues, until `refusal` returns.
+    /// Acquires the gate and shares it with the next readers in this client's queue, or receives it from an
+    /// earlier reader. With a timeout of zero, the reader still queues until `refusal` completes.
     pub(crate) async fn acquire_as_reader(
         mut self,
         refusal: impl Future<Output = ()>,

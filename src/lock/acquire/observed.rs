@@ -27,8 +27,8 @@ impl LockRequest {
         self.observed_as(acquiring, |guard| Some(guard))
     }
 
-    /// Like [`observed`](Self::observed), for another result type. `new_guard` returns its guard, unless an
-    /// earlier acquisition has counted that.
+    /// Like [`observed`](Self::observed), for another result type. `new_guard` returns the result's guard, or
+    /// `None` if the guard comes from an earlier acquisition, which has already recorded it.
     pub(super) async fn observed_as<T>(
         &self,
         acquiring: impl Future<Output = Result<T, AcquireError>>,

@@ -21,7 +21,7 @@ const DIRECT_TRIES: u32 = 3;
 /// Reads after which a caller that does not wait stops yielding to a waiter, which may be paused.
 const MAX_YIELDS: u32 = 16;
 
-/// Reads after which it reports that the semaphore is full.
+/// Reads after which a caller that does not wait reports that the semaphore is full.
 const MAX_READS: u32 = 48;
 
 /// Pauses between those reads.
@@ -131,7 +131,8 @@ impl PermitAcquisition<'_> {
             }
         };
         let _first = first.map_err(|error| match error {
-            // The queue's TTL says nothing about the permits.
+            // Report a full semaphore instead, because the queue lock's remaining TTL says nothing about the
+            // permits.
             AcquireError::Contended { .. } => self.full(),
             error => self.unless_cut_short(error),
         })?;
@@ -184,7 +185,8 @@ impl PermitAcquisition<'_> {
         self.backend.attempt(&self.permit(index), &Precedence::Newcomer, wait).await.map(LockGuard::new)
     }
 
-    /// On etcd and ZooKeeper: waits for every permit at once, and withdraws from the rest.
+    /// On PostgreSQL, etcd and ZooKeeper: queues for every permit at once, takes the first that is granted,
+    /// and leaves the other queues.
     async fn race(&self) -> Result<LockGuard, AcquireError> {
         let wait = self.options.queue_wait(self.backend.clock());
         select_all((0..self.size.get()).map(|index| Box::pin(self.take(index, wait)))).await.0
@@ -209,7 +211,8 @@ impl PermitAcquisition<'_> {
         self.backend.held(&self.request.lock_name, None)
     }
 
-    /// An attempt that the deadline interrupted says less than the failure before it.
+    /// Returns the previous error if the deadline interrupted this attempt, because that one is more
+    /// informative.
     fn unless_cut_short(&self, error: AcquireError) -> AcquireError {
         let over = self.options.deadline.is_some_and(|at| at <= self.backend.clock().now());
         let earlier = self.options.latest_error.get();

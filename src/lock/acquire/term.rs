@@ -1,7 +1,7 @@
 //! Grants a portable term on etcd or PostgreSQL only after its value is stored.
 //!
-//! There the value is part of the lock's own entry, and lasts as long. A process that resumes the term does not
-//! know the value, so it could not repeat a write that has failed.
+//! On these back ends, the leader's value is stored in the lock's queue entry, and expires with it. A process
+//! that resumes the term does not know the value, so it could not repeat a failed write.
 
 use std::time::Duration;
 
@@ -46,8 +46,8 @@ impl LockRequest {
             let is_last = clock.now() >= end;
             let seen = backend.inspect(&self.lock_name).await;
             let is_stored = seen.count(|seen| seen.as_ref().is_ok_and(|seen| seen.label.is_some())) > 0;
-            // The extension shows that the entry was this term's. It also makes PostgreSQL's asynchronous commit of
-            // the value durable, and early extensions repeat the write.
+            // Extend the term, to prove that the inspected entry was its own. That also makes PostgreSQL's
+            // asynchronous commit of the value durable, and the first extensions write the value again.
             if term.extend(self.defaults.ttl).await.is_ok() && is_stored {
                 return true;
             }

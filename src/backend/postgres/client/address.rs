@@ -30,7 +30,7 @@ const FORWARDED_PARAMETERS: [(&str, &str); 11] = [
     ("load_balance_hosts", "load_balance_hosts"),
 ];
 
-/// Parameters that can demand what this client cannot do, with the values that do not.
+/// Parameters that can ask for features that this client lacks, each with the values that are supported.
 const RESTRICTED_PARAMETERS: [(&str, &[&str]); 10] = [
     ("gssencmode", &["disable", "prefer"]),
     ("min_protocol_version", &["3.0"]),
@@ -142,7 +142,8 @@ fn hosts(all: &Parameters, shared_config: &Config) -> Result<Vec<Config>, String
         if let Some(address) = address {
             config.hostaddr(address.parse().map_err(|_| invalid("hostaddr"))?);
         }
-        // A URL in the wrong place would be shown as the name of the host.
+        // Reject what looks like a connection string, because messages show the host and could reveal a
+        // password.
         if name.is_some_and(|name| !name.starts_with('/') && name.contains(['@', '='])) {
             return Err(invalid("host"));
         }

@@ -1,4 +1,4 @@
-//! Takes a connection from the pool, and keeps a caller's cancellation from costing it.
+//! Takes a connection from the pool, and keeps the connection usable if its caller is cancelled.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(crate) async fn checkout(
         if let Some(idle_check_timeout) = idle_check_timeout.filter(|_| is_idle)
             && !matches!(timeout(idle_check_timeout, session.client.check_connection()).await, Ok(Ok(())))
         {
-            // The pool is LIFO, so its other idle connections have been unused for at least as long.
+            // Close all idle connections: the pool is LIFO, so the others have been unused for at least as
+            // long.
             drop(Object::take(session));
             pool.retain(|_, _| false);
             continue;

@@ -35,7 +35,8 @@ impl Encryption {
         let Settings { explicit, all, url_names_host, .. } = settings;
         let enable_sni = all.get("sslsni") != Some("0");
         let (mode, allows_plain_text) = match all.get("sslmode").unwrap_or("prefer") {
-            // The variable may be meant for another server, so one that offers TLS still gets it.
+            // Still use TLS if the server offers it, because `PGSSLMODE=disable` may be meant for another
+            // server.
             "disable" if *url_names_host && !explicit.has("sslmode") => ("prefer", true),
             "disable" => return Ok(Self::NONE),
             mode => (mode, false),
@@ -46,7 +47,7 @@ impl Encryption {
             named.is_given() || ["sslrootcert", "sslcert"].iter().any(|name| explicit.has(name));
         let verify = match mode {
             "verify-full" => Verify::Host,
-            // A variable must not take the host name out of the checks of a URL's own certificates.
+            // If the URL names its own CA, `PGSSLMODE` must not turn off the check of the host name.
             "verify-ca" if *url_names_host && !explicit.has("sslmode") && explicit.has("sslrootcert") => {
                 Verify::Host
             }
@@ -107,7 +108,8 @@ impl Encryption {
             let problem = "TLS: this system has no trusted CA certificates";
             return Err(format!("{problem}; install them (Debian: ca-certificates), or {ADVICE}"));
         }
-        // A client certificate that the environment holds for another server must not lock this URL out.
+        // Prepare a second attempt without the environment's client certificate, which may be meant for
+        // another server.
         let second = (*url_names_host && with_environment.identity_files != named.identity_files)
             .then(|| (Tls { identity_files: named.identity_files, ..with_environment }, verify.clone()));
         Ok(Self { first: Some((client, verify)), mode, second, enable_sni })

@@ -58,7 +58,8 @@ impl OverriddenHosts {
         };
         let libpq_hosts = Hosts::new(self.libpq_hosts.clone());
         let problem = format!("the URL leads to {host}, but psql would use {}", libpq_hosts.addresses());
-        // A Unix socket does not lead to a failed standby, but may belong to a proxy that is still starting.
+        // Require an answer if libpq would use only Unix sockets. A silent socket is not a failed standby,
+        // but may belong to a proxy that is still starting.
         let must_answer = self.libpq_hosts.iter().all(is_socket);
         let limit = if must_answer { Duration::MAX } else { CHECK_TIMEOUT };
         match tokio::time::timeout(limit, libpq_hosts.connect(&dial)).await {

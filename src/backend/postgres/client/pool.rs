@@ -230,8 +230,9 @@ impl Connector {
         })
     }
 
-    /// Runs a connection. Meanwhile it closes the pool's idle ones, so an empty pool needs no task.
-    /// Until `is_open` is set, its end is a failure to connect, and is reported as one.
+    /// Spawns the task that runs a connection. The task also closes the pool's idle connections, so the pool
+    /// needs no task of its own. If the connection ends before `is_open` is set, that is reported as a
+    /// failure to connect.
     fn drive(
         &self,
         mut messages: BoxStream<'static, Result<AsyncMessage, Error>>,

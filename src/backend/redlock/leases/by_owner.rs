@@ -23,7 +23,7 @@ use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LeaseStatus {
-    /// The lease is valid until this time, which a slow round may have passed.
+    /// The lease is valid until this time. After a slow round, the time may already have passed.
     Held(Timestamp),
     Lost,
     /// Too few nodes have answered. Earlier validity still holds.
@@ -81,7 +81,8 @@ impl Redlock {
         }
     }
 
-    /// Finds enough voters to refute a lease (`R27`), by checking an unused owner value.
+    /// Finds enough voting nodes to prove that a lease is not held (`R27`). It does so by checking an owner
+    /// value that no lease uses.
     async fn voters(&self, lock_name: &str, ttl: Ttl) -> Result<NodeSet, Report> {
         match self.check(lock_name, Owner::from_bits(0), ttl).await {
             (LeaseStatus::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
@@ -89,7 +90,7 @@ impl Redlock {
         }
     }
 
-    /// Reads the lock's keys until one `is_ours`.
+    /// Reads the lock key on these nodes, and returns the first owner value that `is_ours` accepts.
     async fn search(
         &self,
         nodes: NodeSet,
@@ -122,13 +123,14 @@ impl Redlock {
         self.end(lock_name, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
     }
 
-    /// Releases the owner's lease if any node may have it under this name. A tombstone ends its owner on every
-    /// lock, so a mistaken name must not leave one.
+    /// Releases the owner's lease, but only if some node may have it under this lock name. A tombstone
+    /// refuses its owner on every lock, so a call with the wrong name must not leave one.
     pub(crate) async fn release_owner(&self, lock_name: &str, owner: Owner) -> Report {
         let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
         let all = self.cluster.quorum.all();
         let mut found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
-        // A node that has not answered may have the only key of a valid lease.
+        // Make sure that enough nodes vote before reporting the lease as absent, because a node that has not
+        // answered may have the only key of a valid lease.
         if let Err(report) = &found
             && self.is_refuted(report)
             && report.nodes_with(&NodeAnswer::NotMine) != all
@@ -136,12 +138,13 @@ impl Redlock {
             if let Err(report) = self.voters(lock_name, Ttl::MIN).await {
                 return report;
             }
-            // A rejoin may have copied the lease meanwhile.
+            // Read the keys again, because a rejoin may have copied the lease meanwhile.
             found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
         }
         match found {
             Ok(found) => {
-                // Either value may be the one that some nodes have not converted yet.
+                // A lease of 0.3.0 has an original and a converted owner value. Use the original, which is
+                // the smaller, because some nodes may not have converted their key yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
                 let ending = (Ending::Released, None);
                 self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await.0
@@ -180,7 +183,7 @@ impl Redlock {
         result
     }
 
-    /// Whether a node at which `report` shows the key missing remembers its release.
+    /// Whether any node that lacks the owner's key, according to `report`, has a tombstone from its release.
     pub(crate) async fn was_released(&self, owner: Owner, report: &Report) -> bool {
         let missing = report.nodes_with(&NodeAnswer::NotMine);
         let tombstones = [owner, owner.converted()].map(|owner| self.cluster.layout.tombstone(owner));
@@ -225,7 +228,8 @@ impl Redlock {
         }
     }
 
-    /// Returns the answers, and whether the end is [final](Session::is_final).
+    /// Releases or breaks a lease. Returns the nodes' answers, and whether the lease's end is
+    /// [final](Session::is_final).
     async fn end(
         &self,
         lock_name: &str,
@@ -245,8 +249,8 @@ impl Redlock {
         }
     }
 
-    /// Callers count the answers in a report, so the report of a failed round must not show a quorum of
-    /// `done`.
+    /// Replaces the answers `done` with `instead` if they form a quorum. Callers count the answers in a
+    /// report, so the report of a failed round must not look like a success.
     fn without_quorum(&self, mut report: Report, done: &NodeAnswer, instead: NodeAnswer) -> Report {
         let nodes = report.nodes_with(done);
         if self.cluster.quorum.is_reached_by(nodes.len()) {

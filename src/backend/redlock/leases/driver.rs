@@ -39,7 +39,8 @@ pub(super) struct Driver {
     inbox: UnboundedReceiver<DriverMessage>,
     messages: Vec<DriverMessage>,
     clock: Arc<dyn Clock>,
-    /// Sessions keep it alive. The connections end when it is dropped, and this task with them.
+    /// The sessions keep the cluster alive. Dropping the cluster closes the connections, which ends this
+    /// task.
     cluster: Weak<Cluster>,
     table: SessionTable,
     sockets: Vec<Socket>,
@@ -74,7 +75,8 @@ impl Future for Driver {
         }
         this.handle_messages();
         let is_due = this.timer.take_if(|(_, sleep)| sleep.as_mut().poll(context).is_ready()).is_some();
-        // A reply that has arrived is not late, so all are read before any timer.
+        // If a timer is due, read all replies first, so that one that has arrived does not count as timed
+        // out.
         this.read(context, if is_due { usize::MAX } else { MAX_WAKEUPS });
         this.poll_futures(context);
         if is_due {

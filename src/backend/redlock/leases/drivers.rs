@@ -1,6 +1,6 @@
 //! How callers and new connections reach the driver.
 //!
-//! A lock client has one for each runtime that uses it, so that a lease survives the shutdown of other
+//! A lock client has one driver for each runtime that uses it, so that a lease survives the shutdown of other
 //! runtimes. A connection is served by the driver of the runtime that opened it.
 
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl CommandSender for SessionHandle {
     fn send(&self, command: Box<Command>) -> bool {
         let is_last = !matches!(*command, Command::Extend { .. });
         let is_awaited = matches!(*command, Command::Extend { .. } | Command::Release { .. });
-        // A driver that ends during the send may leave the command in its inbox, unanswered.
+        // Check the inbox again after sending: a driver that ends meanwhile may leave the command unanswered.
         let is_sent = !self.is_closed.fetch_or(is_last, Ordering::Relaxed)
             && self.inbox.send(DriverMessage::Command(self.session, Some(command))).is_ok()
             && !self.inbox.is_closed();
@@ -102,8 +102,9 @@ impl Drop for SessionHandle {
     }
 }
 
-/// Tokio reserves the task woken last for the thread that woke it. A caller that goes on to block that thread
-/// would stop every lease of the driver, so an empty task takes the reservation.
+/// Spawns an empty task to push the driver out of Tokio's LIFO slot. That slot holds the task that was woken
+/// last, and only the waking thread can run it. If the caller then blocked its thread, the driver and all its
+/// leases would stall.
 fn free_lifo_slot() {
     if let Ok(runtime) = Handle::try_current()
         && runtime.runtime_flavor() == RuntimeFlavor::MultiThread

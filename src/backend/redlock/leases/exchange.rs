@@ -32,7 +32,7 @@ pub(super) struct Exchange {
     /// The notice for waiters that a release carries. By default it has the largest counter that the session
     /// has seen.
     pub(super) notice: Option<ReleaseNotice>,
-    /// The round that is being counted, and the departures before it (`R29`).
+    /// The round whose replies are being counted, and the number of departures when it began (`R29`).
     pub(super) counting: (Round, Departures),
 }
 
@@ -115,8 +115,9 @@ impl Exchange {
         }
     }
 
-    /// Puts a reply in order. Returns its round if the session may receive it now, and the reply to a
-    /// pipelined release if that had arrived first and is now due.
+    /// Matches a reply with its request, and sends the node's next request. Returns the reply's round if the
+    /// session may receive the reply now. Also returns the reply to a pipelined release, if that arrived
+    /// early and was held back until now.
     pub(super) fn receive(
         &mut self,
         (node, serial, answer): (NodeId, u32, &mut Answer),

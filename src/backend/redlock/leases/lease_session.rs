@@ -131,8 +131,8 @@ impl SessionHandler for LeaseSession {
     }
 
     fn is_over(&self) -> bool {
-        // The session does not wait for releases at nodes that can have only a copied key, but they must
-        // still be delivered.
+        // Stay until all releases are delivered. The state machine can finish earlier, because it does not
+        // wait for nodes that can have the key only as a rejoin's copy.
         self.kept && self.exchange.is_idle()
             || self.exchange.session.is_done() && !self.exchange.lanes.iter().any(Lane::is_releasing)
     }
@@ -243,7 +243,7 @@ impl LeaseSession {
         self.round = round;
     }
 
-    /// A report must not show an earlier grant or extension as the reply to a new round.
+    /// Clears earlier grants and extensions, so that a report does not show them as replies to a new round.
     fn forget_successes(&mut self) {
         let granted =
             |answer: &&mut NodeAnswer| matches!(answer, NodeAnswer::Granted { .. } | NodeAnswer::Extended);
@@ -296,7 +296,8 @@ impl LeaseSession {
         self.input(Input::Reply { node, round, reply: answer.reply });
     }
 
-    /// A grant removes the winner from that node's wait list. The other nodes must be told.
+    /// Once the lock is acquired, leaves the wait lists of the nodes that did not grant it. A node that
+    /// grants the lock removes the waiter by itself.
     fn leave_lists(&mut self) {
         if let (Precedence::Listed(entry), Some(_)) = (&self.exchange.precedence, &self.lease) {
             entry.leave(std::mem::take(&mut self.ungranted));
@@ -342,7 +343,7 @@ impl LeaseSession {
     /// Lets the lease expire instead of releasing it. Requests in flight are still awaited.
     fn keep(&mut self) {
         self.kept = true;
-        // The holder's program may end right after a drain.
+        // Make a drain wait for the label, because the holder's program may exit right after draining.
         if let Some(label_write) = self.label_write.take() {
             self.exchange.cluster.tasks.spawn(label_write);
         }
@@ -457,7 +458,8 @@ impl LeaseSession {
         }
     }
 
-    /// Holds the failure of this round back if a join may cure it. Returns whether it does.
+    /// Postpones reporting a failed extension if a rejoin may let it succeed. Returns whether it was
+    /// postponed.
     fn wait_for_join(&mut self, round: u32, outbox: &mut Outbox) -> bool {
         let latest =
             self.extending.as_mut().filter(|latest| latest.round == round && self.rejoin_signs.need_a_join());
@@ -535,7 +537,8 @@ impl LeaseSession {
         if let Some(lost) = self.lease.as_ref().and_then(|lease| lease.lost_reason()) {
             return ExtendError::Lost(lost);
         }
-        // `Event::Lost` comes next, but a caller that receives this error must already find the lease lost.
+        // Mark the lease as lost before `Event::Lost` arrives, so that it agrees with the error that the
+        // caller receives.
         if let Some(proof) = reason.proven_loss() {
             return ExtendError::Lost(self.lease.as_ref().map_or(proof, |lease| lease.lose(proof)));
         }

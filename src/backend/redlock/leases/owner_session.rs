@@ -24,7 +24,8 @@ use crate::proto::{
     Timestamp, Ttl,
 };
 
-/// How often a release is sent to a node that fails, at least. A longer TTL gets a round for each second.
+/// The minimum number of times that a release is sent to a failing node. A longer TTL raises it to one for
+/// each second of the TTL.
 const RELEASE_ROUNDS: u8 = 16;
 
 /// Node timeouts for which a release waits, so that connections can be set up and nodes can rejoin.
@@ -87,7 +88,8 @@ impl Redlock {
         let (keys, joins, result, span) =
             (cluster.keys(lock_name), Arc::clone(&self.joins), undecided.clone(), Span::current());
         let call = move |cluster: &Arc<Cluster>| OwnerSession {
-            // A request that timed out may be answered later, so none is sent twice under one serial number.
+            // Do not pipeline a release, since it might then be resent under the same serial number. A late
+            // reply to a copy that timed out could be mistaken for the reply to the new one.
             exchange: Exchange {
                 pipelines_release: false,
                 notice: Some(notice),
@@ -213,7 +215,8 @@ impl OwnerSession {
             match output {
                 Output::Send { to, round, request } => {
                     if *self.round.get_or_insert(round) != round && round == Round::Release {
-                        // The extension has met a tombstone, possibly after it had won.
+                        // An extension turns into a release when it meets a tombstone. The lease is then
+                        // lost, even if a quorum has already extended it.
                         self.result.outcome =
                             Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
                     }
@@ -267,7 +270,7 @@ pub(super) fn stored_owner(cluster: &Cluster, owner: Owner) -> Owner {
 /// Reads the owner of a lock key, and its remaining TTL in milliseconds.
 pub(super) async fn read_holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
     let (node, keys) = (&node, &keys);
-    // The second read shows that the TTL was this owner's.
+    // Read the value before and after `PTTL`, to be sure that the TTL belongs to this owner.
     let reading = |connection: Connection, _| async move {
         let value = || connection.query::<Option<Vec<u8>>>(("GET", &keys.lock));
         let read = try_join3(value(), connection.query::<i64>(("PTTL", &keys.lock)), value());

@@ -1,9 +1,9 @@
 //! Noticing a restart while a lease is held.
 //!
-//! A long lease is extended rarely, and all its nodes could restart in between. So a process that holds one
-//! probes every node whose connection has ended, and starts the rejoin that copies the lease to it. Once the
-//! node votes, leases that extend automatically do so at once, which finds a missing key or a loss. While the
-//! connections last, it sends nothing.
+//! A long lease is extended rarely, and all its nodes could restart between two extensions. While a lease is
+//! held, the monitor therefore probes every node whose connection has ended, and starts the rejoin that
+//! copies the lease to that node. Once the node votes, leases with automatic extension are extended at once,
+//! which reveals a missing key or a loss. While all connections stay open, the monitor sends nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -68,7 +68,7 @@ fn run(running: Running) -> BoxFuture<'static, ()> {
             cluster.clock.sleep(POLL).await;
             if restart_monitor.leases.load(Ordering::SeqCst) == 0 {
                 drop(running);
-                // A lease that began just now has found this task still running.
+                // Start a new task if a lease began just now: it saw this task running, and started none.
                 if restart_monitor.leases.load(Ordering::SeqCst) > 0 {
                     drop(restart_monitor.add());
                 }

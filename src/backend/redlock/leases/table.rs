@@ -29,7 +29,7 @@ pub(super) enum SessionInput {
     /// `None`: the caller has gone.
     Command(Option<Command>),
     Time,
-    /// Whether the nodes have rejoined after this extension failed.
+    /// The round of a failed extension, and whether the nodes have rejoined since.
     Joined(u32, bool),
     /// A node that was away votes again.
     NodeReturned,
@@ -38,8 +38,8 @@ pub(super) enum SessionInput {
 /// Work that the driver polls in its own task. It yields inputs, each with the ID of its session.
 pub(super) type InputFuture = BoxFuture<'static, Vec<(u64, SessionInput)>>;
 
-/// Turns the replies of `node` to these requests into inputs. A user's connector or credentials provider runs
-/// in the future, and its panic must not end the driver.
+/// Turns the replies of `node` to these requests into inputs. Panics are caught, because `answers` can call a
+/// user's connector or credentials provider, which must not end the driver.
 pub(super) fn await_replies(
     node: NodeId,
     requests: &[Arc<SessionRequest>],

@@ -142,7 +142,8 @@ async fn read_key(node: Arc<Node>, key: String) -> Result<(Option<Vec<u8>>, bool
     try_join(node.query(("GET", key)), async { Ok(!layout.is_fenced || vote().await?.0.is_some()) }).await
 }
 
-/// While the nodes are upgraded, one lease has two values.
+/// The converted form of an owner value. During an upgrade from 0.3.0, the keys of one lease can have either
+/// form, and must compare as equal.
 fn normalized_owner(value: &[u8]) -> Vec<u8> {
     let owner = std::str::from_utf8(value).ok().and_then(|value| value.parse::<Owner>().ok());
     owner.map_or_else(|| value.to_vec(), |owner| owner.converted().to_string().into_bytes())

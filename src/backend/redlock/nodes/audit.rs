@@ -11,8 +11,9 @@ use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::lease::risk::{RedisSettings, Risk};
 
 impl Node {
-    /// Follows a handshake; classic mode has none. Only a drain waits for the check, so that a short program
-    /// logs its result too.
+    /// Starts a check of the node's settings if one is due. `handshake` is the one just performed, or `None`
+    /// in classic mode. Requests do not wait for the check, but a drain does, so that a short program logs
+    /// the result too.
     pub(super) fn audit_if_due(
         self: &Arc<Self>,
         connection: &Connection,
@@ -39,7 +40,7 @@ impl Node {
             return Ok(());
         }
         let asked = self.context.clock.now();
-        // The default sections, because some services reject the names of others.
+        // Ask for the default sections, because some services reject the names of others.
         let Some(info) = self.if_permitted(connection, "INFO", &[]).await? else { return Ok(()) };
         let mut settings = RedisSettings { info: Some(info), config: None };
         let round_trip = (asked, self.context.clock.now());

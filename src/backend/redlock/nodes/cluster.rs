@@ -21,7 +21,7 @@ use crate::proto::rejoin::{self, Survey};
 use crate::proto::semaphore::{channel_name, parse_permit};
 use crate::proto::{NodeId, NodeSet, Ttl};
 
-/// The mean of the shortest pause in which a rejoin yields to another.
+/// The first pause of a rejoin that finds another client's rejoin in progress, before jitter is applied.
 const REJOIN_BACKOFF: Duration = Duration::from_millis(60);
 
 type Answers<'a, T> = FuturesUnordered<BoxFuture<'a, (NodeId, Result<T, NodeError>)>>;
@@ -122,7 +122,8 @@ impl Cluster {
         self.survey_of(peeked.iter().map(|line| line.answer.as_ref().ok()))
     }
 
-    /// Whether an idle client should start a rejoin. It must not be the one that converts a cluster.
+    /// Whether an idle client should start a rejoin. False if that would convert the nodes of an older
+    /// release while conversion is not yet allowed.
     pub(crate) async fn needs_rejoin(&self) -> bool {
         let peeked = self.request_all(|node| async move { node.peek().await }).await;
         let nodes = || peeked.iter().map(|line| line.answer.as_ref().ok());
@@ -236,7 +237,8 @@ impl Cluster {
         while !self.quorum.is_reached_by(connected) && self.quorum.is_reached_by(connected + open.len()) {
             connected += usize::from(open.next().await == Some(true));
         }
-        // Nodes that are equally slow should not be reported as unreachable for being the last.
+        // If the quorum was slow to connect, wait briefly for the other nodes, so that equally slow ones are
+        // not reported as unreachable.
         if self.clock.now().since(started) > self.limits.connect {
             let _ = tokio::time::timeout(self.limits.idle_reply, open.count()).await;
         }

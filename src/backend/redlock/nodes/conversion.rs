@@ -11,9 +11,10 @@ use crate::proto::Timestamp;
 pub(crate) struct Conversion {
     pub(super) is_forbidden: bool,
     is_allowed: AtomicBool,
-    /// A write has failed because of a holder of 0.3.0, or of the search for one.
+    /// A write has failed because a client of 0.3.0 holds a lock, or because the scan for such locks failed
+    /// or had not finished.
     pub(super) has_refused: AtomicBool,
-    /// The latest search for a holder of 0.3.0. Locked while one runs.
+    /// The latest scan of the nodes for locks that clients of 0.3.0 hold. Locked while a scan runs.
     pub(super) search: Arc<tokio::sync::Mutex<Option<Search>>>,
 }
 

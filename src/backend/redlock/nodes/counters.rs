@@ -31,8 +31,8 @@ impl Counters {
         }
     }
 
-    /// Records a counter that other clients are using too. Each raises it at the nodes that it reaches first,
-    /// so the next hint is well above it.
+    /// Records a counter that other clients are using too. Each of them raises the counter on the nodes that
+    /// it reaches first, so a margin is added to keep the next hint above all nodes' counters.
     pub(crate) fn learn_from_competitor(&self, slot: Slot, counter: u64) {
         self.learn(slot, counter.saturating_add(CONTENTION_MARGIN));
     }

@@ -31,7 +31,8 @@ impl Identities {
         Departures(self.departures.load(Ordering::SeqCst))
     }
 
-    /// Fails unless the node counts in a round that began after these departures.
+    /// Fails if the node's server may already have answered for another node in this round. `round` is the
+    /// number of departures when the round began.
     pub(crate) fn check_round(&self, node: NodeId, round: Departures) -> Result<(), NodeError> {
         match round.include(Departures(self.required[node.index()].load(Ordering::SeqCst))) {
             true => Ok(()),

@@ -118,8 +118,8 @@ pub(crate) async fn waiters(node: &Node, keys: &Keys) -> Vec<Waiter> {
     listed.into_iter().filter_map(waiter).collect()
 }
 
-/// A leader's label outlasts its lock: the process can die after extending the lock and before extending the
-/// label, and no other process may know the leader's value.
+/// The TTL of a label, which for a leader is three times the lock's. A leader's process can die between
+/// extending the lock and extending the label, and the label may be the only copy of the leader's value.
 fn label_ttl_ms(owner: Owner, lock_ttl_ms: u64) -> u64 {
     if Role::Leader.is_recorded_in(owner) { lock_ttl_ms.saturating_mul(3) } else { lock_ttl_ms }
 }

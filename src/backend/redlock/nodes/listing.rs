@@ -36,7 +36,8 @@ pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String,
     let (mut found, mut cursor) = (Found::new(), 0_u64);
     let layout = &node.context.layout;
     if layout.is_clustered {
-        // SCAN names no key, so a server that is losing or has lost the slot would answer it.
+        // Read a key first, to check that this server still has the hash slot. `SCAN` names no key, so even a
+        // server that is losing or has lost the slot would answer it.
         node.query::<Value>(("PTTL", layout.placeholder_keys().lock)).await?;
     }
     loop {
@@ -60,7 +61,7 @@ pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String,
     }
 }
 
-/// One step of a search for the keys that can be locks behind this prefix. Returns the next cursor.
+/// Runs one `SCAN` step. Returns the next cursor, and the keys with this prefix that may be locks.
 pub(super) async fn scan(
     connection: &Connection,
     layout: &Layout,

@@ -13,7 +13,8 @@ use crate::proto::operation::Ending;
 use crate::proto::{Owner, Timestamp};
 
 impl Cluster {
-    /// The lease was still held `window` ago, so earlier events are no cause.
+    /// Logs the likely cause of a loss, in the background. The lease was still held `window` ago, so earlier
+    /// events are ignored.
     pub(crate) fn explain_loss(self: &Arc<Self>, lock_name: &str, owner: Owner, window: Duration) {
         if !tracing::event_enabled!(tracing::Level::WARN) || tokio::runtime::Handle::try_current().is_err() {
             return;
@@ -47,7 +48,8 @@ impl Node {
         endings.iter().any(|ending| text(ending) == Some(Ending::Broken.as_str()))
     }
 
-    /// Leases that are lost together share one check. If it fails, earlier observations are used.
+    /// Checks the node's health, unless that was done after `lost`, so that leases lost together share one
+    /// check. If the check fails, earlier observations are used.
     async fn refresh_health(self: &Arc<Self>, lost: Timestamp) {
         let mut refreshed = self.refreshed.lock().await;
         if *refreshed > lost {

@@ -12,7 +12,8 @@ use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
 use crate::proto::rejoin::Destination;
 
 impl Node {
-    /// Sentinel and Cluster name their primary themselves.
+    /// Makes the connection probe the new server before it follows a host name that has moved. Sentinel and
+    /// Cluster nodes are exempt, because their members say which server is the primary.
     pub(super) fn check_moves(self: &Arc<Self>, connection: &Connection) {
         if self.link.dialer().group.is_none() {
             connection.peer().set_policy(Policy { node: Arc::downgrade(self), has_warned: false.into() });

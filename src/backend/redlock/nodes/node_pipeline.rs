@@ -124,7 +124,8 @@ impl NodePipeline {
         let send = |connection: Connection, generation| async move {
             node.handshake_if_due(&connection, generation, self.began, Trigger::of(first)).await?;
             node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
-            // Before the request, so that no key is left at a primary that cannot be confirmed.
+            // Check the primary before sending, so that no key is left on a server that may have been
+            // replaced.
             if let Some(replicas) = connection.replicas().filter(|_| first.is_acquisition()) {
                 Box::pin(replicas.check_still_primary(&mut connection.clone())).await?;
             }
@@ -145,15 +146,16 @@ impl NodePipeline {
             && self.pipeline.first().is_acquisition()
     }
 
-    /// An answer counts once its server is known to be no other node's (`R29`), and a grant once the node has
-    /// named its cluster in the grant's own epoch.
+    /// Voids the answers that must not count. Any answer counts only if its server does not also serve
+    /// another node (`R29`). A grant also needs a handshake from its own epoch, which shows the node's
+    /// cluster.
     async fn validate(
         &self,
         connection: &Connection,
         mut answers: Vec<Answer>,
     ) -> Result<Vec<Answer>, RedisError> {
         let (node, known) = (&self.node, self.node.epoch().get().unwrap_or(0));
-        // The request may have been sent behind the handshake, before its result was known.
+        // Check the server again: the request may have been sent before the handshake's result was known.
         if answers.iter().any(Answer::is_counted)
             && let Err(error) = node.check_server(connection).await.map_err(NodeError::from)
         {
@@ -183,8 +185,8 @@ impl NodePipeline {
         Ok(answers)
     }
 
-    /// A grant, an extension, a check or a tombstone counts once it survives a failover, or is known to
-    /// precede any (`R19`).
+    /// Waits for the node's replicas, and voids the answers if that fails. A grant, an extension, a check or
+    /// a tombstone counts only if it would survive a failover, or is known to precede any failover (`R19`).
     async fn replicated(&self, connection: Connection, mut answers: Vec<Answer>) -> Vec<Answer> {
         let Some(replicas) = connection.replicas().filter(|_| answers.iter().any(counts)) else {
             return answers;

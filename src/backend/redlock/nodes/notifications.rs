@@ -137,7 +137,7 @@ impl Notifications {
         let state = self.state.lock();
         let deliver = |serial: u64, input, detail: &str| {
             let Some((slot, inputs)) = state.waiters.get(&serial) else { return };
-            // Other clients publish something else, or nothing.
+            // Only redfence's notices include a counter. Other Redlock clients publish other text, or none.
             if let Some(release) = ReleaseNotice::read(detail) {
                 counters.learn_from_competitor(*slot, release.best);
             }

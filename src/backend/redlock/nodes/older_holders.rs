@@ -35,7 +35,7 @@ struct Holder {
 }
 
 impl Node {
-    /// Performs the handshake, and converts an older record unless that stops a holder.
+    /// Performs the handshake. Converts an older node record, unless a client of 0.3.0 holds a lock.
     pub(super) async fn converting_handshake(
         self: &Arc<Self>,
         connection: &Connection,
@@ -61,10 +61,10 @@ impl Node {
         }
     }
 
-    /// Fails unless a write may convert the nodes. Concurrent callers share one search.
+    /// Fails unless a write may convert the nodes. Concurrent callers share one search for leases of 0.3.0.
     ///
-    /// Returns `None` if the search takes long, and lets it continue. A request that waited for it would be sent after
-    /// its session has stopped releasing its keys.
+    /// Returns `None` if that search takes too long, and lets it continue in the background. If a request
+    /// waited longer, it could set a key after its session had finished its cleanup.
     pub(super) fn check_conversion(
         self: &Arc<Self>,
         trigger: Trigger,
@@ -74,7 +74,8 @@ impl Node {
         let is_usable = move |search: &&Search| {
             let reuse = match is_probe {
                 true => search.duration * REUSE_FACTOR,
-                // The write that started a long search has failed, and is repeated.
+                // Keep the result of a long search for a while: the write that started it has timed out, and
+                // its retry needs the result.
                 false if search.duration > node_timeout / 2 => search.duration + node_timeout,
                 false => Duration::ZERO,
             };
@@ -163,7 +164,7 @@ impl Node {
         self.link.repeatable(searching).await
     }
 
-    /// Reads `keys` before it scans.
+    /// Looks for a lease of 0.3.0, first among `keys` and then by scanning the node.
     async fn scan_for_holder(
         &self,
         connection: &Connection,

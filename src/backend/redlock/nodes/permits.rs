@@ -20,7 +20,8 @@ impl Cluster {
         {
             let Ok(values) = answer else { continue };
             let mut sightings: Vec<_> = values.iter().map(sighting).collect();
-            // Between two holders of the queue, only the turn shows that there are waiters.
+            // Count the queue lock as taken during a waiter's turn. Between two holders of that lock, only
+            // the turn shows that there are waiters.
             if let (Some(Sighting::Taken(_)), Some(queue @ Sighting::Free)) =
                 (sightings.pop(), sightings.last_mut())
             {
@@ -31,7 +32,8 @@ impl Cluster {
         survey
     }
 
-    /// Leaves out the locks that have no key on the first quorum of nodes to answer, and so cannot have one on another.
+    /// Omits the locks that have no key on the first quorum of nodes to answer. Quorums overlap, so such a
+    /// lock cannot be held.
     pub(crate) async fn possibly_held(&self, locks: Vec<String>) -> Vec<String> {
         let mut answers = self.get(self.quorum.all(), locks.iter().map(|lock| self.keys(lock).lock));
         let mut seen = Vec::new();

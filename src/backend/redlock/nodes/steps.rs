@@ -24,9 +24,9 @@ const PAGE: usize = 1_000;
 type RawPage = (u64, Option<String>, Vec<(String, String, u64)>);
 
 impl Node {
-    /// Executes one command of a rejoin. None is sent twice: a late copy could arrive in a later part of the run.
-    /// A raise or an admission records `lineage`, and a probe also returns the node's history. `round` has the
-    /// departures before the run (`R29`).
+    /// Executes one command of a rejoin. It is never resent, because a delayed copy could arrive during a
+    /// later step. A command that moves a node to a new epoch or admits it records `lineage`, and a probe
+    /// also returns the node's history. `round` is the number of departures when the run began (`R29`).
     pub(crate) async fn execute(
         self: &Arc<Self>,
         command: Command,
@@ -117,7 +117,7 @@ impl Node {
     pub(crate) async fn amend(self: &Arc<Self>, floor: u64, trust_restarts: bool) -> Result<bool, NodeError> {
         let call =
             ("EVAL", Script::Amend.text(), 1, &self.context.layout.record, floor, u8::from(trust_restarts));
-        // The handshake first: a restart that has already happened must not become a trusted one.
+        // Perform the handshake first, so that an earlier restart is detected before restarts become trusted.
         let amending = |connection, _| async move {
             self.handshake(&connection).await?;
             self.unusable_reason().map_or(Ok(()), Err)?;

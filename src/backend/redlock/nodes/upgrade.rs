@@ -1,7 +1,8 @@
 //! Converting the leases of release 0.3.0, after the handshake has converted the node record.
 //!
-//! That release did not index its keys, and extends them without looking at the record. One `SCAN` finds
-//! them by their mark, indexes them and gives them the current mark, which its clients do not recognize.
+//! That release did not index its keys, and extends them without reading the node record. One `SCAN` finds
+//! them by their mark, a bit pattern in the owner value. Each key is indexed and given the current mark,
+//! which clients of 0.3.0 do not recognize.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ impl Node {
         })
     }
 
-    /// Completes the scan, which any number of clients may continue. Returns whether there was one.
+    /// Completes the scan that converts the leases of 0.3.0; any number of clients may work on it. Returns
+    /// whether a scan was unfinished.
     pub(crate) async fn convert(self: &Arc<Self>) -> Result<bool, NodeError> {
         let waited = self.converting.try_lock().is_err();
         let _alone = self.converting.lock().await;
@@ -111,7 +113,8 @@ pub(super) fn is_unsearchable(error: &RedisError) -> bool {
     matches!(explain(error, true), NodeError::Denied(_) | NodeError::Unsupported(_))
 }
 
-/// Runs a script on those of `keys` that the user may read. One that is limited to a prefix sees the names of all keys.
+/// Runs a script on those of `keys` that the user may read. `SCAN` returns all key names, even if the ACL
+/// limits the user to a prefix.
 pub(super) async fn with_readable<T, F: Future<Output = Result<T, RedisError>>>(
     connection: &Connection,
     mut keys: Vec<String>,

@@ -77,8 +77,8 @@ impl Joins {
     }
 
     /// Starts a rejoin for a round that began at `began` and lacked voters. Returns whether the nodes now
-    /// meet its goal. It waits one node timeout from `first`, and longer only for a rejoin that is making
-    /// requests, never for a quarantine.
+    /// meet `goal`. Waits until one node timeout after `first`, the start of the caller's first round. The
+    /// wait is longer while a rejoin is making requests, but is never extended for a quarantine.
     pub(crate) async fn wait_for_voters(
         self: &Arc<Self>,
         goal: Goal,
@@ -100,8 +100,8 @@ impl Joins {
                 return !limit.is_zero();
             }
             if !self.start() {
-                // Clients that bootstrap the same nodes at once interrupt each other. The next probe shows
-                // which one succeeded.
+                // Wait for the next run. Clients that bootstrap the same nodes at once interrupt each other,
+                // and only a new probe shows whether one of them succeeded.
                 let Some(at) = self.state.lock().schedule.again(goal, began).filter(|_| self.may_run())
                 else {
                     return false;
@@ -136,7 +136,7 @@ impl Joins {
         })
     }
 
-    /// Returns when no run has work that it could do now.
+    /// Waits until the background rejoin has ended, or is only waiting for a quarantine.
     pub(crate) async fn drain(&self) {
         loop {
             let changed = self.changed.notified();

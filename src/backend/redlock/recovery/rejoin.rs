@@ -276,7 +276,8 @@ fn execute(
                     .await
                     .flatten()
             }
-            // A page takes longer than a vote, and is bounded by the connection's own limit.
+            // Do not apply the node timeout, because copying a page of leases takes longer than a vote. The
+            // connection's own time limit still applies.
             Command::Read { .. } | Command::Write { .. } => node.execute(command, None, round).await,
         };
         if let Some(connection) = node.link.current().filter(|_| reconnects) {
@@ -286,7 +287,8 @@ fn execute(
     })
 }
 
-/// A process that has resumed a term does not know its value, so the value must survive on the nodes.
+/// Copies the labels of leaders, which hold their published values, to the rejoining node. A process that has
+/// resumed a term does not know the value, and so cannot write it again.
 fn copy_leader_values(cluster: &Cluster, target: NodeId, entries: &[Entry]) {
     let target = NodeSet::from_iter([target]);
     for Entry { kind, owner, life } in entries {

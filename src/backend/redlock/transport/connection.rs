@@ -99,7 +99,8 @@ impl Connection {
             || self.replicas().is_some_and(Replicas::has_failed)
     }
 
-    /// Has the connection replaced after a pause, because the address may then lead to another server.
+    /// Marks the connection for replacement after a short delay, by when its address may lead to another
+    /// server.
     pub(crate) fn supersede(&self) {
         self.0.superseded.store(true, Ordering::Relaxed);
     }

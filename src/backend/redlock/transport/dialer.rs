@@ -19,7 +19,7 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// The server that is the node now.
+    /// Finds the server that currently acts as this node.
     pub(crate) async fn locate(&self) -> Result<Server, NodeError> {
         match &self.group {
             Some(group) => group.locate().await,
@@ -63,7 +63,8 @@ impl Dialer {
     }
 }
 
-/// A server that does not know `HELLO` quotes its arguments, which include the password.
+/// Converts a login error. An "unknown command" message is replaced, because a server that lacks `HELLO`
+/// quotes its arguments, which include the password.
 fn login_error(error: &RedisError) -> NodeError {
     let unknown = error.to_string().to_ascii_lowercase().contains("unknown command");
     match unknown || error.kind() == redis::ErrorKind::RESP3NotSupported {

@@ -108,7 +108,7 @@ impl Link {
         };
         let fault = match work(connection.clone(), generation).await.map_err(Into::into) {
             Ok(value) => return Ok(value),
-            // The check of the replicas does not tell how the connection ended.
+            // Report the connection's own error, because a failed replica check does not say why it ended.
             Err(Fault::Node(NodeError::NoAnswer(_))) if connection.has_ended() => connection.reason().into(),
             Err(fault) => fault,
         };
@@ -143,8 +143,8 @@ impl Link {
         if self.is_idle() { self.after_idling(send).await.0 } else { send(false).await }
     }
 
-    /// Sends a request, and again on a new connection if the present one is dead. `send` learns whether it is the
-    /// repetition, and the result tells whether there was one.
+    /// Sends a request, and repeats it on a new connection if the current one is dead. The argument of `send`
+    /// is true for the repetition. Also returns whether the request was repeated.
     pub(crate) async fn after_idling<T, F: Future<Output = Result<T, Fault>>>(
         &self,
         send: impl Fn(bool) -> F,

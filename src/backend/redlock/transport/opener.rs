@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 /// The minimum age at which a superseded connection is replaced. It limits the rate of reconnects.
 const REPLICA_RECONNECT: Duration = Duration::from_secs(1);
 
-/// That minimum age where failovers are expected.
+/// Replaces `REPLICA_RECONNECT` on nodes where failovers are expected.
 const FAILOVER_RECONNECT: Duration = Duration::from_millis(100);
 
 /// Bounds on waiting for one node.
@@ -88,7 +88,8 @@ impl Dial for Opener {
     fn dial(&self) -> BoxFuture<'_, Result<Established, NodeError>> {
         Box::pin(async move {
             let Dialer { target, group, .. } = &self.dialer;
-            // Discovery may take longer than a node timeout, and its error says more than a timeout does.
+            // Record progress before and after finding the primary, so that callers keep waiting. Discovery
+            // can outlast the node timeout, and its error is more useful than a timeout.
             let discovering = || group.iter().for_each(|_| self.advance());
             discovering();
             let server = self.dialer.locate().await?;

@@ -1,4 +1,5 @@
-//! Moves the bytes of one connection. It has no task and no timer; its host polls it.
+//! Moves the bytes of one connection. A pump has no task or timer of its own. Its host, usually the driver,
+//! polls it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -200,7 +201,7 @@ impl Drop for Pump {
         let mut queue = self.connection.queue();
         queue.end.get_or_insert_with(closed);
         let waiting = std::mem::take(&mut queue.waiting);
-        // A caller that this wakes locks the queue.
+        // Unlock the queue first, because the callers that are woken next need to lock it.
         drop(queue);
         drop(waiting);
     }

@@ -28,11 +28,12 @@ enum Request {
     Update,
 }
 
-/// One waiter's entry in the lists. A winning attempt keeps it, to leave the nodes that refused it.
+/// One waiter's entry in the nodes' wait lists. A successful attempt keeps a reference, so that it can remove
+/// the entry from the nodes that did not grant the lock.
 #[derive(Debug)]
 struct WaitListEntry {
     sender: Arc<WaiterSender>,
-    /// The requests to each node. A drain waits for their tokens.
+    /// The queue of requests to each node. Each request has a tracker token, which makes a drain wait for it.
     lanes: Vec<UnboundedSender<(Request, TaskTrackerToken)>>,
     /// Nodes that were asked to list the entry, and not yet to remove it.
     entered: Mutex<NodeSet>,
@@ -105,7 +106,7 @@ impl WaiterSender {
             let answer = async {
                 match request {
                     Request::Enter(ticket) => {
-                        // A node drops the entry of a client that is not listening.
+                        // Subscribe first, because a node drops the entry of a client that is not listening.
                         notifications.listen(node.id, (&connection, generation), &self.channel).await?;
                         layout.wait.call(&connection, lock, (&self.member, ticket, self.ttl_ms)).await
                     }

@@ -83,7 +83,8 @@ pub(super) fn outcomes<'a>(
 ) -> Option<impl Iterator<Item = Outcome<'a>>> {
     let (epoch, listed) = reply.as_sequence()?.split_first()?;
     let (epoch, (mut listed, rest)) = (text(epoch)?.parse().ok()?, listed.as_chunks::<2>());
-    // An exception that is not understood must not leave its member with the usual outcome.
+    // Reject the whole reply if an index is malformed or out of order. Otherwise a member that failed could
+    // be taken for a success.
     let in_order = |before, [index, _]: &[Value; 2]| match index {
         Value::Int(index) if before < *index => Some(*index),
         _ => None,

@@ -125,13 +125,14 @@ pub(crate) async fn step<T: FromRedisValue>(
     step: impl ToRedisArgs,
 ) -> Result<T, RedisError> {
     let text = connection.info_access().script(&layout.get(script).text);
-    // With a missing key among its own, a script is refused during a slot migration instead of failing halfway.
+    // On a cluster, also declare a key that never exists. During a slot migration, Redis then refuses the
+    // script instead of letting it fail halfway.
     let missing = layout.is_clustered.then(|| layout.placeholder_keys().lock);
     let keys = (1 + missing.iter().len(), &layout.record, missing);
     connection.query(("EVAL", &*text, keys, mode(converts), step)).await
 }
 
-/// Whether a handshake failed because it was not to convert the node record.
+/// Whether a handshake failed because it found an older node record, and was not allowed to convert it.
 pub(crate) fn is_older_format(fault: &Fault) -> bool {
     matches!(fault, Fault::Redis(error) if error.code() == Some("OLDERFORMAT"))
 }
@@ -170,7 +171,8 @@ async fn run_handshake(
             return Ok(handshake);
         }
     } else {
-        // Behind a proxy, the server can change while the connection stays.
+        // Read `INFO` every time, because behind a proxy the server can change while the connection stays
+        // open.
         read_info(connection).await?;
     }
     run().await
@@ -181,7 +183,7 @@ async fn read_info(connection: &Connection) -> Result<bool, RedisError> {
     if *connection.info_access() == InfoAccess::Hidden {
         return Ok(false);
     }
-    // The default sections, because some services reject the names of others.
+    // Ask for the default sections, because some services reject the names of others.
     let info: Option<InfoDict> = match connection.query("INFO").await {
         Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => None,
         info => Some(info?),

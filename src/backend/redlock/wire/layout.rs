@@ -17,7 +17,8 @@ pub(crate) struct Layout {
     /// False in classic mode, which has no node record and no index.
     pub(crate) is_fenced: bool,
     scripts: [CachedScript; Script::ALL.len()],
-    /// For a single node whose scripts cannot see its incarnation.
+    /// The grant script that keeps tokens above the server's clock. It is used on a single node whose scripts
+    /// cannot read its incarnation.
     acquire_above_clock: Option<CachedScript>,
     pub(crate) wait: CachedScript,
     pub(crate) show: CachedScript,
@@ -36,8 +37,8 @@ pub(crate) struct Keys {
 }
 
 impl Layout {
-    /// Counters that follow the clocks of several nodes could differ by more than a confirm round makes up,
-    /// so only a single node gets that bound.
+    /// Only a single node gets the script that keeps tokens above its clock. If several nodes followed their
+    /// own clocks, their counters could differ by more than a confirm round can reconcile.
     pub(crate) fn new(namespace: Namespace, is_clustered: bool, nodes: usize) -> Self {
         let script = |text| CachedScript::new(namespace.script(text));
         let above_clock = || [CLOCK_BOUND, &namespace.script(Script::Acquire.text())].concat();

@@ -19,7 +19,7 @@ use crate::proto::{NodeId, NodeSet};
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     pub(crate) requests: Vec<Arc<SessionRequest>>,
-    /// With batches, and without them where scripts cannot see the server's incarnation.
+    /// Two cached encodings: the usual one, and one without batches for a single node that restricts `INFO`.
     encodings: [OnceLock<Encoding>; 2],
 }
 
@@ -65,7 +65,8 @@ impl Pipeline {
         &self.requests[command.from..command.to]
     }
 
-    /// The commands for this connection, to which the caller writes them at once.
+    /// Records the requests as queued on this connection, and returns their encoded commands. The caller must
+    /// write them at once.
     pub(crate) fn queue(
         &self,
         node: NodeId,
@@ -73,7 +74,8 @@ impl Pipeline {
         generation: u64,
     ) -> (&[u8], &[PipelineCommand]) {
         self.requests.iter().for_each(|request| request.queue(node, generation));
-        // The bound by the server's clock exists only for single grants.
+        // Do not batch if tokens must stay above the server's clock: only the script for one grant ensures
+        // that.
         let info_denied =
             connection.info_access().is_denied_to_scripts() && self.first().keys.layout.is_bounded_by_clock();
         let encoding = self.encodings[usize::from(info_denied)].get_or_init(|| {
@@ -139,7 +141,8 @@ impl Pipeline {
         }
         let outcomes: Vec<_> = match outcomes(members, &reply) {
             Some(outcomes) => outcomes.collect(),
-            // An error may be one member's, such as a key that the ACL denies.
+            // Send each member singly, because the error may concern only one, such as a key that the ACL
+            // denies.
             None if matches!(reply, Value::Int(DECLINED) | Value::ServerError(_)) => {
                 members.iter().map(|_| Outcome::Declined).collect()
             }

@@ -101,7 +101,7 @@ pub(crate) async fn inspect(
     let Some([holder, Value::Int(left), number]) = value.as_sequence() else {
         return Ok(Err(unexpected_reply(&value)));
     };
-    // Every Redlock client sets a TTL. Only an owner value of ours is a lock without one.
+    // Every Redlock client sets a TTL, so a key without one is a lock only if redfence generated its value.
     if *left == -1 && !text(holder).is_some_and(is_marked) {
         return Ok(Err(NodeError::NotALock("it holds other data and has no TTL".into())));
     }

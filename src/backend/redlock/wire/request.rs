@@ -70,7 +70,8 @@ impl SessionRequest {
         matches!(self.operation, Operation::Renew { ttl: Ttl::MIN, .. })
     }
 
-    /// Whether a node's index should be swept after it: true for one in 256 of those that add a name.
+    /// Whether to remove expired names from the node's index after this request. True for one in 256 of the
+    /// requests that add a name.
     pub(crate) fn sweeps(&self) -> bool {
         let (Operation::Request(Request::Acquire { owner, .. }) | Operation::End { owner, .. }) =
             self.operation
@@ -237,7 +238,7 @@ impl SessionRequest {
             Err(error) if is_wrong_type(&error) => {
                 Err(explain_wrong_type(connection, &self.keys, &error).await)?
             }
-            // The script may have set the key before.
+            // Have the key released, because the script may have set it before the denied command.
             Err(error) if self.is_acquisition() && is_denied_in_script(&error) => {
                 Ok(Answer::voided(explain(&error, true)))
             }
@@ -248,8 +249,8 @@ impl SessionRequest {
         }
     }
 
-    /// A server that lacks a script may be another incarnation, behind a connection that a proxy has kept.
-    /// No script that votes is loaded there before the handshake (`R10`).
+    /// Performs the handshake before a script that votes is loaded (`R10`). A server that lacks the script
+    /// may have restarted behind a proxy that kept the connection open.
     pub(super) async fn handshake_before_loading(
         &self,
         node: NodeId,
