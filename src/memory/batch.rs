@@ -75,7 +75,8 @@ impl ValidatedCommit {
         Ok(batch)
     }
 
-    /// How many expired keys this commit reclaims: more than it can add.
+    /// The most expired keys that this commit reclaims. The limit exceeds the number of keys that the commit
+    /// can add, so that expired keys do not accumulate.
     pub(super) const fn purge_limit(&self) -> usize {
         self.puts.len() + 8
     }

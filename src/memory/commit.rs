@@ -52,7 +52,7 @@ pub(super) struct ImportMetadata {
     pub(super) version: u64,
     pub(super) created: Option<i64>,
     pub(super) updated: Option<i64>,
-    /// Overrides the first deadline of [`Expiry::After`].
+    /// The absolute expiry time. It overrides the one that [`Expiry::After`] would compute for this write.
     pub(super) expires: Option<i64>,
 }
 
@@ -145,9 +145,9 @@ impl<'a> Put<'a> {
     /// Requires that the key has seen no larger token.
     ///
     /// Each [named](Fence::for_lock) lock has its own order of tokens, so tokens of different locks are not
-    /// compared. Instead, a write by another lock's holder makes this token's last read or write of the key
-    /// outdated. A write without an expected version is then rejected, and the key rejects this token from
-    /// then on.
+    /// compared. Instead, this token becomes stale if another lock's holder writes the key after this token
+    /// last read or wrote it. The store rejects a write that has a stale token and no expected version, and
+    /// from then on rejects that token for this key.
     pub const fn under(self, fence: &'a Fence) -> Self {
         Self { fence: Some(fence), ..self }
     }

@@ -31,11 +31,11 @@ impl StoreUrl {
     }
 }
 
-/// SQLite creates the database and its log in the same directory.
+/// Checks that a file can be created beside `path`, where SQLite puts the database and its log.
 #[cfg(feature = "sqlite")]
 fn check_file(path: &std::path::Path) -> Result<(), StoreError> {
     use super::fault::ErrorClass;
-    // SQLite has already opened the file of a URI.
+    // Skip a `file:` URI, because SQLite has already opened that file to look for the store.
     if path.as_os_str().as_encoded_bytes().starts_with(b"file:") {
         return Ok(());
     }

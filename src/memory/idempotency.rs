@@ -15,15 +15,16 @@ use crate::proto::FencingToken;
 /// The namespace of all digests. Never change it: stores remember them.
 const DIGEST_NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
 
-/// No key reaches this version, so a write that expects it is never applied: it is a replay or a conflict.
+/// No key reaches this version, so a write that expects it changes nothing. The store reports a replay if the
+/// operation was applied earlier, and a conflict otherwise.
 const UNREACHABLE_VERSION: u64 = i64::MAX as u64;
 
 /// A caller's name for one write, with a digest of the request.
 ///
-/// Its scope is one key of the store. It is remembered for [`RETENTION`](Self::RETENTION), and after
-/// that while the write is among the key's last [`REMEMBERED`](super::REMEMBERED), up to an age of
-/// [`REMEMBERED_FOR`](super::REMEMBERED_FOR). A store without transactions has only the second
-/// guarantee, and can neither detect reuse nor cancel.
+/// The name applies to one key of the store. It is remembered for [`RETENTION`](Self::RETENTION). After that,
+/// it is still remembered while the write is among the key's last [`REMEMBERED`](super::REMEMBERED) writes,
+/// up to an age of [`REMEMBERED_FOR`](super::REMEMBERED_FOR). A store without transactions gives only the
+/// latter guarantee, and can neither detect a reused name nor cancel an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Idempotency {
     name: Uuid,
@@ -176,7 +177,8 @@ impl Idempotency {
     }
 
     fn interpret(&self, committed: Committed) -> KeyedWrite {
-        // A first application returns no receipt, nor does a write of an earlier release.
+        // On a replay, check that the receipt is for the same request. The receipt is empty if the write was
+        // applied just now, or if an earlier release applied it.
         if let Committed::Applied { receipt, .. } = &committed
             && let Some((request, version)) = receipt.split_last_chunk()
         {

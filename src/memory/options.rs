@@ -80,7 +80,7 @@ impl StoreOptions {
         Self { existing_only: true, ..self }
     }
 
-    /// Whether a store whose schema is the outdated version `schema_version` may be changed.
+    /// Fails if these options forbid creating the store (`schema_version` 0) or migrating its older schema.
     pub(super) fn check_migration_allowed(&self, store: &str, schema_version: i64) -> Result<(), StoreError> {
         match schema_version {
             _ if !self.existing_only => Ok(()),

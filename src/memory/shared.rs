@@ -157,7 +157,8 @@ impl SharedMemory {
 
     /// The same locks and settings on another store.
     pub(super) fn with_store(&self, store: Arc<dyn Store>) -> Self {
-        // Calls through different stores must not share a write.
+        // Use separate budget batches and update queues, because calls through different stores must not
+        // share a write.
         Self { store, recipes: Arc::default(), queues: Arc::default(), ..self.clone() }
     }
 

@@ -199,8 +199,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Drops the operations that are older than [`REMEMBERED_FOR`](super::REMEMBERED_FOR), in short
     /// steps, and returns their number. Values, versions and recorded tokens remain.
     ///
-    /// Every write drops a few, so this is needed only for a store that is rarely written. It also
-    /// finds the operations of earlier releases, whose age counts from then.
+    /// Every write drops a few, so this is needed only for a store that is rarely written. Operations that
+    /// earlier releases recorded have no timestamp; this call finds them, and their age counts from the time
+    /// when they are found.
     ///
     /// # Errors
     /// [`StoreError`]. Repeating the call is safe.
@@ -241,7 +242,8 @@ async fn default_fetch<S: Store + ?Sized>(
     key: &str,
     options: Fetch<'_>,
 ) -> Result<Read<Entry>, StoreError> {
-    // There is no reservation to renew, and a fenced read would make a stale token current.
+    // A renewal reads without the fence. This store has no reservation to renew, and a fenced read would
+    // record that the holder has seen the current value, although the caller discards it.
     let fence = options.fence.filter(|_| !options.is_renewal());
     Ok(map_value(store.read(key, fence).await?, |value, version| Entry::new(key, value, version)))
 }

@@ -1,9 +1,10 @@
 //! Upgrading the data of 0.2.0 and earlier: the parts that the built-in stores share.
 //!
-//! In those releases, completing a task removed the value at `QUEUE/TASK`, and only the key's version
-//! kept the task from being added again. A later removal of an ordinary value looks the same. So, once,
-//! a store adds the operation [`BEFORE_UPGRADE`] to each removed key that may be such a task, and finally
-//! to the [upgrade marker](super::key_range::upgrade_marker).
+//! In those releases, completing a task removed the value at `QUEUE/TASK`, and only the key's version kept
+//! the task from being added again. An ordinary value that is removed after the upgrade looks the same. To
+//! tell them apart, a store makes a single pass that records the operation ID [`BEFORE_UPGRADE`] for each
+//! removed key that may be such a task. It records the same ID for the
+//! [upgrade marker](super::key_range::upgrade_marker), to show that the pass is complete.
 //!
 //! A remembered operation needs no new schema, so 0.3.0 can share the store. It outlasts later writes
 //! to the key, is dropped by `forget`, and is not exported.

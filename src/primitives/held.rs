@@ -62,7 +62,8 @@ impl HeldLocks {
         self.renewers.clear();
     }
 
-    /// Keeps polling `renewers`, because an extension waits for one that they have started.
+    /// Extends `leases`, and returns whether all extensions succeeded. It polls `renewers` meanwhile, because
+    /// a new extension must wait for any extension that one of those futures has started.
     async fn renew(&mut self, leases: Vec<(Arc<SharedGuard>, Duration)>) -> bool {
         let renewing = join_all(leases.iter().map(|(guard, ttl)| guard.renew(*ttl)));
         self.renew_during(renewing).await.is_some_and(|extended| !extended.contains(&false))
@@ -88,7 +89,7 @@ impl HeldLocks {
         self.guards.into_iter().filter_map(|(guard, _)| guard.into_guard()).collect()
     }
 
-    /// Releases the locks, so that the caller's next attempt does not meet them.
+    /// Releases the locks and waits for the result, so that they do not block the caller's next attempt.
     pub(super) async fn release(self) {
         join_all(self.into_guards().into_iter().map(LockGuard::release)).await;
     }

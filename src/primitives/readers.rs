@@ -53,7 +53,7 @@ impl fmt::Display for Readers {
     }
 }
 
-/// Returns when a reader that does not wait should leave the gate's queue.
+/// Completes when a reader's `try_acquire` should give up and leave the gate's queue.
 pub(super) fn until_refused<'a>(locks: &'a DistributedLock, name: &'a str) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let (mut policy, is_full) = (GateWait::default(), |all: Readers| all.0.len() == MAX_READERS as usize);

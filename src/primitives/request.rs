@@ -135,7 +135,7 @@ impl Deadline<'_> {
         match self.timeout {
             None => request,
             Some(Duration::ZERO) => request.timeout(Duration::ZERO),
-            // Zero would allow a whole attempt after the deadline.
+            // Never pass zero, which means "try once" and would allow a whole attempt after the deadline.
             Some(timeout) => {
                 request.timeout(timeout.saturating_sub(self.elapsed()).max(Duration::from_micros(1)))
             }

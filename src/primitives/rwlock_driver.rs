@@ -37,7 +37,8 @@ pub(super) fn enter<'a>(
             access,
             deadline: settings.deadline(),
         };
-        // Queuing again would admit other writers between the write and the read.
+        // A downgrade is never retried, because queuing again would admit other writers between the write
+        // lock and the read lock.
         let is_downgrade = writer.is_some();
         loop {
             let (mut gate, mut slot) = (HeldLocks::default(), None);
@@ -137,8 +138,9 @@ impl RwLockDriver<'_> {
         }
     }
 
-    /// The TTL of a writer that may wait for readers, if that is less than its own. If it dies before it is
-    /// admitted, it holds back later readers for this long.
+    /// The shorter TTL with which a writer holds the gate while it waits for readers, or `None` if the
+    /// requested TTL applies from the start. A writer that dies during that wait blocks later readers for
+    /// this long.
     fn initial_ttl(&self) -> Option<Duration> {
         let waits = self.access == Access::Write && self.deadline.waits();
         Some(self.temporary.ttl).filter(|ttl| waits && *ttl < self.settings.ttl)
@@ -193,7 +195,8 @@ impl RwLockDriver<'_> {
 
     async fn clear_slot(&self, index: u32) -> Result<u32, AcquireError> {
         let slot = self.acquire_slot(&self.temporary, index).await?;
-        // Otherwise the release shares a round trip with the extension that follows it.
+        // Await the release unless `raise_ttl` follows. In that case, dropping the guard lets the release
+        // share a round trip with the gate's extension.
         if self.initial_ttl().is_none() {
             slot.release().await;
         }

@@ -89,8 +89,8 @@ impl Request<All> {
         Err(error)
     }
 
-    /// Tries the locks at once, up to the first that another task is waiting for. Adds those that the chain
-    /// keeps to `held`, and returns the error of the next.
+    /// Tries the locks concurrently, up to the first that another task is waiting for. Adds the locks before
+    /// the first failure to `held`, releases the rest, and returns the error of that failure.
     async fn try_all(
         &self,
         chain: Chain,
@@ -103,7 +103,8 @@ impl Request<All> {
             .take(MAX_CONCURRENT_ATTEMPTS)
             .take_while(|name| !settings.locks.has_waiters(name))
             .count();
-        // Two calls that do not wait could each get some of the locks, and both fail.
+        // `try_acquire` takes the locks one at a time instead. Otherwise two such calls could each get some
+        // of the locks, and both fail.
         if count < 2 || !deadline.waits() {
             return None;
         }

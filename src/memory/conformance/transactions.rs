@@ -93,7 +93,7 @@ pub(super) async fn stale_locks(store: &dyn Store) -> CaseResult {
 }
 
 pub(super) async fn stamped_receipts(store: &dyn Store) -> CaseResult {
-    // This key's version takes two bytes.
+    // Reuse the key of the `deduplication` case, because its version is too large for a single byte.
     let (last, operation) = (entry(store, "deduplication").await?, new_operation());
     let puts = [Put::set("stamp", b"").receipt(b"r").stamped(), Put::set(&last.key, b"")];
     store.commit(&puts, operation).await?;

@@ -11,7 +11,8 @@ use crate::memory::batch::ValidatedPut;
 use crate::memory::fault::ErrorClass;
 use crate::memory::{Committed, Put, RESERVED, Store, StoreError, new_operation};
 
-/// The largest dump that is written in one transaction by default. The embedded node accepts it.
+/// The largest dump that is written in one transaction by default. It is within the embedded node's limit on
+/// the size of a commit.
 const MAX_ATOMIC_SIZE: Size = Size { records: 5000, bytes: 8 << 20 };
 
 /// A batch ends when it reaches either limit. Redis serves no other client while it writes one.

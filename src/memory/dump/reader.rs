@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read};
 use super::error::DumpError;
 use super::record::{DecodedRecord, Marker};
 
-/// Holds the largest value with every byte escaped, and all its embeddings.
+/// The size limit of a record: enough for the largest value with every byte escaped, and all its embeddings.
 const MAX_RECORD_BYTES: usize = 160 << 20;
 
 pub(super) struct Reader<R> {

@@ -27,7 +27,7 @@ pub(super) async fn search(
     query: &Query,
     near: &[f32],
 ) -> Result<Option<Page>, StoreError> {
-    // One more than the page holds, to know that more follow.
+    // Look for one result beyond the page, to learn whether more follow.
     let needed = query.offset.saturating_add(query.limit).saturating_add(1);
     if near.len() != index.dimension || near.iter().all(|number| *number == 0.0) {
         return Ok(None);
@@ -57,7 +57,8 @@ pub(super) async fn search(
             }
         }
         if pager.page.more || omitted {
-            // The index may compare in half precision, and does not break ties.
+            // Sort by the exact score and then by key, because the index may compare in half precision and
+            // does not break ties.
             let score = |entry: &Entry| entry.score.unwrap_or_default();
             pager.page.entries.sort_by(|a, b| score(b).total_cmp(&score(a)).then_with(|| a.key.cmp(&b.key)));
             let filled = pager.page.more || !pager.page.entries.is_empty();
@@ -67,7 +68,8 @@ pub(super) async fn search(
             break;
         }
         if found.len() < rows || rows == candidates {
-            // Twice the candidates that would fill the page if the same fraction of them matched.
+            // Estimate from the fraction that matched how many candidates would fill the page, and ask for
+            // twice as many.
             candidates = 2 * candidates * needed / keys.len();
         }
         rows = if found.len() > keys.len() { candidates } else { needed };
@@ -89,7 +91,8 @@ fn statement(
     let near = format!("{}::{schema}.vector", sql.bind(near.to_vec(), Type::FLOAT4_ARRAY));
     let mut target = hnsw::index_expression(schema, &near, index.dimension);
     if candidates > index.candidates {
-        // The scan evaluates this before it starts. The setting ends with the transaction.
+        // Raise `hnsw.ef_search` in a subquery, which PostgreSQL evaluates before the index scan starts. The
+        // setting ends with the transaction.
         target = format!("(SELECT {target} FROM set_config('hnsw.ef_search', '{candidates}', true))");
     }
     let (column, index_predicate) = (
@@ -99,8 +102,9 @@ fn statement(
     let byte_budget = sql_count(query.max_bytes);
     let embeddings = if query.embeddings { "redfence_embeddings(key)" } else { "NULL::real[]" };
     let floats = if query.embeddings { "+ 4 * floats" } else { "" };
-    // OFFSET 0 makes the join one lookup per candidate, which keeps their order and stops at the limit.
-    // A zero vector has no distance. The index omits it, but a scan of a small table does not.
+    // `OFFSET 0` makes the join one lookup per candidate, which keeps their order and stops at the limit. The
+    // test for `NaN` excludes zero vectors: the index omits them, but a sequential scan of a small table does
+    // not.
     Ok(format!(
         "SELECT key, version, created, updated, expires, ttl, 1 - distance AS score,
            CASE WHEN before <= {byte_budget} THEN value END AS value, CASE WHEN before <= {byte_budget} THEN {embeddings} END AS embeddings

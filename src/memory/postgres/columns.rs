@@ -21,8 +21,8 @@ pub(super) fn document(key: &str, value: &[u8]) -> Option<String> {
     decode(str::from_utf8(value).ok()?, MAX_DEPTH).map(|json| json.to_string())
 }
 
-/// A field that cannot be decoded, such as a lone surrogate, must not hide its siblings. It becomes a
-/// placeholder that equals no escaped operand.
+/// Parses JSON and escapes its strings. A field that cannot be decoded, such as a lone surrogate, becomes a
+/// placeholder that no filter operand equals, so that filters still work on the other fields.
 fn decode(json: &str, depth: usize) -> Option<Value> {
     if let Ok(value) = serde_json::from_str(json) {
         return Some(escaped_json(value));

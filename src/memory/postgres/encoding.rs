@@ -48,7 +48,8 @@ impl KeyEncoding {
     }
 }
 
-/// ASCII without U+0000, which `jsonb` cannot hold. Preserves the equality and the order of strings.
+/// Escapes text to ASCII, and also escapes U+0000, which `jsonb` cannot hold. Escaped strings compare and
+/// sort as the originals do.
 pub(super) fn escaped(text: String) -> String {
     let plain = |byte: u8| (2..0x7f).contains(&byte);
     if text.bytes().all(plain) {

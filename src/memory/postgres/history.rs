@@ -13,8 +13,8 @@ use crate::memory::StoreError;
 
 const CHUNK_SIZE: i64 = 2000;
 
-/// Adds the time of each operation, and makes every commit drop a few old ones. Writes nothing if that
-/// was done before; otherwise it needs the owner of the tables.
+/// Adds a column for the time of each operation, and makes every commit drop a few expired operations. This
+/// requires the role that owns the tables. Writes nothing if the column exists.
 pub(super) async fn enable(transport: &Transport) -> Result<(), StoreError> {
     let enabled =
         "SELECT 1 FROM pg_attribute WHERE attrelid = 'redfence_operation'::regclass AND attname = 'recorded'";

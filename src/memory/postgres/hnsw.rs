@@ -124,7 +124,8 @@ fn build_in_progress_message(pid: i32) -> String {
 pub(super) fn index_expression(schema: &str, vector: &str, dimension: usize) -> String {
     match dimension {
         ..=MAX_VECTOR_DIMENSION => format!("({vector}::{schema}.vector({dimension}))"),
-        // A large component would overflow half precision. Scaling does not change the cosine.
+        // Normalize first, because a large component would overflow half precision. Scaling does not change
+        // the cosine.
         _ => format!("({schema}.l2_normalize({vector})::{schema}.halfvec({dimension}))"),
     }
 }
@@ -191,7 +192,8 @@ pub(super) async fn set(
             )
         });
     }
-    // These statements cannot run in a transaction, and a build can take hours.
+    // Use a dedicated connection, because `CONCURRENTLY` cannot run in a transaction, and a build can take
+    // hours.
     let session = transport.dedicated_session().await?;
     let client = &session.client;
     let run = |statement: String| async move {

@@ -49,8 +49,9 @@ use transport::{Params, Transport};
 
 const FETCH: &str = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
 
-/// [`FETCH`], unless the token is stale; then it returns no row. Each step reads from the one before, so
-/// the locks are taken in the same order as in `redfence_fetch`.
+/// Like [`FETCH`], but returns no row if the token is stale, that is, if another lock's holder has written
+/// the key since this token last used it. Each `WITH` query reads from the previous one, so that PostgreSQL
+/// takes its locks in the same order as in `redfence_fetch`.
 const RENEW: &str = "WITH begun AS MATERIALIZED (SELECT redfence_begin($1)),
     store AS MATERIALIZED (SELECT redfence_backend($3) AS backend FROM begun),
     renewed AS MATERIALIZED (SELECT $2 AS key FROM store s WHERE (

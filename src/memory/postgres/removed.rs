@@ -12,7 +12,8 @@ use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION, NEVER_PRUNED};
 const NEEDS_RECORDING: &str = "SELECT 1 FROM redfence_value v WHERE v.key = $1
     AND NOT EXISTS (SELECT FROM redfence_operation o WHERE o.value_id = v.id AND o.operation = $2)";
 
-/// Of two concurrent clients, the second waits at the marker's row and then inserts nothing.
+/// Adds `BEFORE_UPGRADE` to the upgrade marker and to the removed keys. If two clients run this at once, the
+/// second waits for the first at the marker's row, and then inserts nothing.
 const RECORD_REMOVED_KEYS: &str = "WITH marker AS (
       INSERT INTO redfence_operation (value_id, version, operation)
       SELECT id, $3, $2 FROM redfence_value WHERE key = $1

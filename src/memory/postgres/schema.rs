@@ -159,7 +159,8 @@ pub(super) async fn enable_vectors(
     if options.existing_only {
         return Ok(Err(advice));
     }
-    // In `public`, so that dropping one store's schema does not take other stores' embeddings along.
+    // Create the extension in `public`, so that dropping one store's schema does not also drop the embeddings
+    // of other stores.
     let convert = format!(
         "DO $$ BEGIN
            PERFORM redfence_begin('{}'), {MIGRATION_LOCK};

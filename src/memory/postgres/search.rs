@@ -38,7 +38,8 @@ pub(super) async fn search(
     } else {
         let order = if query.newest_first { "updated DESC NULLS LAST, key" } else { "key" };
         let limit = if query.is_listing() { opaque_limit(limit) } else { limit.to_string() };
-        // The predicate of the index on `updated`, which leaves out reserved keys.
+        // Repeat the predicate of the partial index on `updated`, so that the planner can use that index. The
+        // predicate excludes reserved keys.
         let indexed =
             if query.newest_first && !is_reserved(&query.prefix) { "AND words IS NOT NULL" } else { "" };
         let hits = format!(

@@ -31,7 +31,8 @@ pub(super) type Params<'a> = &'a [(&'a (dyn ToSql + Sync), Type)];
 pub(super) struct Transport {
     pool: Pool,
     pub(super) timeout: Duration,
-    /// The server stops waiting for a lock before the client gives up, so that the outcome is known.
+    /// PostgreSQL's `lock_timeout`. It is shorter than the client's timeout, so that a statement that waits
+    /// for a lock fails with a known outcome.
     pub(super) lock_timeout_ms: String,
     /// Keeps the writers of one blocked key from occupying the whole pool.
     key_semaphores: Mutex<BTreeMap<String, Weak<Semaphore>>>,
@@ -97,7 +98,8 @@ impl Transport {
             biased;
             reply = self.execute(session, effect, statement, params) => reply,
             why = connector.give_up(session, limit) => {
-                // Cancelling a write could release a commit that no synchronous standby has yet.
+                // Cancel only reads. Cancelling a write that waits for a synchronous standby would make its
+                // commit visible before any standby has it.
                 if effect == SideEffect::None {
                     connector.cancel(session, self.timeout);
                 }
@@ -127,7 +129,7 @@ impl Transport {
         if self.schema().is_none() && (session.read_committed || effect == SideEffect::None) {
             return session.client.query_typed(statement, params).await;
         }
-        // Awaited, because without the transaction the statement would run in another schema.
+        // Wait for `BEGIN` instead of pipelining it: if it failed, the statement would run in another schema.
         session.client.batch_execute(&self.begin()).await?;
         let (rows, committed) = tokio::join!(
             biased;
@@ -193,7 +195,8 @@ impl Transport {
             .map_err(timed_out)?
     }
 
-    /// One caller's attempt continues after its timeout, so that a slow login still ends in a connection.
+    /// Gets a connection from the pool. One attempt at a time continues in the background after its caller
+    /// has timed out, so that a slow login still adds a connection to the pool.
     async fn connection(&self) -> Result<Object<Connector>, ConnectError> {
         let (pool, idle_check_timeout) = (self.pool.clone(), Some(reconnect_after(self.timeout)));
         let Ok(permit) = Arc::clone(&self.background_connect).try_acquire_owned() else {

@@ -113,15 +113,17 @@ pub(super) async fn send(
                 source: StoreError::Unknown { store: store.name().to_owned(), source },
             })
         }
-        // Had an earlier send been applied, the task's record would have made this one a replay.
+        // The rejection of a result is conclusive even after a lost reply. If an earlier send had been
+        // applied, the task's record would remember the operation, and the store would report a replay.
         Ok(
             reply @ (Committed::Conflict { index, .. }
             | Committed::Fenced { index, .. }
             | Committed::Reserved { index }),
         ) if index >= writes.len() => Ok(Some(Rejection::Result(puts[index].key.to_owned(), reply))),
         Ok(Committed::Conflict { index, version, value }) => {
-            // A receipt is written once, so it remembers its operation until it expires. The margin
-            // allows for the store's clock.
+            // After a lost reply, a conflict proves that the commit was not applied only if the store would
+            // still remember the operation. A receipt is written once, so it remembers its operation until it
+            // expires. Rely on half of that time, to allow for the store's clock.
             let conclusive = match writes.iter().any(|write| write.is_receipt) {
                 true => memory.clock.now().since(sent_at) < Idempotency::RETENTION / 2,
                 false => {

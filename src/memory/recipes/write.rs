@@ -33,7 +33,7 @@ impl Write {
         let mut put = match &self.value {
             Some(value) => Put::set(&self.key, value),
             None if transactions => Put::forget(&self.key),
-            // `Store::forget` takes no condition.
+            // Only remove the value, because `Store::forget` cannot check a version.
             None => Put::remove(&self.key),
         };
         put.expected = self.expected;

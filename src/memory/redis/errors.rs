@@ -5,7 +5,8 @@ use redis::{ErrorKind, RedisError};
 use crate::memory::fault::ErrorClass;
 
 /// Classifies an error reply or a permanent connection failure. `None` for other errors, such as a reset
-/// connection. The scripts provoke the expected error replies before their first write.
+/// connection. The scripts trigger foreseeable errors before their first write, so such an error means that
+/// nothing was changed.
 pub(super) fn classify(error: &RedisError) -> Option<ErrorClass> {
     // In a pipeline or a transaction, the first failed command gives the cause.
     let server_errors = error.clone().into_server_errors();

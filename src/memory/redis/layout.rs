@@ -80,8 +80,9 @@ impl Layout {
     ) -> Result<Self, StoreError> {
         let target = Target::parse(url).map_err(|problem| StoreError::Address { problem })?;
         let (prefix, names) = match target.topology {
-            // `value:` never exists, so a slot migration refuses whole scripts instead of failing them
-            // halfway.
+            // Also declare the key `value:`, which never exists. While a slot is migrating, Redis refuses a
+            // script if one of its declared keys is missing. A script is thus refused before it starts,
+            // instead of failing halfway at a key that has moved.
             Topology::Cluster => {
                 let invalid = |why| StoreError::Address { problem: format!("invalid key prefix: {why}") };
                 (
@@ -121,7 +122,8 @@ impl Layout {
         if indexing.is_some() {
             options.check_migration_allowed(store, 1)?;
             if upgrading {
-                // The script has locked out older clients, whether or not this one finishes the index.
+                // Log the migration now: `open.lua` has already made the writes of older clients fail,
+                // whether or not this client finishes rebuilding the index.
                 upgrade::log_migration(store, 1, SCHEMA_VERSION);
             }
             layout.rebuild_index().await?;
@@ -132,7 +134,8 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Idempotent: every client that opens the store runs it until one has finished.
+    /// Rebuilds the index of keys by scanning the server. This is idempotent, and every client that opens the
+    /// store runs it until one of them has finished.
     async fn rebuild_index(&self) -> Result<(), StoreError> {
         let mut cursor = Some(0);
         while let Some(keys) = self.scan(&mut cursor).await? {
@@ -159,7 +162,8 @@ impl Layout {
                 }
             }
         }
-        // A cursor is valid only on the server that issued it, and a missed task could run again.
+        // Fail if the connection has changed, because a `SCAN` cursor is valid only on the server that issued
+        // it. A completed task that the scan missed could run again.
         if !Arc::ptr_eq(&session, &self.transport.session().await?) {
             return Err(ErrorClass::Transient
                 .into_store_error(self.transport.store(), "the connection ended during the scan"));
@@ -168,7 +172,8 @@ impl Layout {
         Ok(total)
     }
 
-    /// Drops all expired operations. Once a day, it also scans for those that are not scheduled to expire.
+    /// Drops all expired operations. Once a day, it also scans all keys and schedules the expiry of the
+    /// operations that clients of 0.3.0 and earlier have recorded.
     pub(super) async fn purge_history(&self) -> Result<u64, StoreError> {
         let mut total = 0;
         let scan_due = loop {

@@ -214,7 +214,8 @@ impl Store for RedisStore {
         while range.from < range.to && !pager.page.more {
             let mut reply = self.list(&mut range, page_size, Some(query)).await?;
             while let Some(key) = reply.text() {
-                // The script has left out expired entries.
+                // Pass the earliest time to disable the expiry check: the script has left out expired
+                // entries.
                 let read = reply
                     .entry(&key, i64::MIN)
                     .ok_or_else(|| self.layout.transport.unexpected_reply(SideEffect::None))?;

@@ -74,7 +74,8 @@ impl Transport {
             tls: tls.map_err(invalid)?,
             discovery_timeout: timeout / 3,
             confirmation_timeout: timeout / 3,
-            // A server does not read its sockets during a long script, which must not close the connection.
+            // Disabled, because Redis does not read its sockets during a long script, and this timeout could
+            // then close the connection.
             tcp_user_timeout: None,
         };
         let slot = Slot::new(Dialer::new(target, prefix, access), network, reconnect_after(timeout));
@@ -153,8 +154,8 @@ impl Transport {
                 return Ok(replicas.check_still_primary(&mut connection).await);
             }
             if let (SideEffect::None, Some(record)) = (effect, unconfirmed) {
-                // WAIT covers only what precedes this connection's last write, so make one that changes
-                // nothing. For a read-only user it fails, which is ignored.
+                // Make a write that changes nothing, because `WAIT` covers only the writes up to this
+                // connection's latest one. Ignore the error that a read-only user gets.
                 let _ =
                     redis::cmd("HINCRBY").arg(record).arg("writes").arg(0).exec_async(&mut connection).await;
             }

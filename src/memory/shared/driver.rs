@@ -26,8 +26,8 @@ use crate::proto::namespace::LOCK_INFIX;
 use crate::spans;
 
 tokio::task_local! {
-    /// Set while the work of an update runs. An update within it joins no queue, where it could wait for
-    /// itself.
+    /// Set while an update's function runs. An update that the function starts does not join its key's queue,
+    /// because it could wait there for the enclosing update.
     static COMPUTING: ();
 }
 
@@ -138,7 +138,8 @@ impl<'a> UpdateDriver<'a> {
     fn wait_in_queue(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let UpdateLog { memory, key, strategy } = self.log;
-            // Waiting needs Tokio's timers, which an update without conflicts does not.
+            // Skip the queue in a nested update, and outside a Tokio runtime: waiting needs Tokio's timers,
+            // and an update without conflicts must work without them.
             if COMPUTING.try_with(|()| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
                 return;
             }
@@ -146,10 +147,12 @@ impl<'a> UpdateDriver<'a> {
             let is_first = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
             self.time_queued = entry.lock_wait().filter(|_| self.machine.step() == Step::Acquire);
             self.queue_entry = is_first.then_some(entry);
-            // The adaptive rule may have changed its choice meanwhile.
+            // Recreate the machine, because the adaptive strategy may have started or stopped locking this
+            // key during the wait.
             self.machine = Update::new(bounds(memory, key, strategy));
             if let Some(queue_entry) = &self.queue_entry {
-                // An idempotent update looks for its earlier write as part of its read.
+                // An idempotent update inherits no value, because it needs its own read step to look for its
+                // earlier write.
                 let Inheritance { value, lease } =
                     queue_entry.begin(&mut self.machine, self.idempotency.is_none());
                 (self.value, self.lease) = (value, lease);
@@ -167,7 +170,8 @@ impl<'a> UpdateDriver<'a> {
             !self.revision.may_expire_at_once()
         };
         let usable = Handover {
-            // The write that is confirmed may be that of another call with the same idempotency key.
+            // An idempotent update passes on no value: the store may have confirmed the write of another call
+            // with the same idempotency key, whose value can differ.
             value: is_known && self.idempotency.is_none(),
             lease: self.lease.as_ref().is_some_and(|lease| lease.guard.is_held())
                 && queue_entry.next_strategy().is_some_and(|next| self.memory.locks_first(self.key, next)),
@@ -310,11 +314,13 @@ impl<'a> UpdateDriver<'a> {
             Some(read) => self.on_read_reply(read),
             None => self.fetch().await,
         };
-        // Under a stale claim, the update may have been applied before the claim ended.
+        // Look for an earlier write even if the claim is stale, because the update may have been applied
+        // before the claim ended.
         if !matches!(read, Ok(_) | Err(UpdateError::Store(StoreError::StaleClaim { .. }))) {
             return read;
         }
-        // After the read, so that the work never sees a value that already includes this update.
+        // Look for the earlier write only after the read, so that the update's function never sees a value
+        // that already includes this update.
         if let Some(idempotency) = self.idempotency
             && let Some(earlier) = idempotency.recall(&*self.memory.store, self.key).await?
         {
@@ -438,7 +444,8 @@ impl<'a> UpdateDriver<'a> {
             Outcome::TokensBehind { seen, offered } => UpdateError::TokensBehind { seen, offered },
             Outcome::Failed => cause(),
             Outcome::Unknown => {
-                // The last error may say "nothing was done", which holds for the last request only.
+                // Wrap any other error in `Unknown`, because its message may say "nothing was done", which is
+                // true only of the last request.
                 let source = match cause() {
                     UpdateError::Store(error @ StoreError::Unknown { .. }) => error,
                     error => {

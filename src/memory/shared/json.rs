@@ -64,7 +64,7 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
             async move {
                 let new = working?.await.map_err(UpdateError::Work)?;
                 let bytes = serde_json::to_vec(&new).map_err(|error| self.json_error::<E>(error))?;
-                // A NaN encodes as null, which no later update could decode.
+                // Refuse a value that no later update could decode, such as a NaN, which encodes as `null`.
                 self.decode::<E>(&bytes)?;
                 *latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
                 Ok::<_, UpdateError<E>>(bytes)

@@ -63,7 +63,8 @@ impl KeyLease {
             return;
         }
         loop {
-            // The write of the previous update has ended the reservation of an inherited lease.
+            // With an inherited lease, reserve the key after only a short pause, because the previous
+            // update's write has ended the reservation.
             let pause = if *is_active { reservation_ttl(&self.guard) / 3 } else { Limits::DEFAULT.quick };
             tokio::select! {
                 biased;

@@ -7,7 +7,7 @@ use crate::memory::{Fence, StoreError};
 use crate::proto::FencingToken;
 use redfence_proto::memory::update::Retry;
 
-/// From this many restarts of an update, or resends of a request, they are also logged above level `debug`.
+/// The numbers of update restarts and of request resends from which each is also logged above level `debug`.
 const RESTART_LOG_THRESHOLD: u32 = 8;
 const RESEND_LOG_THRESHOLD: u32 = 4;
 

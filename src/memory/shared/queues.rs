@@ -89,8 +89,8 @@ impl QueueEntry<'_> {
                 Wait::Until(until) if now < deadline => until.min(deadline),
                 Wait::Until(_) | Wait::Leave => return false,
             };
-            // An update without conflicts must work on a runtime without timers, which Tokio reports only by
-            // a panic.
+            // Catch the panic that Tokio raises on a runtime without timers, and leave the queue. An update
+            // without conflicts must work on such a runtime.
             let sleep = AssertUnwindSafe(async { self.clock.sleep(until.since(now)).await }).catch_unwind();
             tokio::select! {
                 biased;

@@ -12,8 +12,9 @@ use crate::memory::tables::{Tables, history_cutoff};
 use crate::memory::{BackendId, Entry, MAX_EMBEDDINGS, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::FencingToken;
 
-/// The first commit adds the time of each operation. The schema keeps its version, because clients of
-/// 0.3.0 can ignore the column. The index omits [`NEVER_PRUNED`](crate::memory::upgrade::NEVER_PRUNED).
+/// Adds a column for the time of each operation; the first commit runs this. The schema keeps its version,
+/// because clients of 0.3.0 can ignore the column. The index omits the operations whose version is
+/// [`NEVER_PRUNED`](crate::memory::upgrade::NEVER_PRUNED).
 const ADD_TIMESTAMP_COLUMN: &str = "ALTER TABLE applied ADD COLUMN recorded INTEGER;
     CREATE INDEX applied_age ON applied (recorded) WHERE version < 9223372036854775807";
 const EXPIRABLE_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
@@ -33,7 +34,7 @@ pub(super) async fn purge_history(thread: &ConnectionThread) -> Result<u64, Stor
         if timestamped.max(dropped) < CHUNK_SIZE {
             return Ok(total);
         }
-        // Other processes poll for the write lock, at intervals of up to 100 ms.
+        // Pause so that other processes can get the write lock. They poll at intervals of up to 100 ms.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -27,8 +27,8 @@ pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<C
         options.check_migration_allowed(store, 0)?;
     }
     let connection = Connection::open(path).map_err(|error| open_error(path, store, error))?;
-    // Several paths name an in-memory or temporary database, which would give each connection a separate
-    // store.
+    // Refuse paths such as `:memory:`, which name an in-memory or temporary database and would give each
+    // connection a separate store.
     if !is_in_a_file(&connection)? {
         return Err(not_a_file_error());
     }
@@ -64,7 +64,8 @@ pub(super) fn open_in_memory(store: &str) -> Result<Connection, JobError> {
 fn prepare(mut connection: Connection, store: &str, options: &StoreOptions) -> Result<Connection, JobError> {
     connection.busy_timeout(TIMEOUT)?;
     connection.set_prepared_statement_cache_capacity(64);
-    // Otherwise SQLite prepares a statement again whenever the bounds of its range change.
+    // Enable the query planner stability guarantee. Without it, SQLite prepares a statement again whenever
+    // the bounds of its key range change.
     connection.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     extension::load(&connection)?;
     // Acknowledged writes must survive a power loss: losing a recorded token would admit a stale holder.
@@ -91,7 +92,8 @@ fn create_or_migrate(
 ) -> Result<(), JobError> {
     let found = version(&connection.transaction()?, store)?;
     if found == SCHEMA_VERSION {
-        // A copy made by VACUUM INTO has the schema but no write-ahead log.
+        // Enable the write-ahead log here too, because a copy made by `VACUUM INTO` has the schema but no
+        // log.
         let read_only = options.existing_only || connection.is_readonly("main")?;
         return if read_only { Ok(()) } else { enable_wal(connection, store) };
     }

@@ -36,8 +36,8 @@ pub(super) struct ConnectionThread {
     _close_guard: Option<Arc<CloseGuard>>,
 }
 
-/// Waits on drop until the connection is closed. The last connection to a file moves the write-ahead
-/// log into it, which the end of the process would otherwise prevent.
+/// Waits on drop until the connection is closed. Closing the last connection to a file checkpoints its
+/// write-ahead log, and the process must not exit before that.
 #[derive(Debug)]
 struct CloseGuard(Mutex<mpsc::Receiver<()>>);
 

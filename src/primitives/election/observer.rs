@@ -136,8 +136,9 @@ impl LeaderWatch {
     }
 }
 
-/// The leader, and when its lock expires. A holder writes its label only after it has learned of its grant,
-/// so neither a failed attempt nor a dead candidate at the head of a queue counts.
+/// Reads the leader, and when its lock expires. Only a holder with a label counts. A holder writes its label
+/// after it has learned of its grant, so this excludes a failed attempt, and a dead candidate at the head of
+/// a queue.
 async fn read(election: &Election) -> Result<Option<(Leader, Timestamp)>, AcquireError> {
     election.check()?;
     let Election { locks, name, .. } = election;

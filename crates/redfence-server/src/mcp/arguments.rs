@@ -27,8 +27,9 @@ const FENCING_ARGUMENTS: [(&str, &[&str]); 2] =
 pub(super) fn check_unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
     let known = properties(tool);
     let unknown: Vec<_> = arguments.keys().filter(|name| known.get(*name).is_none()).cloned().collect();
-    // A misspelt `results` argument would silently be lost. Only a call with `number` can come from a client
-    // of 0.4.0, which required it.
+    // Reject unknown arguments of `task_complete`, because a misspelt `results` would silently be lost. A
+    // call with `number` may come from a client of 0.4.0, which always sends it, so reject that call only if
+    // an unknown argument looks like a list of results.
     let is_like_results = |name: &String| arguments[name][0].get("key").is_some();
     let may_lose_results = tool.name == "task_complete"
         && (!arguments.contains_key("number") || unknown.iter().any(is_like_results));

@@ -75,7 +75,8 @@ impl RecentCalls {
         Some(hasher.finish())
     }
 
-    /// Adds a warning to the second success of a call, which may go to another agent than the first.
+    /// Adds a warning if the same call has succeeded before, because the repetition may come from another
+    /// agent.
     pub(super) fn warn_if_repeated(&self, digest: u64, result: &mut CallToolResult) {
         if result.is_error == Some(true) {
             return;

@@ -90,7 +90,7 @@ impl RenewedClaim {
 
 impl Drop for RenewedClaim {
     fn drop(&mut self) {
-        // At shutdown, sessions end although their clients may still be working.
+        // At shutdown, leave the claim to expire, because the session's client may still be working.
         match self.shutdown.is_cancelled() {
             true => self.guard.stop(),
             false => drop(self.guard.take()),

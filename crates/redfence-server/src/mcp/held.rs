@@ -96,7 +96,7 @@ pub(super) struct HeldLocks {
 }
 
 impl HeldLocks {
-    /// Registers a call for as long as the result lives.
+    /// Registers a `lock_acquire` call as pending, until it is granted or the returned value is dropped.
     pub(super) fn request(&mut self, caller: &Caller, lock_name: &str) -> Arc<AcquireCall> {
         self.pending.retain(|request| request.strong_count() > 0);
         let granted = self.still_held().map(|(_, handle)| Arc::clone(&handle.request));
@@ -116,7 +116,8 @@ impl HeldLocks {
     /// Keeps a lock, and returns its `lock_id`.
     pub(super) fn insert(&mut self, handle: LockHandle) -> String {
         self.pending.retain(|request| request.as_ptr() != Arc::as_ptr(&handle.request));
-        // Short enough for a model to copy; not one that it has seen in an earlier session.
+        // The ID is short, so that a model can copy it, and random, so that it differs from those of earlier
+        // sessions.
         let id = format!("lock-{:08x}", redfence::memory::new_operation().0 as u32);
         self.handles.insert(id.clone(), handle);
         id

@@ -121,8 +121,8 @@ impl Session {
         let request = self.held().request(&self.caller, resource);
         let identical = || self.held().identical(&self.caller, resource, purpose);
         let earlier = identical();
-        // The library enforces the total hold. A maximum hold of zero is passed on, so that the library
-        // rejects it.
+        // Pass the limit on the lock's total time to the library, which enforces it; `HoldDeadline` enforces
+        // each hold. If the hold is zero, pass zero instead, so that the library rejects it.
         let max_hold = if self.terms.max_hold.is_zero() { Duration::ZERO } else { self.total_hold };
         let holder = match self.caller.agent.as_str() {
             "" => purpose.clone(),

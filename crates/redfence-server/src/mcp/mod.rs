@@ -57,8 +57,8 @@ pub async fn serve_stdio(
     serve_stdio_in(None, locks, store, terms, tools, embedder, shutdown).await
 }
 
-/// Like [`serve_stdio`]. With a `project`, which must be a canonical path, lock names are paths, and all spellings of
-/// one file get the same name.
+/// Like [`serve_stdio`]. With a `project`, which must be a canonical path, lock names are paths, and all
+/// spellings of one file get the same name.
 ///
 /// # Errors
 /// As [`serve_stdio`].

@@ -5,8 +5,8 @@ use std::path::{Component, MAIN_SEPARATOR, Path, PathBuf};
 /// More links than this in one path are taken for a cycle.
 const MAX_LINKS: u32 = 40;
 
-/// The path relative to `project`, or the absolute path of a file outside it. Links are resolved, and the file need
-/// not exist. A URL stays as it is. Python's `path_name` must agree.
+/// The path relative to `project`, or the absolute path of a file outside it. Links are resolved, and the
+/// file need not exist. A URL stays as it is. Python's `path_name` must give the same result.
 pub(super) fn lock_name(project: &Path, name: &str) -> String {
     if name.is_empty() || name.contains("://") {
         return name.to_owned();

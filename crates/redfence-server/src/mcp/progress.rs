@@ -1,7 +1,7 @@
 //! Progress notifications and cancellation for tools that wait.
 //!
-//! A cancellation counts only until the call is answered. Some clients send one later, while the model is already
-//! working. A grant that the model never saw ends with its hold.
+//! A cancellation is ignored once the call has been answered, because some clients send one while the model
+//! is already working. A lock or a claim that the model never received ends when its hold is over.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub(super) async fn progress(context: &RequestContext<RoleServer>, name: &str) {
     }
 }
 
-/// Reports progress until `work` ends. It is not dropped at a cancellation, which would leave its outcome unknown.
+/// Reports progress until `work` ends. `work` continues after a cancellation, because dropping it would leave
+/// its outcome unknown.
 pub(super) async fn with_progress<T>(
     context: &RequestContext<RoleServer>,
     name: &str,

@@ -34,7 +34,7 @@ use crate::service::client::Client;
 /// How long releases may take when the session ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long extensions can keep a lock over stdio, unless one period is longer.
+/// How long extensions can keep a lock over stdio, unless a single hold (`Terms::max_hold`) is longer.
 const TOTAL_HOLD: Duration = Duration::from_secs(24 * 3600);
 
 /// The instructions that the client receives when it initializes the session.
@@ -142,7 +142,8 @@ impl Session {
     /// Asks the nodes whether a lock is still held, since its renewal notices a `break` only later. If they
     /// cannot say, its known validity decides.
     pub(super) async fn verify(&self, lock_id: Option<&str>) {
-        // A ZooKeeper lease cannot be resumed, so only its own session reports a loss.
+        // Skip the check on ZooKeeper, where a lease cannot be looked up by its owner value. There, only the
+        // lease's ZooKeeper session reports a loss.
         let lock_id = lock_id.filter(|_| self.service.locks.capabilities().extend_by_owner);
         let Some((id, lease)) = lock_id.and_then(|id| Some((id, self.lease(id).ok()?))) else { return };
         let is_ours = |owner| owner == lease.owner();

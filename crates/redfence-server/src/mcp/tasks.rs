@@ -116,7 +116,8 @@ impl Named {
         self.claim(Some(0)).map(|(queue, claim)| (queue, claim.task))
     }
 
-    /// Complete names take precedence, because release 0.4.0 ignored a `claim_id` beside them.
+    /// The queue and the claim. If `queue`, `task` and `number` are all given, `claim_id` is ignored, as in
+    /// release 0.4.0.
     fn claim(&self, number: Option<u32>) -> Result<(&str, Claim), Refusal> {
         let missing = match (&self.queue, &self.task, number, &self.claim_id) {
             (Some(queue), Some(task), Some(number), _) => {
@@ -219,7 +220,8 @@ impl Session {
         let Some(guard) = guard else { return Ok(None) };
         let mut claimed = claim_json(guard.claim());
         claimed["renewed_for_s"] = self.terms.max_hold.as_secs().into();
-        // A cancelled call with a key may be repeated, and must then find its claim.
+        // If the call was cancelled, drop the guard to give the task back. Keep the claim if the call has an
+        // idempotency key, because a repetition must find it.
         if key.is_none() && context.ct.is_cancelled() {
             return Err(Refusal::cancelled());
         }
@@ -245,7 +247,8 @@ impl Session {
         let (name, claim) = done.claimed.named.claim(done.claimed.number)?;
         let (queue, id) =
             (self.queue_for_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
-        // Meanwhile the renewal may see the end of the claim, which must not be reported as a loss.
+        // Remove the claim from the session first. Its renewal may notice that this call has ended it, which
+        // must not be reported as a loss.
         let renewed = self.claims().remove(&id);
         let ended = match ending {
             ClaimEnd::Complete(results) => self.service.complete(&queue, &claim, &results).await,

@@ -7,7 +7,8 @@ use redfence::Timestamp;
 use redfence::lock::clock::{Clock, SystemClock};
 use tokio::sync::{Mutex, watch};
 
-/// A result is used for this many times the duration of its scan, so scans run for at most a fifth of the time.
+/// A result is reused for this multiple of its scan's duration, so that scans run for at most a fifth of the
+/// time.
 const REUSE_FACTOR: u32 = 4;
 
 /// How long a request waits for a scan if there is an earlier result.

@@ -103,7 +103,7 @@ impl Collector {
                 shown.extend((*total <= selection.limit).then_some((name, lock)));
             }
         }
-        // A listing has no waiters, and may be old.
+        // Inspect each lock again, because the listing omits waiters and may be out of date.
         for chunk in shown.chunks(CONCURRENCY) {
             let inspections: Vec<_> = chunk.iter().map(|(name, _)| self.locks.inspect(name)).collect();
             for (&(name, listed), nodes) in chunk.iter().zip(join_all(inspections).await) {

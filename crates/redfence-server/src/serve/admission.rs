@@ -26,7 +26,8 @@ enum RequestClass<'a> {
     AlwaysAdmitted,
     Stream,
     Read(&'a Arc<Semaphore>),
-    /// Does not wait for the store's threads, unless its body is large. MCP tools move there themselves.
+    /// Runs on the connection's runtime instead of the store's threads, unless its body is large. An MCP tool
+    /// that uses the store moves its own work to those threads.
     Inline,
     Ordinary,
 }

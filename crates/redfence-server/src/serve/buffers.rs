@@ -40,8 +40,9 @@ const UPLOAD_STEPS: usize = 16;
 #[derive(Clone, Default)]
 struct BodyReceived(Arc<AtomicBool>);
 
-/// After a request with an unread body, hyper may close the connection without saying so. A client that
-/// has already sent its next request on it cannot tell whether that one was applied.
+/// Adds `Connection: close` to the response if the request's body was not read to its end. Otherwise hyper
+/// may close the connection without notice, and a client that has already sent its next request cannot tell
+/// whether that request was applied.
 pub(super) async fn close_if_unread(mut request: Request, next: Next) -> Response {
     if request.body().is_end_stream() {
         return next.run(request).await;
@@ -82,8 +83,8 @@ impl BufferBudget {
         BufferCharge { buffers: Arc::clone(self), bytes: 0 }
     }
 
-    /// Fails while the budget is exceeded, by responses that had to be sent because their requests took
-    /// effect.
+    /// Fails while the budget is exceeded. That can happen because the response to a request that has taken
+    /// effect is sent even if it does not fit.
     pub(super) fn check_overdraft(&self) -> Result<(), Problem> {
         if self.used.load(Ordering::Relaxed) > self.limit { Err(budget_exhausted()) } else { Ok(()) }
     }
@@ -182,8 +183,8 @@ impl Drop for BufferCharge {
     }
 }
 
-/// Hands hyper a large frame in small copies. Given all of it, hyper would drop the body at once and keep
-/// the bytes for as long as the client does not read.
+/// A response body that passes a large frame to hyper in small copies. If hyper got the whole frame, it would
+/// drop the body and its charge at once, but keep the bytes until the client reads them.
 struct ChargedBody {
     body: Body,
     rest: Bytes,

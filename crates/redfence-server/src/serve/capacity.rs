@@ -18,7 +18,8 @@ pub(super) struct Capacity {
     pub(super) value_reads: Arc<Semaphore>,
     pub(super) page_reads: Arc<Semaphore>,
     pub(super) lock_listings: Arc<Semaphore>,
-    /// The heartbeats and releases of claims are always admitted, but each loads its task's payload.
+    /// Limits concurrent heartbeats and releases of claims. They are always admitted, but each loads its
+    /// task's payload into memory.
     pub(super) claim_calls: Semaphore,
 }
 

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use redfence::memory::recipes::Claim;
 
-/// The id of a lock's lease never contains a dot.
+/// Distinguishes a claim's lease ID from a lock's, which never contains a dot.
 const PREFIX: &str = "claim.";
 
 /// The contents of a claim's lease id. It is not secret: using it requires the right to write the queue, and

@@ -42,7 +42,7 @@ impl ClientLeases {
         Self { portable: Registry::new(Arc::clone(&service)), service }
     }
 
-    /// Acquires one lease for each lock. None if the locks issue no tokens.
+    /// Acquires one lease for each lock. Portable leases without a token are released and left out.
     pub(super) async fn acquire(
         &self,
         target: &LockTarget<'_>,
@@ -82,7 +82,8 @@ impl ClientLeases {
         }
         match self.service.leases.origin(id) {
             Some(Origin::OtherServer) => return Err(Problem::other_server()),
-            // A server that stops forgets its leases without ending them.
+            // Do not report the lease as lost: at shutdown, the server forgets its leases without ending
+            // them.
             Some(Origin::ThisServer) if self.service.stop.is_cancelled() => return Err(Problem::stopping()),
             _ => {}
         }

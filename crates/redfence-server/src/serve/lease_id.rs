@@ -77,8 +77,9 @@ impl LeaseId {
     }
 }
 
-/// Whether a value found on the nodes can serve as a key. Clients may know an application's data, and
-/// the value that recovery writes for a conflict.
+/// Whether an owner value found on the nodes is secret enough to be the HMAC key. This excludes two kinds of
+/// value that a client could know: an application's own data, and the constant that a rejoin writes when the
+/// nodes disagree about the owner.
 pub(super) fn is_secret(owner: Owner) -> bool {
     owner.mark().is_some() && owner != Owner::CONFLICT
 }

@@ -138,7 +138,8 @@ impl Listener {
             };
             tasks.spawn(close.run_until_cancelled_owned(serving));
         }
-        // A load balancer must find the port closed, and not wait in its backlog.
+        // Close the port before waiting for requests, so that a load balancer's new connections are refused
+        // instead of waiting in the listen backlog.
         drop(self);
         tasks.close();
         tasks.wait().await;

@@ -105,7 +105,8 @@ pub struct Options {
     pub embedder: Option<crate::Embedder>,
     /// Whether the overview includes the store, its queues and its budgets. Default: true.
     pub store_in_overview: bool,
-    /// The check behind `/readyz` and the availability metrics. Default: one of the server's locks and store.
+    /// The check behind `/readyz` and the availability metrics. By default, it checks the server's lock
+    /// service and store.
     pub health: Option<HealthCheck>,
 }
 

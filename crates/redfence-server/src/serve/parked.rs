@@ -77,7 +77,8 @@ impl ParkedAcquisitions {
             options,
         };
         if wait.is_zero() {
-            // The parked acquisition would be in the way of this attempt, and of other clients.
+            // Drop the parked acquisition if it may hold locks, which would block this attempt and other
+            // clients.
             if key.kind.holds_while_waiting() {
                 let parked = self.state().acquisitions.remove(&key);
                 drop(parked);
@@ -91,7 +92,8 @@ impl ParkedAcquisitions {
             acquired = &mut acquiring => return Some(acquired),
             () = self.leases.service.clock.sleep(wait) => {}
         }
-        // A separate attempt would only find the locks that this one has taken.
+        // Skip the separate attempt below, which would only conflict with the locks that this acquisition
+        // already holds.
         if key.kind.holds_while_waiting() {
             self.park(key, acquiring);
             return None;

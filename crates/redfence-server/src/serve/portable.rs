@@ -159,7 +159,8 @@ impl Registry {
             .iter()
             .find(|(signature, _)| *signature == id.signature)
             .map(|(_, reason)| *reason);
-        // The release may not have reached the nodes yet.
+        // If this server has released the lease, do not ask the nodes: the release may not have reached them
+        // yet.
         if ended == Some(LostReason::Released) {
             return Err(ExtendError::Lost(LostReason::Released));
         }
@@ -231,7 +232,8 @@ impl PortableHandle {
             }
             Ok(()) => {}
             Err(ExtendError::NoQuorum { remaining, .. }) if !remaining.is_zero() => {}
-            // Only Redis nodes distinguish a release on another server from a loss.
+            // End the lease without recording a loss, because another server may have released it. Only Redis
+            // nodes can tell a release from a loss.
             Err(ExtendError::Lost(reason @ LostReason::QuorumGone))
                 if self.registry.service.locks.backend_name() != "redlock" =>
             {
@@ -245,7 +247,8 @@ impl PortableHandle {
 
     /// Extends the lease for a heartbeat, but not beyond its maximum hold.
     pub(super) async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
-        // The keys outlive the validity by the drift margin, and must not be extended then.
+        // If the known validity has ended, verify the lease first. The lock's keys outlast the validity by
+        // the drift margin, and must not be extended during that margin.
         if self.lease.remaining().is_zero() {
             self.verify().await?;
         }

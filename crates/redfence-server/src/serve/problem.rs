@@ -169,7 +169,8 @@ impl Problem {
         self.status == StatusCode::GONE
     }
 
-    /// The lease may still be held. The code is one that all released clients retry.
+    /// Only another server knows the lease, which may still be held. The code is `unavailable`, because
+    /// clients of all releases retry it.
     pub(super) fn other_server() -> Self {
         let detail = "only the server that granted this lease knows it; its deadline is unchanged. Send the request \
                       to that server. If that server has stopped or restarted, the lease ends at its deadline";

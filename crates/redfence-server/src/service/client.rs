@@ -73,8 +73,8 @@ impl Client {
         }
     }
 
-    /// Like [`require`](Self::require). A lock that is part of a read-write lock or a semaphore can block it,
-    /// and so also needs the right for that name.
+    /// Like [`require`](Self::require), for a lock. If the lock is part of a read-write lock or a semaphore,
+    /// the client also needs the right for that parent's name, because holding the part can block the parent.
     pub(crate) fn require_for_lock(&self, right: Right, name: &str) -> Result<(), Forbidden> {
         self.require(right, name)?;
         let parent = parse_reader(name).or(parse_permit(name)).map(|(parent, _)| parent);

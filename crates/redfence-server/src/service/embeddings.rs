@@ -1,8 +1,9 @@
 //! Keeps computed embeddings in line with their values.
 //!
-//! A conditional write keeps the embeddings that a caller supplied, but must replace those that were computed from the
-//! old text. Each computed embedding is therefore written with a reserved key that holds two digests: its own, and
-//! that of its text. A search uses them to recognize a text that a writer without the service has changed.
+//! A conditional write keeps the embeddings that a caller supplied, but must replace those that were computed
+//! from the old text. Computed embeddings are therefore written together with a reserved key that holds two
+//! digests: one of the embeddings, and one of the value. A search by meaning uses the digests to detect a
+//! value that was changed by a writer without an embeddings service.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

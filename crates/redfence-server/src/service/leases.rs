@@ -1,8 +1,9 @@
-//! The locks that depend on this process: those of MCP sessions, read-write locks, and all locks on ZooKeeper.
+//! The locks that depend on this process: those of MCP sessions, read-write locks, and all locks on
+//! ZooKeeper.
 //!
-//! Only the heartbeat of an HTTP client extends its lock. A client that dies sends none, and its lock ends
-//! one TTL after its last one: not later, and not earlier, since the client may still work for so long.
-//! An MCP client cannot send heartbeats, so the server extends its locks while its session lasts.
+//! An HTTP client's lock is extended only by its heartbeats. If they stop, the lock expires one TTL after the
+//! last heartbeat. The server does not release it earlier, because the client may work until then. An MCP
+//! client cannot send heartbeats, so the server extends its locks while its session lasts.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -141,8 +142,8 @@ impl LocalLeases {
         if release {
             guard.release().await;
         } else {
-            // The client measures its deadline on its own clock, so the keys must exclude others for their
-            // whole TTL.
+            // Leave the lock to expire. The client measures its deadline on its own clock, so the lock must
+            // exclude others for its whole TTL.
             guard.keep();
         }
     }
@@ -222,7 +223,8 @@ impl LocalLeases {
     /// Releases an automatically renewed lease in the background. Does nothing during shutdown, when
     /// sessions end although their clients may still be working.
     pub(crate) fn abandon(&self, held: &LocalLease) {
-        // Such a lease has no heartbeats, so any other user of the guard is already ending it.
+        // `try_write` is enough: this lease has no heartbeats, so any other task that has locked `guard` is
+        // already ending the lease.
         if !self.stop.is_cancelled()
             && let Ok(mut guard) = held.guard.try_write()
         {

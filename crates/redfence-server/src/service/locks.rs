@@ -30,7 +30,8 @@ pub(crate) struct LockTarget<'a> {
     pub(crate) kind: LeaseKind,
 }
 
-/// The kind of lease. The names of all locks that it uses begin with a name that the client has the right to.
+/// The kind of lease. The name of every underlying lock begins with a requested name, so the client's right
+/// for the requested names covers them all.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum LeaseKind {
     Lock,
@@ -98,7 +99,7 @@ impl Service {
     /// The locks of the readers of `name`, whose own state is `overview`. The caller checks the client's
     /// rights.
     pub(crate) async fn readers(&self, name: &str, overview: &Overview) -> Vec<String> {
-        // Clients inspect slots and permits in bulk.
+        // Do not look for readers of a reader's lock or of a permit, because clients inspect those in bulk.
         if overview.state == LockState::Unknown || parse_reader(name).or(parse_permit(name)).is_some() {
             return Vec::new();
         }
@@ -256,8 +257,9 @@ pub(crate) fn agent_and_holder(label: Option<&str>) -> (Option<String>, Option<S
     (agent.flatten().map(str::to_owned), holder.map(str::to_owned))
 }
 
-/// The TTL that the service granted: ZooKeeper limits it to its longest session. An extension beyond it
-/// is refused without a request.
+/// Finds the TTL that the back end granted, which ZooKeeper limits to its longest session timeout. It asks
+/// for the longest possible extension: the library refuses that without a request, and its error has the
+/// granted TTL.
 async fn fixed_ttl(guard: &LockGuard) -> Option<Duration> {
     match guard.extend(Ttl::MAX.as_duration()).await {
         Err(ExtendError::Config(ConfigError::TtlFixed { granted, .. })) => Some(granted),

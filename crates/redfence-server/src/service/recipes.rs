@@ -27,7 +27,8 @@ impl Service {
         Ok(idempotency_key.map(|key| queue.idempotent(scoped(client, key))).unwrap_or(queue))
     }
 
-    /// A claim returns a payload, so it also needs `Read` or `Results`. A refusal names `Read`.
+    /// The queue for claiming a task. A claim returns the payload, so the client needs `Read` or `Results`
+    /// besides `Write`. If it has neither, the error names `Read`.
     pub(crate) fn queue_for_claim(
         &self,
         client: &Client,
@@ -39,7 +40,8 @@ impl Service {
     }
 }
 
-/// Two clients that choose the same key must not share a reservation or a claim.
+/// Prefixes an idempotency key with the client's name, so that two clients that choose the same key do not
+/// share a reservation or a claim.
 fn scoped(client: &Client, key: &[u8]) -> Vec<u8> {
     [format!("{}:{}", client.name.len(), client.name).as_bytes(), key].concat()
 }

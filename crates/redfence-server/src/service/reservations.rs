@@ -24,7 +24,8 @@ const CLEAR_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many reservations are renewed. Further ones last for one [`TTL`].
 const MAX_RENEWED: usize = 1_000;
 
-/// The key, the fence and its lock. Two locks can issue equal tokens, and their fences are then equal too.
+/// The key, the fence and the lock name. The name is needed because fences compare equal if two locks issue
+/// the same token.
 type ReservationId = (String, Fence, Option<String>);
 
 fn id(key: &str, fence: &Fence) -> ReservationId {
@@ -35,7 +36,8 @@ fn id(key: &str, fence: &Fence) -> ReservationId {
 struct Renewal {
     /// Stops the task and leaves the store as it is.
     _stop: DropGuard,
-    /// Makes the task clear the reservation. Only the task does so, or a renewal could overtake it.
+    /// Makes the task clear the reservation. If another task cleared it, a renewal in flight could arrive
+    /// later and restore it.
     clear: CancellationToken,
     finished: CancellationToken,
 }

@@ -44,7 +44,7 @@ impl Drop for StoreWorkers {
 }
 
 /// A future whose tasks, timers and sockets belong to the caller's runtime, wherever it is polled or dropped.
-/// A fenced request may open a node connection, which heartbeats then share.
+/// This matters because a fenced request may open a connection to a lock node, which heartbeats then use too.
 struct OnCallerRuntime<T> {
     caller_runtime: Handle,
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,

@@ -51,7 +51,7 @@ pub(crate) struct Write<'a> {
     idempotency: Idempotency,
     condition: Condition,
     content: Content<'a>,
-    /// Embeddings without which the write must fail.
+    /// Embeddings that the handler has already computed. If the store rejects them, the write fails.
     pub(crate) computed: Option<Computed>,
     /// Shortens the wait for a reserved key.
     pub(crate) wait: Option<Duration>,
@@ -78,7 +78,7 @@ pub(crate) enum WriteOutcome {
 }
 
 impl<'a> Write<'a> {
-    /// The same request may be resent under another `lease`.
+    /// `lease` is not part of the request's digest, so the same request may be resent under another lease.
     pub(crate) fn new(
         idempotency_key: &[u8],
         lease: Option<&[u8]>,
@@ -151,7 +151,8 @@ impl<'a> Writer<'a> {
         let mut put = write.content.put(checked_client_key(self.key)?, write.condition, fence);
         let mut optional = None;
         if let (Some(value), None, None) = (write.content.value, write.content.embeddings, &write.computed) {
-            // Not under the claim, because a resent write must be confirmed after its end.
+            // Read without checking the claim, because a resent write that was already applied must be
+            // confirmed even after the claim has ended.
             let store = &**self.service.memory.store();
             optional =
                 Box::pin(self.service.embeddings.optional(store, self.key, value, put.expected)).await?;
@@ -174,7 +175,7 @@ impl<'a> Writer<'a> {
                 other => other?,
             };
             match (&written, write.condition) {
-                // A removed value keeps its version.
+                // The value is absent, but a removed key keeps its version. Retry with that version.
                 (KeyedWrite::Conflict { version, value: None }, Condition::Absent) => {
                     put.expected = Some(*version)
                 }

@@ -59,7 +59,8 @@ impl PendingCalls {
         })
     }
 
-    /// Takes the next batch. A repeated idempotency key waits for the batch after it.
+    /// Takes the next batch of calls. The batch ends before any call that repeats one of its idempotency
+    /// keys.
     pub(super) fn take(&self, key: &str) -> Vec<PendingCall> {
         let mut queues = self.queues();
         let Some(CallQueue { calls, .. }) = queues.get_mut(key) else { return Vec::new() };

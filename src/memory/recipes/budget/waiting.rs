@@ -9,8 +9,9 @@ use super::account::Request;
 use super::{Budget, BudgetError, Reservation};
 
 impl Budget {
-    /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It only reads
-    /// meanwhile. With an idempotency key, a refusal is final even if another spender was merely faster.
+    /// Like [`reserve`](Self::reserve), but waits up to `timeout` until `amount` is available. It writes
+    /// nothing while it waits. With an idempotency key it tries to reserve only once, so it fails before the
+    /// timeout if another spender takes the amount first.
     ///
     /// # Errors
     /// [`BudgetError::Exceeded`] if that much is still not available.

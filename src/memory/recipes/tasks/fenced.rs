@@ -18,8 +18,8 @@ use crate::memory::{
     Read, SharedMemory, Store, StoreError, Written, adapters, checked_key,
 };
 
-/// No record has this version, so a commit that expects it is a replay, or a conflict that returns the
-/// record.
+/// The expected version of the task's record before the record has been read. No record has this version, so
+/// the first commit is either a replay, or a conflict that returns the current record.
 const UNKNOWN_VERSION: u64 = i64::MAX as u64;
 
 impl TaskQueue {
@@ -111,7 +111,8 @@ impl Store for ClaimFencedStore {
     }
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
-        // A locked update must be able to end its reservation after the claim has ended.
+        // Do not check the claim when a reservation is renewed or ended: a locked update must be able to end
+        // its reservation after the claim has ended.
         if !options.is_renewal() {
             self.check_claim().await?;
         }

@@ -74,7 +74,7 @@ impl TaskQueue {
             return Ok(None);
         };
         match self.idempotency_key {
-            // The claim may be the recorded result of a much earlier call.
+            // Extend the claim first, because it may be the recorded result of a much earlier call.
             Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
             None => self.without_idempotency_key().guard(claim, None, ttl, sent_at + waited).await.map(Some),
         }

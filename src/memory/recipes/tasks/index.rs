@@ -27,7 +27,7 @@ pub(super) struct IndexEntry {
     pub(super) task: String,
     pub(super) time: u64,
     pub(super) timing: Timing,
-    /// The version of the record that the entry's writer replaces.
+    /// The version that the task's record had before the change that wrote this entry.
     pub(super) base_version: u64,
 }
 
@@ -45,7 +45,8 @@ impl IndexEntry {
         })
     }
 
-    /// A waiting task is free even if its producer's clock is ahead of this one.
+    /// Whether the task can be claimed. Without a claim, a delay or a backoff, `time` is ignored, because the
+    /// producer's clock may be ahead of this process's.
     pub(super) fn is_free(&self, now: u64, respects_backoff: bool) -> bool {
         match self.timing {
             Timing::Held => self.time <= now,
@@ -146,8 +147,8 @@ impl TaskQueue {
                 let key = self.entry_key(&entry.id, &entry.task);
                 with_retries(&self.memory, || store.forget(&key)).await?;
             }
-            // The entry's writer could still succeed. Raising the version prevents that, which lets
-            // the next reader delete the entry.
+            // The entry's writer is presumed dead, but could still write the record. Rewrite the record
+            // unchanged: the new version makes that write fail, and lets the next reader delete the entry.
             _ if self.now().saturating_sub(entry.time) > GRACE_MICROS => {
                 let (expected, operation_id) = (Some(version), self.memory.new_operation());
                 let change =

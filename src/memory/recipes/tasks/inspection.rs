@@ -16,7 +16,8 @@ pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError
         with_retries(memory, || memory.store().keys(&prefix, after.as_deref(), 1)).await?.pop()
     {
         let name = split_queue(&key[prefix.len()..]).map(|(name, _)| name.to_owned());
-        // Within a queue, every key starts with a lowercase letter, which sorts before the tilde.
+        // Skip the rest of this queue. After the queue's prefix, every key continues with a lowercase letter,
+        // which sorts before the tilde.
         let end = name.as_ref().map(|name| TaskQueue::new(memory.clone(), name).prefix + "~");
         after = end.max(Some(key));
         names.extend(name);
@@ -26,8 +27,8 @@ pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError
 }
 
 impl TaskQueue {
-    /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss claims that end after
-    /// the delays of 1,000 tasks that were given back, or of 10,000 new ones.
+    /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss a claim if many delayed
+    /// tasks become free before that claim expires: 1,000 that were given back, or 10,000 new ones.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.

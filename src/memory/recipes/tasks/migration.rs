@@ -133,7 +133,8 @@ impl TaskQueue {
         let has_recorded_removals = &self.memory.recipes.migrations.has_recorded_removals;
         if !has_recorded_removals.load(Ordering::Relaxed) {
             if !has_transactions(&self.memory) || !self.remembers_upgrade_id(&upgrade_marker()).await? {
-                // The time of the removal is unknown, and a completed task must not run again.
+                // The store has not recorded which keys were removed before its upgrade. Treat every removed
+                // key as a completed task, because a completed task must not run again.
                 return Ok(value.is_none());
             }
             has_recorded_removals.store(true, Ordering::Relaxed);
@@ -180,7 +181,8 @@ impl TaskQueue {
         }
         drop(moved);
         if ambiguous > 0 {
-            // No marker is written: a client of 0.3.0 would then miss these tasks, and add them again.
+            // Do not mark the queue as migrated, or a client of 0.3.0 would miss the ambiguous tasks and add
+            // them again.
             tracing::warn!(
                 store = self.memory.store().name(),
                 queue = self.name,

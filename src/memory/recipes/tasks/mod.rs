@@ -310,7 +310,7 @@ impl TaskQueue {
         .await
     }
 
-    /// Sets a claim to expire after `lease`, counted from now.
+    /// Makes a claim last for at least `lease`, counted from now. It never shortens the claim.
     ///
     /// # Errors
     /// As [`complete`](Self::complete).

@@ -132,8 +132,8 @@ impl Record {
         self.resumed_by = None;
         self.holder = Some(holder.chars().take(MAX_HOLDER_CHARS).collect());
         self.time = now.saturating_add(micros(lease));
-        // Claim numbers keep rising when a dead task is retried, so each multiple of the limit is a last
-        // attempt.
+        // Every claim whose number is a multiple of the limit is a last attempt, because claim numbers do not
+        // restart when a dead task is retried.
         if self.max_attempts.is_some_and(|limit| self.claims % limit == 0) {
             self.index = Index::Dead;
         }

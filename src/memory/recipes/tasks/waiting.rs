@@ -35,7 +35,8 @@ impl TaskQueue {
         self
     }
 
-    /// Like [`claim`](Self::claim). Also returns how long it waited, after which `lease` began.
+    /// Like [`claim`](Self::claim), but also returns how long the call waited. The duration `lease` counts
+    /// from the end of that wait.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.

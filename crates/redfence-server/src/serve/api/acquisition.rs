@@ -126,7 +126,7 @@ pub(super) async fn acquire_problem(
     Problem::new(status, code, &error).with(|document| (document.nodes, document.reason) = (nodes, reason))
 }
 
-/// When a quorum of the nodes is free at the latest, in milliseconds.
+/// The longest time until the lock expires on a quorum of nodes unless it is extended, in milliseconds.
 fn free_after(server: &ServerState, report: &Report) -> Option<u64> {
     let left = report.iter().filter_map(|node| match node.answer {
         NodeAnswer::Taken { remaining } => remaining,

@@ -153,7 +153,8 @@ pub(super) struct Deadline {
 impl Deadline {
     /// The deadline of a lease that was just granted or extended for `ttl`.
     fn since(started: Timestamp, server: &ServerState, lease: &ClientLease, ttl: Duration) -> Self {
-        // In this order, a pause between the two readings shortens the client's deadline.
+        // Read the elapsed time before the validity, so that a pause between the two readings can only
+        // shorten the client's deadline.
         let elapsed_ms = millis(server.clock.now().since(started));
         let ends_at_max_hold = (lease.hold_left() <= ttl).then_some(true);
         Self { elapsed_ms, validity_ms: millis(lease.validity()), ends_at_max_hold }
@@ -260,7 +261,8 @@ pub(super) async fn heartbeat(
     }
 }
 
-/// Some HTTP libraries add a content type or a placeholder body to every POST.
+/// The TTL that a heartbeat asks for. An empty or non-JSON body is ignored, because some HTTP libraries add a
+/// content type or a placeholder body to every POST.
 fn requested_ttl(headers: &HeaderMap, body: &[u8], limits: Limits) -> Result<Option<Duration>, Problem> {
     let is_json = headers
         .get(header::CONTENT_TYPE)

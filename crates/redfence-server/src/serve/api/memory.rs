@@ -153,7 +153,8 @@ pub(super) async fn fetch(
     let reader = reader.under_claim(claimed.as_ref());
     let lease = server.named_lease(client, headers).await?;
     if let Some(barrier) = lease.as_ref().and_then(ClientLease::barrier) {
-        // If this read is fenced, a later token has already had the same effect.
+        // Record the barrier, so that the store rejects earlier writers. If the store rejects this read, it
+        // has seen a larger token, which has the same effect.
         let _ = reader.read(Fetch::default().under(barrier)).await.map_err(|error| store_problem(&error))?;
     }
     let fence = lease.and_then(|lease| lease.fence());
@@ -236,7 +237,7 @@ pub(super) async fn write_value(
         Err(refusal) => return Err(refusal),
     };
     let mut response = result.or_else(|error| match error {
-        // This refusal holds for every send of the request.
+        // A stale claim is a conclusive answer, because the store refuses every copy of the request.
         StoreError::StaleClaim { .. } => Ok(store_problem(&error).into_response()),
         StoreError::Unknown { .. } => {
             let operation_id = String::from_utf8_lossy(&operation_id).into_owned();
@@ -300,7 +301,8 @@ async fn fenced_with_cause(
             .ok()?;
         let fence = lease.fence()?;
         let behind = server.tokens_behind(&fence, lease.owner(), seen).await?;
-        // The store reports the next token if the holder of another lock has written since this lease's read.
+        // The store reports this lease's token plus one if another lock's holder has written the key since
+        // this lease read it.
         Some(match lease.barrier().is_some() && seen.get() == fence.token.get().saturating_add(1) {
             true => ("read_lease", READ_LEASE_DETAIL.to_owned()),
             false => ("tokens_behind", behind.to_string()),

@@ -115,7 +115,7 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .split_for_parts();
     #[cfg(feature = "mcp")]
     let api = api.route("/mcp", tools::route(server));
-    // Only authenticated clients can use up capacity.
+    // Authenticate before `admit` (the last layer runs first), so that only known clients use up capacity.
     let api = api
         .route_layer(from_fn_with_state(state(), admit))
         .route_layer(from_fn_with_state(server.access.clone(), authenticate));

@@ -1,4 +1,5 @@
-//! Completion with results. It has its own route, because a server of 0.4.0 would ignore a new field and lose them.
+//! Completes a task with its results. This is a separate route, because a server of 0.4.0 would ignore a new
+//! field of `/complete`, and lose the results.
 
 use axum::Json;
 use axum::extract::{Path, State};

@@ -64,7 +64,8 @@ impl EmbedderError {
         Self { problem: problem.into(), status: None, is_transient: false, retry_after: None }
     }
 
-    /// Services have no common error for an input that is too long, and llama.cpp reports it as 500.
+    /// Whether the service may have refused `text` for its length. Services have no common status for that
+    /// error, and llama.cpp reports it as 500.
     fn may_be_too_long(&self, text: &str) -> bool {
         text.len() > MIN_PIECE_BYTES
             && self.status.is_some_and(|status| matches!(status.as_u16(), 400 | 413 | 422 | 500))
@@ -132,7 +133,8 @@ impl Endpoint {
                     }
                     other => other?,
                 };
-                // The service works now. If it also accepts a longer piece, that refusal was an outage.
+                // Now that the service has accepted a piece, retry the larger sizes: an outage, and not their
+                // length, may have caused their refusal.
                 while let Some(larger) = refused_sizes.pop()
                     && let Ok(whole) = self.request(first_piece(rest, larger)).await
                 {
