@@ -84,7 +84,7 @@ pub(crate) struct Assignment<'r> {
     pub(crate) value: &'r Term,
 }
 
-/// Where an assignment applies, in one argument of its function.
+/// The values of one argument for which an assignment changes its function.
 #[derive(Clone, Copy)]
 pub(crate) enum Argument<'r> {
     /// At every value of this variable.
@@ -117,7 +117,7 @@ pub struct Schedule {
     pub(crate) outcome: Term,
 }
 
-/// An abbreviation of steps.
+/// A named sequence of steps for use in schedules: a `phrase` entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Phrase {
     pub(crate) name: String,

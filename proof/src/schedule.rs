@@ -16,8 +16,9 @@ type Bindings = BTreeMap<String, String>;
 impl Rules {
     /// Asks whether the schedule can run and end in its outcome; `sat` means that it can.
     ///
-    /// The arguments of a step are the parameters that it mentions and whose sorts the cast lists,
-    /// in the order of their declaration. A list as an argument repeats the step for each element.
+    /// A step has one argument for each parameter that its action mentions, in the order of
+    /// declaration, provided that `cast` lists the parameter's sort. A list as an argument repeats
+    /// the step for each element.
     pub fn execution(&self, name: &str, schedule: &Schedule) -> Result<Obligation, String> {
         let cast = self
             .cast
@@ -78,7 +79,7 @@ impl Execution<'_> {
             self.text += &format!("(declare-datatype {} (({})))\n", sort.name, sort.variables.join(") ("));
         }
         rules.fixed.iter().chain(&rules.state).for_each(|symbol| self.declare_version(symbol, 0));
-        // A quorum is named after its nodes, which have one letter each.
+        // Derive each quorum's members from its name: `xy` consists of the nodes `x` and `y`.
         for point in self.points(&["Node", "Quorum"])? {
             let is_member = point[1].contains(&point[0]);
             self.text += &format!("(assert (= (member@0 {}) {is_member}))\n", point.join(" "));
@@ -109,7 +110,7 @@ impl Execution<'_> {
         let limits = rules.during.iter().filter(|(step, _)| step == name).map(|(_, limit)| limit);
         action.guards.iter().chain(limits).try_for_each(|guard| self.assert(guard, &Bindings::new()))?;
 
-        // Every value refers to the state before the step.
+        // Compute all new values before assigning any, because they refer to the state before the step.
         let assignments = rules.assignments(&action.effects)?;
         let values: Vec<_> = assignments.iter().map(|item| self.effect(item)).collect::<Result<_, _>>()?;
         for (Assignment { symbol, .. }, values) in assignments.iter().zip(values) {
@@ -166,7 +167,7 @@ impl Execution<'_> {
         if arguments.is_empty() { name.into() } else { format!("({name} {})", arguments.join(" ")) }
     }
 
-    /// A term without quantifiers and abbreviations.
+    /// Writes a term as SMT-LIB, with its quantifiers and abbreviations expanded.
     fn write(&self, term: &Term, bindings: &Bindings) -> Result<String, String> {
         let call = term.word().map(|word| (word, &[][..])).or(term.call());
         let (name, terms) = call.ok_or_else(|| format!("this is not understood: {term}"))?;

@@ -1,10 +1,13 @@
 //! Evaluates the steps of a specification on a concrete state.
 //!
 //! This lets tests check the production code against the same text that is proved. Every value is an integer:
-//! a member of a sort is its index, a quorum is a bit set of nodes, and true is 1. Quantifiers range over the
-//! sizes given to [`World::new`]. Over `Int` they range over the counters that nodes have voted, which
-//! suffices for variables that occur only in `said`. Ghost functions, which no step reads, are not stored,
-//! because their tables are large. The caller sets fixed functions and parameters that are functions.
+//! a member of a sort is its index, a quorum is a bit set of nodes, and true is 1. A *point* is one tuple of
+//! arguments of a function.
+//!
+//! Quantifiers range over the sizes given to [`World::new`]. An `Int` variable ranges over the counters that
+//! nodes have voted, which suffices if it occurs only in `said`, the relation that records votes. Ghost
+//! functions, which no step reads, are not stored, because their tables are large. The caller sets fixed
+//! functions and parameters that are functions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +23,7 @@ pub struct World<'r> {
     rules: &'r Rules,
     /// The number of members of each sort.
     sizes: Vec<(&'static str, i64)>,
-    /// For each function its points that are not 0.
+    /// The nonzero values of each function, by their arguments.
     state: BTreeMap<&'r str, BTreeMap<Vec<i64>, i64>>,
 }
 
@@ -294,7 +297,7 @@ mod tests {
     fn no_step_reads_a_ghost_function() {
         let is_ghost = |term: &Term| term.mentions(&|word| GHOST_FUNCTIONS.contains(&word));
         for rules in [Rules::version_2().unwrap(), Rules::exclusion().unwrap(), Rules::seats().unwrap()] {
-            // `finality` is a goal.
+            // `finality` may read ghost functions, because it states a goal.
             assert!(rules.definitions.iter().all(|item| item.name == "finality" || !is_ghost(&item.body)));
             for action in &rules.actions {
                 let changes_stored_state = |effect: &&Term| {

@@ -36,7 +36,7 @@ pub struct Config {
     pub node_timeout: Duration,
     /// When to give up.
     pub deadline: Option<Timestamp>,
-    /// After how many attempts to give up. Such attempts are made at the pace of the backoff.
+    /// The number of attempts after which to give up. With a limit, an attempt follows each backoff pause.
     pub max_attempts: Option<u32>,
 }
 
@@ -68,7 +68,7 @@ pub struct Start {
     pub wakeup: Wakeup,
     /// The last acquisition of this lock waited behind others, so an attempt would probably be refused.
     pub busy: bool,
-    /// The previous waiter of this process has acquired the lock. [`Input::Vacated`] reports its end.
+    /// The previous waiter of this process holds the lock. [`Input::Vacated`] reports the end of its lease.
     pub follows: bool,
 }
 
@@ -103,7 +103,7 @@ pub enum Input {
     Released(NodeId),
     /// The connection to a node was lost, and with it the subscription and perhaps a notice.
     Disconnected(NodeId),
-    /// A lease of this process on the lock has ended. An attempt now follows its release to the nodes.
+    /// This process's lease on the lock has ended. A new attempt is sent behind that lease's release.
     Vacated,
     /// The time from [`Acquisition::poll_timeout`] has come.
     Wake,
@@ -199,8 +199,8 @@ impl<const MAX: usize> Acquisition<MAX> {
         };
         let (mut out, busy) = (Output::default(), start.busy && config.max_attempts.is_none());
         if start.follows {
-            // Wait only briefly: another process can release or break that lease, and only the nodes report
-            // that.
+            // Wait only briefly for the previous waiter's lease to end. If another process releases or breaks
+            // it, this process can learn that only from the nodes.
             let max_wait = (config.list().turn_timeout() / 8).min(config.backoff.max);
             new.phase = Phase::Following { until: now + max_wait, busy };
         } else {
@@ -240,7 +240,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             && config.quorum.is_reached_by(self.released.len())
         {
             self.backoff_exponent = 0;
-            // A release wakes a waiter of every process. After split votes they spread their attempts.
+            // After a split vote, delay the attempt at random, because a release wakes one waiter in every
+            // process at the same moment.
             let until = now + (MILLISECOND * (1 << (self.split_votes / 2))).mul_f64(jitter);
             match self.split_votes {
                 0 => self.attempt(&mut out),
@@ -392,7 +393,8 @@ impl<const MAX: usize> Acquisition<MAX> {
             Input::Reply(node, reply) => Some(waitlist::Input::Reply(node, reply)),
             Input::Notice(node, notice) => Some(waitlist::Input::Notice(node, notice)),
             Input::Wake => Some(waitlist::Input::Wake),
-            // The attempt may overtake the release, which would waste a limited one.
+            // Ignore this input if attempts are limited: an attempt that overtook the release would
+            // be wasted.
             Input::Vacated => config.max_attempts.is_none().then_some(waitlist::Input::Vacated),
             Input::Failed(_) => None,
         }

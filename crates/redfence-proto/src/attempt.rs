@@ -24,7 +24,7 @@ pub struct Failure {
     pub is_listed: bool,
     /// A name lookup, TLS or a credentials provider is delaying the connection to some node.
     pub is_connecting: bool,
-    /// Handshakes were waiting for the search that precedes the conversion of older nodes.
+    /// Handshakes were delayed by the scan for leases of release 0.3.0, which precedes a conversion of nodes.
     pub is_converting: bool,
 }
 
@@ -53,7 +53,8 @@ pub struct Retries {
 }
 
 impl Retries {
-    /// `follows_release`: this client has dropped a lease on the lock, and no node has confirmed the release.
+    /// Starts with no retries made. `follows_release` means that this client has dropped a lease on the lock,
+    /// and that no node has confirmed its release yet.
     pub const fn new(follows_release: bool) -> Self {
         Self { has_repeated: false, has_connected: false, has_awaited_conversion: false, follows_release }
     }
@@ -78,7 +79,7 @@ impl Retries {
         }
         let lacks_voters = non_voting > 0 && quorum.is_blocked_by(non_voting + unreachable);
         match lacks_voters || signs.forbid_a_win(quorum) {
-            // The turn would expire during the wait.
+            // Do not wait for the rejoin, because the waiter's turn would expire meanwhile.
             true if is_listed => Next::StartRejoin,
             true => Next::AwaitRejoin,
             false => Next::Report,

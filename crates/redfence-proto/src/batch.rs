@@ -11,8 +11,9 @@
 //! | [`Script::ReleaseMany`] | n locks | n owners, notice | Released |
 //! | The same, declined in any other epoch | n locks, node record | n owners, notice, `epoch`, the epoch | Released |
 //!
-//! The members share the largest of their hints, so that a node parses one number. A hint is only a proposal,
-//! and tokens are compared within one lock. Their notices are hints too.
+//! All grants of a batch use the largest of their hints, so that a node parses one number. That is safe
+//! because a hint is only a proposal, and tokens are compared only within one lock. Likewise, all releases
+//! share one *notice*, the message that they publish, which subscribers use only as a hint.
 //!
 //! The reply is `{epoch, index, answer, index, answer, ..}`. The epoch is a text, `'0'` for releases.
 //! Indexes ascend from 1, and name the members that did not have the usual outcome. A reply is that of the
@@ -83,8 +84,10 @@ pub fn members<'a, W: AsRef<[u8]>>(
     locks.iter().enumerate().map(member).collect()
 }
 
-/// The epoch outside which a batch of releases is declined, if it names one. In that epoch, a release equals
-/// the [`Operation::End`] that needs no tombstone there.
+/// Returns the epoch that a batch of releases requires, if any. A node in any other epoch declines the batch.
+///
+/// This lets a batch carry [`Operation::End`], which is a plain release, without a tombstone, while the node
+/// is still in the epoch of the grant.
 pub fn required_epoch<'a, W: AsRef<[u8]>>(script: Script, keys: &[W], argv: &'a [W]) -> Option<&'a W> {
     match argv.get(keys.len()..)? {
         [word, epoch] if script == Script::ReleaseMany && word.as_ref() == b"epoch" => Some(epoch),

@@ -1,8 +1,8 @@
 //! When a client may convert the node records of release 0.3.0.
 //!
-//! A conversion stops every holder of that release, so it is postponed while there is one. Deciding node by node
-//! would fail twice: a node that lacks the holder's key would be converted alone, and one that returns to a
-//! converted cluster with an old dump would stay out. So the decision is made from the replies of all nodes.
+//! A conversion stops every lock holder that runs 0.3.0, so it is postponed while there is one. The decision
+//! uses the replies of all nodes. If each node decided for itself, a node that lacks the holder's key would
+//! be converted alone, and one that returns to a converted cluster with an old dump could not rejoin.
 //!
 //! Safety does not depend on these rules. A holder that they miss is stopped by the conversion.
 
@@ -14,7 +14,7 @@ pub enum OlderLease {
     /// The node has such a key. For the cluster: a quorum of nodes has one, though possibly of different
     /// locks.
     Found,
-    /// The node has no such key, or is converted. For the cluster: the remaining nodes are no quorum.
+    /// The node has no such key, or is converted. For the cluster: fewer than a quorum can have one.
     Absent,
     /// The request failed. For the cluster: the result depends on nodes that failed, so the caller retries.
     Unknown,
@@ -34,14 +34,15 @@ impl OlderLease {
 
 /// Whether a rejoin would take the quorum from clients of 0.3.0. An idle client does not start such a rejoin.
 ///
-/// `older` nodes have a record of that release, and `converted` ones a current record with a counter.
+/// `older` counts the nodes with a record of 0.3.0, and `converted` those with a current record and
+/// a counter.
 pub const fn rejoin_stops_older_clients(quorum: Quorum, older: usize, converted: usize) -> bool {
     older > 0 && !quorum.is_blocked_by(converted)
 }
 
 impl Refusals {
-    /// Accounts for the nodes that reported a holder of 0.3.0. One report speaks for all nodes, because it is the
-    /// result for the cluster.
+    /// Counts all nodes as refusing permanently if any of them reported a holder that runs 0.3.0. One report
+    /// is enough, because it states the result for the whole cluster.
     #[must_use]
     pub const fn with_older_holders(self, quorum: Quorum, reports: usize) -> Self {
         if reports == 0 { self } else { Self { permanent: quorum.nodes(), ..self } }

@@ -18,9 +18,10 @@ pub enum Electorate {
 /// Why the client needs to know the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// One voter is enough: a confirmation follows under Sentinel, and a cluster redirects.
+    /// To find a server to connect to. One voter's reply is enough, because a wrong result is corrected: by a
+    /// later confirmation under Sentinel, and by a redirection in a cluster.
     Discovery,
-    /// Waits for a majority of the voters.
+    /// To verify that a server is still the primary. This waits for a majority of the voters.
     Confirmation,
 }
 
@@ -28,8 +29,8 @@ pub enum Purpose {
 ///
 /// Two descriptions are of the same server if they have the same ID, or if they have the same address, or if
 /// other descriptions link them in these ways. The address counts because a Sentinel learns an ID late: it
-/// has none just after a failover, and an outdated one just after a restart. A cluster's IDs are never late,
-/// so there two different IDs are two servers, even at one address.
+/// has none just after a failover, and an outdated one just after a restart. In a cluster, IDs are always
+/// current, so different IDs mean different servers, even at one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Server<A> {
     /// The server's address.
@@ -44,8 +45,8 @@ impl<A: PartialEq> Server<A> {
         Self { address, id: String::new() }
     }
 
-    /// Whether they have the same address or the same ID. [`Election::are_one`] decides whether they are one
-    /// server.
+    /// Whether two descriptions share an address or an ID. [`Election::are_one`] decides whether they
+    /// describe the same server.
     pub fn is(&self, other: &Self) -> bool {
         self.address == other.address || (!self.id.is_empty() && self.id == other.id)
     }
@@ -93,15 +94,15 @@ pub struct Election<A, D> {
     voter_addresses: usize,
     /// The voters that have answered, each once.
     replied: Vec<Server<A>>,
-    /// `listed`, less the addresses that turned out to lead to a voter that had already answered.
+    /// The number of voters: `voter_addresses`, less those addresses that reached an already counted voter.
     voters: usize,
     /// Each view, and whether it is a vote.
     views: Vec<(bool, View<A, D>)>,
 }
 
 impl<A: Clone + PartialEq, D> Election<A, D> {
-    /// The voters are the cluster's known `primaries`, or else the configured `seeds`. The others are asked
-    /// too.
+    /// Begins a round. The voters are the cluster's known `primaries`, or the configured `seeds` if none is
+    /// known. The `replicas` and any other seeds are queried too, but do not vote.
     pub fn new(
         electorate: Electorate,
         purpose: Purpose,

@@ -23,7 +23,7 @@ pub enum Due {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Handshakes {
     connection: u64,
-    /// False: the next request waits for a handshake.
+    /// Whether a handshake has succeeded and still applies. If not, the next request waits for one.
     is_complete: bool,
     last_at: Timestamp,
     /// The node's scripts could not see its incarnation.
@@ -50,7 +50,8 @@ impl Handshakes {
     pub fn request(&mut self, connection: u64, now: Timestamp, unusable: bool) -> Due {
         let is_stale = self.is_stale(connection, now);
         let is_new = core::mem::replace(&mut self.connection, connection) != connection;
-        // Requests may queue behind a handshake only if it is a single script.
+        // If scripts cannot see the incarnation, make all requests on a new connection wait for the
+        // handshake. It then takes more than one script call, so they cannot just be queued behind it.
         self.is_complete &= !(is_new && self.hides_incarnation);
         // An unusable node may have been repaired meanwhile, so its request waits for the new result.
         if is_new || !self.is_complete || is_stale && unusable {

@@ -42,7 +42,8 @@ pub struct Lane<R, A> {
     /// The earliest request in flight.
     first: Option<R>,
     pipelined: Option<Box<PipelinedRelease<R, A>>>,
-    /// The reply of an early release that removed the key. The repetition can only find it missing.
+    /// The reply to a pipelined release that removed the key but must be resent. It replaces the second
+    /// reply, which can only report a missing key.
     removal_reply: Option<Box<A>>,
     waiting: VecDeque<R>,
 }
@@ -53,7 +54,7 @@ struct PipelinedRelease<R, A> {
     release: R,
     /// The reply to the release, once it has arrived.
     reply: Option<A>,
-    /// The connection on which the request before it was executed, once that is answered.
+    /// The connection on which the preceding request was executed. Set when that request is answered.
     previous_connection: Option<u64>,
 }
 
@@ -133,7 +134,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
         {
             return Some(Box::new((release, reply)));
         }
-        // The release may have been executed too early, or not at all.
+        // Resend the release, because it may have been executed before the preceding request, or not at all.
         self.removal_reply = (reply.effect() == Effect::Removed).then(|| Box::new(reply));
         self.waiting.push_front(release);
         None

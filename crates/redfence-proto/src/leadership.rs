@@ -117,7 +117,7 @@ pub enum Change {
 pub struct Observer {
     newest: Option<FencingToken>,
     reported: Option<Change>,
-    /// Until then, failed and outdated readings do not withdraw the reported leader.
+    /// When the reported leader's lock expires. Failed and outdated readings are ignored until then.
     until: Timestamp,
 }
 

@@ -8,7 +8,7 @@
 /// slot.
 pub const INDEX: &str = "redfence:index:{redfence:node}";
 
-/// Followed by an owner value, names its tombstone.
+/// The prefix of a tombstone's key. The owner value follows it.
 pub const TOMBSTONE_PREFIX: &str = "redfence:ended:{redfence:node}:";
 
 /// While this key exists, the node grants no new lock.
@@ -23,7 +23,8 @@ pub const CONFLICTS: &str = "redfence:conflicts:{redfence:node}";
 /// Precedes [`Script::Acquire`], and keeps its tokens above the server's clock in microseconds.
 pub const CLOCK_BOUND: &str = include_str!("lua/clock.lua");
 
-// This script and the release include their text twice, so that a call without waiters creates no closure.
+// The acquire and release scripts each include their body twice: as a function for locks with waiters, and
+// inline, so that a call without waiters creates no Lua closure.
 const ACQUIRE: &str = concat!(
     "local redis, KEYS, ARGV, tonumber = redis, KEYS, ARGV, tonumber\n",
     "if ARGV[5] or redis.pcall('GET', 'redfence:turn:' .. KEYS[1]) then\n",

@@ -38,7 +38,7 @@ impl Owner {
 impl fmt::Display for Owner {
     /// 32 hexadecimal digits, as stored at the node.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Several times as fast as `{:032x}`, and every request needs it.
+        // Format by hand, because every request needs this and `{:032x}` is several times slower.
         let mut digits = [0; 32];
         for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(self.0.to_be_bytes()) {
             *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
@@ -213,8 +213,8 @@ pub enum Request {
         /// The value that the key must have.
         owner: Owner,
     },
-    /// The handshake, which is the first request on every connection and returns the node record. A record of
-    /// another incarnation of the server first loses its epoch and its claim.
+    /// The handshake, which is the first request on every connection and returns the node record. If another
+    /// incarnation of the server wrote that record, its epoch and claim are cleared first.
     Greet {
         /// The longest TTL that the client uses.
         longest: Ttl,

@@ -1,8 +1,7 @@
 //! Mutants: small wrong variants of the protocol, each of which a check must catch.
 //!
-//! Which one is in force is a value, [`Mutants`], that travels beside the settings of every
-//! machine. The shipped build has none: without the feature `mutants` the value has no size, and
-//! every `mutated!(..)` is the constant `false`.
+//! A [`Mutants`] value in each machine's settings selects the mutant. Release builds have none: without the
+//! feature `mutants`, that type has size zero and every `mutated!(..)` is the constant `false`.
 
 /// The mutants in force.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]

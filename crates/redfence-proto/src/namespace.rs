@@ -17,7 +17,7 @@ use crate::scripts::RESERVED;
 /// Separates a namespace from a lock name, and may occur in neither.
 pub const LOCK_INFIX: &str = "redfence:lock:";
 
-/// Follows a namespace that has no hash tag, where one is needed.
+/// The hash tag that is appended to a namespace without one, if all its keys must share a slot.
 const DEFAULT_TAG: &str = "{redfence}:";
 
 const MAX_BYTES: usize = 128;
@@ -58,7 +58,7 @@ impl Namespace {
         [&self.0, name].concat()
     }
 
-    /// The key in this namespace of the lock whose key is `name` without a namespace.
+    /// Converts a lock's plain key, `name`, to its key in this namespace.
     pub fn lock(&self, name: String) -> String {
         if self.0.is_empty() { name } else { [&self.0, LOCK_INFIX, &name].concat() }
     }
@@ -71,7 +71,7 @@ impl Namespace {
         }
     }
 
-    /// A script, with the namespace before the keys and channels that it names itself.
+    /// Returns the script with the namespace prepended to each key and channel that is written in its text.
     pub fn script(&self, text: &'static str) -> Cow<'static, str> {
         match self.0.is_empty() {
             true => Cow::Borrowed(text),

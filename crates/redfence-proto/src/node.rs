@@ -169,8 +169,8 @@ fn confirm<S: Store>(store: &mut S, owner: Owner, counter: u64, mutants: Mutants
     if counter > MAX_NUMBER {
         return Err(Obstacle::Exhausted);
     }
-    // A larger counter is returned unchanged, for the client to compare. The increase is limited like a hint,
-    // so that one faulty client cannot exhaust the tokens.
+    // If the node's counter already exceeds the requested one, return it unchanged for the client to compare.
+    // Limit the increase as for a hint, so that one faulty client cannot exhaust the tokens.
     let own = store.number();
     let requested = counter.min(own.saturating_add(MAX_HINT_LEAD));
     let raised = if mutated!(mutants, ConfirmLowers) { counter } else { own.max(requested) };
@@ -192,8 +192,8 @@ fn raise_counter<S: Store>(store: &mut S, record: Record, counter: u64, mutants:
     }
 }
 
-/// Returns the node record. A record of another incarnation first loses its vote, because the node's data may
-/// be outdated.
+/// Returns the node record. If another incarnation wrote it, first revokes the node's vote, because its data
+/// may be outdated.
 fn handshake<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<Record, Obstacle> {
     let mut record = store.record()?;
     if record == Record::default() {

@@ -34,8 +34,8 @@ pub enum Operation {
     },
     /// A release that leaves a tombstone, also at a node without a vote.
     ///
-    /// Returns `Mine` with the milliseconds that the key had left and the epoch; either is 0 if there is
-    /// none. Where it leaves no tombstone, it answers as a release.
+    /// Returns `Mine` with the key's remaining milliseconds (0 without a key) and the epoch (0 without a
+    /// vote). A node that writes no tombstone replies as it would to a plain release.
     End {
         /// The owner whose lease ends.
         owner: Owner,

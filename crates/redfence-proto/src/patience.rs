@@ -11,7 +11,7 @@ pub const IDLE: Duration = Duration::from_secs(1);
 /// memory.
 const MAX_UNANSWERED: usize = 128;
 
-/// The most requests in flight once one has ended without a reply. They detect the node's return.
+/// The lower limit that applies after a request got no reply. These few requests detect the node's recovery.
 const MAX_AFTER_FAILURE: usize = 4;
 
 /// Tracks one client's requests to one node. Requests that are sent in one pipeline count as one.
@@ -36,9 +36,10 @@ pub enum Admission {
 }
 
 impl Traffic {
-    /// Counts a request as in flight. Once a node has been silent for `max_silence`, their number is limited.
+    /// Counts a request as in flight, and decides whether to send it. The number in flight is limited only
+    /// after the node has been silent for `max_silence`.
     pub fn enter(&mut self, now: Timestamp, max_silence: Duration) -> Admission {
-        // Silence counts only from the first request.
+        // Restart the silence at the first request in flight, because an idle node owes no reply.
         let silence = self.silent_since.map_or(Duration::ZERO, |silent_since| now.since(silent_since));
         self.in_flight += 1;
         if self.in_flight == 1 {

@@ -6,8 +6,8 @@
 //! In the first case the next primary has the write. In the second, no client has reached a next primary
 //! yet, so the wait of its new incarnation (`R15`) begins after the write.
 //!
-//! A replica that was left behind is no longer waited for, so its promotion is noticed only by the next
-//! confirmation. Under Sentinel, a connection that is in use makes one every second.
+//! Writes stop waiting for a replica that lags behind, so its promotion is noticed only when the primary is
+//! next confirmed. Under Sentinel, a connection that is in use confirms its primary every second.
 
 /// Which replicas must acknowledge a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -45,14 +45,15 @@ pub struct Replication {
     wait: Wait,
     /// The number of replicas that keep up. Only a confirmation of the primary lowers it.
     attached: u32,
-    /// A replica that was left behind counts again from this offset.
+    /// The replication offset that a lagging replica must reach to be counted again.
     caught_up: u64,
 }
 
 impl Replication {
     /// For a new connection, before anything has been observed.
     pub const fn new(wait: Wait) -> Self {
-        // A primary without replicas may have just lost its only one to a promotion.
+        // Expect one replica at first, so that a primary without any must be confirmed. Its only replica may
+        // just have been promoted.
         Self { wait, attached: matches!(wait, Wait::All) as u32, caught_up: 0 }
     }
 

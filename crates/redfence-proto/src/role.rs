@@ -13,7 +13,7 @@ const ROLE_SHIFT: u32 = 32;
 pub enum Role {
     /// A reader is passing the gate of a read-write lock.
     Reader,
-    /// The lease is a term, whose label is the leader's value.
+    /// The lease is a leader's term in an election. Its label holds the value that the leader announces.
     Leader,
 }
 
@@ -22,7 +22,8 @@ impl Role {
     pub const fn record(self, owner: Owner) -> Owner {
         let (field, value): (u128, u128) = match self {
             Self::Reader => (0xffff, 0x7264),
-            // A term's owner value authenticates its lease id, and must keep 84 random bits.
+            // Use only 10 bits: a leader's owner value authenticates its lease ID, and must keep 84
+            // random bits.
             Self::Leader => (0x3ff, 0x164),
         };
         Owner::from_bits(owner.to_bits() & !(field << ROLE_SHIFT) | value << ROLE_SHIFT)

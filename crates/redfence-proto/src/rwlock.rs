@@ -6,10 +6,10 @@
 //! - A reader acquires a slot while it holds the gate, and then releases the gate. Its lease is the slot's.
 //! - A writer acquires and releases every slot while it holds the gate. Its lease is the gate's.
 //!
-//! Of a reader and a writer, one held the gate first. If the reader did, it had its slot before the writer
-//! asked for it, so the writer was granted only after the reader's lease had ended. If the writer did, its
-//! lease had ended before the reader got the gate. This relies only on the mutual exclusion of each lock,
-//! and on the end of a lease being final.
+//! A reader and a writer cannot overlap, because one of them held the gate first. If it was the reader, it
+//! had its slot before the writer asked for that slot, so the writer waited for the reader's lease to end. If
+//! it was the writer, its lease had ended before the reader got the gate. This relies only on the mutual
+//! exclusion of each lock, and on the end of a lease being final.
 //!
 //! A break ends a lease without its holder's knowledge. A reader's lease outlasts the gate's, so a reader
 //! needs proof that it still had the gate when it got its slot. An extension of the gate provides it,
@@ -28,7 +28,7 @@ const READER_INFIX: &str = "/reader-";
 /// The number of slots. It is part of the protocol: a writer that knew fewer would miss a reader.
 pub const MAX_READERS: u32 = 16;
 
-/// How long a reader that does not wait queues for the gate before each check of its [`GateWait`].
+/// How long a reader in `try_acquire` queues for the gate before each check of its [`GateWait`].
 pub const GRACE: Duration = Duration::from_millis(500);
 
 /// The name of a slot's lock. `index` counts from 0.
@@ -58,13 +58,13 @@ pub enum Step {
     AcquireGate,
     /// Try once to acquire this slot.
     TrySlot(u32),
-    /// Wait for all slots, and keep the first.
+    /// Wait for all slots at once, and keep the first that is granted.
     AwaitSlot,
     /// Extend the gate in a round that begins now, and then release it.
     ConfirmGate,
     /// Acquire and release each of the [`uncleared`](Entry::uncleared) slots.
     ClearSlots,
-    /// Extend the gate's lease if it has aged during the wait, or had a shorter TTL during it.
+    /// Extend the gate's lease if the wait has used up part of it, or if it was held with a shorter TTL.
     Refresh,
     /// Hand the lease to the caller: a reader's slot, or a writer's gate.
     Grant,
@@ -94,8 +94,8 @@ pub struct Valid {
     pub slot: bool,
 }
 
-/// One attempt to become a reader or a writer. A writer downgrades by a reader's entry, to which it
-/// passes the gate that it holds.
+/// One attempt to become a reader or a writer. To downgrade, a writer makes a reader's attempt with the gate
+/// that it already holds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
     access: Access,
@@ -133,7 +133,8 @@ impl Entry {
             (Step::Grant | Step::Abandon, _) => self.step,
             (Step::ConfirmGate, Input::Done) if valid.slot => Step::Grant,
             (Step::ConfirmGate, _) => Step::Abandon,
-            // A slot that came after the gate was lost may have come after a writer had cleared it.
+            // Give up if the gate was lost, because a writer may have cleared a slot before this
+            // client got it.
             _ if !valid.gate => Step::Abandon,
             (Step::AcquireGate, Input::Gate(random)) => match self.access {
                 Access::Read => Step::TrySlot(random % self.slots),

@@ -18,10 +18,11 @@ pub struct Keys {
 /// The node record: one hash per node, no TTL.
 pub const NODE_RECORD: &str = "redfence:node";
 
-/// Precedes a script that begins with the handshake where scripts may not call `INFO`, and answers that call
-/// with what the client has read. `None` if it has read neither ID.
+/// Returns Lua code to prepend to a handshake script if the server forbids `INFO` in scripts. The code
+/// answers that call with the values that the client has read itself. Returns `None` if both IDs are missing.
 pub fn info_prelude(run_id: Option<&str>, replication_id: Option<&str>, is_replica: bool) -> Option<String> {
-    // The scripts match letters and digits, and nothing else may reach their text.
+    // Keep only letters and digits: the IDs become part of the Lua source, and the scripts match
+    // nothing else.
     let [run, data] = [run_id, replication_id].map(|id| {
         id.map(|id| id.replace(|char: char| !char.is_ascii_alphanumeric(), "")).filter(|id| !id.is_empty())
     });

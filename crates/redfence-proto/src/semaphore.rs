@@ -70,7 +70,7 @@ pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
 pub enum Sighting {
     /// There is no key, and no waiter has the turn.
     Free,
-    /// It is held or reserved, by a client with this size if that is known.
+    /// The lock is held or reserved. The value is the semaphore size that its client uses, if known.
     Taken(Option<Size>),
 }
 
@@ -121,8 +121,8 @@ impl Survey {
 
     /// What to do. `queued` says that this client holds the queue.
     ///
-    /// `random` in 0..1 chooses among the free permits. Begin with 0, so that clients of different sizes
-    /// meet at the lowest permits, and draw it after a collision.
+    /// `random` in 0..1 chooses among the free permits. Pass 0 at first, so that clients with different sizes
+    /// notice each other at the lowest permits. Pass a random number after losing a permit to another client.
     pub fn advice(&self, queued: bool, random: f64) -> Advice {
         if let Some(size) = (0..=self.size.0).find_map(|index| self.other_size(index)) {
             return Advice::Mismatch(size);

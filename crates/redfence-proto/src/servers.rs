@@ -1,9 +1,9 @@
 //! A server has one vote, however many of a client's addresses reach it (`R29`).
 //!
 //! A server counts for the first node whose handshake shows its incarnation, until a handshake of that node
-//! shows another. After this *departure* it may count for another node, but only in rounds that begin later.
-//! No time limit could replace that condition: releases are repeated for long, and a process can pause in any
-//! round.
+//! shows a different incarnation. After this *departure* the server may count for another node, but only in
+//! rounds that begin later. A fixed delay would not be enough, because a round can last for any time:
+//! releases are retried, and a process can pause.
 //!
 //! A host must follow these rules:
 //!
@@ -27,10 +27,10 @@ pub enum Identity {
     Unknown,
     /// The server of the connection's own node, or one that hides its incarnation.
     Own,
-    /// The server of this other node. The connection's own node has never had a separate server, as when one
-    /// is listed twice.
+    /// The server counts for the given node, and the connection's node has never had a server of its own.
+    /// This happens when one server is listed twice.
     Alias(NodeId),
-    /// The server of this other node, although the connection's own node has had a separate server.
+    /// The server counts for the given node, and the connection's node previously had a server of its own.
     Misrouted(NodeId),
 }
 
@@ -48,8 +48,8 @@ impl Identity {
         }
     }
 
-    /// Whether a join may use the server as a voter, or else as a non-voting node. An alias can be the
-    /// latter, so that a list which names a server twice can be bootstrapped.
+    /// Whether a join may use the server: as a voter if `as_voter`, and otherwise as a non-voting node. An
+    /// alias may be a non-voting node, so that a list which names a server twice can be bootstrapped.
     pub const fn joins(self, as_voter: bool) -> bool {
         self.counts() || matches!(self, Self::Alias(_)) && !as_voter
     }
@@ -64,19 +64,19 @@ impl Identity {
     }
 }
 
-/// How often a client's nodes have left a server.
+/// The number of departures so far: how often a handshake has shown that a node's server has changed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Departures(pub u64);
 
 impl Departures {
-    /// Whether the `required` departures are among these.
+    /// Whether this count has reached `required`.
     pub const fn include(self, required: Self) -> bool {
         self.0 >= required.0
     }
 }
 
-/// Whether a session's request begins a round. A confirm continues its grant, and a repeated release the
-/// first.
+/// Whether a session's request begins a new round. A confirm belongs to the round of its grant, and a
+/// repeated release to the round of the first release.
 pub fn begins_round(previous: Round, next: Round) -> bool {
     next != previous && matches!(next, Round::Extend(_) | Round::Release)
 }
@@ -88,7 +88,7 @@ pub struct Servers<I> {
     /// The latest departures, oldest first.
     recent_departures: Vec<(I, NodeId, Departures)>,
     capacity: usize,
-    /// The departures that were dropped from `recent`. Any server may have been among them.
+    /// The number of departures dropped from `recent_departures`. They may have concerned any server.
     forgotten: Departures,
     mutants: Mutants,
 }
@@ -100,7 +100,7 @@ struct NodeBinding<I> {
     required: Departures,
     /// The other node whose server this node's latest handshake reached.
     refused_for: Option<NodeId>,
-    /// Another node that lists the same server. After a restart, the two can swap roles.
+    /// Another node whose address reaches the same server. After a restart, the server may count for either.
     alias: Option<NodeId>,
 }
 
@@ -118,7 +118,8 @@ impl<I: PartialEq> Servers<I> {
         Self { nodes, recent_departures: Vec::new(), capacity: 64, forgotten: Departures(0), mutants }
     }
 
-    /// Sets how many departures are remembered. A round that outlasts more of them counts no new server.
+    /// Sets how many departures are remembered. If more occur during a round, that round ignores the replies
+    /// of servers that are identified afterwards.
     #[must_use]
     pub fn remembering(self, capacity: usize) -> Self {
         Self { capacity, ..self }
@@ -142,7 +143,8 @@ impl<I: PartialEq> Servers<I> {
         identity
     }
 
-    /// Whether another node's address leads to this node's server, which may therefore be that node's.
+    /// Whether another node's address also reaches this node's server, so that it is unclear whose
+    /// server it is.
     pub fn is_disputed(&self, node: NodeId) -> bool {
         self.nodes.iter().any(|binding| binding.refused_for == Some(node))
     }

@@ -13,8 +13,7 @@ pub fn order<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names
 }
 
-/// The position of the lease whose end makes the set lost, given whether each is valid. `None` while the
-/// set is held.
+/// Returns the position of the first lease that is no longer valid, or `None` if the whole set is still held.
 pub fn ended(valid: impl IntoIterator<Item = bool>) -> Option<usize> {
     valid.into_iter().position(|valid| !valid)
 }
@@ -57,9 +56,9 @@ impl Chain {
         self.step
     }
 
-    /// Takes the results of simultaneous attempts on the first locks, which the host may make instead of
-    /// the first step. Returns how many leases it keeps: those before the first refusal. It must release the
-    /// others, since waiting for an earlier lock while holding them could deadlock, and then
+    /// Takes the results of simultaneous attempts on the first locks, which the host may make instead of the
+    /// first step. Returns how many leases to keep: those before the first refusal. The host must release the
+    /// others, because holding them while waiting for an earlier lock could deadlock. It must then call
     /// [advance](Self::advance).
     pub fn tried(self, granted: impl IntoIterator<Item = bool>) -> usize {
         granted.into_iter().take(self.locks).take_while(|granted| *granted).count()
@@ -79,7 +78,7 @@ impl Chain {
     }
 }
 
-/// When a lease that is not extended automatically is renewed, while its holder waits for another lock.
+/// The schedule for extending a lease while its holder waits for another lock, if automatic extension is off.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Renewal {
     /// The lease's TTL.

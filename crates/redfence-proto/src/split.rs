@@ -12,7 +12,7 @@ use crate::{NodeSet, Quorum};
 /// The lock key at one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Sighting {
-    /// The node did not respond, or has no key and no vote: a holder may be counting on it.
+    /// The node did not respond, or has neither a key nor a vote. It may be part of a holder's quorum.
     Unknown,
     /// There is no key.
     Free,
@@ -86,16 +86,16 @@ impl Votes {
 /// A client's connections at the start of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Connections {
-    /// The first attempt does not wait for connections.
+    /// The connections are already open, so the first attempt does not wait for them.
     pub are_open: bool,
     /// Some connection has been unused for [`IDLE`](crate::patience::IDLE).
     pub has_idle: bool,
 }
 
 impl Connections {
-    /// Whether to repeat an attempt without a quorum, because these connections were dead. `broken` counts
-    /// those that failed during the attempt, and `is_connecting` tells whether a slow step is delaying a new
-    /// one.
+    /// Whether to repeat an attempt that reached no quorum, because it probably used dead connections.
+    /// `broken` counts the connections that failed during the attempt. `is_connecting` tells whether a slow
+    /// step, such as a name lookup, is delaying a new connection.
     pub const fn were_dead(self, attempt: u32, broken: usize, is_connecting: bool) -> bool {
         attempt == 1 && (self.has_idle && broken > 0 || self.are_open && is_connecting)
     }
@@ -137,7 +137,7 @@ impl TryOnce {
             return Next::Blocked;
         }
         if self.reads >= Self::MAX_READS {
-            // Keys that keep changing are a lock that passes quickly from one holder to the next.
+            // If the keys keep changing, report the lock as held: it is passing quickly between holders.
             return if settled && !open { Next::Blocked } else { Next::Held };
         }
         let pause = ((round_trip * 2).max(Self::MIN_PAUSE_RANGE) * self.reads.min(6)).mul_f64(jitter);

@@ -6,8 +6,8 @@ use core::time::Duration;
 
 /// A moment on the host's clock, in microseconds since an origin that only the host knows.
 ///
-/// The machine compares and adds; it never reads a clock. The live host counts suspended time where
-/// the platform can (see `lock::clock`), the simulation uses virtual time, the model counts ticks.
+/// The machines never read a clock. The production host counts suspended time where the platform can (see
+/// `lease::clock`), the simulation uses virtual time, and the model counts ticks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Timestamp(u64);
 

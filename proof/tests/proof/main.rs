@@ -16,7 +16,7 @@ use redfence_proof::rules::Rules;
 
 use queries::Proof;
 
-/// The long proofs, and those of their wrong variants that every run checks.
+/// The slow proofs, each with the wrong variants that are checked even without `--ignored`.
 const QUICK_CONTROLS: [(&str, &[&str]); 2] = [
     ("exclusion", &["minority", "no-margin", "grant-beside-rival", "no-copy"]),
     ("seats", &["same-generation", "limit-copies-of-a-majority"]),
@@ -38,7 +38,8 @@ fn main() {
         }
         for possibility in &proof.possible {
             let test = format!("{name}::possible::{}", possibility.about);
-            // Models of the whole invariant of seats are slow to find. Its example schedules always run.
+            // Skip the vacuity checks of `seats.rules` by default, because they are slow. Its example
+            // schedules always run.
             let is_slow = name == "seats" && possibility.part == "possible";
             trials.push(
                 trial(test, Prover::Z3, move || proof.check_satisfiable(possibility))

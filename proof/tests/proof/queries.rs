@@ -44,7 +44,8 @@ impl Proof {
         if unproven.is_empty() { Ok(()) } else { Err(format!("{prover}: {}", unproven.join(", "))) }
     }
 
-    /// Uses z3, because cvc5 does not search for models over unbounded integers.
+    /// Checks that the query has a model. Uses z3, because cvc5 does not search for models over
+    /// unbounded integers.
     pub(crate) fn check_satisfiable(&self, possibility: &Obligation) -> Result<(), String> {
         match self.solve(Prover::Z3, "possible", possibility)? {
             Verdict::Sat => Ok(()),

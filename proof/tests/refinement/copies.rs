@@ -66,8 +66,8 @@ fn many_more_executions_with_copied_servers_take_only_proved_steps() {
     println!("{:?}", check(&rules(), Mutants::NONE, 300..20_000).unwrap());
 }
 
-/// Node 0 moves to host 3, which grants with node 1. A client that still reaches host 0 then tries it with
-/// node 2.
+/// Node 0 is copied from host 0 to host 3, and a client acquires the lock on hosts 3 and 1. A client with the
+/// old list then tries to acquire it on hosts 0 and 2.
 fn original_beside_its_copy(mutants: Mutants, addresses: Addresses) -> Result<System<'static>, String> {
     let mut system = System::with_spares(mutants, 3, addresses, 1)?;
     system.move_node(0)?;

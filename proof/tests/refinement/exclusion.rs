@@ -4,8 +4,11 @@
 //! Whenever a session reports a win, a round of the rules must have won and must stay valid for at least as
 //! long.
 //!
-//! The owners of the rules are the quarantine (0), the leases (odd) and their tombstones (even). The
-//! conflict value is an entry of each lease that it lists.
+//! The rules treat every entry at a node as belonging to an `Owner`, numbered as follows: 0 is the
+//! quarantine, each odd number is a lease, and the next even number is that lease's tombstone. A key with the
+//! conflict value counts as an entry of each lease that it lists.
+//!
+//! As in the rules, `n` is a node, `o` such an owner number, `r` a round, and `j` a run of a join.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,7 +176,7 @@ impl<'t> Replay<'t> {
         let earlier = self.best_round.get(&round.client).copied().unwrap_or(r);
         let best_round = if remaining(earlier)? > remaining(r)? { earlier } else { r };
         if let Event::Acquired { valid_until, .. } | Event::Extended { valid_until, .. } = event {
-            // From here on, the session and the rules count down by the same clock.
+            // One comparison of the validities suffices, because both now count down on the client's clock.
             let (believed, proved) =
                 (to_i64(valid_until.since(now).as_micros() as u64), 10 * remaining(best_round)?);
             let is_over = believed == 0 && round.role != Role::Holder;
@@ -225,7 +228,8 @@ impl<'t> Replay<'t> {
             if round.role == Role::Holder && round.round != Round::Grant && round.win.is_some() {
                 let parent = [self.world.value("parent", &[r])];
                 ensure(self.world.is("believed", &parent)?, || "a holder extends after its validity".into())?;
-                // Only a break, or too short a quarantine, exempts a holder from the Quarantine theorem.
+                // Exempt the round from the Quarantine theorem only if a break, or too short a quarantine,
+                // has already interrupted its lease.
                 if !self.world.is("unbroken", &parent)? {
                     self.world.set("timely", &[r], 0);
                 }
@@ -283,7 +287,7 @@ impl<'t> Replay<'t> {
         self.tombstones_read.extend(
             ended.filter(|entry| entry.owner != Owner::CONFLICT).map(|entry| (j, lease(entry.owner))),
         );
-        // A rejoin reads its targets only to find what it can delete.
+        // Take no `read` step at a rejoining node, which is read only to find keys to delete.
         if self.world.value("first", &[j]) == 0 && self.world.is("ours", &[j, n])? {
             return Ok(());
         }
@@ -316,7 +320,7 @@ impl<'t> Replay<'t> {
         let mut page = Vec::from_iter((quarantine > 0).then_some(QUARANTINE));
         for Entry { kind, owner, life: ttl } in entries {
             match kind {
-                // The lock key is one value, so writing it decides the entries of all leases.
+                // Include all leases, because they share one lock key, which this write replaces.
                 Kind::Lease(_) => page.extend(self.leases()),
                 Kind::Tombstone(_) if *owner == Owner::CONFLICT => {}
                 Kind::Tombstone(_) => page.push(lease(*owner) + 1),
@@ -360,7 +364,8 @@ impl<'t> Replay<'t> {
         self.step("admit", &[("J", j), ("N", n)])
     }
 
-    /// A single node keeps its entries, which equals reading them and writing them back at once.
+    /// Takes a `read` step if the cluster has one node, and returns whether it did. The code leaves that
+    /// node's entries in place, which the rules express as reading them and writing them back.
     fn read_if_single_node(&mut self, j: i64, n: i64) -> Result<bool, String> {
         let is_alone = self.max_ttls.len() == 1;
         if is_alone {
@@ -370,8 +375,8 @@ impl<'t> Replay<'t> {
         Ok(is_alone)
     }
 
-    /// Takes the step `bury` if the run has read the lease's tombstone, and `given` is too short to protect
-    /// the lease.
+    /// Takes the step `bury`, which drops an ended lease, if the run has read the lease's tombstone and the
+    /// TTL `given` to the node is too short to protect the lease. Returns whether it took the step.
     fn try_bury(&mut self, j: i64, n: i64, o: i64, given: i64, after: &Server) -> Result<bool, String> {
         let should_bury =
             self.tombstones_read.contains(&(j, o)) && !self.world.is("enough", &[j, n, o, given])?;
@@ -442,7 +447,8 @@ fn lease(owner: Owner) -> i64 {
     2 * attempt(owner) + 1
 }
 
-/// The remaining TTL of the node's entry for owner `o`, which the rules call `life`.
+/// The milliseconds left on one of the node's entries, or 0 if it is absent (`life` in the rules). `o`
+/// selects the entry: the quarantine if it is 0, a lease if it is odd, and otherwise a tombstone.
 fn remaining_ttl(node: &Server, o: i64) -> i64 {
     to_i64(match o {
         QUARANTINE => node.quarantine,

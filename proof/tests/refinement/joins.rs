@@ -99,7 +99,8 @@ impl Joiner {
                     ensure(epoch == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
                 }
                 claims += usize::from(matches!(request, Request::Claim { .. }));
-                // A raise into another run's epoch is a catch-up, and closes nothing.
+                // Count only raises into this run's own epoch. Any other is a catch-up, which does
+                // not close the run.
                 raises += usize::from(matches!(request, Request::Raise { epoch, .. } if epoch == self.epoch));
             }
             requests.push(Message {
@@ -160,13 +161,13 @@ impl System<'_> {
         }
         let run = self.join()?;
         self.joiners[run].unreachable = (self.rng.u8(..4) == 0).then(|| self.rng.usize(..self.list.len()));
-        // A run that is much faster than the clients overtakes their rounds.
+        // Sometimes finish the join at once, so that it overtakes the clients' rounds in flight.
         if self.rng.u8(..3) == 0 { self.finish(run).map(drop) } else { Ok(()) }
     }
 
     pub(crate) fn join(&mut self) -> Result<usize, String> {
         let run = self.joiners.len();
-        // The numeric order of epochs must not matter.
+        // Choose the epoch at random, to check that the numeric order of epochs does not matter.
         let epoch = self.rng.u64(1 << 20..1 << 53);
         let mut settings = settings(self.quorum, epoch, self.mutants, &mut self.rng);
         settings.plan.trust_restarts = self.trusts_restarts;
@@ -199,7 +200,7 @@ impl System<'_> {
         let joiner = &mut self.joiners[run];
         let response = if joiner.unreachable == Some(node.index()) { Response::Failed } else { response };
         if matches!(response, Response::Probed(_)) {
-            // Safety must not depend on `same_process`.
+            // Report `same_process` at random, to check that safety does not depend on it.
             joiner
                 .rejoin
                 .learn(node, History { lineage, same_process: self.lists_differ && self.rng.bool() });

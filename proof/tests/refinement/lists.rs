@@ -1,4 +1,4 @@
-//! Executions in which each node has two hosts, and clients disagree about which one to use.
+//! Executions in which each node has two *hosts* (server machines), and clients disagree about which to use.
 //!
 //! With N nodes, position `n` of a client's list has host `n` or `n + N`. A node moves when one of them
 //! starts with the other's data, or without data. The other keeps running.
@@ -44,8 +44,8 @@ impl System<'_> {
         self.restart_from(self.list[position], self.nodes[original].clone()).map(drop)
     }
 
-    /// Most faults wait until the listed hosts vote again, so that most bootstraps meet the assumption of the
-    /// rules.
+    /// Whether to skip a fault. Most are skipped while a listed host has no vote, so that most bootstraps
+    /// meet the proof's assumption about bootstraps.
     pub(crate) fn skips_a_fault(&mut self) -> bool {
         let is_recovering =
             self.list.iter().any(|host| record_after_handshake(&self.nodes[*host].state).epoch.is_none());

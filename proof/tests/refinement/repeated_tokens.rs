@@ -1,5 +1,5 @@
-//! Four schedules that repeat a token in a simpler protocol, which keeps each lock's counter outside the node
-//! record, and whose raises name no epoch.
+//! Four schedules that would repeat a token in a simpler protocol: one that keeps each lock's counter outside
+//! the node record, and moves a node to a new epoch without checking its current one.
 //!
 //! Where a single safeguard of the production code prevents the repetition, a mutant without that safeguard
 //! must take a step that the rules forbid.

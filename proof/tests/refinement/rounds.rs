@@ -1,7 +1,7 @@
 //! The rounds of a trace, with what the exclusion rules fix in advance: quorum, epoch and TTL.
 //!
-//! These are only known afterwards, so the trace is read once before it is replayed. A wrong choice
-//! here cannot hide a fault: the replay checks every reply and every win against the rules.
+//! These values are known only once a round has ended, so a first pass infers them before the replay. A wrong
+//! inference cannot hide a fault, because the replay checks every reply and every win against the rules.
 
 use std::collections::BTreeMap;
 
@@ -81,8 +81,9 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
 }
 
 impl InferredRound {
-    /// Chooses the epoch in which most nodes accepted. Unless they are a quorum and the session has won, the
-    /// round's quorum is all nodes. Replies to a confirm round concern only the token, and are ignored.
+    /// Sets the round's epoch, preferring one in which a quorum accepted it. If the session won, the
+    /// accepting nodes become the round's quorum; otherwise that remains all nodes. Replies to a confirm
+    /// round concern only the token, and are ignored.
     fn choose_quorum(&mut self, trace: &[TraceEvent], quorum: Quorum) {
         let mut accepted: BTreeMap<u64, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
         for (at, trace_event) in
@@ -99,7 +100,8 @@ impl InferredRound {
             {
                 let Stand { number, epoch } = vote;
                 let first = accepted.entry(epoch).or_default().entry(node).or_insert((at, number));
-                // If a check was executed twice, the session may have received either reply.
+                // If a check was executed twice, use the longer TTL, since the session may have
+                // received either.
                 if self.role == Role::Check && number > first.1 {
                     *first = (at, number);
                 }

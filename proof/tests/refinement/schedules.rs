@@ -51,8 +51,9 @@ fn a_confirmation_does_not_count_a_copied_key() {
     assert_needs_safeguard(confirmation_of_a_copy, Mutant::ConfirmCountsCopy, "no quorum of one epoch");
 }
 
-/// A run gives up on its claim of node 1, which another run admits. It raises that node, which then loses
-/// its data and receives the old claim. Its empty page must not refute A's lease.
+/// A rejoin's claim of node 1 times out, and a second rejoin admits that node. The first rejoin raises it to
+/// copy from it, but the node then loses its data and receives the delayed claim. Its empty index must not
+/// count as evidence that the lease has ended.
 fn late_claim_at_a_source(mutants: Mutants) -> Result<System<'static>, String> {
     let mut system = System::bootstrapped(None, mutants, 5)?;
     assert!(system.acquire(&[0, 1, 2])?.is_some(), "all nodes are free");
@@ -65,7 +66,7 @@ fn late_claim_at_a_source(mutants: Mutants) -> Result<System<'static>, String> {
     system.deliver_all(|message| message.from == run && !claims(message))?;
     system.run_whole_join()?;
     system.wipe(0)?;
-    // Without a later wall clock, the run would yield to the generation that the other run took.
+    // Report wall clocks. Without them, the first rejoin would stop on seeing the second one's generation.
     system.has_clocks = true;
     let late =
         system.in_flight.iter_mut().find(|message| claims(message) && message.node == 1).ok_or("no claim")?;

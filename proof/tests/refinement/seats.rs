@@ -1,9 +1,9 @@
 //! Replays a trace with copied servers as steps of `rules/seats.rules`.
 //!
-//! Each admission creates a server of the rules, which its host represents until it loses data or is admitted
-//! again. A voter's epoch, seat, roster, counter and key must follow the rules, and every lease and token
-//! that a session reports must be a win. The replay ends where a bootstrap violates the assumption of the
-//! rules.
+//! Each admission of a host creates a new `Server` in the rules. The host represents that server until it
+//! loses data or is admitted again. A voter's epoch, seat, roster, counter and key must follow the rules, and
+//! every lease and token that a session reports must be a win. The replay ends at a bootstrap that violates
+//! the assumption in `docs/proof.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::token_rules::{self, attempt, ensure, index, record_after_handshake, t
 use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 use crate::wins::{Win, wins};
 
-/// The key under which a replay is counted that ended early, because a bootstrap violated the assumption.
+/// The key in `StepCounts` for replays that ended early at a bootstrap which the proof does not cover.
 pub(crate) const UNCOVERED_BOOTSTRAP: &str = "uncovered bootstrap";
 
 /// The owner of an absent key, and of the conflict value. It sends no requests.
@@ -271,11 +271,13 @@ impl<'t> Replay<'t> {
         if is_due { self.step("establish", &[("J", j), ("Q", raised)]) } else { Ok(()) }
     }
 
-    /// A bootstrap takes all its steps at its first admission, because the claimed servers no longer change.
+    /// Takes all of a bootstrap's earlier steps at its first admission. They can be deferred because the
+    /// claimed servers do not change meanwhile.
     fn on_bootstrap(&mut self, j: i64, after: &Server) -> Result<(), String> {
         self.set_roster(j, after);
         let claimed = self.claimed.remove(&j).unwrap_or_default();
-        // The assumption excuses only generations that the run could not know.
+        // Check that the new generations exceed all that the claimed nodes had recorded. The proof's
+        // assumption covers only generations that the bootstrap could not read.
         for (n, seat) in claimed.iter().flat_map(|(_, seating)| (0..).zip(&seating.roster)) {
             let is_new = self.world.value("roster", &[j, n]) > to_i64(seat.generation);
             ensure(is_new, || format!("a bootstrap takes no new generation of seat {n}"))?;

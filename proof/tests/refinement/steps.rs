@@ -112,7 +112,7 @@ fn random_request(rng: &mut Rng) -> Payload {
     }
 }
 
-/// Usually a small value; sometimes one near the maximum counter, or near the limit of a hint's lead.
+/// Returns a counter that is usually small, and sometimes near `MAX_NUMBER` or `MAX_HINT_LEAD`.
 fn random_counter(rng: &mut Rng) -> u64 {
     match rng.u8(..12) {
         0 => MAX_NUMBER - rng.u64(..2),

@@ -22,8 +22,9 @@ use crate::token_rules::{ASSUMPTION, TokenRules, owner};
 use crate::trace::{Exchange, ExecutedRequest, Sender, TraceEvent};
 
 pub(crate) struct System<'r> {
-    /// The token rules, which follow each event at once and veto the loss of all counters. With them, keys
-    /// are also evicted. Without them, the trace is for the exclusion rules.
+    /// If set, each event is checked against the token rules as it occurs, keys may be evicted, and
+    /// events that would lose all counters are skipped. If `None`, the trace is replayed against
+    /// other rules afterwards.
     pub(crate) token_rules: Option<TokenRules<'r>>,
     pub(crate) trace: Vec<TraceEvent>,
     pub(crate) rng: Rng,
@@ -173,7 +174,7 @@ impl<'r> System<'r> {
         // Prefer the older messages.
         let last = self.rng.usize(..self.in_flight.len());
         let message = self.in_flight.remove(self.rng.usize(..=last));
-        // A join awaits many replies, and would rarely finish at the sessions' fault rate.
+        // Inject fewer faults into joins, which await many replies and would otherwise rarely finish.
         let is_run = matches!(message.from, Sender::Join(_));
         if self.rng.u8(..self.delay_one_in * if is_run { 4 } else { 1 }) == 0 {
             self.delayed.push(message);
@@ -213,7 +214,7 @@ impl<'r> System<'r> {
         self.tick(max_millis)
     }
 
-    /// Most clocks run at the limit of what the rules allow: the nodes' fast, and the clients' slow.
+    /// Advances all clocks. Most drift as far as the rules allow: nodes run fast, and clients slow.
     fn tick(&mut self, max_millis: u64) -> Result<(), String> {
         let mut rng = self.rng.fork();
         let mut slack = || if rng.u8(..8) == 0 { rng.u64(..=max_millis / 8) } else { 0 };
@@ -240,7 +241,7 @@ impl<'r> System<'r> {
 
     /// Restarts all servers. Any number of them may lose their data.
     fn power_cut(&mut self) -> Result<(), String> {
-        // With copied servers, nothing is proved once a quorum has lost its data.
+        // With copied servers, lose data less often, because nothing is proved once a quorum has lost it.
         let losses = self.rng.u8(..=if self.addresses.is_some() { 1 } else { 3 });
         (0..self.nodes.len())
             .try_for_each(|node| if self.rng.u8(..3) < losses { self.wipe(node) } else { self.restart(node) })

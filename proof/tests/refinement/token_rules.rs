@@ -194,13 +194,15 @@ impl<'r> TokenRules<'r> {
                 let kept = self.world.value("number", &[n]);
                 ensure(kept == to_i64(vote.number), || format!("tells {} and keeps {kept}", vote.number))?;
             }
-            // The rules let any client delete a key, and have no extension. Here both need the owner (R5).
+            // Check that only the owner extends or deletes its key (R5). The token rules do not check that:
+            // they let any client delete a key, and have no extension.
             (Operation::Renew { owner, .. }, Reply::Mine(_)) => self.check_key_owner(n, owner)?,
             (
                 Operation::Request(Request::Release { owner }) | Operation::End { owner, .. },
                 Reply::Released | Reply::Mine(Stand { number: 1.., .. }),
             ) => {
-                // The exclusion rules check which owners a conflict value stands for.
+                // Let any owner release a conflict value. The exclusion rules check which owners it
+                // stands for.
                 self.check_key_owner(n, owner).or_else(|_| self.check_key_owner(n, Owner::CONFLICT))?;
                 self.step("end", &[("N", n)])?;
             }
@@ -248,7 +250,7 @@ impl<'r> TokenRules<'r> {
         self.step("admit", &[("R", run), ("N", n), ("V", floor), ("Q", nodes)])
     }
 
-    /// Records what a run learns from the reply to a request or a probe, on which its raises depend.
+    /// Records what a join learns from a node's reply, which the rules require for its later steps.
     fn on_join_reply(
         &mut self,
         run: i64,

@@ -1,6 +1,7 @@
 //! The leases and tokens that sessions have won in a trace, as rounds of `rules/seats.rules`.
 //!
-//! The replay checks every reply and every win, so a wrong choice here cannot hide a fault.
+//! The rounds are inferred. A wrong inference cannot hide a fault, because the replay checks every
+//! reply and win.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 #[derive(Debug)]
 pub(crate) struct Win {
     pub(crate) owner: Owner,
-    /// `None` for a lease.
+    /// The token, if this is the win of a token. `None` for the win of a lease, which is a separate round.
     pub(crate) token: Option<u64>,
     pub(crate) ttl: u64,
     pub(crate) start: usize,

@@ -85,7 +85,8 @@ pub const ACQUIRE: &str = concat!(
     include_str!("lua/acquire.lua"),
 );
 
-/// The same for classic Redlock. KEYS lock; ARGV owner, TTL, two unused arguments, entry.
+/// The grant of classic Redlock, refused during another waiter's turn. KEYS lock; ARGV owner, TTL, two unused
+/// arguments, entry.
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]
 pub const ACQUIRE_CLASSIC: &str = concat!(
     "local function grant() return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) end\n",
@@ -111,7 +112,8 @@ pub const RELEASE: &str = concat!(
 );
 
 impl Script {
-    /// The text that the driver sends: [`text`](Self::text), with the wait list where it has a part.
+    /// The script that a driver sends: [`text`](Self::text), plus the wait list's code for a grant
+    /// or release.
     pub const fn with_wait_list(self) -> &'static str {
         match self {
             Self::Acquire => ACQUIRE,

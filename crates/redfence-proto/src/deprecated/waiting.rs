@@ -86,8 +86,8 @@ impl<W> Line<W> {
     }
 }
 
-/// How many releases each node has published. A waiter takes one before an attempt, so that a
-/// release during the attempt wakes it afterwards.
+/// How many releases each node has published. A waiter takes a snapshot before an attempt, so that a release
+/// during the attempt wakes it afterwards.
 pub type Snapshot = [u32; MAX_NODES];
 
 /// The releases of one lock, as the nodes publish them.

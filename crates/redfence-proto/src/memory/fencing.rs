@@ -87,8 +87,8 @@ impl Conditions<'_> {
     }
 }
 
-/// The next token. `u64::MAX` has none and is returned unchanged, so the refusal of its stale write
-/// lasts only until it reads again.
+/// Returns the next larger token. `u64::MAX` is returned unchanged, so a stale write under that token is
+/// refused only until its holder reads the key again.
 pub const fn successor(token: FencingToken) -> FencingToken {
     FencingToken::from_wire(token.get().saturating_add(1))
 }
@@ -96,7 +96,7 @@ pub const fn successor(token: FencingToken) -> FencingToken {
 /// Why a commit was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// The token is late or stale. This is the mark that refuses it.
+    /// The token is below a mark, or is stale. The value is the mark that refuses it.
     Fenced(FencingToken),
     /// The key does not have the expected version.
     Conflict,

@@ -33,7 +33,8 @@ pub fn may_have_expired(age: Duration) -> bool {
 /// The bounds of one update.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Bounds {
-    /// The most conflicts without the lock or under one lease, and the most leases.
+    /// The limit on conflicts, counted separately without the lock and under each lease. It also limits the
+    /// number of leases that may be lost.
     pub attempts: u32,
     /// How often one failed request is resent.
     pub resends: u32,
@@ -128,7 +129,7 @@ pub enum Outcome {
     Applied(u64),
     /// The function left this version as it is.
     Kept(u64),
-    /// The update is applied at most once.
+    /// The write may or may not be applied, but never more than once.
     Unknown,
     /// Every attempt met a conflict.
     Conflicts,
@@ -166,9 +167,11 @@ pub struct Update {
     consecutive_conflicts: u32,
     conflicts: u32,
     leases_lost: u32,
-    /// The first lease was inherited. Its loss uses up no attempt, because part of its time had passed.
+    /// The first lease was passed on by the previous update. Losing it does not count as an attempt, because
+    /// part of its validity was already used.
     inherited_lease: bool,
-    /// The value was inherited with that lease, so the key was not reserved. A conflict uses up no attempt.
+    /// The value was inherited with the lease, so no read has reserved the key. A conflict then does not
+    /// count as an attempt.
     unreserved: bool,
 }
 
@@ -301,7 +304,8 @@ impl Update {
 
     fn lease_lost(&mut self) -> Step {
         self.leases_lost += 1;
-        // After a refused token, one more lease tells whether the lock's tokens are behind.
+        // After a refused token, acquire the lock again even at the limit, to learn whether its tokens are
+        // behind the store's.
         if self.has_lost_all_leases() && self.seen.is_none() {
             return self.end(Outcome::LeaseLost);
         }

@@ -13,7 +13,8 @@ pub trait Entries: Store {
     fn is_quarantined(&mut self) -> bool;
     /// Whether the owner has a tombstone.
     fn is_ended(&self, owner: Owner) -> bool;
-    /// Lets the owner's tombstone live at least this many milliseconds. An existing one keeps its ending.
+    /// Creates or extends the owner's tombstone, to last at least this many milliseconds. An existing
+    /// tombstone keeps its `Ending`.
     fn end(&mut self, owner: Owner, ending: Ending, remaining_ttl: u64);
 }
 
@@ -84,7 +85,7 @@ fn end<S: Entries>(
     Ok(Reply::Mine(Stand { number: remaining_ttl, epoch: epoch.unwrap_or(0) }))
 }
 
-/// The longest TTL sizes the quarantine of a later bootstrap.
+/// Keeps the longest TTL in the node record, where it determines the quarantine of a later bootstrap.
 fn record_ttl<S: Store>(store: &mut S, ttl: Ttl, mutants: Mutants) -> Result<(), Obstacle> {
     let mut record = store.record()?;
     if let Some(terms) = record.terms.as_mut().filter(|terms| terms.longest < ttl.as_millis())

@@ -234,8 +234,8 @@ fn acquire(
     NextPhase::Held(HeldPhase::begin(config, now, token, keep_alive, out))
 }
 
-/// Starts to remove the entry before it reports the failure, so that an immediate retry does not queue behind
-/// its own entry.
+/// Fails the acquisition. The entry's removal starts before the failure is reported, so that an immediate
+/// retry does not queue behind that entry.
 fn fail(config: &Config, failure: AcquireFailure, out: &mut Vec<Output>) -> NextPhase {
     let leaving = LeavePhase::begin(config, false, None, out).map_or(NextPhase::Done, NextPhase::Leaving);
     out.push(Output::Event(Event::Failed(failure)));

@@ -25,8 +25,8 @@ pub struct Config {
     pub retry: Backoff,
     /// The minimum number of retries of a removal, before an entry with its own lease is left to expire.
     pub leave_rounds: u32,
-    /// How long after the acquisition the watch begins. It costs a request, and most holds end
-    /// before anybody could need it.
+    /// How long after the acquisition to start watching the entry for deletion. The delay saves a request for
+    /// short holds, which are the usual case.
     pub watch_after: Duration,
     /// The mutants in force; none in a shipped build.
     pub mutants: Mutants,
@@ -64,10 +64,11 @@ pub enum Liveness {
 impl Liveness {
     /// The margin to subtract from a granted TTL, so that the holder stops before its entry expires.
     ///
-    /// A session needs a further third of the TTL. ZooKeeper's leader expires sessions, and another server
-    /// reports a session's activity to it within half a tick. An idle session pings after 0.15 of its
-    /// timeout. If that server is cut off from the leader, the leader's count can therefore start that much
-    /// before the holder's. With a timeout of three ticks or more, the sum is less than a third.
+    /// A ZooKeeper session needs a further third of the TTL, because the leader, which expires sessions,
+    /// learns of their activity late. An idle session pings after 0.15 of its timeout, and the server that it
+    /// is connected to tells the leader within half a tick. If that server is cut off, the leader's countdown
+    /// can start before the holder's by the sum of these delays. With a timeout of three ticks or more, the
+    /// sum is less than a third of it.
     pub fn margin(self, granted: Duration, drift: Drift) -> Duration {
         // A duration that is not a valid TTL gets the largest margin.
         let drift = drift.margin(Ttl::from_duration(granted).unwrap_or(Ttl::MAX));

@@ -254,7 +254,7 @@ impl LostPhase {
         }
     }
 
-    /// Lets the entry expire. One that belongs to a session cannot, and is removed when its TTL has passed.
+    /// Lets the entry expire. An entry of a session never expires by itself, so it is removed after its TTL.
     fn keep(mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         match (config.liveness, self.removal) {
             (Liveness::Lease, _) | (_, Removal::Done) => NextPhase::Done,

@@ -8,8 +8,9 @@
 //! it. A node may forget a list at any time. It must do so when a rejoin by release 0.4.0 may have added an
 //! owner.
 //!
-//! In a page or a write, the list is a run of entries for the same lock, directly before the conflict value.
-//! A host that keeps no lists applies them in order, and ends with that value.
+//! In a page or a write, the list is encoded as one entry per owner, directly before the lock's
+//! entry with the conflict value. A host that keeps no lists applies the entries in order, and so
+//! stores the conflict value.
 
 use std::collections::BTreeSet;
 
@@ -55,8 +56,9 @@ impl Owners {
         })
     }
 
-    /// Applies an operation to the list of a key with this value. A release removes its owner. The last owner
-    /// becomes the key's value instead, so that the same release deletes it.
+    /// Updates the list for an operation on a key that has `value`. A release removes its owner
+    /// from the list. If that was the last owner, it also becomes the key's value, so that the
+    /// release then deletes the key.
     pub fn apply(&mut self, operation: Operation, value: &mut Owner) {
         if let Operation::Request(Request::Release { owner }) | Operation::End { owner, .. } = operation
             && *value == Owner::CONFLICT
@@ -77,7 +79,9 @@ impl Owners {
         Self::new(all.filter(|owner| self.contains(*owner) && other.contains(*owner)))
     }
 
-    /// Whether writing `needed` would remove an owner. A node that has no list may be unable to keep one.
+    /// Whether this list has an owner that `needed` lacks, so that the key should be rewritten. A
+    /// conflict value without a list is rewritten only to a single owner, because its node may be
+    /// unable to store lists.
     pub(super) fn exceeds(&self, needed: &Self) -> bool {
         match self.covers_all_owners() {
             true => needed.value() != Owner::CONFLICT,

@@ -42,7 +42,8 @@ impl Floor {
         self.counter_bound.saturating_sub(self.clock + HIGH_LEAD + 1)
     }
 
-    /// The floor. With `exact` it is 0 if no node has counters, so that only the operator's floor applies.
+    /// Returns the floor. It is 0 if `exact` is set and no node has counters, so that only the operator's
+    /// floor applies.
     pub(crate) fn value(self, exact: bool) -> u64 {
         if exact && self.counter_bound == 0 {
             return 0;

@@ -209,8 +209,8 @@ impl<const MAX: usize> Join<MAX> {
         let is_lost = self.plan.start == Start::UnlessLost
             && !self.with(Counters::Kept).is_empty()
             && !self.quorum.is_reached_by(known.len());
-        // A probe is not atomic. Another client's bootstrap can complete between two replies, which looks
-        // like a loss of data. A probe that begins now finds that bootstrap on every node.
+        // Probe once more, because a probe is not atomic. Another client's bootstrap can complete between two
+        // replies, which looks like a loss of data. A new probe finds that bootstrap on every node.
         if (is_lost || !voters.is_empty()) && !self.has_rechecked {
             self.has_rechecked = true;
             return self.ask(Phase::Probing, self.quorum.all());
@@ -241,7 +241,8 @@ impl<const MAX: usize> Join<MAX> {
         {
             return self.admit();
         }
-        // While the last claim was in flight, the first nodes may have been admitted, used and wiped.
+        // Probe again: while the last claim was in flight, other nodes may have been admitted, used
+        // and wiped.
         self.max_counter = 0;
         self.ask(Phase::ProbingAgain, self.nodes_where(|_| true))
     }
@@ -253,7 +254,7 @@ impl<const MAX: usize> Join<MAX> {
             return if !self.can_bootstrap(claimed) {
                 self.done(JoinOutcome::Stopped { at: self.claimed.without(claimed) })
             } else if new.is_empty() || !self.with(Counters::Kept).is_empty() {
-                // If some nodes have counters, the others may have lost theirs, and must not pass for new.
+                // Mark no node as new if some have counters, because the others may have lost theirs.
                 self.admit()
             } else {
                 self.ask(Phase::MarkingNew, new)
@@ -267,8 +268,8 @@ impl<const MAX: usize> Join<MAX> {
         self.raise()
     }
 
-    /// Every node is marked before any is admitted, so that an interruption does not look like a loss of
-    /// data.
+    /// Admits the nodes only if all are marked as new, so that an interrupted bootstrap does not
+    /// look like a loss of data.
     fn after_marking_new(&mut self) -> Step {
         let marked = self.showing_claim().without(self.with(Counters::Missing));
         if self.can_bootstrap(marked) {
@@ -324,7 +325,8 @@ impl<const MAX: usize> Join<MAX> {
     }
 
     fn merge_record(&mut self, record: &Record) {
-        // A counter that was read in an earlier phase may have grown since.
+        // Take the floor only from a raise or a bootstrap's second probe. Counters read earlier may
+        // have grown.
         let sets_floor = match self.phase {
             Phase::Admitting => return,
             Phase::Raising => true,
@@ -342,8 +344,8 @@ impl<const MAX: usize> Join<MAX> {
         }
     }
 
-    /// Where the admitted nodes' counters start. It is strictly above every counter, because an old dump may
-    /// hold a key whose owner could confirm the largest again.
+    /// Where the admitted nodes' counters start. It is strictly above the largest counter, because the owner
+    /// of a key in an old dump could otherwise get that counter confirmed as its token.
     fn floor(&self) -> u64 {
         let floor =
             if self.is_bootstrap() { self.max_counter.max(self.plan.floor) } else { self.max_counter };

@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::Timestamp;
 use crate::mutant::{Mutants, mutated};
 
-/// How long after a raise its rejoin is assumed to have read the index once.
+/// A rejoin is assumed to finish its first read of the index within this time of starting the new epoch.
 const INDEX_READ_WINDOW: Duration = Duration::from_secs(2);
 
 /// The longest TTL that a node has reported or granted. It sizes the quarantine of a bootstrap.

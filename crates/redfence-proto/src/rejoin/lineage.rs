@@ -1,8 +1,9 @@
 //! Letting a voter catch up with an existing epoch (`R26`).
 //!
-//! If voters in different epochs were always united in a new one, two clients that each cannot reach a
-//! different node would draw epochs for ever: each strands the node that the other needs. But a voter cannot
-//! be moved to just any epoch, because a round that a rejoin has made fail could then still win.
+//! If voters in different epochs were always united in a new one, two clients that each cannot
+//! reach a different node would create epochs for ever: each leaves behind a node that the other
+//! needs. But a voter cannot be moved to just any epoch. In an earlier one, it could complete a
+//! round whose lease a rejoin did not copy.
 //!
 //! Each epoch therefore records some epochs that preceded it, and any client may raise a voter from one of
 //! those. Nothing is copied, since that voter has kept its data.
@@ -17,7 +18,8 @@ const MAX_PREDECESSORS: usize = 16;
 /// An epoch, and some of those that preceded it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Lineage {
-    /// The epoch. A raise by release 0.4.0 leaves a node with the lineage of its previous one.
+    /// The epoch that this lineage describes. It can differ from the node's epoch, because release 0.4.0 does
+    /// not update the lineage when it raises a node.
     pub epoch: u64,
     /// The epochs that the rejoin saw before its first raise, and their predecessors. The latest come first.
     pub earlier: Vec<u64>,

@@ -20,8 +20,8 @@ pub enum Command {
     Read {
         /// The join's new epoch.
         epoch: u64,
-        /// Whether the node must be claimed for that epoch, or else vote in it. Accepting either would be
-        /// unsafe: a delayed claim can reach a source that has lost its data.
+        /// If true, the node must have this epoch's claim; if false, it must vote in this epoch. Accepting
+        /// either would be unsafe: a delayed claim can reach a source that has lost its data.
         claimed: bool,
         /// [`Page::next`] of the previous page.
         after: Option<String>,
@@ -32,8 +32,8 @@ pub enum Command {
         epoch: u64,
         /// The node grants no new lock for at least this many milliseconds.
         quarantine: u64,
-        /// An entry with a TTL of 0 deletes the key. Any other replaces another owner's key, and never
-        /// shortens the TTL of its own.
+        /// An entry with a TTL of 0 deletes the key. Any other entry sets the key, replacing another owner's
+        /// value. If the owner is unchanged, the key's TTL is never shortened.
         entries: Vec<Entry>,
     },
 }

@@ -77,7 +77,7 @@ pub const POLL: Duration = Duration::from_millis(500);
 /// After this many pauses and round trips without progress, another client's rejoin is presumed dead.
 const TAKEOVER_PAUSES: u32 = 4;
 
-/// The upper limit on those pauses, which grow with each page that the other rejoin has copied.
+/// The most pauses before a takeover. Their number grows with each page that the other rejoin has copied.
 const MAX_TAKEOVER_PAUSES: u32 = 24;
 
 /// One run, on up to `MAX` nodes. Repeat it with a new epoch until it ends with [`JoinOutcome::NotNeeded`],
@@ -259,18 +259,19 @@ impl<const MAX: usize> Rejoin<MAX> {
         &self.survey.settings.plan
     }
 
-    /// After the last probe, fixes the generations of the claimed nodes. `before`: the seats before the
-    /// claims.
+    /// After the second probe, chooses the generations of the claimed nodes. `before` has the seats as they
+    /// were before the claims. Returns a step only if the run must stop.
     fn take_seats(&mut self, before: &[Seat]) -> Option<Step> {
         let join = self.join.as_ref().filter(|join| join.phase == join::Phase::ProbingAgain)?;
         let Survey { settings, probes, roster, .. } = &mut self.survey;
-        // The join also admits a node whose reply to the claim was lost.
+        // Check all nodes, because the join also admits a node whose reply to the claim was lost.
         for node in settings.quorum.all().iter() {
             let probe =
                 probes[node.index()].as_ref().filter(|probe| probe.record.joining == Some(join.plan.epoch));
             let (Some(probe), Some(index)) = (probe, roster.seat_of(node)) else { continue };
-            // Another run may have taken over since this node replied. A greater generation would displace
-            // the server that it admits.
+            // Stop if the seat has a new generation that may be more recent than this node's reply.
+            // Another run may have taken over, and a still greater generation would displace the
+            // server that it admits.
             let seat = roster.seats[index];
             if before.get(index).is_some_and(|old| old.generation < seat.generation)
                 && !seat.precedes(probe.time)

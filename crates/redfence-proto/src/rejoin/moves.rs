@@ -1,4 +1,4 @@
-//! Whether a client leaves a working connection when the node's name leads to another server.
+//! Whether a client leaves a working connection when the node's host name resolves to another server.
 //!
 //! Either choice is safe, because a connection can break or stay open at any time (`R22`). But following a
 //! wrong name is costly: an empty server would take the seat from a healthy voter, and a majority of them

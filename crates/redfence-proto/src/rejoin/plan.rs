@@ -80,7 +80,8 @@ pub enum JoinOutcome {
         /// The nodes.
         at: NodeSet,
     },
-    /// Too few nodes have kept their token counters, and this client may not bootstrap the rest.
+    /// Too few nodes have kept their token counters, and this client's settings forbid a bootstrap
+    /// in that case.
     NumbersLost {
         /// The nodes that have kept their counters.
         known: NodeSet,

@@ -8,9 +8,9 @@
 //! proved, and allows any server to rejoin as a new one.
 //!
 //! The rest of this module keeps two servers from taking a seat from each other for ever. Each seat records a
-//! digest of its server's address, and an old server at another address is *replaced*. A client that spells
-//! the addresses differently goes by the node record, and then by the position in its list. A wrong guess
-//! costs a silent node its vote until it has rejoined.
+//! digest of its server's address, and an old server at another address is *replaced*. If a client writes the
+//! addresses differently, no digest matches, so it infers a server's seat from the node record, or else from
+//! the position in its list. If it wrongly takes a silent node's seat, that node must rejoin to vote again.
 
 use super::message::Probe;
 use super::seat::{Seat, Seating};
@@ -30,7 +30,7 @@ pub(super) struct Roster {
     pub(super) outdated: NodeSet,
     /// The outdated servers that were still voting after a successor was admitted at the same address.
     pub(super) superseded: NodeSet,
-    /// The other outdated servers whose seat has since been recorded at another address.
+    /// The outdated servers, other than superseded ones, whose seat is now recorded at another address.
     pub(super) moved: NodeSet,
     /// Superseded servers whose successor was admitted so recently that it is presumed to be running.
     pub(super) deferred: NodeSet,
@@ -43,7 +43,7 @@ struct ProbedServer<'a> {
     address_digest: u64,
     /// Its seat, according to its own record.
     own: Option<(usize, Seat)>,
-    /// It has not restarted since it voted, so its record is not from an old dump.
+    /// The server has not restarted since it last voted, so its record is not from an old dump.
     is_same_process: bool,
 }
 
@@ -51,7 +51,7 @@ impl Roster {
     /// Assigns the seats. If `address_digests` is empty, membership is not tracked.
     pub(super) fn of(probes: &[Option<Probe>], address_digests: &[u64], same_process: NodeSet) -> Self {
         let clusters = || probes.iter().flatten().filter_map(|probe| Some(probe.record.terms?.cluster));
-        // The join refuses nodes of different clusters.
+        // Assign no seats if the nodes belong to different clusters, because the join refuses them anyway.
         if address_digests.len() != probes.len() || clusters().min() != clusters().max() {
             return Self::default();
         }
@@ -109,8 +109,8 @@ impl Roster {
         }
         let seat = &mut self.seats[index];
         seat.generation = seat.next_generation(probe.time, is_replacement);
-        // A bootstrap keeps the recorded addresses. If it were interrupted, a client that spells them
-        // differently would otherwise conclude that most nodes have moved.
+        // Keep the recorded address in a bootstrap. Otherwise, after an interrupted one, a client that writes
+        // the addresses differently would conclude that most nodes have moved.
         if is_replacement || !is_bootstrap {
             seat.place = address_digests[node.index()];
         }
@@ -125,8 +125,8 @@ impl Roster {
         Some(Seating { seat: self.seat_of(node)?, roster: self.seats.clone() })
     }
 
-    /// What to record at a voter whose seat another server has, so that it does not later pass for an old
-    /// dump.
+    /// The seating to store on a server that has lost its seat to another. It marks the seat as vacated, so
+    /// that the server is not mistaken for an old dump after a restart.
     pub(super) fn vacated(&self, node: NodeId, probe: &Probe) -> Option<Seating> {
         let (seat, mut roster) = (probe.seating.as_ref()?.seat, self.seats.clone());
         *roster.get_mut(seat)? = Seat::VACATED;
@@ -153,7 +153,8 @@ impl Roster {
             && own.is_none_or(|(seat, own)| own.generation == 0 && held[seat]);
         let is_original =
             |seat: &Seat| if server.votes() { seat.generation == 0 } else { seat.replacements() == 0 };
-        // If another server of this list has its seat, this one was not replaced, and may take a free seat.
+        // A server may take any free seat if it is new, or if another listed server has its recorded seat. In
+        // that case the list names both, so neither replaces the other.
         let may_move = is_new(probe) || own.is_some_and(|(seat, _)| held[seat]);
         let seat = self
             .free_seat_at(address_digest)
@@ -167,8 +168,8 @@ impl Roster {
         };
         self.occupants[seat] = Some(node);
         let latest = self.seats[seat];
-        // Once any server has been admitted, a server without a generation at an unknown address may be the
-        // one that it replaced.
+        // Make a voter rejoin, unless it predates seats and is known to be its seat's original server. Once
+        // any seat has a generation, a voter at an unknown address may be a server that was replaced.
         let is_known = latest.place == address_digest || self.seats.iter().all(|seat| seat.generation == 0);
         if server.votes() && !(predates_seats && latest.generation == 0 && is_known) {
             self.displaced.insert(node);
@@ -185,7 +186,8 @@ impl Roster {
         }
     }
 
-    /// The seat of a non-voter whose record may be an old dump of that seat's latest server, at any address.
+    /// The seat that a non-voter has recorded, if it may return to it: the seat's address is unchanged, or
+    /// the record may be an old dump of the seat's latest server.
     fn former_seat(&self, server: &ProbedServer<'_>) -> Option<usize> {
         let (seat, own) = server.own.filter(|(seat, _)| !server.votes() && self.is_free(*seat))?;
         let latest = self.seats[seat];
@@ -227,7 +229,8 @@ fn latest_seats(probes: &[Option<Probe>], address_digests: &[u64]) -> Vec<Seat> 
             .iter()
             .map(|&address_digest| Seat { generation: 0, place: address_digest })
             .collect();
-        // The voters of an older cluster have no seats yet, so rival runs must agree on an order.
+        // If the cluster predates seats, sort them by address digest, so that concurrent rejoins
+        // agree on their order.
         if !probes.iter().flatten().all(is_new) {
             seats.sort_unstable();
         }

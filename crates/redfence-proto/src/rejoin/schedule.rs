@@ -16,7 +16,7 @@ const REJOIN_WAIT_TIMEOUTS: u32 = 8;
 /// A recovery with no waiting left.
 const RECOVERABLE_NOW: Availability = Availability::Recovering(Duration::ZERO);
 
-/// For this long, a voter that refused its raise triggers no further raise.
+/// For this long after a voter has refused a new epoch, no other epoch is created just for that voter.
 const RAISE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// What a caller needs of the nodes.
@@ -49,7 +49,7 @@ pub struct Schedule {
     last_availability: Option<(Availability, Timestamp)>,
     /// When a quorum was last seen in one epoch.
     last_quorum_at: Option<Timestamp>,
-    /// Voters that refused a raise, and until when they are left in their old epoch.
+    /// Voters that refused to enter a new epoch, and until when they are left in their old one.
     stragglers: Option<(NodeSet, Timestamp)>,
     /// Consecutive rejoins without success.
     failures: u32,
@@ -120,8 +120,8 @@ impl Schedule {
 
     /// Notes the outcome of the rejoin that began at `began`. Returns whether it differs from the one before.
     ///
-    /// `stragglers` have refused a raise, and `replaced` says that a server was replaced. `jitter` draws a
-    /// random number in 0..1.
+    /// `stragglers` are the voters that refused the new epoch, and `replaced` says that a server was
+    /// replaced. `jitter` draws a random number in 0..1.
     pub fn conclude(
         &mut self,
         outcome: JoinOutcome,
@@ -166,8 +166,9 @@ impl Schedule {
         if is_due || goal == Goal::Extend || self.meets(goal, began) { REJOIN_WAIT_TIMEOUTS } else { 1 }
     }
 
-    /// When a waiting caller should start another rejoin, if the last one was interrupted. An extension
-    /// cannot be postponed, so it also starts one if the last is older than its own round.
+    /// When a waiting caller should start another rejoin, if the last one was interrupted. An
+    /// extension cannot be postponed, so it also starts a rejoin if none has observed the nodes
+    /// since its round `began`.
     pub fn again(&self, goal: Goal, began: Timestamp) -> Option<Timestamp> {
         let outdated = goal == Goal::Extend && self.last_availability.is_some_and(|(_, at)| at <= began);
         self.not_before.filter(|_| self.stopped || outdated)

@@ -3,14 +3,16 @@
 use core::fmt;
 use core::str::FromStr;
 
-/// Every admission adds a multiple of this to the generation. The remainder counts the servers that took the
-/// seat without its data, which are the only admissions that release 0.4.0 counts.
+/// Every admission adds a multiple of this to the generation. The generation modulo this value counts the
+/// replacements: servers that took the seat without its data. Release 0.4.0 counts only those admissions.
 const GENERATION_STRIDE: u64 = 1 << 20;
 
-/// A clock beyond this many milliseconds, in the year 2248, must not exhaust the generations.
+/// Clocks from this many milliseconds on (the year 2248) are ignored, so that they cannot exhaust
+/// the generations.
 const MAX_CLOCK_MS: u64 = 1 << 43;
 
-/// Milliseconds for which an original cannot take its seat back. Its address may be cached for that long.
+/// For this many milliseconds after a copied server's admission, the original cannot take the seat back.
+/// Clients may resolve the shared address to the original for that long.
 const RECLAIM_DELAY_MS: u64 = 60_000;
 
 /// One node's position in the cluster, which outlasts its server.
@@ -32,7 +34,7 @@ pub struct Seating {
 }
 
 impl Seat {
-    /// What a server records of its own seat once a client has found it voting beside its successor.
+    /// The value that a server stores for its own seat once it is known to have a successor.
     pub(super) const VACATED: Self = Self { generation: 0, place: 0 };
 
     pub(super) const fn replacements(self) -> u64 {
@@ -49,8 +51,9 @@ impl Seat {
         time > 0 && (self.generation / GENERATION_STRIDE).abs_diff(time / 1_000) < RECLAIM_DELAY_MS
     }
 
-    /// The next generation. Safety needs only a greater one. Following the server's clock also puts it above
-    /// those that abandoned runs have left on silent nodes, which would otherwise cost the server its vote.
+    /// Returns the next generation. Any greater value would be safe. It is derived from the server's clock so
+    /// that it also exceeds generations that abandoned runs left on silent nodes. Such a generation would
+    /// otherwise revoke the server's vote when its node returns.
     pub(super) const fn next_generation(self, time: u64, is_replacement: bool) -> u64 {
         let strides =
             if self.precedes(time) { time / 1_000 } else { self.generation / GENERATION_STRIDE + 1 };

@@ -45,7 +45,7 @@ impl Series {
     /// Begins a run, and adapts its settings to the earlier ones.
     pub fn begin(&mut self, settings: &mut Settings) {
         self.runs += 1;
-        // Runs that keep interrupting each other give way for longer.
+        // Wait longer for other clients' runs after each interruption, so that one run can finish.
         settings.plan.courtesy *= self.interruptions + 1;
         settings.previous = core::mem::replace(&mut self.previous, settings.plan.epoch);
     }
@@ -70,7 +70,8 @@ impl Series {
             JoinOutcome::Joined { .. } | JoinOutcome::Started { .. } => {
                 let achieved = self.achieved.map_or(outcome, |earlier| merge(earlier, outcome));
                 self.achieved = Some(achieved);
-                // A voter that keeps missing its raise must not keep the series going.
+                // Count a run that admitted no node as an interruption, so that the series ends even if a
+                // voter keeps missing the new epoch.
                 let reunited = matches!(outcome, JoinOutcome::Joined { admitted, .. } if admitted.is_empty());
                 self.interruptions = if reunited { self.interruptions + 1 } else { 0 };
                 if self.interruptions > MAX_INTERRUPTIONS || self.runs >= MAX_RUNS {
@@ -79,7 +80,7 @@ impl Series {
                     Sequel::Run
                 }
             }
-            // Every run changes the epoch, so one that a node refused is not repeated at once.
+            // Retry, unless the nodes replied with errors: each futile run would change the epoch again.
             JoinOutcome::Stopped { at } if self.interruptions < MAX_INTERRUPTIONS && !is_refused(at) => {
                 self.interruptions += 1;
                 Sequel::Pause(RETRY_BACKOFF.delay(self.interruptions - 1, jitter()))

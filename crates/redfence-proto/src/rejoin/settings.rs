@@ -21,7 +21,7 @@ pub struct Settings {
     pub places: Vec<u64>,
     /// The epoch of this client's previous run, whose claims are taken over without waiting.
     pub previous: u64,
-    /// Voters that have just refused a raise. No further raise is made only for their sake.
+    /// Voters that have just refused to enter a new epoch. No other epoch is created just for them.
     pub stragglers: NodeSet,
 }
 

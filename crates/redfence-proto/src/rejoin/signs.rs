@@ -12,7 +12,8 @@ pub struct Signs {
 }
 
 impl Signs {
-    /// Notes one reply. Returns whether its node has no vote, or is in another epoch than the previous one.
+    /// Records one reply. Returns whether the node has no vote, or its epoch differs from the
+    /// previous vote's.
     pub fn note(&mut self, node: NodeId, reply: Reply) -> bool {
         match reply {
             Reply::Empty => {

@@ -21,7 +21,7 @@ pub enum Availability {
     Ready,
     /// Any client can restore the quorum, and new locks are granted after this long.
     Recovering(Duration),
-    /// Waiting does not help: a join would end like this.
+    /// Waiting does not help, because a join would end with this outcome.
     Blocked(JoinOutcome),
 }
 
@@ -67,15 +67,18 @@ impl Survey {
     fn exclude_old_servers(&mut self, same_process: NodeSet) {
         let Roster { replaced, displaced, outdated, superseded, moved, deferred, .. } = self.roster;
         let Settings { quorum, plan, .. } = self.settings;
-        // Attaching a replica changes a server's replication ID, which revokes its vote. If it is replaced,
-        // it must record that now: after a restart, it would look like an old dump.
+        // Also count as running a server that lost its vote without a restart, as when attaching a replica
+        // changes its replication ID. If it was replaced, it must record that now, because after a restart it
+        // would look like an old dump.
         let is_unmarked = |probe: &Probe| {
             probe.record.joining.is_none() && !probe.seating.as_ref().is_none_or(Seating::is_vacated)
         };
         let running = self.voters().union(same_process.intersection(self.nodes_where(is_unmarked)));
-        // The command also makes the host reconnect, so it goes to some servers that have no vote to revoke.
+        // Some of these servers have no vote to revoke. They get the revocation because it makes
+        // the host reconnect.
         let mut unseated = replaced.intersection(running).union(displaced).union(superseded);
-        // A bootstrap of old servers would found a second cluster beside their successors.
+        // Without a quorum, a bootstrap follows. Exclude old servers, which would form a second cluster
+        // beside their successors.
         if !quorum.is_reached_by(self.voters().without(replaced).len()) {
             unseated = unseated
                 .union(outdated.intersection(self.nodes_where(|probe| probe.record.joining.is_none())));
@@ -131,7 +134,8 @@ impl Survey {
         self.roster.superseded
     }
 
-    /// Whether this node may lack a valid lease, so that a report must count it against no owner (`R27`).
+    /// Whether this node may have lost a valid lease. If so, a status report must not take a missing key as
+    /// evidence that the lock is not held (`R27`).
     pub fn may_lack_leases(&self, node: NodeId) -> bool {
         // Nodes that have never been bootstrapped have lost nothing, and can hold the locks of other clients.
         let is_unused = self.nodes_where(|probe| probe.record.high.is_some()).is_empty()

@@ -14,7 +14,8 @@ use crate::mutant::mutated;
 use crate::{ByNode, NodeId};
 
 impl<const MAX: usize> Rejoin<MAX> {
-    /// Whether the probe under way can decide a floor. Otherwise it only matters whether a node has counters.
+    /// Whether the counters in the current probe can affect the token floor. If not, the hash records only
+    /// whether a node has counters.
     fn reads_counters(&self) -> bool {
         self.join.as_ref().is_some_and(Join::is_bootstrap)
             || self.floor.has_clock()
@@ -63,7 +64,8 @@ impl<const MAX: usize> ByNode for Rejoin<MAX> {
             .hash(state);
         self.survey.roster.hash_node(node, state);
         self.join.iter().for_each(|join| join.hash_node(node, state));
-        // Except for this mutant, the join has all that is still needed of the latest complete probe.
+        // Hash the latest complete probe only for this mutant. Otherwise the join's state has all that later
+        // steps need of it.
         if mutated!(settings.plan.mutants, CopyBeforeRaise) {
             self.survey.probes.get(at).and_then(Option::as_ref).map(|probe| probe.record.epoch).hash(state);
         }

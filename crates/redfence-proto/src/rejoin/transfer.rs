@@ -8,10 +8,11 @@
 //! read -> read again -> write -> read a third time -> correct
 //! ```
 //!
-//! A source counts only once its whole index has been read. Its value for a lease is the shortest TTL that
-//! any read showed, or 0 if one lacked the lease. Every quorum that includes the target also includes one of
-//! any N - quorum + 1 sources, so the target needs the lease for as long as the value of that rank. In a
-//! bootstrap any node may have lost data, so every node needs the largest value.
+//! A *source* is a node that is copied from, and a *target* one that is copied to. A source counts only once
+//! its whole index has been read. Its TTL for a lease is the shortest that any read showed, or 0 if a read
+//! lacked the lease. With k = N - quorum + 1, every quorum includes one of any k sources, so a lease cannot
+//! outlast the k-th shortest of their TTLs. The target gets that TTL. In a bootstrap any node may have lost
+//! data, so every node gets the longest.
 //!
 //! One read is enough for safety. The second keeps short holds from being copied, and the third removes
 //! copies of leases that were released meanwhile. A correction that sets a key can undo a release, so another
@@ -100,7 +101,8 @@ impl Transfer {
         transfer
     }
 
-    /// The nodes to ask next, which are none at the end. It moves on to the next stage where one is complete.
+    /// Begins the next stage if the current one is complete. Returns the nodes to ask, or none if
+    /// the copy is over.
     pub(super) fn advance(&mut self) -> NodeSet {
         while self.tasks.is_empty() && !self.targets.is_empty() {
             let has_leases = self.source_leases.values().any(|leases| !leases.is_empty());
@@ -261,7 +263,8 @@ impl Transfer {
             ttls[rank - 1]
         };
         let owners: BTreeSet<_> = values.iter().flatten().flat_map(|(owners, _)| owners.iter()).collect();
-        // The tombstone of a broken conflict says nothing about other conflicts.
+        // Drop the owners that have a tombstone, except the conflict value. All locks share that value, so
+        // its tombstone may come from the break of another lock.
         let alive = owners
             .into_iter()
             .filter(|owner| *owner == Owner::CONFLICT || !self.tombstones.contains_key(owner));

@@ -1,12 +1,15 @@
-//! Tells a reader that does not wait whether it is queuing behind a writer or behind other readers.
+//! Whether a reader in `try_acquire` stays in the gate's queue: it waits for readers, but not
+//! for a writer.
 //!
-//! The time in the queue does not tell, because it grows with the number of readers. So a reader marks its
-//! owner value at the gate. The mark affects only how long others queue, and never who is admitted.
+//! The time spent in the queue does not distinguish the two, because it grows with the number of readers. A
+//! reader therefore marks the owner value with which it takes the gate. The mark affects only how long others
+//! queue, and never who is admitted.
 
 use crate::Owner;
 use crate::role::Role;
 
-/// How many checks may find the gate unchanged. On Redis they outlast the lease of a reader that has died.
+/// The reader gives up after this many checks that find the same holder. On Redis, that is long enough for a
+/// dead reader's lease on the gate to expire.
 const MAX_UNCHANGED: u32 = 8;
 
 /// The holder of the gate.
@@ -20,7 +23,7 @@ pub enum GateHolder {
     Unknown,
 }
 
-/// Decides how long a reader that does not wait stays in the gate's queue.
+/// Decides how long a reader in `try_acquire` stays in the gate's queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct GateWait {
     last: Option<GateHolder>,

@@ -1,9 +1,9 @@
 //! Lets several readers of one client enter under one lease on the gate.
 //!
 //! Each reader runs its own [`Entry`](super::Entry), and needs an extension that began after it got its slot.
-//! A lease has one extension at a time, so the readers share those too. Joining the one under way would be
-//! wrong: the nodes may have executed it before the gate was broken, and the slot may have come after a
-//! writer had cleared it.
+//! A lease has one extension at a time, so the readers also share extensions. A reader must not rely on one
+//! that is already in flight: after the nodes executed it, the gate may have been broken, and a writer may
+//! have cleared the slot before the reader got it.
 
 /// The extensions of a shared lease, and the slots that its readers have chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -35,7 +35,7 @@ impl SharedLease {
         (self.ended.0 >= extension).then_some(self.ended.1)
     }
 
-    /// Returns whether the caller is the first to choose this slot. Any other would only be refused.
+    /// Returns whether the caller is the first reader to choose this slot. A later one's attempt would fail.
     pub const fn choose(&mut self, slot: u32) -> bool {
         let before = self.chosen;
         self.chosen |= 1 << (slot % super::MAX_READERS);

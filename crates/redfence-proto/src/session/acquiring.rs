@@ -89,7 +89,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             if now >= until && !mutated!(config.mutants, NoElapsedCheck) {
                 return Decision::Lost(AcquireFailure::ValidityExhausted);
             }
-            // One tombstone ends a lease, also one that was broken before it was won.
+            // Fail if any node has reported a tombstone: the lease was broken before the attempt won.
             if keys.tombstone.is_some() {
                 return Decision::Lost(AcquireFailure::Contended);
             }
@@ -110,7 +110,7 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             let reason = if slow { AcquireFailure::ValidityExhausted } else { AcquireFailure::NoQuorum };
             return Decision::Lost(reason);
         }
-        // Counters only rise, so confirming each new largest one only once bounds the confirm rounds.
+        // Start a confirm round only for a counter above the previous round's, which bounds their number.
         let largest = self.latest_votes.iter().flatten().map(|vote| vote.number).max().unwrap_or(0);
         if granted >= quorum.needed()
             && largest > self.confirm_counter

@@ -51,7 +51,7 @@ impl Config {
         self.node_timeout.min(Duration::from_secs(1))
     }
 
-    /// When the automatic extension is due that follows a round begun at `before`.
+    /// When the next automatic extension is due, if the previous round began at `before`.
     pub(super) fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
         let interval = self.extend?.interval;
         let at = before + interval;

@@ -39,7 +39,8 @@ pub(super) struct Extension<const MAX: usize> {
     votes: Votes<MAX>,
     /// Voters that do not have the key.
     denied: NodeSet,
-    /// The denying voters that have no key at all, and have not been sent a restoration yet.
+    /// The nodes in `denied` where no owner has the key, and where its restoration has not been
+    /// requested yet.
     absent: NodeSet,
     /// Nodes that failed or have no vote.
     failed: NodeSet,
@@ -139,7 +140,7 @@ impl<const MAX: usize> Extension<MAX> {
         !self.won && !config.quorum.is_reached_by(self.agreed(config).len() + self.outstanding(config).len())
     }
 
-    /// Whether so many voters deny the key that no quorum has it. Silence proves nothing.
+    /// Whether so many voters report the key missing that no quorum can have it. Silent nodes do not count.
     pub(super) fn proves_loss(&self, config: &Config) -> bool {
         config.quorum.is_blocked_by(self.denied.len())
     }

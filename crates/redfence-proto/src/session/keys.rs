@@ -23,13 +23,15 @@ pub(super) struct KeyTracker {
     pub(super) had_key: NodeSet,
     /// Nodes whose grant has no definite reply, and may still be executed.
     pub(super) unanswered: NodeSet,
-    /// Nodes that were sent a second grant while the first was unanswered. No reply settles both.
+    /// Nodes that were sent a second grant while the first was unanswered. Even after a reply, the other copy
+    /// may still arrive.
     pub(super) resent: NodeSet,
     /// Nodes whose grant has ended without a usable reply. It may have set the key, but cannot arrive later.
     pub(super) discarded: NodeSet,
     /// Nodes that were down or had no vote at the grant. A rejoin may copy the key to them.
     pub(super) unavailable: NodeSet,
-    /// The smallest epoch of any grant before the release. `None` where no rejoin copies keys.
+    /// The smallest epoch of any grant before the release. Always `None` in classic mode or with a single
+    /// node, where rejoins copy no keys.
     pub(super) epoch: Option<u64>,
     /// The rejoin that created `epoch` may read the index after the grant, and so copy the key.
     pub(super) is_epoch_new: bool,
@@ -95,18 +97,18 @@ impl KeyTracker {
         {
             self.unavailable.insert(node);
         }
-        // A negative reply to a later request does not settle the grant, which may still arrive on an older
-        // connection.
+        // Only a definite reply to the grant, or proof that the key was set, ends the doubt. After a negative
+        // reply to a later request, the grant may still arrive on an older connection.
         if granted || (is_grant && reply != Reply::Unknown) {
             self.unanswered.remove(node);
         }
     }
 
-    /// A release needs no tombstone at a node that is still in the epoch of the grant, unless a grant may
-    /// follow.
+    /// Decides which nodes write a tombstone with the first release. Normally only those that have left the
+    /// epoch of the grant do. All do if a resent grant may still arrive, or if that epoch is unknown.
     pub(super) fn choose_tombstone(&mut self, config: &Config) {
-        // With a single node, the tombstone follows the plain release. The node may not have loaded that
-        // script, and the next attempt would then overtake the release.
+        // With a single node, send a plain release first and the tombstone later. If the node had to load the
+        // tombstone's script first, the next attempt would overtake the release.
         if config.mode == Mode::Fenced
             && config.quorum.nodes() > 1
             && (!self.resent.is_empty() || self.lacks_epoch(config))

@@ -14,7 +14,7 @@ pub enum Round {
     Confirm,
     /// The n-th extension.
     Extend(u32),
-    /// Set the key at a node that lacks it, after the n-th extension, or for 0 after the acquisition.
+    /// Set the key at a node that lacks it, after the n-th extension. 0 means before the first extension.
     Restore(u32),
     /// Delete the key.
     Release,
@@ -60,8 +60,8 @@ impl Input {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
     }
 
-    /// The node has executed a request that sets the key, perhaps in part, but it must not count. Pass this
-    /// before the [`Reply::Unknown`] that stands for its reply.
+    /// Reports that the node has executed a request that sets the key, perhaps in part, but that its vote
+    /// must not count. Pass this before the [`Reply::Unknown`] that replaces the node's reply.
     pub const fn voided(node: NodeId) -> Self {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
     }
@@ -72,9 +72,8 @@ impl Input {
         Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
     }
 
-    /// From now on, automatic extensions ask for the longest TTL that this lease has asked for so far. It
-    /// follows the [`Extend`](Self::Extend) that raises the TTL of a lease that was granted with a shorter
-    /// one.
+    /// Makes automatic extensions use the longest TTL that this lease has requested so far. To raise a
+    /// lease's TTL permanently, pass this after an [`Extend`](Self::Extend) with the new TTL.
     pub const fn raise_ttl() -> Self {
         Self::Reply { node: NodeId::new(0), round: Round::NOTICE, reply: Reply::Extended }
     }

@@ -89,15 +89,16 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// Extends another session's lease to the configured TTL, and restores its missing keys. Reports
-    /// [`Event::Extended`] or [`Event::NotExtended`]. If it meets a tombstone, it completes that release.
+    /// [`Event::Extended`] or [`Event::NotExtended`]. If a node has the owner's tombstone, the session
+    /// releases the lease on all nodes.
     ///
     /// It sets no timer for the round: the host must answer every request.
     pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self::by_owner(config, owner, (Purpose::Renew, config.ttl), now, out)
     }
 
-    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid. In classic mode, the
-    /// host answers its extension as [`Operation::Renew`] would, with epoch 0.
+    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid. In classic mode, the host
+    /// must reply to the session's `Extend` request as [`Operation::Renew`] would, with epoch 0.
     pub fn check(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self::by_owner(config, owner, (Purpose::Check, Ttl::MIN), now, out)
     }
@@ -164,7 +165,8 @@ impl<const MAX: usize> Session<MAX> {
                 {
                     held.ttl = self.keys.max_ttl;
                 }
-                // Every input reports an expiry (`R7`). Other decisions wait for the reply that follows.
+                // Check for expiry, as on every input (`R7`). Other decisions wait for the reply
+                // that follows this notice.
                 if matches!(&self.phase, Phase::Held(held) if now >= held.valid_until()) {
                     self.check_lease(config, now, out);
                 }
@@ -205,8 +207,8 @@ impl<const MAX: usize> Session<MAX> {
             (Phase::Renewing(renewing), Input::Reply { node, round, reply }) => {
                 let all_replied = renewing.count(&mut self.keys, config, now, (node, round, reply), out);
                 if self.keys.tombstone.is_some() && renewing.extends() {
-                    // Complete the release, or failing extensions would keep a minority's keys alive beyond
-                    // the tombstones.
+                    // The lease has ended, so release it on all nodes. Otherwise further failing extensions
+                    // could keep its keys on a minority until the tombstones have expired.
                     self.release_by_owner(config, now, false, out);
                 } else if all_replied || self.keys.tombstone.is_some() {
                     self.phase = Phase::Done;
@@ -352,7 +354,8 @@ impl<const MAX: usize> Session<MAX> {
             true => self.keys.had_key,
             false => self.may_have_key(config, now),
         };
-        // Only a failed attempt can have no keys, and it reports no outcome of the release.
+        // Finish if no node can have the key. That happens only to a failed attempt, which reports
+        // no release.
         if targets.is_empty() && !report {
             self.phase = Phase::Done;
             return;

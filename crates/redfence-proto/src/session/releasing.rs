@@ -12,7 +12,8 @@
 //! - a node that had the key may have left the epoch of the grant, as it does before a rejoin reads it.
 //!
 //! A release by owner value and a break always leave tombstones, and succeed only when a quorum of one epoch
-//! has one. Classic grants ignore tombstones, so there a doubt ends after a number of repetitions.
+//! has one. Classic grants ignore tombstones, so in classic mode an unanswered grant is presumed lost after a
+//! fixed number of releases.
 
 use core::hash::{Hash, Hasher};
 
@@ -27,8 +28,8 @@ use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
 use crate::time::Timestamp;
 
-/// After this many rounds, a repeated `NotMine` settles a node even if its grant is in doubt. By then the
-/// node has read any request that was buffered on an old connection.
+/// After this many rounds, a node that replies `NotMine` again needs no further release, even if its grant is
+/// unanswered. By then the node has read any request that was buffered on an old connection.
 const ROUNDS_IN_DOUBT: u8 = 6;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -118,7 +119,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         let mut late_grant = self.late_grant.remove(node);
         let reply = match reply {
             Reply::Mine(Stand { number: remaining_ttl, epoch }) => {
-                // No grant can follow a tombstone.
+                // A late grant no longer matters, because the tombstone refuses it.
                 late_grant = false;
                 self.needs_resend.remove(node);
                 self.tombstones.note(node, Stand { number: 0, epoch });
@@ -182,7 +183,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         if keys.compare_epochs() {
             self.needs_resend = keys.possible_keys().union(keys.unavailable);
         }
-        // The key that refused a slow grant may be a copy of this attempt's own.
+        // During a rejoin, also release at the nodes that refused the grant. The key that they had may be the
+        // rejoin's copy of this attempt's key.
         if keys.is_epoch_new && keys.epoch.is_some() && !mutated!(config.mutants, RefusalSettles) {
             self.needs_resend = self.needs_resend.union(self.omitted(config));
         }
@@ -191,7 +193,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         self.leave_tombstones(keys, config, now, unsettled, out);
         let retries_exhausted = self.pending.is_empty() && !self.may_repeat(config);
         if self.report {
-            // The outcome also depends on the replies of nodes that do not have the key.
+            // Wait for all pending replies, because nodes without the key also affect the outcome.
             let all_replied = self.pending.is_empty()
                 && (unsettled.is_empty() || self.by_owner && !self.awaits_rejoin(config));
             let outcome = match self.verdict(config) {
@@ -209,7 +211,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         // Expired keys need no release. A release by owner value does not know when they expire.
         let keys_expired = now >= self.keys_expire_at && !self.by_owner;
-        // Any outstanding reply can show that the key was copied.
+        // If a rejoin could copy the key, wait for all replies, since any of them may show a new epoch.
         let is_complete = unsettled.is_empty() && (keys.epoch.is_none() || self.pending.is_empty());
         if !self.report && (is_complete || retries_exhausted || keys_expired) {
             return true;
@@ -233,7 +235,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             .fold(config.quorum.all(), NodeSet::without)
     }
 
-    /// Asks every other node for a tombstone, once a key may outlast the release.
+    /// Requests tombstones at the nodes that lack one, if a key may survive the release. Also sends the
+    /// releases in `needs_resend`.
     fn leave_tombstones(
         &mut self,
         keys: &mut KeyTracker,
@@ -278,7 +281,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         self.tombstones.largest(|one, other| other != 0 && (one == other || ignored))
     }
 
-    /// Whether no later round of this owner can win, where that is required.
+    /// Whether tombstones keep every later round of this owner from winning. Only a fenced release by owner
+    /// value needs that, so this is true for all other releases.
     fn is_final(&self, config: &Config) -> bool {
         !self.by_owner
             || config.mode == Mode::Classic
@@ -295,7 +299,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     }
 
     fn verdict(&self, config: &Config) -> Verdict {
-        // A node without a vote may have lost the key of a valid lease (`R27`).
+        // Ignore a missing key at a node without a vote, which may have lost the key of a valid
+        // lease (`R27`).
         let non_voters = self.tombstones.nodes_where(|vote| vote.epoch == 0 && config.compares_epochs());
         match config.quorum.verdict(self.released.len(), self.absent.without(non_voters).len()) {
             Verdict::Won if !self.is_final(config) => Verdict::Pending,
@@ -308,7 +313,8 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         if !self.is_final(config) {
             return config.quorum.all();
         }
-        // If a grant is in doubt, it may follow a `NotMine`. A tombstone refuses it, except in classic mode.
+        // `NotMine` is not final while a grant may still arrive, unless the node has a tombstone. Classic
+        // grants ignore tombstones.
         let has_tombstone = self.tombstones.nodes_where(|_| config.mode == Mode::Fenced);
         if self.may_be_copied(keys, config) {
             return config.quorum.all().without(has_tombstone);

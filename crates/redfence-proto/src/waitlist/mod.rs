@@ -10,7 +10,8 @@
 //! If that waiter is silent too, the others find the list stalled, and poll at the end of each turn.
 //! A waiter with an earlier ticket takes the turn from a later one, so nodes that disagree converge.
 //!
-//! The list only adds refusals. Losing it costs order, and never exclusion or a token.
+//! The list can only make a node refuse a grant. Losing it affects the order of waiters, but never mutual
+//! exclusion or tokens.
 //!
 //! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
 //! state of an [`Acquisition`](crate::acquisition::Acquisition) while it is listed.

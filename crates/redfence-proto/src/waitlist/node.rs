@@ -21,7 +21,7 @@ pub trait Store {
     /// The remaining TTL of the lock key, if it exists.
     fn held_for(&self) -> Option<Duration>;
 
-    /// The listed entries, in order. The waiter whose turn it is is not among them.
+    /// The listed entries, in order, excluding the waiter that has the turn.
     fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<Self::Member>>;
 
     /// How many listed entries precede this member's.
@@ -43,7 +43,8 @@ pub trait Store {
     fn notify(&mut self, member: &Self::Member, notice: Notice) -> bool;
 }
 
-/// For how long a free lock is reserved for someone other than `caller`. Such a request is refused.
+/// How much longer a free lock is reserved for a waiter other than `caller`, whose grant is refused
+/// meanwhile.
 pub fn reserved_for<S: Store>(store: &S, caller: Option<&S::Member>) -> Option<Duration> {
     let (current, left) = store.turn()?;
     (caller != Some(&current.member) && store.held_for().is_none()).then_some(left)

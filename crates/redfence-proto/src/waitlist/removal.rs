@@ -1,6 +1,6 @@
-//! Removing a waiter's entry from a node that failed to remove it.
+//! Retrying the removal of a waiter's entry after a node has failed to reply.
 //!
-//! A node that returns with the entry would reserve the lock for it, for a whole turn.
+//! If the node came back with the entry, it would reserve the lock for the departed waiter for a whole turn.
 
 use core::time::Duration;
 
@@ -28,7 +28,8 @@ impl EntryRemoval {
         self.has_failed = !has_reply;
     }
 
-    /// Once the waiter has ended: the pause after which to send that request again, if it is needed.
+    /// Returns the pause before the removal is retried, or `None` if no retry is needed. Call it once the
+    /// wait has ended.
     pub fn retry(&mut self, now: Timestamp, list_ttl: Duration) -> Option<Duration> {
         let expiry = *self.expiry.get_or_insert(now + list_ttl);
         (self.is_listed && self.has_failed && now < expiry).then_some(RETRY_INTERVAL)

@@ -19,15 +19,15 @@ pub const SHOW: &str = concat!(
     include_str!("../lua/waitlist/show.lua"),
 );
 
-/// Replaces the entry argument if the caller cannot use the list, and ignores it.
+/// Passed in place of the waiter's entry by a client that cannot use the list. Its grant then ignores turns.
 pub const UNORDERED: &str = "*";
 
-/// Followed by a lock key, names the sorted set of its waiters.
+/// The prefix of the sorted set of a lock's waiters. The lock key follows it.
 pub const LIST_PREFIX: &str = "redfence:waiters:";
 
-/// Followed by a lock key, names the key that says whose turn it is.
+/// The prefix of the key that records which waiter has the turn. The lock key follows it.
 pub const TURN_PREFIX: &str = "redfence:turn:";
 
-/// Followed by a client's ID, names its channel. No lock has such a channel, because lock keys cannot
-/// begin with `redfence:`.
+/// The prefix of a client's channel for notices. The client's ID follows it. It cannot collide with a lock's
+/// release channel, because lock keys cannot begin with `redfence:`.
 pub const CHANNEL_PREFIX: &str = "redfence:released:redfence:";

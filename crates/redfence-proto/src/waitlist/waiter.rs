@@ -11,14 +11,14 @@ use crate::retry::Backoff;
 use crate::tally::MAX_NODES;
 use crate::{NodeId, NodeSet, Quorum, Timestamp};
 
-/// Waiters far back in the list poll this rarely, unless their backoff is longer still.
+/// The longest interval between polls, unless the maximum backoff is longer.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Spreads the polls that follow the holder's expiry, per position.
+/// The extra delay for each position in the list, so that waiters do not all poll when the lock expires.
 const POLL_STAGGER: Duration = Duration::from_millis(10);
 
-/// A list in which a waiter advances by at most this many positions between two polls may be stalled: the
-/// release starts one turn, and the poll another.
+/// A list may be stalled if a waiter advances by at most this many positions between two polls. Even if no
+/// waiter uses its turn, the list advances twice: at the release, and at the poll.
 const MAX_STALLED_ADVANCE: u32 = 2;
 
 /// The settings of a [`Waiter`].
@@ -63,7 +63,8 @@ pub enum Input {
     Reply(NodeId, Reply),
     /// A node has published a notice.
     Notice(NodeId, Notice),
-    /// A quorum has published a release. Clients that do not know the list send no notice.
+    /// A quorum has published a release. This covers releases by clients without wait lists, which
+    /// start no turn.
     Released,
     /// The connection to a node was lost, and with it perhaps a notice or the entry.
     Disconnected,
@@ -100,8 +101,8 @@ enum Phase {
     Polling(Timestamp),
     Waiting,
     Attempting,
-    /// Backs off after a fault. The waiter keeps its ticket, so that an outage does not change the order.
-    /// Nodes that granted its attempt no longer list it, so that its own fault blocks no other waiter.
+    /// Backs off after a fault. The waiter keeps its ticket, so that an outage does not change the order. The
+    /// nodes that granted the failed attempt have removed its entry, so a faulty waiter blocks no other.
     BackingOff,
 }
 
@@ -118,7 +119,7 @@ pub struct Waiter<const MAX: usize = MAX_NODES> {
     outdated: NodeSet,
     /// Nodes that have given this waiter the turn since the latest poll.
     turn_nodes: NodeSet,
-    /// Nodes whose request the current attempt may overtake.
+    /// Nodes where a request to enter the list was in flight when the attempt began, and may arrive after it.
     overtaken: NodeSet,
     /// Consecutive polls that found this waiter first, behind a holder.
     polls_as_first: u8,
@@ -182,8 +183,8 @@ impl<const MAX: usize> Waiter<MAX> {
             (Phase::BackingOff, _) => {}
             (_, Input::Notice(node, Notice::Go)) => {
                 self.turn_nodes.insert(node);
-                // If the other nodes send no notice, they have lost the entry or given the turn to another
-                // waiter.
+                // Poll soon. If the other nodes send no notice, they have lost the entry or given the turn to
+                // another waiter.
                 self.wake_by(now + config.turn_timeout() / 8);
             }
             (_, Input::Notice(_, Notice::Next)) => {
@@ -225,8 +226,8 @@ impl<const MAX: usize> Waiter<MAX> {
         self.polls_as_first > 1
     }
 
-    /// The nodes to leave after a win, besides those that did not grant the lock: they may list this waiter
-    /// again after granting it.
+    /// The nodes whose lists to leave after a win even if they granted the lock, because a delayed poll may
+    /// have listed this waiter again.
     pub fn overtaken(&self) -> NodeSet {
         self.overtaken
     }
@@ -274,7 +275,7 @@ impl<const MAX: usize> Waiter<MAX> {
         let earlier = u32::from(self.failures);
         self.failures = self.failures.saturating_add(1);
         if contended {
-            // The first retry is immediate, and later ones fit into a turn.
+            // Retry at once the first time. Later, pause for at most half a turn, so that it does not expire.
             let pause = earlier.checked_sub(1).map(|retry| config.backoff.delay(retry, jitter));
             self.not_before = now + pause.unwrap_or_default().min(config.turn_timeout() / 2);
             self.faults = 0;
@@ -283,7 +284,7 @@ impl<const MAX: usize> Waiter<MAX> {
         self.faults = self.faults.saturating_add(1);
         self.phase = Phase::BackingOff;
         let pause = config.backoff.delay(u32::from(self.faults - 1), jitter);
-        // While nodes wait to rejoin, the first waiter renews its turn before it expires.
+        // If the lists still work, as during a rejoin, poll early enough to renew the turn before it expires.
         let listed = config.quorum.is_reached_by(self.list_entries().count());
         self.next_poll = Some(now + if listed { pause.min(config.turn_timeout() / 2) } else { pause });
     }
@@ -351,11 +352,11 @@ impl<const MAX: usize> Waiter<MAX> {
         })
     }
 
-    /// The pause before the next poll. Polls make up for lost notices, so they get rarer with the position,
-    /// and their total grows slowly with the list.
+    /// The pause before the next poll. Polls only make up for lost notices, so waiters further back poll less
+    /// often, and the total load grows slowly with the length of the list.
     ///
-    /// Only a poll passes on an unused turn, and the first waiter may be as silent as the one that has the
-    /// turn. In a stalled list, every waiter therefore polls when the turn ends.
+    /// An expired turn passes to the next waiter only when some waiter polls, and that next waiter may be
+    /// unresponsive too. In a stalled list, every waiter therefore polls when the turn ends.
     fn pause(&self, config: &Config, position: u32, is_stalled: bool, jitter: f64) -> Duration {
         let free = self.list_entries().map(|(_, entry)| match entry.obstacle {
             None => Duration::ZERO,
@@ -370,7 +371,7 @@ impl<const MAX: usize> Waiter<MAX> {
     }
 }
 
-/// The smallest value that a quorum does not exceed.
+/// The smallest value `v` such that a quorum of the values is at most `v`.
 fn quorum_bound<T: Ord + Default>(quorum: Quorum, values: impl Iterator<Item = T>) -> T {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();

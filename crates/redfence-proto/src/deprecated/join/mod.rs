@@ -18,7 +18,7 @@ pub struct Join<const MAX: usize = MAX_NODES> {
     inner: join::Join<MAX>,
     /// A step that is held back, and until when.
     delayed: Option<(Timestamp, Step)>,
-    /// The longest TTL that it has waited for since the claims.
+    /// The longest TTL that this join has waited out since its claims.
     waited: u64,
     /// How long it has given way to other joins, and a digest of their claims.
     yielded: (Duration, u64),
@@ -108,7 +108,7 @@ impl<const MAX: usize> Join<MAX> {
         Some(pause)
     }
 
-    /// New nodes have lost no lease, and the others must be a quorum to have granted one.
+    /// Whether a lease may have been lost. That requires a quorum of nodes that are not known to be new.
     fn may_have_lost_leases(&self) -> bool {
         let (quorum, new) = (self.inner.quorum, self.inner.with(Counters::Unused).len());
         !self.inner.with(Counters::Kept).is_empty() && quorum.is_reached_by(quorum.nodes() - new)

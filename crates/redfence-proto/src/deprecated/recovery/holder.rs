@@ -1,4 +1,4 @@
-//! The rules that a lease's holder follows so that nodes can recover around it.
+//! The rules that a lease's holder follows so that nodes can recover safely while it holds the lock.
 
 use core::time::Duration;
 
@@ -121,7 +121,8 @@ impl Holder {
     }
 
     fn may_have_copy(&self, config: &Config) -> NodeSet {
-        // A node that had a vote gets a copy only after a restart and a full wait.
+        // An early release skips the nodes that had another owner's key. They were voters, so they can get a
+        // copy only after a restart and a full wait.
         let wait: Duration = config.ttl.min(self.cap).as_duration();
         match self.granted {
             false => NodeSet::EMPTY,

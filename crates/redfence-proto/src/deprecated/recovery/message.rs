@@ -7,15 +7,15 @@ use crate::message::{Owner, Record, Request};
 /// What a recovery asks of one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Command {
-    /// Perform the handshake, and stamp the node if it has no valid stamp. The host supplies a stamp
-    /// id that was never used before.
+    /// Perform the handshake, and give the node a `Stamp` if it has no valid one. The host supplies a stamp
+    /// ID that was never used before.
     Probe {
         /// Take or renew the advisory right to recover this node, unless another client has it.
         turn: Option<u64>,
         /// The longest TTL that the client remembers, in milliseconds. It is kept with the stamp.
         longest: u64,
     },
-    /// List all keys that may be locks. Of those whose value has no [mark](Owner::marked), one is enough.
+    /// List all keys that may be locks. At most one key without a [mark](Owner::marked) need be listed.
     Scan {
         /// Fail unless the node has this stamp throughout.
         stamp: u64,

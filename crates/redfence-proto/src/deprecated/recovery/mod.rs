@@ -14,8 +14,8 @@
 //! * **What cannot be copied is waited for.** While a key without the [mark](crate::Owner::marked)
 //!   may be a lease, or keys cannot be listed, the cap does not apply.
 //!
-//! To the join, a node that is not cleared is one that does not respond, and its own waits end at
-//! once. The proof of token order allows both.
+//! The join sees a node that may not rejoin yet as unresponsive, and the join's own waits are skipped. The
+//! proof of token order allows both.
 
 mod holder;
 mod message;
@@ -50,7 +50,8 @@ pub struct Recovery {
     phase: Phase,
     asked: NodeSet,
     pause: Duration,
-    /// The previous survey showed a state that another client's join also produces for a moment.
+    /// The previous probe showed split epochs or lost counters. Another client's join can cause
+    /// either briefly.
     suspected: bool,
     /// When to look for leases again, after some could not be copied.
     rescan: Option<Timestamp>,
@@ -179,7 +180,7 @@ impl Recovery {
         }
     }
 
-    /// Whether it waits beyond the cap, because leases could not be copied.
+    /// Whether the recovery waits longer than the cap, because leases could not be copied.
     pub const fn is_uncapped(&self) -> bool {
         self.rescan.is_some()
     }
@@ -216,7 +217,8 @@ impl Recovery {
             return self.probe(true);
         }
         let (due, intact, longest) = (self.survey.due(), self.survey.intact(), self.survey.longest());
-        // Clients that took the turn at different nodes all defer to the same one.
+        // Choose the smallest ID, so that clients which took the turn at different nodes agree on
+        // one of them.
         let first = due.iter().filter_map(|node| self.survey.stamp(node)?.turn).min();
         let (targets, uncapped) = (due.without(intact), self.survey.needed(longest, false));
         let scope = Scope { quorum, intact, targets, optional: self.survey.age(due) >= uncapped };
@@ -278,7 +280,8 @@ impl Recovery {
                 _ => self.ask(at),
             },
             (Step::Ask(nodes), Clearance::Unstamped) => self.ask(nodes),
-            // The join has not used its epoch, and did not see the nodes that are still waiting.
+            // Probe again later: the join has not used its epoch, and nodes that must still wait
+            // were hidden from it.
             (
                 Step::Done(JoinOutcome::NotNeeded | JoinOutcome::Unanswered { .. }),
                 Clearance::Nodes { .. },

@@ -56,8 +56,8 @@ impl Survey {
         Some(needed.saturating_sub(self.age(NodeSet::only(node))))
     }
 
-    /// The time until a join can make progress: one node is enough beside a quorum of voters, and
-    /// otherwise all are needed.
+    /// The time until a join can make progress. If a quorum votes, that is the shortest remaining wait of any
+    /// node. Otherwise a bootstrap needs all nodes, so it is the longest.
     pub(super) fn wait(&self) -> Duration {
         let waits = self.responded().iter().filter_map(|node| self.remaining(node));
         if self.has_quorum() { waits.min() } else { waits.max() }.unwrap_or_default()

@@ -38,7 +38,7 @@ pub(super) struct Scope {
 pub(super) struct Transfer {
     pub(super) scope: Scope,
     keys: BTreeMap<String, [Holders; READS]>,
-    /// Reads completed in this cycle; after all of them, it is writing.
+    /// The reads completed in this cycle. Once it equals `READS`, the transfer is writing.
     reads: usize,
     /// When the second read began.
     since: Timestamp,
@@ -172,7 +172,8 @@ impl Transfer {
                 let mut write = |owner, left| {
                     self.writes.entry(node).or_default().push(Key { name: name.clone(), owner, left });
                 };
-                // A node without a vote still grants classic locks: its key may be the first of a quorum.
+                // Keep the target's own classic key. A node without a vote still grants classic locks, so the
+                // key may belong to an attempt that has yet to reach the other nodes.
                 if let Some(&(owner, left)) = first.get(&node)
                     && (owner.mark() == Some(Mode::Fenced) || self.copied.contains(&(node, owner)))
                     && later.iter().all(|read| scope.is_stale(read, owner))

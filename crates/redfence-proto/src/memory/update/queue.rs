@@ -20,8 +20,8 @@ use crate::Timestamp;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The most updates under one lease. Without a lease, the most that follow one read: an optimistic
-    /// writer elsewhere cannot get between writes that are one round trip apart.
+    /// The maximum number of updates under one lease or, without a lease, after one read. Writes that follow
+    /// each other without a read leave no gap for another process's optimistic update.
     pub updates: u32,
     /// The age from which a lease is no longer passed on.
     pub lease_age: Duration,
@@ -29,7 +29,7 @@ pub struct Limits {
     pub stall: Duration,
     /// How long no value is passed on after a conflict, or after a slow function under a lease.
     pub suspension: Duration,
-    /// A function that takes longer is slow. Under a lease, it needs a reservation.
+    /// An update function that runs longer than this is *slow*. Under a lease, it needs the key reserved.
     pub quick: Duration,
 }
 
@@ -79,7 +79,7 @@ pub struct Queue {
     /// When the queue last wrote the key or acquired its lock.
     last_progress: Timestamp,
     acquired: Timestamp,
-    /// Since when every update has awaited or held the lock.
+    /// The start of the current period in which every update has awaited or held the lock.
     locking_since: Option<Timestamp>,
     /// The updates that have ended since the acquisition, or since the last read without a lease.
     updates: u32,
@@ -161,8 +161,8 @@ impl Queue {
         !self.can_pass_lease(now) && std::mem::take(&mut self.handover.lease)
     }
 
-    /// Starts the first entry's new `update`, and returns what it inherits. The driver discards
-    /// the rest, and releases a lease among it. `accepts_value` is false if the update must read for itself.
+    /// Starts the first entry's new `update`, and returns what it inherits. The driver discards a value, and
+    /// releases a lease, that is not inherited. `accepts_value` is false if the update must read for itself.
     pub fn begin(&mut self, update: &mut Update, accepts_value: bool, now: Timestamp) -> Handover {
         let (handover, locks) = (std::mem::take(&mut self.handover), update.step == Step::Acquire);
         let lease = handover.lease && locks && self.can_pass_lease(now);
@@ -198,7 +198,7 @@ impl Queue {
             }
             (Step::Compute, _) if !update.held => self.locking_since = None,
             (Step::Acquire, _) => _ = self.locking_since.get_or_insert(now),
-            // A write in doubt may have been applied when it was first sent.
+            // Skip this when resending a write in doubt, because its first copy may have been applied.
             (Step::Write { .. }, _) if !update.in_doubt => self.first_late_ticket = self.next,
             (Step::Pause { reason: Retry::Conflict, .. }, _) => {
                 self.suspended_until = now + self.limits.suspension;

@@ -123,7 +123,7 @@ fn a_new_server_leaves_the_seat_of_a_silent_node_alone() {
         cluster.down = set(&[silent]);
         assert_admitted(cluster.run(), &[4]);
         cluster.down = NodeSet::EMPTY;
-        // Only a raise: the node keeps its vote.
+        // The returning node has kept its vote, so it only moves to a new epoch.
         assert_admitted(cluster.run(), &[]);
         assert_all_seated(&mut cluster);
     }
