@@ -15,7 +15,7 @@ use super::{Claim, TaskQueue};
 use crate::memory::error::unsupported;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
-    Read, SharedMemory, Store, StoreError, Written, adapters, checked_key,
+    Read, SharedMemory, Store, StoreError, VectorIndex, Written, adapters, checked_key,
 };
 
 /// The expected version of the task's record before the record has been read. No record has this version, so
@@ -82,6 +82,7 @@ impl ClaimFencedStore {
 }
 
 #[async_trait]
+#[warn(clippy::missing_trait_methods, reason = "a default method would not reach the underlying store")]
 impl Store for ClaimFencedStore {
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         if !self.capabilities().transactions {
@@ -152,8 +153,8 @@ impl Store for ClaimFencedStore {
         self.store.keys(prefix, after, limit).await
     }
 
-    async fn search(&self, with_retries: &Query) -> Result<Page, StoreError> {
-        self.store.search(with_retries).await
+    async fn search(&self, query: &Query) -> Result<Page, StoreError> {
+        self.store.search(query).await
     }
 
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {
@@ -166,6 +167,14 @@ impl Store for ClaimFencedStore {
 
     async fn purge_expired(&self, limit: usize) -> Result<usize, StoreError> {
         self.store.purge_expired(limit).await
+    }
+
+    async fn purge_history(&self) -> Result<u64, StoreError> {
+        self.store.purge_history().await
+    }
+
+    async fn set_vector_index(&self, index: Option<VectorIndex>) -> Result<(), StoreError> {
+        self.store.set_vector_index(index).await
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
