@@ -9,15 +9,17 @@ use crate::proto::validity::valid_until;
 use crate::proto::{Owner, Ttl, Verdict};
 
 impl Backend {
-    /// Looks for a lease whose owner `is_ours`, and that was granted with `ttl`.
+    /// Looks for a lease that was granted with `ttl`. If a stored value is that lease's, `recognize` returns
+    /// the owner value that it was granted with. The two differ on a node that has converted a lease of
+    /// 0.3.0.
     pub(crate) async fn find(
         &self,
         lock_name: &str,
         ttl: Ttl,
-        is_ours: impl FnMut(Owner) -> bool,
+        recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
         if let Some(redlock) = self.as_redlock() {
-            return redlock.find(lock_name, ttl, is_ours).await;
+            return redlock.find(lock_name, ttl, recognize).await;
         }
         let start = self.clock().now();
         let inspection = match self.inspect(lock_name).await.into_iter().next().map(|service| service.answer)
@@ -26,7 +28,7 @@ impl Backend {
             Some(Err(error)) => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Failed(error))),
             None => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Silent)),
         };
-        if !inspection.holder.and_then(|holder| holder.parse().ok()).is_some_and(is_ours) {
+        if inspection.holder.and_then(|holder| holder.parse().ok()).and_then(recognize).is_none() {
             return (LeaseStatus::Lost, self.single_report(NodeAnswer::NotMine));
         }
         // etcd rounds the remaining TTL down to seconds, so zero does not mean that the lease has ended.
@@ -39,7 +41,7 @@ impl Backend {
     pub(crate) async fn check(&self, lock_name: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
         match self.as_redlock() {
             Some(redlock) => redlock.check(lock_name, owner, ttl).await,
-            None => self.find(lock_name, ttl, |found| found == owner).await,
+            None => self.find(lock_name, ttl, |found| (found == owner).then_some(owner)).await,
         }
     }
 

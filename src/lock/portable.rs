@@ -57,13 +57,13 @@ impl DistributedLock {
     ) -> Result<PortableLease, ExtendError> {
         let (lock_name, ttl) = (self.checked(lock_name)?, checked_ttl(ttl, self.inner.backend.drift())?);
         let mut found = None;
-        let recognise = |stored: Owner| {
+        let recognize = |stored: Owner| {
             // An upgrade of the nodes changes the stored value of a lease that release 0.3.0 granted.
             found = found
                 .or_else(|| [stored].into_iter().chain(stored.unconverted()).find(|owner| is_ours(*owner)));
-            found.is_some_and(|owner| owner.converted() == stored.converted())
+            found.filter(|owner| owner.converted() == stored.converted())
         };
-        let (status, report) = self.inner.backend.find(&lock_name, ttl, recognise).await;
+        let (status, report) = self.inner.backend.find(&lock_name, ttl, recognize).await;
         match (status, found) {
             (LeaseStatus::Held(until), Some(owner)) => Ok(PortableLease {
                 locks: self.clone(),

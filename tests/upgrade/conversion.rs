@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Live> {
             a_leftover_key_does_not_postpone_the_conversion,
             an_old_lease_is_extended_and_released_by_its_owner_value,
             an_old_portable_lease_is_resumed,
+            a_lease_that_only_one_node_has_converted_is_resumed,
             an_application_key_with_an_old_owner_value_is_left_alone,
             a_user_that_is_limited_to_a_prefix_converts_its_leases,
             read_only_calls_convert_nothing,
@@ -205,6 +206,20 @@ async fn an_old_portable_lease_is_resumed() {
     assert_eq!(lease.release().await.outcome, ReleaseOutcome::Released);
     assert!(resume(1).await.is_err(), "released");
     assert!(client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("released").token() > token);
+}
+
+async fn a_lease_that_only_one_node_has_converted_is_resumed() {
+    // Either of the two running nodes may answer first.
+    for converted in 0..2 {
+        let (nodes, token) = with_an_old_lease();
+        let (node, owner, slot) = (&nodes[converted], old::owner(1), Slot::of(NAME).to_string());
+        node.ask::<redis::Value>(&["EVAL", Script::Join.text(), "1", NODE_RECORD, "upgrade"]);
+        node.ask::<redis::Value>(&["EVAL", Script::Convert.text(), "2", NODE_RECORD, NAME, "0", "0", &slot]);
+        assert_eq!(nodes.count_with(NAME, &owner.converted().to_string()), 1);
+        nodes[2].kill();
+        let lease = locks(&nodes).resume(NAME, TTL, token, |stored| stored == owner).await.expect("held");
+        lease.extend(TTL * 2).await.expect("extended");
+    }
 }
 
 async fn an_application_key_with_an_old_owner_value_is_left_alone() {

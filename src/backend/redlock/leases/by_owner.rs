@@ -58,21 +58,21 @@ impl Redlock {
         self.round(Session::check, lock_name, owner, ttl, AwaitedReplies::Quorum).await
     }
 
-    /// Like [`check`](Self::check), for the first owner value on any node that `is_ours` accepts.
+    /// Like [`check`](Self::check), for the first owner that `recognize` returns for a node's value.
     pub(crate) async fn find(
         &self,
         lock_name: &str,
         ttl: Ttl,
-        mut is_ours: impl FnMut(Owner) -> bool,
+        mut recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
         let mut found =
-            self.search(self.cluster.quorum.all(), lock_name, &mut is_ours, AwaitedReplies::Quorum).await;
+            self.search(self.cluster.quorum.all(), lock_name, &mut recognize, AwaitedReplies::Quorum).await;
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
             let voters = match self.voters(lock_name, ttl).await {
                 Ok(voters) => voters,
                 Err(report) => return (LeaseStatus::Unknown, report),
             };
-            found = self.search(voters, lock_name, is_ours, AwaitedReplies::Quorum).await;
+            found = self.search(voters, lock_name, recognize, AwaitedReplies::Quorum).await;
         }
         match found {
             Ok(owner) => self.check(lock_name, owner, ttl).await,
@@ -90,20 +90,22 @@ impl Redlock {
         }
     }
 
-    /// Reads the lock key on these nodes, and returns the first owner value that `is_ours` accepts.
+    /// Reads the lock key on these nodes, and returns the first owner value that `recognize` accepts.
     async fn search(
         &self,
         nodes: NodeSet,
         lock_name: &str,
-        mut is_ours: impl FnMut(Owner) -> bool,
+        mut recognize: impl FnMut(Owner) -> Option<Owner>,
         wait_for: AwaitedReplies,
     ) -> Result<Owner, Report> {
         let (keys, mut report) = (Arc::new(self.cluster.keys(lock_name)), self.cluster.silent_report());
         let mut answers = self.cluster.request_each(nodes, |node| read_holder(node, Arc::clone(&keys)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                Ok(Some((owner, _))) if is_ours(owner) => return Ok(owner),
-                Ok(_) => report.set(node, NodeAnswer::NotMine),
+                Ok(holder) => match holder.and_then(|(stored, _)| recognize(stored)) {
+                    Some(owner) => return Ok(owner),
+                    None => report.set(node, NodeAnswer::NotMine),
+                },
                 Err(error) => report.set(node, NodeAnswer::Failed(error)),
             }
             if wait_for == AwaitedReplies::Quorum && self.is_refuted(&report) {
@@ -126,9 +128,11 @@ impl Redlock {
     /// Releases the owner's lease, but only if some node may have it under this lock name. A tombstone
     /// refuses its owner on every lock, so a call with the wrong name must not leave one.
     pub(crate) async fn release_owner(&self, lock_name: &str, owner: Owner) -> Report {
-        let is_ours = |found: Owner| found.converted() == owner.converted() || found == Owner::CONFLICT;
+        let recognize = |found: Owner| {
+            (found.converted() == owner.converted() || found == Owner::CONFLICT).then_some(found)
+        };
         let all = self.cluster.quorum.all();
-        let mut found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
+        let mut found = self.search(all, lock_name, recognize, AwaitedReplies::All).await;
         // Make sure that enough nodes vote before reporting the lease as absent, because a node that has not
         // answered may have the only key of a valid lease.
         if let Err(report) = &found
@@ -139,7 +143,7 @@ impl Redlock {
                 return report;
             }
             // Read the keys again, because a rejoin may have copied the lease meanwhile.
-            found = self.search(all, lock_name, is_ours, AwaitedReplies::All).await;
+            found = self.search(all, lock_name, recognize, AwaitedReplies::All).await;
         }
         match found {
             Ok(found) => {

@@ -108,7 +108,9 @@ impl Node {
     pub(super) async fn allow_conversion_for(&self, key: &str, owner: Owner) {
         let has_lease = |node: Arc<Self>| async move {
             let value: Option<String> = node.query(("GET", key)).await?;
-            Ok(value.filter(|value| *value == owner.to_string()))
+            Ok(value
+                .and_then(|value| value.parse::<Owner>().ok())
+                .filter(|stored| stored.converted() == owner.converted()))
         };
         // Without a limit, the nodes could be converted after the call has failed.
         let limit = self.context.settings.node_timeout;
