@@ -9,6 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Value;
 
 use super::context::ClientContext;
+use super::conversion::SEARCHING;
 use super::node::Node;
 use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::backend::redlock::wire::layout::Keys;
@@ -256,10 +257,13 @@ impl Cluster {
         self.nodes.iter().any(|node| node.link.is_setting_up())
     }
 
-    /// Adds the reason for each silent node whose connection is still being set up.
+    /// Adds the reason for each silent node whose connection or conversion is still being prepared.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         for id in report.nodes_with(&NodeAnswer::Silent).iter() {
-            if let Some(error) = self.nodes[id.index()].link.delay() {
+            let search = || {
+                self.conversion.was_searching(self.clock.now()).then(|| NodeError::Other(SEARCHING.into()))
+            };
+            if let Some(error) = self.nodes[id.index()].link.delay().or_else(search) {
                 report.set(id, NodeAnswer::Failed(error));
             }
         }

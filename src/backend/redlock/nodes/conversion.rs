@@ -8,6 +8,9 @@ use crate::backend::redlock::wire::SessionRequest;
 use crate::lease::report::NodeError;
 use crate::proto::Timestamp;
 
+pub(super) const SEARCHING: &str =
+    "still searching for holders of 0.3.0; if no such client runs, redfence join converts the nodes";
+
 pub(crate) struct Conversion {
     pub(super) is_forbidden: bool,
     is_allowed: AtomicBool,

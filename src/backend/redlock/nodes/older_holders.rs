@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::RedisError;
 
-use super::conversion::{Search, Trigger};
+use super::conversion::{SEARCHING, Search, Trigger};
 use super::listing::{self, Lock};
 use super::node::Node;
 use super::upgrade::{PAGE, is_unsearchable, with_readable};
@@ -25,9 +25,6 @@ const REUSE_FACTOR: u32 = 10;
 
 /// The least time for which a readiness probe waits for a search.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-const SEARCHING: &str =
-    "still searching for holders of 0.3.0; if no such client runs, redfence join converts the nodes";
 
 struct Holder {
     key: String,
@@ -73,11 +70,12 @@ impl Node {
         let (node_timeout, is_probe) = (self.context.settings.node_timeout, trigger == Trigger::Probe);
         let is_usable = move |search: &&Search| {
             let reuse = match is_probe {
-                true => search.duration * REUSE_FACTOR,
+                // A holder that was found is cheap to check again, because its key is read first.
+                true if search.key.is_none() => search.duration * REUSE_FACTOR,
                 // Keep the result of a long search for a while: the write that started it has timed out, and
                 // its retry needs the result.
-                false if search.duration > node_timeout / 2 => search.duration + node_timeout,
-                false => Duration::ZERO,
+                _ if search.duration > node_timeout / 2 => search.duration + node_timeout,
+                _ => Duration::ZERO,
             };
             called <= search.ended + reuse
         };
