@@ -19,8 +19,8 @@ pub(crate) struct RunArgs {
     /// Run this command line with $SHELL -c, or with /bin/sh if SHELL is not set.
     #[arg(short = 'c', long = "command", conflicts_with = "command", value_name = "STRING")]
     shell_command: Option<OsString>,
-    /// Time to live of the lock: how long others wait if this machine crashes, and the longest
-    /// tolerated node outage. It is extended while the command runs.
+    /// Time to live of the lock: how long others wait if this machine crashes. It is extended
+    /// while the command runs. A node outage of more than about half of it can stop the command.
     #[arg(long, value_parser = ttl, default_value = RUN_TTL)]
     pub(super) ttl: Duration,
     /// Treat RESOURCE as a semaphore: up to K commands run at once, and the others wait in order. Every
