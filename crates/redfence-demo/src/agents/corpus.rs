@@ -66,7 +66,7 @@ struct VectorLine {
 }
 
 impl Corpus {
-    /// Generates documents; the search is for this text.
+    /// Generates `documents` documents, which the agents search for the text `query`.
     ///
     /// # Errors
     /// [`AgentsError::OutOfRange`].
