@@ -1,5 +1,6 @@
 """The shipped alert rules and the probes, on the real output of each deployment."""
 
+import json
 import resource
 import signal
 import subprocess
@@ -12,6 +13,14 @@ OUTAGE = {"NoQuorum", "StoreUnavailable"}
 
 def assert_alerts(host, url, expected):
     until(lambda: host.alerts(url) == expected)
+
+
+def problems(overview):
+    return {part["name"] for part in overview["health"] if part["problem"]} & {"locks", "store"}
+
+
+def assert_overview(url, expected):
+    until(lambda: problems(http.get(f"{url}/v1/overview").json()) == expected)
 
 
 @pytest.mark.parametrize("kind", ["redis", "one-redis", "sentinel", "cluster", "postgres", "etcd", "zookeeper"])
@@ -30,11 +39,13 @@ def test_a_healthy_deployment_fires_nothing_and_an_outage_of_an_idle_one_fires(h
     until(lambda: status(f"{standby}/healthz") == 200 and '"candidate"} 1' in http.get(f"{standby}/metrics").text)
     assert [status(f"{url}/readyz") for url in (metrics, standby)] == [200, 503]
     assert host.alerts(metrics) == host.alerts(standby) == set()
+    assert_overview(server.url, set())
 
     cut()
     nodes = {"NodeWithoutVote"} if "REDFENCE_NODES" in host.environment else set()
     assert_alerts(host, metrics, OUTAGE | nodes)
     assert_alerts(host, standby, {"NoQuorum"} | nodes)
+    assert_overview(server.url, {"locks", "store"})
     for url in (server.url, metrics):
         assert [status(f"{url}/readyz"), status(f"{url}/healthz")] == [503, 200]
 
@@ -61,6 +72,7 @@ def test_local_files_that_cannot_grow_are_an_outage(host):
         resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
         assert_alerts(host, server.url, alerts)
         assert status(f"{server.url}/readyz") == code
+        assert_overview(server.url, {"locks", "store"} if alerts else set())
 
 
 @pytest.mark.parametrize("setting", ["default_transaction_read_only = on", "synchronous_standby_names = 'gone'"])
@@ -71,6 +83,19 @@ def test_a_database_that_answers_only_reads_is_an_outage(host, setting):
     psql = [program("psql"), "-X", host.environment["REDFENCE_BACKEND"]]
     subprocess.run([*psql, "-c", f"ALTER SYSTEM SET {setting}", "-c", "SELECT pg_reload_conf()"], check=True)
     assert_alerts(host, url, OUTAGE)
+    assert_overview(url, {"locks", "store"})
+
+
+def test_the_overview_reports_a_full_redis_and_still_shows_its_data(host):
+    host.environment["REDFENCE_NODES"] = host.environment["REDFENCE_STORE"] = node = host.node().url
+    url = host.serve().url
+    http.post(f"{url}/v1/leases", json={"resource": "a", "ttl_ms": 300_000}).raise_for_status()
+    http.post(f"{url}/v1/tasks/q", json={"task": "t", "payload": ""}).raise_for_status()
+    subprocess.run(["redis-cli", "-u", node, "CONFIG", "SET", "maxmemory", "1"], check=True)
+    assert status(f"{url}/readyz") == 503
+    for overview in (http.get(f"{url}/v1/overview").json(), json.loads(host.redfence("overview", "--json").stdout)):
+        assert problems(overview) == {"locks", "store"}
+        assert [item["name"] for item in overview["locks"] + overview["queues"]] == ["a", "q"]
 
 
 def test_a_user_that_may_no_longer_write_is_an_outage_for_its_server_only(host):
@@ -100,6 +125,7 @@ def test_a_full_etcd_is_an_outage(host):
     url = host.serve(f"--backend={client.replace('http', 'etcd')}").url
     assert "space exceeded" in http.post(f"{client}/v3/kv/put", json={"key": "AAAA", "value": "A" * 800_000}).text
     assert_alerts(host, url, {"NoQuorum"})
+    assert_overview(url, {"locks"})
 
 
 def test_an_interrupted_import_is_reported_until_it_is_abandoned(host):
@@ -118,6 +144,7 @@ def test_an_interrupted_import_is_reported_until_it_is_abandoned(host):
     until(lambda: "6000 records" in host.read("log"))
     assert http.get(f"{url}/readyz").json()["unfinished_imports"] == 1
     assert host.alerts(url) == {"UnfinishedImport"}
+    assert_overview(url, {"store"})
 
     host.redfence("memory", "abandon-import")
     host.redfence("doctor")

@@ -1,4 +1,4 @@
-//! The health check of `serve` and `mcp`.
+//! The health check of `serve`, `mcp` and `overview`.
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;

@@ -6,8 +6,8 @@ mod print;
 use std::sync::Arc;
 
 use clap::Args;
-use redfence::DistributedLock;
-use redfence::memory::{Store, StoreError, StoreUrl};
+use redfence::health::HealthCheck;
+use redfence::memory::{Store, StoreError, StoreOptions, StoreUrl};
 use redfence_server::overview::{Collector, DEFAULT_LIMIT, Overview, Selection};
 use serde::Serialize;
 
@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
 use crate::output::note;
-use crate::{nodes, output, parse, store};
+use crate::{health, nodes, output, parse, store};
 
 #[derive(Debug, Args)]
 pub(crate) struct OverviewArgs {
@@ -48,15 +48,19 @@ struct Report<'a> {
 
 pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit, Failure> {
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
-    let store = open_store(global, args.store, &locks).await?;
+    let (url, options) = store::of_server(global, args.store, &locks)?;
+    let store = open_store(global, &url, options).await?;
+    let health = match &store {
+        Some(store) => health::of_server(&locks, None, store, &url),
+        None => HealthCheck::new(locks.clone()),
+    };
     if args.open {
-        return page::serve(global, locks, store, args.port.unwrap_or(0), !args.no_browser).await;
+        return page::serve(global, locks, store, health, args.port.unwrap_or(0), !args.no_browser).await;
     }
     let mut selection = Selection::default();
     (selection.filter, selection.limit) = (args.filter.unwrap_or_default(), args.limit);
-    let overview =
-        output::with_wait_notice("collecting the overview", Collector::new(locks, store).collect(&selection))
-            .await;
+    let collector = Collector::new(locks, store, health);
+    let overview = output::with_wait_notice("collecting the overview", collector.collect(&selection)).await;
     match global.json {
         true => output::json(&Report { schema: "redfence.overview/1", overview: &overview })?,
         false => print::overview(&overview),
@@ -69,16 +73,15 @@ pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit,
 
 async fn open_store(
     global: &GlobalArgs,
-    given: Option<StoreUrl>,
-    locks: &DistributedLock,
+    url: &StoreUrl,
+    options: StoreOptions,
 ) -> Result<Option<Arc<dyn Store>>, Failure> {
-    let (url, options) = store::of_server(global, given, locks)?;
-    if url == StoreUrl::InProcess {
+    if *url == StoreUrl::InProcess {
         note!("to see queues and budgets, pass --store or --shared");
         return Ok(None);
     }
     let prefix = store::redis_prefix(global, store::REDIS_PREFIX)?;
-    match store::open(global.store_server.as_ref(), &url, &prefix, &options.existing_only()).await {
+    match store::open(global.store_server.as_ref(), url, &prefix, &options.existing_only()).await {
         Err(error @ StoreError::NotCreated { .. }) => {
             note!("warning: {error}");
             Ok(None)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use redfence::DistributedLock;
+use redfence::health::HealthCheck;
 use redfence::lock::clock::SystemClock;
 use redfence::memory::{InProcessStore, Store, new_operation};
 use redfence_server::serve::{Address, Options, Server};
@@ -25,6 +26,7 @@ pub(super) async fn serve(
     global: &GlobalArgs,
     locks: DistributedLock,
     store: Option<Arc<dyn Store>>,
+    health: HealthCheck,
     port: u16,
     opens_browser: bool,
 ) -> Result<Exit, Failure> {
@@ -47,6 +49,7 @@ pub(super) async fn serve(
     }
     let mut options = Options::default();
     options.store_in_overview = store.is_some();
+    options.health = Some(health);
     let store = store.unwrap_or_else(|| Arc::new(InProcessStore::default()));
     server.run(locks, store, Arc::new(SystemClock::default()), options, stopped.map(drop)).await;
     Ok(Exit::Ok)

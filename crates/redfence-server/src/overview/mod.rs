@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use redfence::DistributedLock;
+use redfence::health::HealthCheck;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::{self, Label, Listing, LockState};
 use redfence::memory::recipes::{
@@ -23,6 +24,9 @@ pub const DEFAULT_LIMIT: usize = 100;
 
 /// An unused lock name, which is inspected to check the nodes.
 const PROBE_LOCK: &str = "readiness";
+
+/// How long a store that has failed its health check is read. One that only refuses writes still responds.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many locks are inspected at once.
 const CONCURRENCY: usize = 16;
@@ -54,6 +58,7 @@ impl Default for Selection {
 pub struct Collector {
     locks: DistributedLock,
     memory: Option<SharedMemory>,
+    health: HealthCheck,
     listing: Cache<Listing>,
     queues: Cache<Vec<String>>,
     budgets: Cache<Vec<String>>,
@@ -61,9 +66,9 @@ pub struct Collector {
 
 impl Collector {
     /// Without a store, there are no queues or budgets.
-    pub fn new(locks: DistributedLock, store: Option<Arc<dyn Store>>) -> Self {
+    pub fn new(locks: DistributedLock, store: Option<Arc<dyn Store>>, health: HealthCheck) -> Self {
         let memory = store.map(SharedMemory::shared);
-        Self { locks, memory, listing: Cache::new(), queues: Cache::new(), budgets: Cache::new() }
+        Self { locks, memory, health, listing: Cache::new(), queues: Cache::new(), budgets: Cache::new() }
     }
 
     /// Reads the current state. An outage of the nodes or the store leaves the other's sections intact.
@@ -123,11 +128,9 @@ impl Collector {
     }
 
     async fn lock_health(&self) -> Result<Vec<Health>, String> {
-        let nodes = self.locks.inspect(PROBE_LOCK).await.map_err(|error| error.to_string())?;
-        let is_unknown = lock::Overview::of(&nodes, self.locks.quorum()).state == LockState::Unknown;
-        let mut health =
-            vec![Health { name: "locks".to_owned(), problem: is_unknown.then(|| "no quorum".to_owned()) }];
-        health.extend(nodes.iter().map(|node| {
+        let (checked, nodes) = tokio::join!(self.health.check(), self.locks.inspect(PROBE_LOCK));
+        let mut health = vec![Health { name: "locks".to_owned(), problem: checked.locks.err() }];
+        health.extend(nodes.map_err(|error| error.to_string())?.iter().map(|node| {
             let problem = match &node.answer {
                 Ok(inspection) => inspection.rejoin_in.is_some().then(|| "it has no vote".to_owned()),
                 Err(error) => Some(error.to_string()),
@@ -139,14 +142,26 @@ impl Collector {
 
     async fn add_store(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
         let (Some(memory), Some(prefix)) = (&self.memory, &selection.memory) else { return Ok(()) };
-        let failure = memory.store().ready().await.err();
-        overview.health.push(Health {
-            name: "store".to_owned(),
-            problem: failure.as_ref().map(|error| error.with_causes()),
-        });
-        if failure.is_some_and(|error| error.is_retryable()) {
-            return Err("the store is unavailable".to_owned());
+        let checked = self.health.check().await;
+        let import = (checked.unfinished_imports > 0).then(|| "an import is unfinished".to_owned());
+        let problem = checked.store.clone().err().or(import);
+        overview.health.push(Health { name: "store".to_owned(), problem });
+        let reading = self.add_queues_and_budgets(memory, prefix, selection, overview);
+        match checked.store {
+            Ok(()) => reading.await,
+            Err(_) => tokio::time::timeout(OUTAGE_TIMEOUT, reading)
+                .await
+                .map_err(|_| "the store is unavailable".to_owned())?,
         }
+    }
+
+    async fn add_queues_and_budgets(
+        &self,
+        memory: &SharedMemory,
+        prefix: &str,
+        selection: &Selection,
+        overview: &mut Overview,
+    ) -> Result<(), String> {
         let (for_queues, for_budgets) = (memory.clone(), memory.clone());
         let selected = |names: Arc<Vec<String>>, suffix: &str| -> Vec<String> {
             let is_wanted = |name: &&String| {

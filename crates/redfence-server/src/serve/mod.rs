@@ -211,6 +211,7 @@ impl Server {
             overview: crate::overview::Collector::new(
                 service.locks.clone(),
                 options.store_in_overview.then(|| Arc::clone(service.memory.store())),
+                health.clone(),
             ),
             health,
             parked: parked::ParkedAcquisitions::new(client_leases),
