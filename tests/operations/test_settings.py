@@ -44,6 +44,11 @@ def test_a_variable_that_looks_like_a_setting_gets_a_warning(host, name, advice)
     assert f"REDFENCE_{name} is ignored" in text and advice in text and "hunter2" not in text
 
 
+def test_a_misspelt_variable_gets_a_warning_beside_the_right_one(host):
+    host.nodes()
+    assert "REDFENCE_NDOES is ignored" in host.redfence("init", REDFENCE_NDOES="127.0.0.1:1").stderr
+
+
 def test_other_variables_get_none(host):
     rows = (CHECKOUT / "crates/redfence-cli/README.md").read_text().splitlines()
     names = re.findall(r"REDFENCE_\w+", "".join(row for row in rows if row.startswith("| `") and "Ignored" not in row))

@@ -90,8 +90,8 @@ fn advice(name: &str, command: &Command, matches: &ArgMatches, file_keys: &[&str
         return None;
     }
     let option = command.get_arguments().find(|arg| variable(arg).as_ref() == Some(&nearest));
-    // The user's own script may have passed the variable on.
-    if option.and_then(|arg| matches.value_source(arg.get_id().as_str())) > Some(ValueSource::DefaultValue) {
+    // The user's own script may have passed the variable as that option.
+    if option.and_then(|arg| matches.value_source(arg.get_id().as_str())) == Some(ValueSource::CommandLine) {
         return None;
     }
     Some(match option.and_then(Arg::get_long).filter(|_| !SETTINGS.contains(&&*nearest)) {
