@@ -133,7 +133,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} is waiting for locks and acquires none'
-          description: '{{ $value }} callers are waiting, and no lock was acquired for ten minutes.'
+          description: '{{ $value }} callers are waiting, and no lock was acquired for at least five minutes.'
           runbook_url: docs/operations.md#redfencedeadlocksuspected
 
       - alert: RedfenceLongWaits

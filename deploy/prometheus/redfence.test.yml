@@ -98,7 +98,7 @@ tests:
           - exp_labels: {severity: warning, instance: stuck, backend: redlock}
             exp_annotations:
               summary: stuck is waiting for locks and acquires none
-              description: 2 callers are waiting, and no lock was acquired for ten minutes.
+              description: 2 callers are waiting, and no lock was acquired for at least five minutes.
               runbook_url: docs/operations.md#redfencedeadlocksuspected
 
   - name: slow locks and wrong clocks
