@@ -51,10 +51,10 @@ class Host(Rig):
         self.write("config.toml", "node-timeout = '5s'\nallow-weak-quorum = true")
         self.environment = {"REDFENCE_CONFIG": str(self.folder / "config.toml"), "HOME": str(self.folder)}
 
-    def redfence(self, *arguments, code=0, **variables):
+    def redfence(self, *arguments, code=0, wrapper=(), **variables):
         variables = {"PATH": os.environ["PATH"]} | self.environment | variables
         options = {"cwd": self.folder, "env": variables, "capture_output": True, "text": True, "timeout": LIMIT}
-        done = subprocess.run([BINARY, *arguments], **options)
+        done = subprocess.run([*wrapper, BINARY, *arguments], **options)
         assert done.returncode == code, done
         return done
 

@@ -15,6 +15,11 @@ def assert_alerts(host, url, expected):
     until(lambda: host.alerts(url) == expected)
 
 
+def file_size_limit(blocks):
+    """A wrapper under which a write beyond the limit fails, as on a full disk, instead of ending the process."""
+    return ["sh", "-c", f'trap "" XFSZ; ulimit -S -f {blocks}; exec "$@"', "sh"]
+
+
 def problems(overview):
     return {part["name"] for part in overview["health"] if part["problem"]} & {"locks", "store"}
 
@@ -48,6 +53,9 @@ def test_a_healthy_deployment_fires_nothing_and_an_outage_of_an_idle_one_fires(h
     assert_overview(server.url, {"locks", "store"})
     for url in (server.url, metrics):
         assert [status(f"{url}/readyz"), status(f"{url}/healthz")] == [503, 200]
+    assert http.get(f"{server.url}/readyz").json()["locks"] is False
+    overview = json.loads(host.redfence("overview", "--json", code=69).stdout)
+    assert problems(overview) == {"locks", "store"}
 
 
 def test_the_alerts_follow_frozen_nodes_and_a_frozen_store_and_end_with_them(host):
@@ -65,14 +73,36 @@ def test_the_alerts_follow_frozen_nodes_and_a_frozen_store_and_end_with_them(hos
 
 
 def test_local_files_that_cannot_grow_are_an_outage(host):
-    wrapper = ["sh", "-c", 'trap "" XFSZ; exec "$@"', "sh"]
-    server = host.serve("--data-dir=data", "--store=sqlite:memory.db", wrapper=wrapper)
+    server = host.serve("--data-dir=data", "--store=sqlite:memory.db", wrapper=file_size_limit("unlimited"))
     assert host.alerts(server.url) == set()
     for limit, alerts, code in [(1, OUTAGE, 503), (resource.RLIM_INFINITY, set(), 200)]:
         resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
         assert_alerts(host, server.url, alerts)
         assert status(f"{server.url}/readyz") == code
         assert_overview(server.url, {"locks", "store"} if alerts else set())
+
+
+def test_the_full_disk_of_a_shared_server_is_an_outage_for_its_clients(host):
+    shared = f"--shared={host.folder}/shared"
+    server = host.serve(shared, wrapper=file_size_limit("unlimited"))
+    host.redfence("ready", shared)
+    assert "disk space" in host.redfence("ready", shared, code=69, wrapper=file_size_limit(1)).stderr
+    overview = host.redfence("overview", shared, "--json", wrapper=file_size_limit(1)).stdout
+    assert problems(json.loads(overview)) == {"locks", "store"}
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
+    assert_alerts(host, server.url, OUTAGE)
+
+
+def test_the_overview_names_a_node_that_refuses_writes_and_shows_locks_without_the_store(host):
+    nodes = host.nodes()
+    assert host.redfence("overview").stdout.count("it is new") == 3
+    host.redfence("acquire", "a", "--ttl=5m")
+    subprocess.run(["redis-cli", "-u", nodes[0].url, "CONFIG", "SET", "maxmemory", "1"], check=True)
+    done = host.redfence("overview", "--json", f"--store=redis://127.0.0.1:{host.port()}", code=69)
+    overview = json.loads(done.stdout)
+    failed = [part["name"] for part in overview["health"] if part["problem"]]
+    assert failed == [f"node 127.0.0.1:{nodes[0].port}", "store"]
+    assert [lock["name"] for lock in overview["locks"]] == ["a"]
 
 
 @pytest.mark.parametrize("setting", ["default_transaction_read_only = on", "synchronous_standby_names = 'gone'"])

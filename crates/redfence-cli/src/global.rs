@@ -119,6 +119,9 @@ pub(crate) struct GlobalArgs {
     /// With `--shared`, the server that has that store open.
     #[arg(skip)]
     pub(crate) store_server: Option<StoreServer>,
+    /// With `--shared`, the directory of that server's own lock node, if it has one.
+    #[arg(skip)]
+    pub(crate) shared_data_dir: Option<PathBuf>,
     /// The file and line of each setting that comes from the configuration file.
     #[arg(skip)]
     pub(crate) from_file: BTreeMap<&'static str, String>,

@@ -12,13 +12,14 @@ mod args;
 mod clock;
 mod commands;
 mod config;
+#[cfg(feature = "serve")]
+mod deferred_store;
 mod doctor;
 #[cfg(any(feature = "serve", feature = "mcp"))]
 mod embeddings;
 mod exit;
 mod failure;
 mod global;
-#[cfg(any(feature = "serve", feature = "mcp"))]
 mod health;
 mod holder;
 #[cfg(feature = "mcp")]

@@ -53,7 +53,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
         _ => {}
     }
     crate::store::warn_of_imports(&*store).await;
-    probes::start(crate::health::of_server(&locks, None, &store, &store_url), State::Running);
+    let health = crate::health::check(&locks, global.shared_data_dir.as_deref(), Some((&store, &store_url)));
+    probes::start(health, State::Running);
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
     let embedder = args.embeddings.shared_embedder(global, &*store).await?;

@@ -6,11 +6,11 @@ mod print;
 use std::sync::Arc;
 
 use clap::Args;
-use redfence::health::HealthCheck;
 use redfence::memory::{Store, StoreError, StoreOptions, StoreUrl};
 use redfence_server::overview::{Collector, DEFAULT_LIMIT, Overview, Selection};
 use serde::Serialize;
 
+use crate::deferred_store::DeferredStore;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -50,10 +50,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit,
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let (url, options) = store::of_server(global, args.store, &locks)?;
     let store = open_store(global, &url, options).await?;
-    let health = match &store {
-        Some(store) => health::of_server(&locks, None, store, &url),
-        None => HealthCheck::new(locks.clone()),
-    };
+    let health = health::check(&locks, global.shared_data_dir.as_deref(), store.as_ref().zip(Some(&url)));
     if args.open {
         return page::serve(global, locks, store, health, args.port.unwrap_or(0), !args.no_browser).await;
     }
@@ -81,11 +78,15 @@ async fn open_store(
         return Ok(None);
     }
     let prefix = store::redis_prefix(global, store::REDIS_PREFIX)?;
-    match store::open(global.store_server.as_ref(), url, &prefix, &options.existing_only()).await {
+    let store = DeferredStore::new(global.store_server.clone(), url.clone(), prefix, options.existing_only());
+    match store.open().await {
         Err(error @ StoreError::NotCreated { .. }) => {
             note!("warning: {error}");
-            Ok(None)
+            return Ok(None);
         }
-        opened => Ok(Some(opened?)),
+        // The overview reports the outage, and still shows the locks.
+        Err(error) if error.is_retryable() => drop(tokio::spawn(Arc::clone(&store).retry_until_open())),
+        opened => opened?,
     }
+    Ok(Some(store))
 }

@@ -33,7 +33,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
-use redfence::health::HealthCheck;
 use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
@@ -85,7 +84,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, Fail
     })?;
     if global.metrics.is_some() {
         let state = if args.leader { probes::State::NotReady } else { probes::State::Running };
-        probes::start(HealthCheck::new(locks.clone()), state);
+        probes::start(crate::health::check(&locks, global.shared_data_dir.as_deref(), None), state);
     }
     let hold = MinHold::new(&locks, args.min_hold, args.ttl, outage.as_ref().map(OutageWait::deadline));
     waiting::refuse_deadlock(&locks, &args).await?;

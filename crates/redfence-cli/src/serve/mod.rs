@@ -2,7 +2,6 @@
 
 mod args;
 mod data_dir;
-mod deferred_store;
 mod durable_node;
 mod systemd;
 
@@ -15,8 +14,8 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt;
 
 pub(crate) use args::ServeArgs;
-use deferred_store::DeferredStore;
 
+use crate::deferred_store::DeferredStore;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
@@ -84,7 +83,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
     options.hosts = args.allow_host;
     options.metrics = metrics;
     let served: Arc<dyn Store> = Arc::<DeferredStore>::clone(&store);
-    let health = crate::health::of_server(&locks, args.data_dir.as_deref(), &served, &store_url);
+    let data_dir = args.data_dir.as_deref().or(global.shared_data_dir.as_deref());
+    let health = crate::health::check(&locks, data_dir, Some((&served, &store_url)));
     options.health = Some(health.clone());
     probes::start(health, State::Running);
     options.embedder = args.embeddings.shared_embedder(global, &*store).await?;

@@ -88,6 +88,7 @@ pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsag
         prefix: server.prefix + own_prefix,
         namespace: server.namespace,
         allow_weak_quorum: true,
+        shared_data_dir: Some(handle.paths.directory.clone()),
         ..global.clone().without_node_files()
     };
     tokio::spawn(keep_running(handle));

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use redfence::DistributedLock;
 use redfence::health::HealthCheck;
 use redfence::lock::clock::{Clock, SystemClock};
-use redfence::lock::{self, Label, Listing, LockState};
+use redfence::lock::{self, Inspection, Label, Listing, LockState};
 use redfence::memory::recipes::{
     Budget, BudgetError, TaskError, TaskQueue, Totals, budget_names, queue_names,
 };
@@ -21,9 +21,6 @@ pub use report::{BudgetState, Health, HeldLock, Overview, QueueState, SectionSiz
 
 /// The default for [`Selection::limit`].
 pub const DEFAULT_LIMIT: usize = 100;
-
-/// An unused lock name, which is inspected to check the nodes.
-const PROBE_LOCK: &str = "readiness";
 
 /// How long a store that has failed its health check is read. One that only refuses writes still responds.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,7 +84,7 @@ impl Collector {
 
     async fn add_locks(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
         let Some(prefix) = &selection.locks else { return Ok(()) };
-        overview.health = self.lock_health().await?;
+        overview.health = self.lock_health().await;
         let locks = self.locks.clone();
         let scan = async move {
             let listing = locks.list().await;
@@ -127,17 +124,17 @@ impl Collector {
         Ok(())
     }
 
-    async fn lock_health(&self) -> Result<Vec<Health>, String> {
-        let (checked, nodes) = tokio::join!(self.health.check(), self.locks.inspect(PROBE_LOCK));
+    async fn lock_health(&self) -> Vec<Health> {
+        let (checked, nodes) = tokio::join!(self.health.check(), self.locks.readiness());
         let mut health = vec![Health { name: "locks".to_owned(), problem: checked.locks.err() }];
-        health.extend(nodes.map_err(|error| error.to_string())?.iter().map(|node| {
+        health.extend(nodes.iter().map(|node| {
             let problem = match &node.answer {
-                Ok(inspection) => inspection.rejoin_in.is_some().then(|| "it has no vote".to_owned()),
+                Ok(inspection) => why_no_grants(inspection).map(str::to_owned),
                 Err(error) => Some(error.to_string()),
             };
             Health { name: format!("node {}", node.address), problem }
         }));
-        Ok(health)
+        health
     }
 
     async fn add_store(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
@@ -222,6 +219,14 @@ async fn queue(memory: &SharedMemory, name: String, limit: usize) -> Result<Queu
         dead: counts.dead,
         claims: claims.collect(),
         dead_tasks: dead_tasks.collect(),
+    })
+}
+
+fn why_no_grants(node: &Inspection) -> Option<&'static str> {
+    node.rejoin_in.map(|_| match (node.record.epoch, node.record.high) {
+        (Some(_), _) => "it is in quarantine",
+        (None, Some(_)) => "it has no vote",
+        (None, None) => "it has no vote, because it is new or has lost its data",
     })
 }
 

@@ -13,7 +13,9 @@ use crate::serve::state::StateExtractor;
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Ready {
     ready: bool,
-    /// Number of lock nodes that responded.
+    /// Whether locks can be acquired. If not, the log gives the reason.
+    locks: bool,
+    /// Number of lock nodes that responded without an error, whether or not they vote.
     nodes: usize,
     /// The quorum size.
     needed: usize,
@@ -42,7 +44,7 @@ pub(super) async fn ready(State(server): StateExtractor) -> (StatusCode, Json<Re
     let ready = health.is_ready() && !server.stop.is_cancelled();
     let unfinished_imports = Some(health.unfinished_imports).filter(|imports| *imports > 0);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(Ready { ready, nodes, needed, store, unfinished_imports }))
+    (status, Json(Ready { ready, locks: health.locks.is_ok(), nodes, needed, store, unfinished_imports }))
 }
 
 /// Returns Prometheus metrics.

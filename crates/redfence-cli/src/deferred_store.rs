@@ -1,4 +1,4 @@
-//! A store that is opened in the background, so that a server can continue leases during a store outage.
+//! A store that is opened in the background, so that a command can serve or show locks during a store outage.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,7 +16,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Requests wait for the first attempt to open the store. If it fails, they fail until another succeeds.
 #[derive(Debug)]
-pub(super) struct DeferredStore {
+pub(crate) struct DeferredStore {
     server: Option<StoreServer>,
     url: StoreUrl,
     redis_prefix: String,
@@ -27,7 +27,7 @@ pub(super) struct DeferredStore {
 }
 
 impl DeferredStore {
-    pub(super) fn new(
+    pub(crate) fn new(
         server: Option<StoreServer>,
         url: StoreUrl,
         redis_prefix: String,
@@ -44,7 +44,7 @@ impl DeferredStore {
     }
 
     /// Makes one attempt to open the store.
-    pub(super) async fn open(&self) -> Result<(), StoreError> {
+    pub(crate) async fn open(&self) -> Result<(), StoreError> {
         let opened = crate::store::open(self.server.as_ref(), &self.url, &self.redis_prefix, &self.options)
             .await
             .map(|store| {
@@ -55,7 +55,7 @@ impl DeferredStore {
     }
 
     /// Retries even after permanent errors, because exiting would end the leases that the server now serves.
-    pub(super) async fn retry_until_open(self: Arc<Self>) {
+    pub(crate) async fn retry_until_open(self: Arc<Self>) {
         while self.open().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
