@@ -65,8 +65,9 @@ def test_a_link_is_not_followed(tmp_path, name):
     assert (tmp_path / "target").read_bytes() == b""
 
 
-def test_a_mistyped_name_is_reported(tmp_path):
-    assert ["did not exist" in command(tmp_path / "typo", "list").stderr for _ in range(2)] == [True, False]
+@pytest.mark.parametrize("name", ["list", "ready"])
+def test_a_mistyped_name_is_reported(tmp_path, name):
+    assert ["did not exist" in command(tmp_path / "typo", name).stderr for _ in range(2)] == [True, False]
 
 
 def test_an_answered_lock_stays_and_every_view_names_its_agent(one, tmp_path):

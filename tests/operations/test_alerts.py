@@ -1,6 +1,7 @@
 """The shipped alert rules and the probes, on the real output of each deployment."""
 
 import json
+import re
 import resource
 import signal
 import subprocess
@@ -103,6 +104,24 @@ def test_the_overview_names_a_node_that_refuses_writes_and_shows_locks_without_t
     failed = [part["name"] for part in overview["health"] if part["problem"]]
     assert failed == [f"node 127.0.0.1:{nodes[0].port}", "store"]
     assert [lock["name"] for lock in overview["locks"]] == ["a"]
+    assert overview["health"][-1]["problem"].count("unreachable") == 1
+
+
+def test_the_overview_page_shows_a_store_that_is_created_later(host):
+    host.nodes()
+    host.redfence("init")
+    port, store = host.port(), "--store=sqlite:memory.db"
+    host.start(BINARY, "overview", "--open", "--no-browser", f"--port={port}", store)
+    token = until(lambda: re.search(r"#token=(\w+)\n", host.read("log")))[1]
+
+    def overview():
+        return http.get(f"http://127.0.0.1:{port}/v1/overview", headers={"authorization": f"Bearer {token}"}).json()
+
+    assert "does not exist yet" in overview()["health"][-1]["problem"]
+    assert not (host.folder / "memory.db").exists()
+    http.post(f"{host.serve(store).url}/v1/tasks/q", json={"task": "t", "payload": ""}).raise_for_status()
+    until(lambda: [queue["name"] for queue in overview()["queues"]] == ["q"])
+    assert not problems(overview())
 
 
 @pytest.mark.parametrize("setting", ["default_transaction_read_only = on", "synchronous_standby_names = 'gone'"])

@@ -169,7 +169,7 @@ pub(crate) const fn shared_usage(command: Option<&Command>) -> crate::global::Sh
         Some(Command::Serve(_)) => (true, false),
         #[cfg(feature = "serve")]
         Some(Command::Overview(_)) => (true, true),
-        Some(Command::List(_) | Command::Status(_) | Command::Watch(_)) => (false, true),
+        Some(Command::List(_) | Command::Status(_) | Command::Watch(_) | Command::Ready(_)) => (false, true),
         _ => (false, false),
     };
     let must_exist = matches!(command, Some(Command::Doctor(args)) if args.require_existing);

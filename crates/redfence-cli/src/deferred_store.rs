@@ -14,6 +14,8 @@ use crate::output::note;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+const UNKNOWN_NAME: &str = "the store";
+
 /// Requests wait for the first attempt to open the store. If it fails, they fail until another succeeds.
 #[derive(Debug)]
 pub(crate) struct DeferredStore {
@@ -23,7 +25,35 @@ pub(crate) struct DeferredStore {
     options: StoreOptions,
     store: OnceLock<Arc<dyn Store>>,
     /// The result of the latest attempt.
-    attempt: watch::Sender<Option<Result<(), String>>>,
+    attempt: watch::Sender<Option<Result<(), OpenFailure>>>,
+}
+
+/// The error of an attempt, in a form that can be given to every request.
+#[derive(Clone, Debug)]
+enum OpenFailure {
+    NotCreated { store: String },
+    Unavailable { store: String, cause: String },
+}
+
+impl OpenFailure {
+    fn of(error: &StoreError) -> Self {
+        let text = error.with_causes();
+        match error {
+            StoreError::NotCreated { store } => Self::NotCreated { store: store.clone() },
+            StoreError::Unavailable { store, .. } => {
+                let cause = text.strip_prefix(&format!("{error}: ")).unwrap_or(&text).to_owned();
+                Self::Unavailable { store: store.clone(), cause }
+            }
+            _ => Self::Unavailable { store: UNKNOWN_NAME.to_owned(), cause: text },
+        }
+    }
+
+    fn into_error(self) -> StoreError {
+        match self {
+            Self::NotCreated { store } => StoreError::NotCreated { store },
+            Self::Unavailable { store, cause } => StoreError::Unavailable { store, source: cause.into() },
+        }
+    }
 }
 
 impl DeferredStore {
@@ -50,7 +80,7 @@ impl DeferredStore {
             .map(|store| {
                 self.store.get_or_init(|| store);
             });
-        self.attempt.send_replace(Some(opened.as_ref().copied().map_err(StoreError::with_causes)));
+        self.attempt.send_replace(Some(opened.as_ref().copied().map_err(OpenFailure::of)));
         opened
     }
 
@@ -67,17 +97,17 @@ impl DeferredStore {
         if self.store.get().is_none() {
             let _ = self.attempt.subscribe().wait_for(Option::is_some).await;
         }
-        self.store.get().map(|store| &**store).ok_or_else(|| {
-            let cause = self.attempt.borrow().clone().and_then(Result::err).unwrap_or_default();
-            StoreError::Unavailable { store: self.name().to_owned(), source: cause.into() }
-        })
+        // An attempt sets the store before its result, so they are read in the other order.
+        let failure = self.attempt.borrow().clone().and_then(Result::err);
+        let store = self.store.get().map(|store| &**store);
+        store.ok_or_else(|| failure.expect("an attempt without a store has failed").into_error())
     }
 }
 
 #[async_trait::async_trait]
 impl Store for DeferredStore {
     fn name(&self) -> &str {
-        self.store.get().map_or("the store", |store| store.name())
+        self.store.get().map_or(UNKNOWN_NAME, |store| store.name())
     }
 
     fn capabilities(&self) -> Capabilities {

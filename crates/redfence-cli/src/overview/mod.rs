@@ -49,7 +49,7 @@ struct Report<'a> {
 pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit, Failure> {
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let (url, options) = store::of_server(global, args.store, &locks)?;
-    let store = open_store(global, &url, options).await?;
+    let store = open_store(global, &url, options, args.open).await?;
     let health = health::check(&locks, global.shared_data_dir.as_deref(), store.as_ref().zip(Some(&url)));
     if args.open {
         return page::serve(global, locks, store, health, args.port.unwrap_or(0), !args.no_browser).await;
@@ -68,10 +68,12 @@ pub(crate) async fn run(global: &GlobalArgs, args: OverviewArgs) -> Result<Exit,
     }
 }
 
+/// A live page waits for a store that does not exist yet.
 async fn open_store(
     global: &GlobalArgs,
     url: &StoreUrl,
     options: StoreOptions,
+    is_live: bool,
 ) -> Result<Option<Arc<dyn Store>>, Failure> {
     if *url == StoreUrl::InProcess {
         note!("to see queues and budgets, pass --store or --shared");
@@ -80,12 +82,14 @@ async fn open_store(
     let prefix = store::redis_prefix(global, store::REDIS_PREFIX)?;
     let store = DeferredStore::new(global.store_server.clone(), url.clone(), prefix, options.existing_only());
     match store.open().await {
-        Err(error @ StoreError::NotCreated { .. }) => {
+        Err(error @ StoreError::NotCreated { .. }) if !is_live => {
             note!("warning: {error}");
             return Ok(None);
         }
-        // The overview reports the outage, and still shows the locks.
-        Err(error) if error.is_retryable() => drop(tokio::spawn(Arc::clone(&store).retry_until_open())),
+        // The overview reports the error, and still shows the locks.
+        Err(error) if error.is_retryable() || matches!(error, StoreError::NotCreated { .. }) => {
+            drop(tokio::spawn(Arc::clone(&store).retry_until_open()))
+        }
         opened => opened?,
     }
     Ok(Some(store))

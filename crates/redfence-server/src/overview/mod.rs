@@ -84,14 +84,15 @@ impl Collector {
 
     async fn add_locks(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
         let Some(prefix) = &selection.locks else { return Ok(()) };
-        overview.health = self.lock_health().await;
         let locks = self.locks.clone();
         let scan = async move {
             let listing = locks.list().await;
             let is_complete = listing.failed.len() <= locks.quorum().spare();
             is_complete.then_some(listing).ok_or_else(|| "too few nodes respond".to_owned())
         };
-        let (listing, mut shown) = (self.listing.get(scan).await?, Vec::new());
+        let (health, listing) = tokio::join!(self.lock_health(), self.listing.get(scan));
+        overview.health = health;
+        let (listing, mut shown) = (listing?, Vec::new());
         for (name, lock) in &listing.locks {
             let label = lock.label.as_ref().map_or("", |label| &label.text);
             let matches = name.contains(&selection.filter) || label.contains(&selection.filter);
