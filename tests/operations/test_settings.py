@@ -44,9 +44,10 @@ def test_a_variable_that_looks_like_a_setting_gets_a_warning(host, name, advice)
     assert f"REDFENCE_{name} is ignored" in text and advice in text and "hunter2" not in text
 
 
-def test_a_misspelt_variable_gets_a_warning_beside_the_right_one(host):
+@pytest.mark.parametrize("name", ["NODE", "NDOES"])
+def test_a_misspelt_variable_gets_a_warning_beside_the_right_one(host, name):
     host.nodes()
-    assert "REDFENCE_NDOES is ignored" in host.redfence("init", REDFENCE_NDOES="127.0.0.1:1").stderr
+    assert f"REDFENCE_{name} is ignored" in host.redfence("init", **{f"REDFENCE_{name}": "127.0.0.1:1"}).stderr
 
 
 def test_other_variables_get_none(host):
