@@ -8,7 +8,6 @@ import signal
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 
 from clients import Client, Holders
 from overload import INITIALIZE
@@ -30,7 +29,6 @@ class Fleet:
         self.store, *self.nodes = await rig.redis(4, "--requirepass", OLD)
         await rig.run(f"{CERTIFICATE} -subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca.pem")
         await self.issue_certificate()
-        rig.write("proxy.pem", rig.read("server.pem") + rig.read("server.key"))
         rig.write("password", OLD)
         self.write_tokens(OLD)
         self.tls = ssl.create_default_context(cafile=rig.folder / "ca.pem")
@@ -38,10 +36,7 @@ class Fleet:
         self.holder = Client(self.client.port, self.tls, OLD)
         for port in self.ports:
             await self.start_server(port)
-        variables = {f"SERVER_{number}": f"127.0.0.1:{port}" for number, port in enumerate(self.ports, 1)}
-        variables.update(LISTEN=f"127.0.0.1:{self.client.port}", CERTIFICATE="proxy.pem", CA="ca.pem")
-        config = Path(__file__).resolve().parents[1] / "haproxy/haproxy.cfg"
-        await rig.listening(self.client.port, "haproxy", "-db", "-n", 200, "-f", config, **variables)
+        await rig.haproxy(self.client.port, self.ports, "ca.pem")
 
     async def start_server(self, port: int) -> None:
         files = "--tokens=tokens --tls-certificate=server.pem --tls-key=server.key"

@@ -59,8 +59,9 @@ class Rig:
 
     async def redis(self, count: int, *options: str) -> list[int]:
         ports = [self.port() for _ in range(count)]
+        program = os.environ.get("REDFENCE_REDIS_SERVER", "redis-server")
         for port in ports:
-            await self.listening(port, "redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", *options)
+            await self.listening(port, program, "--bind", "127.0.0.1", "--port", port, "--save", "", *options)
         return ports
 
     async def server(self, port: int, nodes: list[int], *options: str) -> Process:
@@ -69,6 +70,14 @@ class Rig:
         urls = ",".join(f"redis://127.0.0.1:{node}" for node in nodes)
         serve = [self.binary, "serve", f"--listen=127.0.0.1:{port}", f"--nodes={urls}", *options]
         return await self.listening(port, *caps, *serve, *(["--node-timeout=20s"] if self.small else []))
+
+    async def haproxy(self, port: int, servers: list[int], authority: str) -> Process:
+        """HAProxy with the shipped configuration. It presents the certificate in server.pem."""
+        self.write("proxy.pem", self.read("server.pem") + self.read("server.key"))
+        variables = {f"SERVER_{number}": f"127.0.0.1:{server}" for number, server in enumerate(servers, 1)}
+        variables.update(LISTEN=f"127.0.0.1:{port}", CERTIFICATE="proxy.pem", CA=authority)
+        config = Path(__file__).resolve().parents[1] / "haproxy/haproxy.cfg"
+        return await self.listening(port, "haproxy", "-db", "-n", 200, "-f", config, **variables)
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -3,58 +3,25 @@
 from __future__ import annotations
 
 import os
-import shutil
-import socket
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from harness.servers import Node
 from proxy import Proxy
 
 import redfence
 
-BUILT = Path(__file__).parents[2] / "target/debug/redfence"
-
-if BUILT.exists():
-    os.environ.setdefault("REDFENCE_BIN", str(BUILT))
-
-for variable in ("URL", "NODES", "BACKEND", "STORE", "NAMESPACE"):
-    os.environ.pop(f"REDFENCE_{variable}", None)
 os.environ["REDFENCE_CONFIG"] = str(Path(__file__).with_name("config.toml"))
 
 
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
-@contextmanager
-def redis_server(program, folder):
-    """Tries several ports, because another process can take a free one first."""
-    for _ in range(10):
-        port = free_port()
-        command = [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", folder, "--save", ""]
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as node:
-            try:
-                if any(b"Ready to accept" in line for line in node.stdout):
-                    yield f"redis://127.0.0.1:{port}"
-                    return
-            finally:
-                node.kill()
-    pytest.fail(f"{program} did not start")
-
-
 @pytest.fixture(scope="session")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def nodes() -> Iterator[str]:
     """Three independent Redis servers, as `--nodes` wants them."""
-    program = os.environ.get("REDFENCE_REDIS_SERVER", "redis-server")
-    if shutil.which(program) is None:
-        pytest.skip(f"{program} is not installed")
     with ExitStack() as servers:
-        urls = ",".join(servers.enter_context(redis_server(program, tmp_path_factory.mktemp("node"))) for _ in range(3))
+        urls = ",".join(Node(servers).url for _ in range(3))
         subprocess.run([redfence.server.binary(), "init", "--nodes", urls], check=True)
         yield urls
 

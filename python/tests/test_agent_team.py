@@ -17,16 +17,13 @@ from typing import Any
 import anyio
 import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
+from mcp import StdioServerParameters
+from mcp.client import Client
+from mcp.client.stdio import stdio_client
 from support import LIMIT
 
 import redfence
 from redfence.server import binary
-
-pytest.importorskip("mcp")
-
-from mcp import StdioServerParameters
-from mcp.client import Client
-from mcp.client.stdio import stdio_client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")]
 
@@ -142,10 +139,9 @@ def team(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Team:
     return Team(tmp_path, program)
 
 
-soak = pytest.mark.skipif(os.environ.get("REDFENCE_SOAK") != "1", reason="long: set REDFENCE_SOAK=1")
-
-
-@pytest.mark.parametrize(("killed", "paused"), [("python-0", "python-1"), pytest.param("mcp-0", "mcp-1", marks=soak)])
+@pytest.mark.parametrize(
+    ("killed", "paused"), [("python-0", "python-1"), pytest.param("mcp-0", "mcp-1", marks=pytest.mark.long)]
+)
 async def test_every_task_has_one_result_and_healthy_work_runs_once(team: Team, killed: str, paused: str) -> None:
     with redfence.shared(directory=team.data) as rf:
         async with anyio.create_task_group() as workers:

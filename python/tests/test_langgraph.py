@@ -15,8 +15,6 @@ import pytest
 
 import redfence
 
-pytest.importorskip("langgraph")
-
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import END, START, StateGraph
 
@@ -46,7 +44,6 @@ def thread(key: str) -> Any:
 
 
 def test_two_processes_lose_turns_without_a_lock_and_none_with_one() -> None:
-    pytest.importorskip("langgraph.checkpoint.sqlite")
     example = Path(__file__).parents[1] / "examples/langgraph_threads.py"
     printed = subprocess.run([sys.executable, example], capture_output=True, text=True, check=True).stdout
     without, with_lock = (int(count) for count in re.findall(r"(\d+) of 31", printed))

@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 from support import LIMIT
 
-pytest.importorskip("langgraph")
-
 
 def test_the_first_example_prints_what_it_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     page = (Path(__file__).parents[2] / "docs/langgraph.md").read_text()

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from graphs import State, graph, thread, turn
+from harness.programs import missing
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, StateUpdate, interrupt
@@ -208,7 +209,7 @@ def test_a_late_copy_of_an_answer_by_id_is_refused(rf: redfence.Client, key: str
     pay = {g.invoke(turn(), thread(key))["__interrupt__"][0].id: "yes"}
     [delete] = answer(g, key, **pay)["__interrupt__"]
     if delete.id in pay:
-        pytest.skip("this LangGraph gives all questions of a node one ID")
+        missing("this LangGraph gives all questions of a node one ID")
     with pytest.raises(CheckpointConflict, match="is not open"):
         answer(g, key, **pay)
     with pytest.raises(CheckpointConflict, match="is not open"):

@@ -32,7 +32,7 @@ from support import LIMIT
 import redfence
 from redfence.server import binary
 
-pytestmark = pytest.mark.skipif(os.environ.get("REDFENCE_SOAK") != "1", reason="long: set REDFENCE_SOAK=1")
+pytestmark = pytest.mark.long
 
 SEED = 1
 KINDS = ("python", "python_sdk", "typescript_sdk")

@@ -5,30 +5,26 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from conftest import free_port
+from harness.programs import CHECKOUT, require
+from harness.servers import Backend, Node, free_port
 from stdio_agent import Agent
 from support import LIMIT, eventually
 
 import redfence
 from redfence.server import binary
 
-ROOT = Path(__file__).parents[2]
-ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
-
 
 def example(page, language, containing="", replacing=None):
     """The first matching block of a page. Each text to replace must occur, so that no address of the page is used."""
-    blocks = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", (CHECKOUT / page).read_text(), re.DOTALL | re.MULTILINE)
     return localize(next(block for block in blocks if containing in block), replacing or {})
 
 
@@ -37,16 +33,6 @@ def localize(text, replacing):
         assert documented in text, f"{documented} is not in {text}"
         text = text.replace(documented, str(own))
     return text
-
-
-def require(found, what):
-    if not found:
-        (pytest.fail if os.environ.get("REDFENCE_REQUIRE_LIVE") == "1" else pytest.skip)(f"{what} is missing")
-    return found
-
-
-def program(name):
-    return require(shutil.which(name), name)
 
 
 def shell(script):
@@ -59,7 +45,7 @@ def accepts(port):
 
 
 @contextmanager
-def running(*command, port=None, stop=signal.SIGKILL, **options):
+def running(*command, port=None, **options):
     """A process group that ends with the block. The block starts once `port` accepts connections."""
     with subprocess.Popen([str(word) for word in command], start_new_session=True, **options) as process:
         try:
@@ -69,7 +55,7 @@ def running(*command, port=None, stop=signal.SIGKILL, **options):
             yield process
         finally:
             with suppress(ProcessLookupError):
-                os.killpg(process.pid, stop)
+                os.killpg(process.pid, signal.SIGKILL)
 
 
 @pytest.fixture(autouse=True)
@@ -79,79 +65,17 @@ def user(tmp_path, monkeypatch):
         monkeypatch.setenv(variable, os.environ.get(variable, str(Path.home() / folder)))
     for variable in "HOME", "XDG_STATE_HOME", "XDG_DATA_HOME":
         monkeypatch.setenv(variable, str(tmp_path))
-    monkeypatch.setenv("REDFENCE_BIN", os.path.abspath(binary()))
     monkeypatch.setenv("PATH", f"{Path(binary()).parent}{os.pathsep}{os.environ['PATH']}")
-    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
     monkeypatch.chdir(tmp_path)
 
 
 @pytest.fixture
-def redis(request):
-    """The shared nodes, whose own fixture only skips if Redis is missing."""
-    program(os.environ.get("REDFENCE_REDIS_SERVER", "redis-server"))
-    return request.getfixturevalue("nodes")
-
-
-@pytest.fixture
-def postgres():
-    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    tools = Path(require(shutil.which("initdb") or debian and debian[-1], "PostgreSQL")).resolve().parent
-    # PostgreSQL refuses to run as root, and other users cannot enter pytest's folders.
-    account = {"user": "postgres", "cwd": "/"} if os.geteuid() == 0 else {}
-    port = free_port()
-    with tempfile.TemporaryDirectory() as data:
-        if account:
-            shutil.chown(data, "postgres")
-        subprocess.run([tools / "initdb", "--no-sync", "-A", "trust", "-U", "app", data], check=True, **account)
-        server = [tools / "postgres", "-D", data, "-h", "127.0.0.1", "-p", port, "-k", ""]
-        with running(*server, port=port, stop=signal.SIGQUIT, **account):
-            eventually(lambda: subprocess.run([tools / "pg_isready", "-h127.0.0.1", f"-p{port}"]).returncode == 0)
-            yield f"postgres://app@127.0.0.1:{port}/postgres"
-
-
-def require_feature(scheme):
-    """Port 0 is never open, so this reaches no server."""
-    ran = subprocess.run([binary(), "status", "x", "--backend", f"{scheme}://127.0.0.1:0"], capture_output=True)
-    require(b"feature" not in ran.stderr, f"the Cargo feature {scheme}")
-
-
-@pytest.fixture
-def etcd():
-    server = program(os.environ.get("REDFENCE_ETCD_SERVER", "etcd"))
-    require_feature("etcd")
-    port = free_port()
-    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
-    urls = [f"--listen-client-urls={client}", f"--advertise-client-urls={client}", f"--listen-peer-urls={peer}"]
-    cluster = [f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"]
-    with running(server, *urls, *cluster, port=port):
-        yield f"etcd://127.0.0.1:{port}"
-
-
-@pytest.fixture
-def zookeeper():
-    require(ZOOKEEPER.exists(), "ZooKeeper")
-    require_feature("zookeeper")
-    port = free_port()
-    Path("zoo.cfg").write_text(f"tickTime=2000\ndataDir=data\nclientPort={port}\nclientPortAddress=127.0.0.1\n")
-    machine = [program("java"), "-Xmx128m", "-XX:TieredStopAtLevel=1", "-Dzookeeper.admin.enableServer=false"]
-    with running(*machine, "-cp", ZOOKEEPER, "org.apache.zookeeper.server.ZooKeeperServerMain", "./zoo.cfg", port=port):
-        yield f"zookeeper://127.0.0.1:{port}"
-
-
-@pytest.fixture
-def sentinel():
+def sentinel(stack):
     """The port of a Sentinel that watches a primary with one replica."""
-    server = program(os.environ.get("REDFENCE_REDIS_SERVER", "redis-server"))
-    primary, replica, port = free_port(), free_port(), free_port()
-    common = ["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", 0]
-    Path("sentinel.conf").write_text(f"bind 127.0.0.1\nport {port}\nsentinel monitor mymaster 127.0.0.1 {primary} 1\n")
-    with (
-        running(server, "--port", primary, *common, port=primary),
-        running(server, "--port", replica, *common, "--replicaof", "127.0.0.1", primary, port=replica),
-        running(server, "sentinel.conf", "--sentinel", port=port),
-    ):
-        eventually(lambda: "state=online" in shell(f"{program('redis-cli')} -p {primary} INFO replication"))
-        yield port
+    require("redis-cli")
+    primary = Node(stack)
+    primary.add_replica()
+    return primary.sentinel(stack, "mymaster").port
 
 
 @contextmanager
@@ -164,9 +88,9 @@ def serving(page, replacing):
 
 
 def test_install_creates_a_project_with_the_features_of_the_first_guides(tmp_path):
-    program("cargo")
+    require("cargo")
     script = example("docs/install.md", "sh", "", {"../notes": tmp_path / "notes"})
-    subprocess.run(["bash", "-ec", script], cwd=ROOT, env={**os.environ, "CARGO_NET_OFFLINE": "true"}, check=True)
+    subprocess.run(["bash", "-ec", script], cwd=CHECKOUT, env={**os.environ, "CARGO_NET_OFFLINE": "true"}, check=True)
     [package] = json.loads(shell("cd notes && cargo metadata --no-deps --offline --format-version 1"))["packages"]
     features = {dependency["name"]: set(dependency["features"]) for dependency in package["dependencies"]}
     assert features == {"redfence": {"embedded", "sqlite"}, "tokio": {"macros", "rt-multi-thread"}}
@@ -188,18 +112,19 @@ def test_install_takes_a_lock_on_its_trial_nodes():
     assert process.returncode == 0 and first < second
 
 
-def test_install_has_a_crontab_that_runs_its_job_once(redis, tmp_path):
+def test_install_has_a_crontab_that_runs_its_job_once(nodes, tmp_path):
     Path("redfence").symlink_to(binary())
     Path("backup").write_text("#!/bin/sh\necho ran >>log\n")
     Path("backup").chmod(0o755)
-    nodes = "redis://10.0.0.1:6379,redis://10.0.0.2:6379,redis://10.0.0.3:6379"
-    *variables, job = example("docs/install.md", "crontab", "", {nodes: redis, "/usr/local/bin": tmp_path}).splitlines()
+    listed = "redis://10.0.0.1:6379,redis://10.0.0.2:6379,redis://10.0.0.3:6379"
+    crontab = example("docs/install.md", "crontab", "", {listed: nodes, "/usr/local/bin": tmp_path})
+    *variables, job = crontab.splitlines()
     cron = ["env", "-i", f"HOME={tmp_path}", *variables, "/bin/sh", "-c", job.split(" ", 5)[5]]
     with running(*cron):
         eventually(lambda: Path("log").exists() and Path("log").read_text())
         late = subprocess.run(cron, capture_output=True, text=True, timeout=LIMIT)
     # Other tests use these nodes, and the minimum hold outlasts the process.
-    shell(f"redfence break backup --yes --reason test --nodes {redis}")
+    shell(f"redfence break backup --yes --reason test --nodes {nodes}")
     assert (late.returncode, late.stdout, late.stderr, Path("log").read_text()) == (0, "", "", "ran\n")
 
 
@@ -209,15 +134,16 @@ def test_the_python_reference_updates_and_locks():
 
 
 @pytest.mark.parametrize("backend", ["redis", "postgres", "etcd", "zookeeper"])
-def test_backends_prints_a_token_on_each_back_end(backend, request):
+def test_backends_prints_a_token_on_each_back_end(backend, stack):
     lines = example("docs/backends.md", "sh").splitlines()
     commands = {re.search(r"(\w+)://", line)[1]: line for line in lines}
     assert list(commands) == ["redis", "postgres", "etcd", "zookeeper"]
-    command = re.sub(r"\w+://\S+", request.getfixturevalue(backend), commands[backend])
+    command = re.sub(r"\w+://\S+", Backend(stack, backend).url, commands[backend])
     assert int(shell(command)) < int(shell(command))
 
 
-def test_postgres_serves_locks_and_memory_from_one_url(postgres):
+def test_postgres_serves_locks_and_memory_from_one_url(stack):
+    postgres = Backend(stack, "postgres").url
     with serving("docs/postgres.md", {"postgres://app@db/agents": postgres}) as rf, rf.lock("plan") as lease:
         rf.memory.write("plan", "draft", lease=lease)
         assert json.loads(shell(f"redfence status plan --json --backend {postgres}"))["state"] == "held"
@@ -272,11 +198,11 @@ def test_security_limits_a_client_to_its_prefix_and_rights(monkeypatch):
             rf.acquire("accounts/1")
 
 
-def test_metrics_are_served_while_the_command_runs(redis, monkeypatch):
+def test_metrics_are_served_while_the_command_runs(nodes, monkeypatch):
     address = f"127.0.0.1:{free_port()}"
-    Path("backup.sh").write_text(f"#!/bin/sh\nexec {program('curl')} -sS --noproxy '*' http://{address}/metrics\n")
+    Path("backup.sh").write_text(f"#!/bin/sh\nexec {require('curl')} -sS --noproxy '*' http://{address}/metrics\n")
     Path("backup.sh").chmod(0o755)
-    monkeypatch.setenv("REDFENCE_NODES", redis)
+    monkeypatch.setenv("REDFENCE_NODES", nodes)
     assert 'outcome="acquired"' in shell(example("docs/metrics.md", "sh", "", {"127.0.0.1:9464": address}))
 
 

@@ -20,8 +20,6 @@ import redfence
 from redfence._deadline import now
 from redfence.server import binary
 
-pytest.importorskip("mcp")
-
 from mcp import StdioServerParameters
 from mcp.client import Client
 from mcp.client.stdio import stdio_client

@@ -12,7 +12,8 @@ from itertools import count
 from tempfile import TemporaryDirectory
 
 import pytest
-from node_tools import MODULES, ROOT, node_project
+from harness.programs import CHECKOUT
+from node_tools import MODULES, node_project
 from proxy import Proxy, _Handler, response
 from support import LIMIT, eventually
 
@@ -20,7 +21,7 @@ import redfence
 from redfence.server import binary
 
 TSC = [MODULES / ".bin/tsc", "--strict", "--skipLibCheck", "--module", "node16", "--lib", "es2022"]
-SNIPPET = re.findall(r"```ts\n(.*?)```", (ROOT / "docs/nodejs.md").read_text(), re.DOTALL)[0]
+SNIPPET = re.findall(r"```ts\n(.*?)```", (CHECKOUT / "docs/nodejs.md").read_text(), re.DOTALL)[0]
 
 
 def test_the_guide_runs(rig):
@@ -123,7 +124,7 @@ def test_the_deadline_aborts_the_work_if_heartbeats_get_no_answer(rig):
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
     folder = node_project(tmp_path_factory.mktemp("project"))
-    shutil.copy(ROOT / "examples/node/redfence.mts", folder)
+    shutil.copy(CHECKOUT / "examples/node/redfence.mts", folder)
     (folder / "main.mts").write_text(SNIPPET)
     run(folder, *TSC, "--noCheck", "--noResolve", "main.mts", "redfence.mts")
     return folder

@@ -1,8 +1,9 @@
 """Checks the server's responses against its OpenAPI document, with generated requests."""
 
-import os
 import subprocess
 import sys
+
+from harness.programs import BINARY
 
 CHECKS = [
     "not_a_server_error",
@@ -32,7 +33,7 @@ def test_every_response_is_documented(tmp_path):
     (tmp_path / "schemathesis.toml").write_text(CONFIG)
     (tmp_path / "hooks.py").write_text(HOOKS)
     options = "--seed=1 --max-examples=3 --phases=fuzzing --mode=all --suppress-health-check=all --request-timeout=60"
-    serve = [os.environ.get("REDFENCE_BIN", "redfence"), "serve", "--embedded=3", "--listen=127.0.0.1:0"]
+    serve = [BINARY, "serve", "--embedded=3", "--listen=127.0.0.1:0"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([*serve, "--stop-with-stdin"], text=True, **pipes) as server:
         document = f"{server.stdout.readline().strip()}/openapi.json"

@@ -1,9 +1,7 @@
 """The overview: its page in Chromium, its rights, and the command."""
 
 import json
-import os
 import re
-import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -13,7 +11,7 @@ import browser
 import httpx
 import pytest
 import redis
-from conftest import redis_server
+from harness.servers import Node
 from stdio_agent import agent
 from support import LIMIT, eventually, waiters
 
@@ -107,15 +105,11 @@ def link(shared, tmp_path):
 
 
 @pytest.fixture
-def own_nodes(tmp_path):
-    """The URLs of three Redis nodes, each with the stack that stops it."""
-    program = os.environ.get("REDFENCE_REDIS_SERVER", "redis-server")
-    if not shutil.which(program):
-        pytest.skip(f"{program} is not installed")
-    with ExitStack() as first, ExitStack() as second, ExitStack() as third:
-        nodes = {stack.enter_context(redis_server(program, tmp_path)): stack for stack in (first, second, third)}
-        command("init", f"--nodes={','.join(nodes)}").check_returncode()
-        yield nodes
+def own_nodes(stack):
+    """Three Redis nodes by their URLs."""
+    nodes = {node.url: node for node in (Node(stack) for _ in range(3))}
+    command("init", f"--nodes={','.join(nodes)}").check_returncode()
+    return nodes
 
 
 @pytest.fixture(scope="module")
@@ -186,7 +180,7 @@ def test_without_a_quorum_the_page_does_not_say_that_no_lock_is_held(page, own_n
         page.open(link)
         eventually(lambda: page.texts("#locks small") == ["none"])
         for node in own_nodes.values():
-            node.close()
+            node.cut()
         eventually(lambda: page.texts("#locks small") == ["unknown"] and len(page.texts("#health .bad")) == 4)
 
 
@@ -254,7 +248,7 @@ def test_nodes_that_are_down_are_named_and_the_store_stays_visible(own_nodes, tm
         ask(url, None, "tasks/q", "POST", json={"task": "t", "payload": ""}).raise_for_status()
         eventually(lambda: ask(url, None, "locks/r").json()["held_on"] == 3)
     for node, status, failed, locks in [(first, 0, names[:1], 1), (second, 69, ["locks", *names[:2]], 0)]:
-        node.close()
+        node.cut()
         result = command("overview", nodes, store, "--json")
         seen = json.loads(result.stdout)
         assert [part["name"] for part in seen["health"] if part["problem"]] == failed

@@ -23,8 +23,7 @@ def test_cargo_targets_that_the_sdist_omits_have_explicit_paths():
     assert targets and [target for target in targets if "path = " not in target] == []
 
 
-def test_the_examples_of_the_readme_run(tmp_path, monkeypatch, capfd):
-    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+def test_the_examples_of_the_readme_run(tmp_path, capfd):
     run_examples = runpy.run_path(str(ROOT / "python/check_install.py"))["run_examples"]
     assert run_examples(sys.executable, redfence.server.binary(), tmp_path) > 0
     assert "ResourceWarning" not in capfd.readouterr().err
@@ -48,8 +47,7 @@ def test_a_missing_binary_is_explained_and_leaves_no_directory(tmp_path, monkeyp
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_program_that_outlives_its_heartbeat_thread_exits_without_a_warning(monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
+def test_a_program_that_outlives_its_heartbeat_thread_exits_without_a_warning():
     program = """
 import threading, redfence
 rf = redfence.local(use_environment=False)

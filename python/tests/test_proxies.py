@@ -1,13 +1,13 @@
 """What a proxy or TLS refuses is rejected without a retry, and nginx can serve a URL prefix."""
 
 import asyncio
-import shutil
 import socket
 import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import free_port
+from harness.programs import require
+from harness.servers import free_port
 from proxy import response
 from support import eventually
 
@@ -62,9 +62,8 @@ def test_a_refusal_does_not_hide_an_unanswered_write(flaky, proxy, key):
 @pytest.fixture(scope="module")
 def nginx(tmp_path_factory):
     """The ports and certificate of an nginx with the shipped configuration, and with a usual one below /decoding/."""
-    program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-    if program is None:
-        pytest.skip("nginx is not installed")
+    program = require("nginx")
+    require("openssl")
     folder = tmp_path_factory.mktemp("nginx")
     make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=redfence"
     make += " -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out certificate.pem"

@@ -4,13 +4,16 @@ import pytest
 
 pytest.register_assert_rewrite("steps")
 
+BACKENDS = ["redis", "postgres", *(pytest.param(name, marks=pytest.mark.long) for name in ("etcd", "zookeeper"))]
+
 
 def pytest_addoption(parser):
-    parser.addoption("--backends", default="redis,postgres", help="any of redis, postgres, etcd and zookeeper")
+    parser.addoption("--backends", help="any of redis, postgres, etcd and zookeeper, whatever their tier")
     parser.addoption("--cells", default="", help="a regular expression for INTERFACE.KIND")
     parser.addoption("--count", default=3000, type=int, help="the final counter of the drill; a multiple of 4")
 
 
 def pytest_generate_tests(metafunc):
     if "backend" in metafunc.fixturenames:
-        metafunc.parametrize("backend", metafunc.config.option.backends.split(","))
+        named = metafunc.config.option.backends
+        metafunc.parametrize("backend", named.split(",") if named else BACKENDS)

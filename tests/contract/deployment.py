@@ -2,18 +2,14 @@
 
 import asyncio
 import json
-import os
 import signal
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from pathlib import Path
 
 from channels import Api, Program
+from harness.programs import BINARY, require
+from harness.servers import require_backend
 from rig import Rig
-
-CHECKOUT = Path(__file__).resolve().parents[2]
-BINARY = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
-PROGRAM = CHECKOUT / "target/debug/redfence-contract"
 
 # Seconds after which a step is considered hung.
 LIMIT = 120
@@ -23,10 +19,14 @@ TOKEN = "the-token-of-the-witness"
 
 @asynccontextmanager
 async def deploy(backend, route=None):
+    program = require_backend(backend)
+    if route == "haproxy":
+        require("haproxy")
+        require("openssl")
     async with AsyncExitStack() as stack:
         deployment = Deployment(backend, stack)
         try:
-            await asyncio.wait_for(deployment.start(route), 3 * LIMIT)
+            await asyncio.wait_for(deployment.start(program, route), 3 * LIMIT)
             yield deployment
         finally:
             print(deployment.rig.read("log")[-4000:])
@@ -40,8 +40,8 @@ class Deployment:
         self.environment = {"HOME": str(self.rig.folder)}
         self.tls, self.servers, self.in_outage = None, {}, False
 
-    async def start(self, route):
-        self.nodes = await self.stack.enter_async_context(Program.start(PROGRAM, "backend", self.backend))
+    async def start(self, program, route):
+        self.nodes = await self.stack.enter_async_context(Program.start(program, "backend", self.backend))
         locks, self.store = await self.nodes.call("connect")
         self.options = [f"--{'nodes' if self.backend == 'redis' else 'backend'}={locks}", "--node-timeout=10s"]
         if self.backend == "redis":
@@ -50,7 +50,7 @@ class Deployment:
         self.rig.write("tokens", json.dumps([{"name": "witness", "token": TOKEN, "rights": rights}]))
         self.witness = Api(self.rig.port(), headers={"authorization": f"Bearer {TOKEN}"})
         await self.serve(self.witness, "--tokens=tokens")
-        self.rust = await self.stack.enter_async_context(Program.start(PROGRAM, "client", locks, self.store))
+        self.rust = await self.stack.enter_async_context(Program.start(program, "client", locks, self.store))
         # The answer shows that it has opened the store.
         await self.rust.call("finish", holder=0)
         await {None: self._direct, "relay": self._relay, "haproxy": self._haproxy}[route]()
@@ -96,14 +96,10 @@ class Deployment:
     async def _haproxy(self):
         rig, issue = self.rig, "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=redfence"
         await rig.run(f"{issue} -addext subjectAltName=DNS:redfence,IP:127.0.0.1 -keyout server.key -out server.pem")
-        rig.write("proxy.pem", rig.read("server.pem") + rig.read("server.key"))
         self.tls = ssl.create_default_context(cafile=rig.folder / "server.pem")
         await self._start_servers(3)
         self.api = Api(rig.port(), self.tls)
-        variables = {f"SERVER_{number}": f"127.0.0.1:{port}" for number, port in enumerate(self.ports, 1)}
-        variables.update(LISTEN=f"127.0.0.1:{self.api.port}", CERTIFICATE="proxy.pem", CA="server.pem")
-        config = CHECKOUT / "deploy/haproxy/haproxy.cfg"
-        await rig.listening(self.api.port, "haproxy", "-db", "-n", 200, "-f", config, **variables)
+        await rig.haproxy(self.api.port, self.ports, "server.pem")
         await _ready(self.api)
 
     # The faults.

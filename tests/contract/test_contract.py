@@ -1,13 +1,10 @@
 """Runs contract.toml. The cells of a case run concurrently, and share its faults."""
 
 import asyncio
-import os
 import re
-import shutil
-import subprocess
 
 import pytest
-from deployment import LIMIT, PROGRAM, deploy
+from deployment import LIMIT, deploy
 from steps import Steps
 from table import TABLE, cells
 
@@ -17,17 +14,8 @@ def test_case(backend, case, pytestconfig):
     chosen = [cell for cell in cells(case, backend) if cell.steps and re.search(pytestconfig.option.cells, str(cell))]
     if not chosen:
         pytest.skip("--cells selects no cell of this case")
-    require(backend)
     if failures := asyncio.run(run_case(backend, TABLE["cases"][case], chosen)):
         pytest.fail("\n".join([f"{len(failures)} of {len(chosen)} cells failed", *failures]), pytrace=False)
-
-
-def require(backend):
-    missing = subprocess.check_output([PROGRAM, "missing", backend], text=True).strip()
-    if not shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin"):
-        missing = "haproxy is not installed"
-    if missing:
-        (pytest.fail if os.environ.get("REDFENCE_REQUIRE_LIVE") == "1" else pytest.skip)(missing)
 
 
 async def run_case(backend, case, chosen):

@@ -6,7 +6,6 @@ import signal
 from channels import Api
 from deployment import deploy
 from rig import until
-from test_contract import require
 
 
 def test_a_slow_server_still_gets_the_heartbeats_of_its_leases():
@@ -29,7 +28,6 @@ def test_a_slow_server_still_gets_the_heartbeats_of_its_leases():
             server.send_signal(signal.SIGCONT)
             assert (await heartbeat).status == 200
 
-    require("redis")
     asyncio.run(run())
 
 
@@ -47,5 +45,4 @@ def test_requests_are_served_when_all_servers_fail_their_checks():
                 server.send_signal(signal.SIGCONT)
             assert (await request).status == 200
 
-    require("redis")
     asyncio.run(run())

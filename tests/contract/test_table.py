@@ -1,6 +1,7 @@
 """The table is well formed, and the manual shows it."""
 
-from deployment import CHECKOUT, Deployment
+from deployment import Deployment
+from harness.programs import CHECKOUT
 from matrix import COLUMNS, matrix
 from steps import Steps
 from table import TABLE, cells

@@ -1,6 +1,5 @@
 """The processes of one test."""
 
-from contextlib import ExitStack
 
 import pytest
 
@@ -8,10 +7,9 @@ pytest.register_assert_rewrite("host", "pods")
 
 
 @pytest.fixture
-def host():
+def host(stack):
     from host import Host
 
-    with ExitStack() as stack:
-        host = Host(stack)
-        yield host
-        print(host.read("log")[-6000:])
+    host = Host(stack)
+    yield host
+    print(host.read("log")[-6000:])

@@ -1,20 +1,14 @@
 """Runs redfence and its servers as an operator would, on loopback addresses."""
 
-import asyncio
 import json
 import os
-import shutil
 import subprocess
 import time
-from pathlib import Path
 
 import httpx
-import pytest
+from harness.programs import BINARY, CHECKOUT, require
+from harness.servers import Backend, Node
 from rig import Rig
-
-CHECKOUT = Path(__file__).resolve().parents[2]
-BINARY = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
-REDIS = os.environ.get("REDFENCE_REDIS_SERVER", "redis-server")
 
 # Seconds after which a step is considered hung.
 LIMIT = 180
@@ -35,14 +29,6 @@ def status(url):
         return http.get(url).status_code
     except httpx.TransportError:
         return None
-
-
-def missing(reason):
-    (pytest.fail if os.environ.get("REDFENCE_REQUIRE_LIVE") == "1" else pytest.skip)(reason)
-
-
-def program(name):
-    return shutil.which(name) or missing(f"{name} is not installed")
 
 
 class Host(Rig):
@@ -69,32 +55,20 @@ class Host(Rig):
         assert server.poll() is None
         return server
 
-    def node(self, *options):
-        port = self.port()
-        server = asyncio.run(self.listening(port, program(REDIS), *options, "--bind", "127.0.0.1", "--port", port))
-        server.port, server.url = port, f"redis://127.0.0.1:{port}"
-        return server
+    def node(self, *settings):
+        return Node(self.stack, *settings)
 
     def nodes(self):
-        nodes = [self.node("--save", "") for _ in range(3)]
+        nodes = [self.node() for _ in range(3)]
         self.environment["REDFENCE_NODES"] = ",".join(node.url for node in nodes)
         return nodes
 
     def backend(self, kind):
         """Starts a lock service and a store. Returns a function that cuts them off."""
-        helper = CHECKOUT / "target/debug/redfence-contract"
-        if reason := subprocess.check_output([helper, "missing", kind], text=True).strip():
-            missing(reason)
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        process = self.stack.enter_context(subprocess.Popen([helper, "backend", kind], **pipes))
-
-        def call(op):
-            print(json.dumps({"id": 0, "op": op}), file=process.stdin, flush=True)
-            return json.loads(process.stdout.readline())["result"]
-
-        locks, self.environment["REDFENCE_STORE"] = call("connect")
-        self.environment["REDFENCE_NODES" if locks.startswith("redis") else "REDFENCE_BACKEND"] = locks
-        return lambda: call("cut")
+        backend = Backend(self.stack, kind)
+        self.environment["REDFENCE_STORE"] = backend.store
+        self.environment["REDFENCE_NODES" if backend.url.startswith("redis") else "REDFENCE_BACKEND"] = backend.url
+        return backend.cut
 
     def alerts(self, url):
         """The alerts that fire if this process keeps its present metrics for 20 minutes."""
@@ -120,7 +94,7 @@ class Host(Rig):
         }
         rules = str(CHECKOUT / "deploy/prometheus/redfence.rules.yml")
         self.write("test", json.dumps({"rule_files": [rules], "evaluation_interval": f"{interval}s", "tests": [test]}))
-        command = [program("promtool"), "test", "rules", self.folder / "test"]
+        command = [require("promtool"), "test", "rules", self.folder / "test"]
         # The test expects no sample, so promtool prints those that it finds.
         done = subprocess.run(command, capture_output=True, text=True)
         names = {part.split('"')[0] for part in (done.stdout + done.stderr).split('alertname="Redfence')[1:]}

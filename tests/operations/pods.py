@@ -15,7 +15,8 @@ import time
 
 import httpx
 import yaml
-from host import BINARY, CHECKOUT, LIMIT, REDIS, http, program, status, until
+from harness.programs import BINARY, CHECKOUT, require
+from host import LIMIT, http, status, until
 
 FILES = sorted((CHECKOUT / "deploy/kubernetes").glob("*.yaml"))
 OBJECTS = {(it["kind"], it["metadata"]["name"]): it for file in FILES for it in yaml.safe_load_all(file.read_text())}
@@ -29,6 +30,7 @@ echo "start $REDFENCE_TOKEN" >>terms; sleep 9999 & wait""",
 
 
 def certificate(folder, name):
+    require("openssl")
     issue = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -keyout tls.key"
     issue += f" -out tls.crt -addext subjectAltName={name} -addext basicConstraints=CA:FALSE"
     subprocess.run(issue.split(), cwd=folder, check=True, capture_output=True)
@@ -84,7 +86,7 @@ class Cluster:
 
 class Pod:
     def __init__(self, cluster, workload, number, binary):
-        self.cluster, self.programs = cluster, {"redfence": binary, "redis-server": program(REDIS)}
+        self.cluster, self.programs = cluster, {"redfence": binary, "redis-server": require("redis-server")}
         self.name, self.address = f"{workload['metadata']['name']}-{number}", f"{cluster.network}.{number + 1}"
         self.workload = workload["spec"].get("jobTemplate", workload)["spec"]
         self.template = self.workload["template"]

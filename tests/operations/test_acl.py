@@ -5,7 +5,8 @@ from contextlib import nullcontext
 
 import pytest
 import redis
-from host import CHECKOUT, http, until
+from harness.programs import CHECKOUT
+from host import http
 
 
 def rules(page):
@@ -21,8 +22,8 @@ def set_user(server, *words):
 
 
 def test_the_server_accepts_every_rule(host):
-    host.write("sentinel.conf", "")
-    node, sentinel = host.node(), host.node("sentinel.conf", "--sentinel")
+    node = host.node()
+    sentinel = node.sentinel(host.stack, "main")
     lines = [line for page in (CHECKOUT / "docs").glob("*.md") for line in rules(page)]
     assert len(lines) >= 12
     for line in lines:
@@ -43,12 +44,9 @@ def test_the_documented_user_runs_a_server_with_a_store_in_a_namespace_through_s
         next(line for line in rules("deployments.md") if word in line)
         for word in ("+role", "+sentinel|master", "~app:*")
     )
-    primary = host.node("--repl-diskless-sync-delay", 0)
-    host.node("--replicaof", "127.0.0.1", primary.port)
-    with redis.Redis("127.0.0.1", primary.port, protocol=2) as client:
-        until(lambda: "online" in str(client.info("replication")))
-    host.write("sentinel.conf", f"sentinel monitor main 127.0.0.1 {primary.port} 1")
-    sentinel = host.node("sentinel.conf", "--sentinel")
+    primary = host.node()
+    primary.add_replica()
+    sentinel = primary.sentinel(host.stack, "main")
     for line in (lock, group, store, ["resetkeys", *namespace]):
         set_user(primary, *line)
     set_user(sentinel, "on", ">OTHER", *finder)

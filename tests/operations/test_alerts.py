@@ -7,7 +7,9 @@ import signal
 import subprocess
 
 import pytest
-from host import BINARY, http, program, status, until
+from harness.programs import BINARY, require
+from harness.servers import require_backend
+from host import http, status, until
 
 OUTAGE = {"NoQuorum", "StoreUnavailable"}
 
@@ -98,7 +100,7 @@ def test_the_overview_names_a_node_that_refuses_writes_and_shows_locks_without_t
     nodes = host.nodes()
     assert host.redfence("overview").stdout.count("it is new") == 3
     host.redfence("acquire", "a", "--ttl=5m")
-    subprocess.run(["redis-cli", "-u", nodes[0].url, "CONFIG", "SET", "maxmemory", "1"], check=True)
+    subprocess.run([require("redis-cli"), "-u", nodes[0].url, "CONFIG", "SET", "maxmemory", "1"], check=True)
     done = host.redfence("overview", "--json", f"--store=redis://127.0.0.1:{host.port()}", code=69)
     overview = json.loads(done.stdout)
     failed = [part["name"] for part in overview["health"] if part["problem"]]
@@ -129,7 +131,7 @@ def test_a_database_that_answers_only_reads_is_an_outage(host, setting):
     host.backend("postgres")
     host.redfence("run", "job", "--", "true")
     url = host.serve().url
-    psql = [program("psql"), "-X", host.environment["REDFENCE_BACKEND"]]
+    psql = [require("psql"), "-X", host.environment["REDFENCE_BACKEND"]]
     subprocess.run([*psql, "-c", f"ALTER SYSTEM SET {setting}", "-c", "SELECT pg_reload_conf()"], check=True)
     assert_alerts(host, url, OUTAGE)
     assert_overview(url, {"locks", "store"})
@@ -140,7 +142,7 @@ def test_the_overview_reports_a_full_redis_and_still_shows_its_data(host):
     url = host.serve().url
     http.post(f"{url}/v1/leases", json={"resource": "a", "ttl_ms": 300_000}).raise_for_status()
     http.post(f"{url}/v1/tasks/q", json={"task": "t", "payload": ""}).raise_for_status()
-    subprocess.run(["redis-cli", "-u", node, "CONFIG", "SET", "maxmemory", "1"], check=True)
+    subprocess.run([require("redis-cli"), "-u", node, "CONFIG", "SET", "maxmemory", "1"], check=True)
     assert status(f"{url}/readyz") == 503
     for overview in (http.get(f"{url}/v1/overview").json(), json.loads(host.redfence("overview", "--json").stdout)):
         assert problems(overview) == {"locks", "store"}
@@ -150,7 +152,7 @@ def test_the_overview_reports_a_full_redis_and_still_shows_its_data(host):
 def test_a_user_that_may_no_longer_write_is_an_outage_for_its_server_only(host):
     host.environment["REDFENCE_NODES"] = node = host.node().url
     url = host.serve().url
-    subprocess.run(["redis-cli", "-u", node, "ACL", "SETUSER", "default", "-set"], check=True)
+    subprocess.run([require("redis-cli"), "-u", node, "ACL", "SETUSER", "default", "-set"], check=True)
     assert_alerts(host, url, {"NoQuorum", "NodeWithoutVote"})
     host.redfence("ready")
 
@@ -160,16 +162,17 @@ def test_a_leader_that_an_outage_stops_counts_a_loss(host):
     job = ["--ttl=6s", "-c", "touch leads; exec sleep 999"]
     host.start(BINARY, "run", "a", "--leader", f"--nodes={node.url}", f"--metrics={address}", *job)
     until((host.folder / "leads").exists)
-    node.kill()
+    node.cut()
     until(lambda: "campaigning again" in host.read("log"))
     assert "LockLost" in host.alerts(f"http://{address}") and status(f"http://{address}/readyz") == 503
 
 
 def test_a_full_etcd_is_an_outage(host):
+    require_backend("etcd")
     client, peer = (f"http://127.0.0.1:{host.port()}" for _ in range(2))
     urls = [f"--{name}-client-urls={client}" for name in ("listen", "advertise")]
     urls += [f"--{name}-peer-urls={peer}" for name in ("listen", "initial-advertise")]
-    host.spawn(program("etcd"), *urls, f"--initial-cluster=default={peer}", "--quota-backend-bytes=500000")
+    host.spawn(require("etcd"), *urls, f"--initial-cluster=default={peer}", "--quota-backend-bytes=500000")
     until(lambda: status(f"{client}/health") == 200)
     url = host.serve(f"--backend={client.replace('http', 'etcd')}").url
     assert "space exceeded" in http.post(f"{client}/v3/kv/put", json={"key": "AAAA", "value": "A" * 800_000}).text
@@ -178,10 +181,10 @@ def test_a_full_etcd_is_an_outage(host):
 
 
 def test_an_interrupted_import_is_reported_until_it_is_abandoned(host):
-    store = host.environment["REDFENCE_STORE"] = host.node("--appendonly", "yes", "--appendfsync", "always").url
+    store = host.environment["REDFENCE_STORE"] = host.node("appendonly yes", "appendfsync always").url
     host.write("dump", "".join(f'{{"key": "{number:05}", "text": "{"x" * 500}"}}\n' for number in range(6000)))
     host.write("backup", "the last good one")
-    limit = ["redis-cli", "-u", store, "CONFIG", "SET", "maxmemory"]
+    limit = [require("redis-cli"), "-u", store, "CONFIG", "SET", "maxmemory"]
     subprocess.run([*limit, "5mb"], check=True)
     host.redfence("memory", "import", "dump", code=76)
     subprocess.run([*limit, "0"], check=True)

@@ -3,13 +3,14 @@
 import subprocess
 
 import pytest
-from host import CHECKOUT, program, until
+from harness.programs import CHECKOUT, require
+from host import until
 from pods import FILES, OBJECTS, Cluster
 
 
 @pytest.mark.parametrize("version", ["1.30", "1.37"])
 def test_the_manifests_match_the_schema(host, version):
-    validate = [program(CHECKOUT / "target/kubernetes-schema/bin/kubernetes-validate"), "--strict", "-k", version]
+    validate = [require(CHECKOUT / "target/kubernetes-schema/bin/kubernetes-validate"), "--strict", "-k", version]
     assert subprocess.check_output([*validate, *FILES], text=True).count(" passed for ") == len(OBJECTS)
     host.write("wrong.yaml", FILES[0].read_text().replace("restartPolicy", "restart"))
     assert subprocess.run([*validate, host.folder / "wrong.yaml"]).returncode != 0

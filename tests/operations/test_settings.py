@@ -9,7 +9,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-from host import BINARY, CHECKOUT, http, until
+from harness.programs import BINARY, CHECKOUT
+from host import http, until
 from pods import certificate
 
 
@@ -18,7 +19,7 @@ def test_logs_messages_and_errors_are_json_lines(host):
     variables = {"REDFENCE_LOG_FORMAT": "json", "REDFENCE_PREFIX": "a", "RUST_LOG": "info"}
     text = host.redfence("run", "job", "--", "true", **variables).stderr
     for node in nodes:
-        node.kill()
+        node.cut()
     text += host.redfence("ready", "--log-format=json", code=69).stderr
     records = [json.loads(line) for line in text.splitlines()]
     assert all(record.keys() >= {"timestamp", "level", "target", "message"} for record in records)

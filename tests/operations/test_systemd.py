@@ -7,7 +7,8 @@ import socket
 import subprocess
 
 import pytest
-from host import BINARY, CHECKOUT, LIMIT, program, until
+from harness.programs import BINARY, CHECKOUT, require
+from host import LIMIT, until
 
 UNITS = ["redfence.service", "redfence-backup.service", "redfence-backup.timer"]
 
@@ -27,10 +28,10 @@ def command(host, unit):
 
 
 def test_systemd_accepts_the_units_and_the_user(host):
-    verify = [program("systemd-analyze"), "verify", "--recursive-errors=no", *(host.folder / name for name in UNITS)]
+    verify = [require("systemd-analyze"), "verify", "--recursive-errors=no", *(host.folder / name for name in UNITS)]
     done = subprocess.run(verify, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
-    users = [program("systemd-sysusers"), f"--root={host.folder}", CHECKOUT / "deploy/systemd/redfence.sysusers"]
+    users = [require("systemd-sysusers"), f"--root={host.folder}", CHECKOUT / "deploy/systemd/redfence.sysusers"]
     (host.folder / "etc").mkdir()
     subprocess.run(users, check=True)
     assert host.read("etc/group").startswith("redfence:")
@@ -44,7 +45,7 @@ def test_the_server_notifies_systemd_and_admits_its_group(host):
     server = host.start(*command(host, "redfence.service"), NOTIFY_SOCKET=manager.getsockname())
     assert manager.recv(99) == b"READY=1\n"
     assert (host.folder / "socket").stat().st_mode & 0o777 == 0o660
-    curl = [program("curl"), "-fs", "--noproxy", "*", "--unix-socket", host.folder / "socket", "localhost/v1/locks"]
+    curl = [require("curl"), "-fs", "--noproxy", "*", "--unix-socket", host.folder / "socket", "localhost/v1/locks"]
     subprocess.run(curl, check=True)
     if os.getuid() == 0:
         host.folder.chmod(0o755)

@@ -119,7 +119,6 @@ def run_kernel(cwd):
 
 @pytest.mark.parametrize("constructor", ["local()", "shared(directory='.')"])
 def test_the_stop_button_of_jupyter(constructor, tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(Path(redfence.__file__).parents[1]))
     monkeypatch.setenv("HOME", str(tmp_path))
     with run_kernel(cwd=str(tmp_path)) as kernel:
 

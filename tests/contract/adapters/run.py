@@ -6,7 +6,7 @@ import signal
 from contextlib import suppress
 from subprocess import PIPE
 
-from deployment import BINARY
+from harness.programs import BINARY
 
 from .holder import Grant
 from .rust import RustHolder

@@ -8,10 +8,16 @@ use serde_json::json;
 
 use crate::request::Request;
 
-/// Checks that the servers of this back end are installed.
+/// Checks that the servers of this back end are installed, and that this build has their client.
 pub(crate) fn require(kind: &str) -> Result<(), String> {
     match kind {
         "postgres" => require_postgres(),
+        "etcd" if !cfg!(feature = "etcd") => {
+            Err("built without the Cargo feature etcd, which needs protoc".into())
+        }
+        "zookeeper" if !cfg!(feature = "zookeeper") => {
+            Err("built without the Cargo feature zookeeper".into())
+        }
         "etcd" => require_etcd().and(require_redis()),
         "zookeeper" => require_zookeeper().and(require_redis()),
         _ => require_redis(),
@@ -25,10 +31,6 @@ pub(crate) fn serve(kind: &str) {
             let proxies: Vec<_> = nodes.iter().map(Proxy::unwatched).collect();
             let locks = proxies.iter().map(Proxy::url).collect::<Vec<_>>().join(",");
             serve_with_redis_store(&locks, proxies, |node| nodes[node].restart(Restart::Empty));
-        }
-        "one-redis" => {
-            let server = RedisServer::start();
-            serve_without_proxies(&server.url(), std::slice::from_ref(&server));
         }
         "sentinel" => {
             let group = SentinelGroup::start(1, 3);
@@ -58,6 +60,36 @@ pub(crate) fn serve(kind: &str) {
             serve_with_redis_store(&locks, proxies, |node| ensemble.restart(node));
         }
         _ => panic!("unknown back end {kind}"),
+    }
+}
+
+/// Serves requests for one Redis server. Each setting is a line of its configuration.
+pub(crate) fn serve_one_redis(settings: &[&str]) {
+    let server = settings.iter().copied().fold(Options::new(), configure).start();
+    let mut replicas = Vec::new();
+    for request in Request::all() {
+        match request.text("op") {
+            "connect" => {}
+            "cut" => server.kill(),
+            "replicate" => replicas.push(server.replica(&Options::new())),
+            "pid" => {
+                request.reply(server.pid());
+                continue;
+            }
+            op => panic!("unknown operation {op}"),
+        }
+        request.reply(json!([server.url(), server.url()]));
+    }
+}
+
+fn configure(options: Options, line: &str) -> Options {
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        ["sentinel", "monitor", group, host, port, quorum] => {
+            let primary = format!("{host}:{port}").parse().expect("an address");
+            options.sentinel(group, primary, quorum.parse().expect("a quorum"))
+        }
+        [name, value] => options.config(name, value),
+        _ => panic!("unknown setting {line}"),
     }
 }
 

@@ -11,8 +11,9 @@ fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["missing", kind] => println!("{}", backend::require(kind).err().unwrap_or_default()),
+        ["backend", "one-redis", ref settings @ ..] => backend::serve_one_redis(settings),
         ["backend", kind] => backend::serve(kind),
         ["client", locks, store] => client::serve(locks, store),
-        _ => panic!("usage: redfence-contract missing KIND | backend KIND | client LOCKS STORE"),
+        _ => panic!("usage: redfence-contract missing KIND | backend KIND [SETTING..] | client LOCKS STORE"),
     }
 }

@@ -1,14 +1,13 @@
-"""A rolling update from 0.4.0, a rolling restart of the nodes and an outage, with the manifests' own commands.
-
-`scripts/test long rollout` runs this file. Its name keeps it out of `pytest tests/operations`: it builds a release.
-"""
+"""A rolling update from 0.4.0, a rolling restart of the nodes and an outage, with the manifests' own commands."""
 
 import shutil
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from host import BINARY, CHECKOUT, until
+import pytest
+from harness.programs import BINARY, CHECKOUT, require
+from host import until
 from pods import Cluster
 from released import binary, history
 
@@ -67,7 +66,9 @@ def restart_nodes(cluster, nodes, keep_data):
         time.sleep((probe["successThreshold"] - 1) * probe["periodSeconds"])
 
 
+@pytest.mark.long
 def test_a_rollout_loses_nothing_and_only_an_outage_fires_an_alert(host):
+    require("promtool")
     cluster, old = Cluster(host), binary.build(CHECKOUT, history.release(CHECKOUT, "0.4.0"))
     nodes = [pod.await_ready() for pod in [cluster.node(index, old) for index in range(3)]]
     servers = [cluster.start("Deployment", "redfence", old).await_ready() for _ in range(2)]

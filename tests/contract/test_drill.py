@@ -1,7 +1,4 @@
-"""Three servers behind HAProxy restart in turn, under Python readers, writers and leaders of this build and of 0.4.0.
-
-`scripts/test long drill` runs this file. Its name keeps it out of `pytest tests/contract`, because it builds a release.
-"""
+"""Three servers behind HAProxy restart in turn, under Python readers, writers and leaders of this build and 0.4.0."""
 
 import asyncio
 import json
@@ -9,8 +6,10 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
 from channels import Api
-from deployment import CHECKOUT, LIMIT, deploy
+from deployment import LIMIT, deploy
+from harness.programs import CHECKOUT
 from released import binary, history
 
 import redfence
@@ -25,6 +24,7 @@ CLIENTS = [
 ]
 
 
+@pytest.mark.long
 def test_readers_writers_and_a_leader_outlast_rolling_restarts(tmp_path, pytestconfig):
     release = history.release(CHECKOUT, "0.4.0")
     history.extract(CHECKOUT, release, tmp_path)

@@ -1,0 +1,1 @@
+"""What all Python suites share. pytest.ini loads `plugin`."""
