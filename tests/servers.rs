@@ -28,8 +28,6 @@ fn main() {
         ("interop", interop::tests()),
         ("live", live::tests()),
         ("postgres", postgres::tests()),
-        ("replay", replay::tests()),
-        ("upgrade", upgrade::tests()),
     ];
     let tests =
         suites.into_iter().flat_map(|(suite, tests)| tests.into_iter().map(|test| test.in_suite(suite)));

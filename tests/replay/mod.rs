@@ -15,5 +15,3 @@ mod interceptor;
 mod record;
 mod replayer;
 mod scenarios;
-
-pub(crate) use scenarios::tests;

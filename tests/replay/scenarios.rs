@@ -7,37 +7,16 @@ use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, SCHEMA, Trace};
 
 use crate::replay::replayer::{ReplayOptions, ReplayResult, run_replay};
-use crate::replay::support::{Live, live_tests, require_own_clock};
+use crate::replay::support::{live, require_own_clock};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        sync:
-            s3_an_empty_restart_causes_two_holders,
-            s8_a_stopped_client_clock_causes_two_holders,
-            s8p_the_production_clock_counts_the_pause_and_prevents_two_holders,
-            s10_a_pause_after_the_check_loses_an_update_without_two_holders,
-            s12_a_plain_delete_removes_another_owners_key,
-            s12_the_production_release_keeps_another_owners_key,
-            fact6_a_wiped_node_that_votes_repeats_a_token,
-            fact6_the_production_node_does_not_vote_after_a_wipe
-    ];
-    let clocks = live_tests![
-        sync:
-            s1_a_clock_jump_causes_two_holders,
-            fact4_a_fence_on_writes_only_loses_an_update,
-            fact5_a_fence_on_reads_and_writes_refuses_the_same_schedule,
-            fact5_the_older_holder_may_not_even_read
-    ];
-    tests.extend(clocks.into_iter().map(|test| test.needing(require_own_clock)));
-    tests
-}
-
+#[live(needs = require_own_clock)]
 fn s1_a_clock_jump_causes_two_holders() {
     let result =
         replay("s1-clock-jump-mutual-exclusion", "s1", ReplayOptions::as_in_the_model("mutual-exclusion"));
     assert_two_holders(&result);
 }
 
+#[live]
 fn s3_an_empty_restart_causes_two_holders() {
     let result =
         replay("s3-empty-restart-mutual-exclusion", "s3", ReplayOptions::as_in_the_model("mutual-exclusion"));
@@ -45,6 +24,7 @@ fn s3_an_empty_restart_causes_two_holders() {
 }
 
 /// Uses a clock that stops while the machine is suspended, as that of most clients does.
+#[live]
 fn s8_a_stopped_client_clock_causes_two_holders() {
     let model = ReplayOptions::as_in_the_model("mutual-exclusion");
     let result =
@@ -53,6 +33,7 @@ fn s8_a_stopped_client_clock_causes_two_holders() {
 }
 
 /// The same schedule with the production clock: the frozen holder's validity ends before its keys expire.
+#[live]
 fn s8p_the_production_clock_counts_the_pause_and_prevents_two_holders() {
     let adjust_expected = |step: usize, moment: &mut Moment| {
         // The lease is valid for two ticks, which have passed after step 8.
@@ -73,6 +54,7 @@ fn s8p_the_production_clock_counts_the_pause_and_prevents_two_holders() {
     assert_never_two_holders(&result);
 }
 
+#[live]
 fn s10_a_pause_after_the_check_loses_an_update_without_two_holders() {
     let result = replay(
         "s10-pause-after-check-no-lost-update",
@@ -84,6 +66,7 @@ fn s10_a_pause_after_the_check_loses_an_update_without_two_holders() {
     assert_never_two_holders(&result);
 }
 
+#[live]
 fn s12_a_plain_delete_removes_another_owners_key() {
     let model = ReplayOptions::as_in_the_model("release-safety");
     let result =
@@ -91,6 +74,7 @@ fn s12_a_plain_delete_removes_another_owners_key() {
     assert!(matches!(result.violations[..], [Violation::ForeignKeyEnded { .. }]), "{:?}", result.violations);
 }
 
+#[live]
 fn s12_the_production_release_keeps_another_owners_key() {
     let adjust_expected = |step: usize, moment: &mut Moment| {
         if step == 7 {
@@ -105,6 +89,7 @@ fn s12_the_production_release_keeps_another_owners_key() {
     assert_eq!(result.violations, []);
 }
 
+#[live(needs = require_own_clock)]
 fn fact4_a_fence_on_writes_only_loses_an_update() {
     let result = replay(
         "fact4-fence-on-writes-no-lost-update",
@@ -117,6 +102,7 @@ fn fact4_a_fence_on_writes_only_loses_an_update() {
 }
 
 /// The schedule of fact 4, except that the old holder's write is rejected, so the newer read stays current.
+#[live(needs = require_own_clock)]
 fn fact5_a_fence_on_reads_and_writes_refuses_the_same_schedule() {
     let adjust_expected = |_: usize, moment: &mut Moment| {
         moment.clients[1].outdated = false;
@@ -135,6 +121,7 @@ fn fact5_a_fence_on_reads_and_writes_refuses_the_same_schedule() {
     assert_two_holders(&result); // Exclusion is violated, but the fence prevents the lost update.
 }
 
+#[live(needs = require_own_clock)]
 fn fact5_the_older_holder_may_not_even_read() {
     let result =
         replay("fact5-fence-fence-refuses", "fact5", ReplayOptions::as_in_the_model("mutual-exclusion"));
@@ -142,6 +129,7 @@ fn fact5_the_older_holder_may_not_even_read() {
 }
 
 /// The restarted node is given its old epoch and a counter of 0.
+#[live]
 fn fact6_a_wiped_node_that_votes_repeats_a_token() {
     let model = ReplayOptions::as_in_the_model("token-order");
     let result = replay(
@@ -153,6 +141,7 @@ fn fact6_a_wiped_node_that_votes_repeats_a_token() {
     assert!(result.violations.iter().any(repeated), "{:?}", result.violations);
 }
 
+#[live]
 fn fact6_the_production_node_does_not_vote_after_a_wipe() {
     let adjust_expected = |step: usize, moment: &mut Moment| {
         if step >= 9 {

@@ -13,6 +13,7 @@ use redfence::memory::{
 };
 use redfence::simulate::EmbeddedCluster;
 use redfence::{AcquireError, DistributedLock, ReleaseOutcome};
+use redfence_testing::{live, require_nothing};
 
 use crate::upgrade::Result;
 
@@ -26,7 +27,8 @@ const _: fn(record::Step<'_>) -> recorder::Step<'_> = |same| same;
 const _: fn(redfence::proto::Owner) -> redfence::Owner = |same| same;
 const _: fn(redfence::invariants::Violation) -> redfence_proto::invariants::Violation = |same| same;
 
-pub(crate) async fn locks() -> Result {
+#[live(needs = require_nothing)]
+async fn locks() -> Result {
     let old = DistributedLock::builder().patience(SECOND).extend_every(TEN_MINUTES).auto_init(false);
     let new = DistributedLock::builder().node_timeout(SECOND).extend_interval(TEN_MINUTES).auto_join(false);
     assert_eq!(format!("{old:?}"), format!("{new:?}"));
@@ -44,7 +46,8 @@ pub(crate) async fn locks() -> Result {
     Ok(())
 }
 
-pub(crate) async fn readmit() -> Result {
+#[live(needs = require_nothing)]
+async fn readmit() -> Result {
     let cluster = EmbeddedCluster::start(3).await?;
     let builder = DistributedLock::builder().nodes(cluster.urls()).auto_init(false);
     let builder = builder.ttl(SECOND).patience(SECOND * 5);
@@ -63,7 +66,8 @@ pub(crate) async fn readmit() -> Result {
     Ok(())
 }
 
-pub(crate) async fn memory() -> Result {
+#[live(needs = require_nothing)]
+async fn memory() -> Result {
     assert_eq!(MOST_NEIGHBOURS, MAX_NEIGHBOURS);
     let malformed = PostgresStore::open_patiently("not a URL", TEN_MINUTES).await;
     assert!(matches!(malformed, Err(StoreError::Address { .. })), "{malformed:?}");

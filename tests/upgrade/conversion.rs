@@ -5,32 +5,10 @@ use redfence::lock::{FirstStart, ReleaseOutcome};
 use redfence::{AcquireError, DistributedLock, FencingToken};
 use redfence_proto::lua::{QUARANTINE, Script};
 use redfence_proto::scripts::{NODE_RECORD, Slot};
-use redfence_testing::{Cluster, Live, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests, log};
+use redfence_testing::{Cluster, RedisServer, Restart, SHORT_DEADLINE, eventually, live, log};
 
 use crate::live::setup::{NAME, assert_held, bootstrap, builder, locks, warm_up};
 use crate::upgrade::old_client::{self as old, TTL};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            the_first_write_converts_the_nodes_says_so_and_stops_old_clients,
-            no_ordinary_call_converts_the_nodes_under_an_old_holder,
-            a_holder_is_found_among_many_keys_and_by_a_limited_user,
-            an_old_holder_is_named_while_a_node_is_down,
-            a_leftover_key_decides_nothing_while_a_node_is_down,
-            an_idle_client_converts_nothing_when_a_node_restarts,
-            a_leftover_key_does_not_postpone_the_conversion,
-            an_old_lease_is_extended_and_released_by_its_owner_value,
-            an_old_portable_lease_is_resumed,
-            a_lease_that_only_one_node_has_converted_is_resumed,
-            an_application_key_with_an_old_owner_value_is_left_alone,
-            a_user_that_is_limited_to_a_prefix_converts_its_leases,
-            read_only_calls_convert_nothing,
-            a_setting_forbids_the_conversion,
-            an_old_dump_is_converted_when_it_returns,
-            an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node
-    ]
-}
 
 /// Nodes on which the old client holds [`NAME`] as owner 1, and that lease's token.
 fn with_an_old_lease() -> (Cluster, Option<FencingToken>) {
@@ -65,6 +43,7 @@ async fn assert_refused(client: &DistributedLock, held: &str) {
     assert!(error.to_string().contains(held) && error.to_string().contains("redfence join"), "{error}");
 }
 
+#[live]
 async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
     let (nodes, token) = with_an_old_lease();
     nodes[2].ask::<()>(&["DEL", NAME]);
@@ -91,6 +70,7 @@ async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
     eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
 }
 
+#[live]
 async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
     let nodes = old::start();
     old::acquire(&nodes, "jobs:a", old::owner(1)).expect("free");
@@ -107,12 +87,14 @@ async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
     let _guard = client.acquire_timeout("new", SHORT_DEADLINE).await.expect("converted");
 }
 
+#[live]
 async fn an_old_holder_is_named_while_a_node_is_down() {
     let (nodes, _) = with_an_old_lease();
     nodes[0].kill();
     assert_refused(&locks(&nodes), NAME).await;
 }
 
+#[live]
 async fn a_leftover_key_decides_nothing_while_a_node_is_down() {
     let (nodes, _) = with_an_old_lease();
     nodes[0].kill();
@@ -124,6 +106,7 @@ async fn a_leftover_key_decides_nothing_while_a_node_is_down() {
     assert!(nodes.iter().skip(1).all(|node| field(node, "version").as_deref() == Some("2")));
 }
 
+#[live]
 async fn an_idle_client_converts_nothing_when_a_node_restarts() {
     let nodes = old::start();
     nodes[0].restart(Restart::Empty);
@@ -139,6 +122,7 @@ async fn an_idle_client_converts_nothing_when_a_node_restarts() {
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
+#[live]
 async fn a_leftover_key_does_not_postpone_the_conversion() {
     let (nodes, _) = with_an_old_lease();
     nodes[0].keep_snapshot();
@@ -153,6 +137,7 @@ async fn a_leftover_key_does_not_postpone_the_conversion() {
     }
 }
 
+#[live]
 async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
     let (nodes, _) = with_an_old_lease();
     let (lines, _listening) = log::listen();
@@ -175,6 +160,7 @@ async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
     assert_held(&nodes, NAME).await;
 }
 
+#[live]
 async fn an_old_lease_is_extended_and_released_by_its_owner_value() {
     for extensions in [0, 2] {
         let (nodes, token) = with_an_old_lease();
@@ -192,6 +178,7 @@ async fn an_old_lease_is_extended_and_released_by_its_owner_value() {
     }
 }
 
+#[live]
 async fn an_old_portable_lease_is_resumed() {
     let (nodes, token) = with_an_old_lease();
     let client = locks(&nodes);
@@ -208,6 +195,7 @@ async fn an_old_portable_lease_is_resumed() {
     assert!(client.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("released").token() > token);
 }
 
+#[live]
 async fn a_lease_that_only_one_node_has_converted_is_resumed() {
     // Either of the two running nodes may answer first.
     for converted in 0..2 {
@@ -222,6 +210,7 @@ async fn a_lease_that_only_one_node_has_converted_is_resumed() {
     }
 }
 
+#[live]
 async fn an_application_key_with_an_old_owner_value_is_left_alone() {
     let (nodes, _) = with_an_old_lease();
     let owner = old::owner(1).to_string();
@@ -240,6 +229,7 @@ async fn an_application_key_with_an_old_owner_value_is_left_alone() {
     assert_held(&nodes, NAME).await;
 }
 
+#[live]
 async fn read_only_calls_convert_nothing() {
     let (nodes, _) = with_an_old_lease();
     let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
@@ -265,6 +255,7 @@ async fn read_only_calls_convert_nothing() {
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
+#[live]
 async fn a_setting_forbids_the_conversion() {
     let (nodes, _) = with_an_old_lease();
     let before = nodes.each(RedisServer::snapshot);
@@ -291,6 +282,7 @@ async fn a_setting_forbids_the_conversion() {
         client.acquire_timeout("new", SHORT_DEADLINE).await.expect("another client has converted the nodes");
 }
 
+#[live]
 async fn an_old_dump_is_converted_when_it_returns() {
     let (nodes, _) = with_an_old_lease();
     old::acquire(&nodes, "released", old::owner(2)).expect("free");
@@ -323,6 +315,7 @@ fn convert_one_page(node: &RedisServer) {
     assert!(to != "0" && field(node, "scan") == Some(to));
 }
 
+#[live]
 async fn an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node() {
     for found in [Restart::Empty, Restart::Snapshot] {
         let (nodes, leases) = (old::start(), 1..=30);
@@ -346,6 +339,7 @@ async fn an_interrupted_scan_is_completed_before_a_rejoin_reads_the_node() {
     }
 }
 
+#[live]
 async fn a_user_that_is_limited_to_a_prefix_converts_its_leases() {
     let nodes = old::start();
     old::acquire(&nodes, "jobs:a", old::owner(1)).expect("free");

@@ -6,12 +6,22 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use redfence::FencingToken;
-use redfence_testing::{Options, RedisServer};
+use redfence_testing::{Options, RedisServer, Variant, require_redis_cli};
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Fixture {
     pub(crate) release: &'static str,
     commit: &'static str,
+}
+
+impl Variant for Fixture {
+    fn test_name(self, _: &str, function: &str) -> String {
+        format!("upgrade::{}::{function}", self.release)
+    }
+
+    fn require(self) -> Result<(), String> {
+        require_redis_cli()
+    }
 }
 
 impl Fixture {
@@ -30,8 +40,13 @@ impl Fixture {
         all
     }
 
-    pub(crate) fn has_schema_1(self) -> bool {
-        matches!(self.release, "0.1.0" | "0.2.0")
+    /// The releases whose stores have this version of the schema.
+    pub(crate) fn with_schema(schema: u32) -> Vec<Self> {
+        Self::all().into_iter().filter(|fixture| fixture.schema() == schema).collect()
+    }
+
+    fn schema(self) -> u32 {
+        if matches!(self.release, "0.1.0" | "0.2.0") { 1 } else { 2 }
     }
 
     /// Release 0.4.0 added delayed tasks, and operation IDs that expire.

@@ -3,20 +3,22 @@
 use std::time::Duration;
 
 use redfence::{AcquireError, DistributedLock};
-use redfence_testing::{RedisServer, SHORT_DEADLINE, eventually};
+use redfence_testing::{RedisServer, SHORT_DEADLINE, eventually, live};
 
 use crate::upgrade::{Fixture, Result};
 
 const LOGS: [&str; 3] = ["node-1.aof", "node-2.aof", "node-3.aof"];
 
 /// The records were written by other server processes, so every node appears to have restarted.
-pub(crate) async fn restarted(fixture: Fixture) -> Result {
+#[live(on = Fixture::all())]
+async fn restarted_nodes(fixture: Fixture) -> Result {
     tokens_continue(fixture, &LOGS.map(|log| fixture.redis(log))).await
 }
 
 /// Only the clients are upgraded. A record that identifies its server process is given the
 /// identity of the process that now holds it.
-pub(crate) async fn running(fixture: Fixture) -> Result {
+#[live(on = Fixture::all())]
+async fn running_nodes(fixture: Fixture) -> Result {
     let nodes = LOGS.map(|log| fixture.redis(log));
     // The field is `life` in version 2 of the node record, and `incarnation` in version 3.
     for field in ["life", "incarnation"] {

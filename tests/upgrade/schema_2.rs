@@ -12,13 +12,16 @@ use redfence::memory::{
     BackendId, Change, Committed, Entry, Fence, Fetch, Filter, Idempotency, KeyedWrite, Put, Query, Read,
     SharedMemory, SqliteStore, Store, StoreOptions, StoreUrl, Written, dump, new_operation,
 };
-use redfence_testing::{DEADLINE, PostgresServer};
+use redfence_testing::{
+    DEADLINE, PostgresServer, live, require_nothing, require_own_clock, require_pgvector, require_postgres,
+};
 use serde_json::{Value, json};
 
 use crate::upgrade::stores::{self, LONG_TTL};
 use crate::upgrade::{Fixture, Result};
 
-pub(crate) async fn sqlite(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(2), needs = require_nothing)]
+async fn sqlite(fixture: Fixture) -> Result {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("store.sqlite");
     std::fs::copy(fixture.path("store.sqlite"), &path)?;
@@ -31,25 +34,29 @@ pub(crate) async fn sqlite(fixture: Fixture) -> Result {
     continue_work(fixture, "sqlite", store).await
 }
 
-pub(crate) async fn postgres(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(2), needs = require_postgres)]
+async fn postgres(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
     continue_work(fixture, "postgres", restore(fixture, &server, "store.sql").await?).await
 }
 
-pub(crate) async fn pgvector(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(2), needs = require_pgvector)]
+async fn pgvector(fixture: Fixture) -> Result {
     let server = PostgresServer::start_with_pgvector();
     let store = restore(fixture, &server, "store-pgvector.sql").await?;
     check_vector_search(store.as_ref()).await?;
     continue_work(fixture, "pgvector", store).await
 }
 
-pub(crate) async fn redis(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(2), needs = require_own_clock)]
+async fn redis(fixture: Fixture) -> Result {
     let server = fixture.redis_after_recording("store.aof");
     continue_work(fixture, "redis", open(StoreUrl::Redis(server.url())).await?).await
 }
 
 /// The export was taken from the SQLite store.
-pub(crate) async fn export(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(2), needs = require_nothing)]
+async fn export(fixture: Fixture) -> Result {
     let released = std::fs::read_to_string(fixture.path("export.jsonl"))?;
     let memory = SharedMemory::new(SqliteStore::open_in_memory().await?);
     let store = memory.store().as_ref();

@@ -8,13 +8,14 @@ use redfence::memory::{
     Store, StoreError, Written,
 };
 use redfence::{BackendId, FencingToken};
-use redfence_testing::{DEADLINE, PostgresServer};
+use redfence_testing::{DEADLINE, PostgresServer, live, require_nothing, require_postgres};
 
 use crate::upgrade::{Fixture, Result};
 
 pub(crate) const LONG_TTL: Duration = Duration::from_secs(600);
 
-pub(crate) async fn sqlite(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(1), needs = require_nothing)]
+async fn sqlite(fixture: Fixture) -> Result {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("store.sqlite");
     std::fs::copy(fixture.path("store.sqlite"), &path)?;
@@ -35,7 +36,8 @@ pub(crate) async fn sqlite(fixture: Fixture) -> Result {
     continue_work(fixture, "sqlite", SharedMemory::new(store)).await
 }
 
-pub(crate) async fn postgres(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(1), needs = require_postgres)]
+async fn postgres(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
     let url = PostgresServer::url_at(server.addr(), "postgres");
     let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
@@ -51,7 +53,8 @@ pub(crate) async fn postgres(fixture: Fixture) -> Result {
     continue_work(fixture, "postgres", SharedMemory::new(store)).await
 }
 
-pub(crate) async fn redis(fixture: Fixture) -> Result {
+#[live(on = Fixture::with_schema(1))]
+async fn redis(fixture: Fixture) -> Result {
     let server = fixture.redis("store.aof");
     // The write script of a released client does this before it changes anything.
     let old_write = || server.try_ask::<bool>(&["HEXISTS", "app:keys", "value"]);

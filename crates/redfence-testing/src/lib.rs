@@ -14,6 +14,11 @@ mod child;
 #[cfg(feature = "servers")]
 pub mod log;
 #[cfg(feature = "servers")]
+mod prerequisites;
+#[cfg(feature = "servers")]
+#[doc(hidden)]
+pub mod registry;
+#[cfg(feature = "servers")]
 mod replay;
 #[cfg(feature = "servers")]
 mod runner;
@@ -25,6 +30,14 @@ mod waiting;
 
 #[cfg(feature = "servers")]
 pub use child::ChildProcess;
+#[cfg(feature = "servers")]
+pub use prerequisites::{
+    require_feature, require_nothing, require_program, require_redis_7, require_redis_cli,
+};
+#[cfg(feature = "servers")]
+pub use redfence_testing_macros::live;
+#[cfg(feature = "servers")]
+pub use registry::Variant;
 #[cfg(feature = "servers")]
 pub use replay::CampaignReplay;
 #[cfg(feature = "servers")]

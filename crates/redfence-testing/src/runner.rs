@@ -11,6 +11,7 @@ use std::time::Duration;
 use libtest_mimic::{Arguments, Completion, Conclusion, Failed, Trial};
 
 use super::require_redis;
+use crate::registry::registered;
 use crate::waiting::DEADLINE;
 
 /// The return type of a test function: `()`, or a `Result` so that it can use `?`.
@@ -33,7 +34,7 @@ impl<E: std::fmt::Debug> TestOutcome for Result<(), E> {
 /// A test that runs in real time, with its prerequisites and time limit.
 pub struct Live {
     name: String,
-    prerequisite: fn() -> Result<(), String>,
+    prerequisite: Box<dyn Fn() -> Result<(), String> + Send>,
     optional_prerequisite: fn() -> Result<(), String>,
     limit: Duration,
     long: bool,
@@ -44,7 +45,7 @@ impl Live {
     pub fn sync<V: TestOutcome>(name: &str, test: impl FnOnce() -> V + Send + 'static) -> Self {
         Self {
             name: name.into(),
-            prerequisite: require_redis,
+            prerequisite: Box::new(require_redis),
             optional_prerequisite: || Ok(()),
             // Longer than any working test takes on two busy cores.
             limit: DEADLINE * 5,
@@ -83,9 +84,13 @@ impl Live {
     }
 
     /// Replaces the default prerequisite, which is a Redis server.
-    pub fn needing(mut self, prerequisite: fn() -> Result<(), String>) -> Self {
-        self.prerequisite = prerequisite;
+    pub fn needs(mut self, prerequisite: impl Fn() -> Result<(), String> + Send + 'static) -> Self {
+        self.prerequisite = Box::new(prerequisite);
         self
+    }
+
+    pub fn needing(self, prerequisite: fn() -> Result<(), String>) -> Self {
+        self.needs(prerequisite)
     }
 
     /// Adds a prerequisite that not every machine can meet. Without it the test is ignored, even with
@@ -200,7 +205,8 @@ pub fn conclude_live(tests: Vec<Live>) -> Conclusion {
 }
 
 fn run_tests(arguments: &Arguments, tests: Vec<Live>) -> Conclusion {
-    libtest_mimic::run(arguments, tests.into_iter().map(|test| test.into_trial(arguments.list)).collect())
+    let tests = tests.into_iter().chain(registered());
+    libtest_mimic::run(arguments, tests.map(|test| test.into_trial(arguments.list)).collect())
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
