@@ -13,32 +13,11 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redis::Commands;
 use serde_json::Value;
-use support::{KillOnDrop, Live, Port, SHORT_DEADLINE, redis_binary, require_redis, wait_until};
+use support::{
+    KillOnDrop, Port, SHORT_DEADLINE, live, redis_binary, require_nothing, require_redis, wait_until,
+};
 
 const COMPOSE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker-compose.yml");
-
-pub(crate) fn tests() -> Vec<Live> {
-    let no_server = || Ok(());
-    let mut tests = vec![
-        Live::sync("a_compose_implementation_accepts_the_file", a_compose_implementation_accepts_the_file)
-            .needing(require_compose),
-        Live::sync(
-            "every_node_has_the_settings_that_safety_depends_on",
-            every_node_has_the_settings_that_safety_depends_on,
-        )
-        .needing(no_server),
-        Live::sync(
-            "agents_depend_on_all_nodes_and_share_one_node_list",
-            agents_depend_on_all_nodes_and_share_one_node_list,
-        )
-        .needing(no_server),
-    ];
-    tests.push(Live::multi_thread(
-        "a_lock_works_on_nodes_with_these_settings",
-        a_lock_works_on_nodes_with_these_settings,
-    ));
-    tests
-}
 
 /// Checks that `docker-compose` is installed. It needs no engine to validate a file.
 fn require_compose() -> Result<(), String> {
@@ -51,6 +30,7 @@ fn require_compose() -> Result<(), String> {
     }
 }
 
+#[live(needs = require_compose)]
 fn a_compose_implementation_accepts_the_file() {
     let check = |file: &str| {
         let output =
@@ -92,6 +72,7 @@ fn command(service: &Value) -> Vec<String> {
         .collect()
 }
 
+#[live(needs = require_nothing)]
 fn every_node_has_the_settings_that_safety_depends_on() {
     let nodes = nodes();
     assert_eq!(nodes.len(), 5);
@@ -135,6 +116,7 @@ fn every_node_has_the_settings_that_safety_depends_on() {
     }
 }
 
+#[live(needs = require_nothing)]
 fn agents_depend_on_all_nodes_and_share_one_node_list() {
     let (services, nodes) = (services(), nodes());
     let expected: Vec<_> = nodes.iter().map(|(name, _)| format!("redis://{name}:6379")).collect();
@@ -198,6 +180,7 @@ impl Node {
     }
 }
 
+#[live(multi_thread)]
 async fn a_lock_works_on_nodes_with_these_settings() {
     require_redis().expect("it was asked for");
     let servers: Vec<_> = nodes().iter().map(|(_, service)| Node::start(service)).collect();

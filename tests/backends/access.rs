@@ -5,18 +5,11 @@ use redfence::lock::LockBuilder;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::{NodeAnswer, NodeError};
 
+use crate::backends::service::ServiceKind::{self, Etcd, ZooKeeper};
 use crate::backends::service::{
-    FOREVER, NAME, ServiceKind, TTL, acquire, ms, on_etcd_and_zookeeper, print_measurement, release,
-    within_deadline,
+    FOREVER, NAME, TTL, acquire, ms, print_measurement, release, within_deadline,
 };
-use crate::backends::support::{Certificates, EtcdCluster, Live, SHORT_DEADLINE, ZooKeeperEnsemble};
-
-pub(crate) fn tests() -> Vec<Live> {
-    on_etcd_and_zookeeper![
-        access_errors_are_reported_at_once_with_their_cause,
-        requested_tls_is_used_or_refused_but_never_skipped
-    ]
-}
+use crate::backends::support::{Certificates, EtcdCluster, SHORT_DEADLINE, ZooKeeperEnsemble, live};
 
 /// Expects an acquisition without a timeout to fail permanently. Returns its error, and the first node error
 /// in its report.
@@ -33,11 +26,12 @@ async fn permanent_error(builder: LockBuilder, kind: ServiceKind, case: &str) ->
     (error, node_error)
 }
 
+#[live(multi_thread, on = [Etcd], long_on = [ZooKeeper])]
 async fn access_errors_are_reported_at_once_with_their_cause(kind: ServiceKind) {
     match kind {
         ServiceKind::Postgres | ServiceKind::PgBouncer => unreachable!("tests/postgres has these cases"),
-        ServiceKind::Etcd => check_etcd_users().await,
-        ServiceKind::ZooKeeper => {
+        Etcd => check_etcd_users().await,
+        ZooKeeper => {
             check_read_only_znode().await;
             let server = ZooKeeperEnsemble::requiring_sasl();
             let builder = DistributedLock::builder().zookeeper(server.connect_string());
@@ -60,7 +54,7 @@ async fn check_etcd_users() {
     };
 
     let (error, node_error) =
-        permanent_error(as_user("root:secret@"), ServiceKind::Etcd, "a user where none is known").await;
+        permanent_error(as_user("root:secret@"), Etcd, "a user where none is known").await;
     assert!(matches!(node_error, NodeError::Unsupported(_)), "{error}");
 
     let mut admin = etcd_client::Client::connect([&url], None).await.expect("a client");
@@ -69,14 +63,12 @@ async fn check_etcd_users() {
     admin.user_add("guest", "right", None).await.expect("a user");
     admin.auth_enable().await.expect("on");
     for user in ["root:wrong@", "nobody:right@", ""] {
-        let (error, node_error) =
-            permanent_error(as_user(user), ServiceKind::Etcd, &format!("{user:?}")).await;
+        let (error, node_error) = permanent_error(as_user(user), Etcd, &format!("{user:?}")).await;
         assert!(matches!(node_error, NodeError::Authentication(_)), "{user:?}: {error}");
         let text = error.to_string();
         assert!(text.contains(&host) && !text.contains("wrong") && !text.contains("right"), "{text}");
     }
-    let (error, node_error) =
-        permanent_error(as_user("guest:right@"), ServiceKind::Etcd, "no permission").await;
+    let (error, node_error) = permanent_error(as_user("guest:right@"), Etcd, "no permission").await;
     assert!(matches!(node_error, NodeError::Denied(_)), "{error}");
     let locks = as_user("root:right@").build().expect("a lock");
     release(acquire(&locks).await).await;
@@ -107,13 +99,14 @@ async fn check_read_only_znode() {
     let read_only = CreateMode::Persistent.with_acls(Acls::anyone_read());
     client.create("/redfence", b"", &read_only).await.expect("a znode");
     let builder = DistributedLock::builder().zookeeper(ensemble.connect_string());
-    let (error, node_error) = permanent_error(builder, ServiceKind::ZooKeeper, "no permission").await;
+    let (error, node_error) = permanent_error(builder, ZooKeeper, "no permission").await;
     assert!(matches!(node_error, NodeError::Denied(_)), "{error}");
     assert!(error.to_string().contains("/redfence/invoices"), "which znode: {error}");
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
 async fn requested_tls_is_used_or_refused_but_never_skipped(kind: ServiceKind) {
-    if kind == ServiceKind::ZooKeeper {
+    if kind == ZooKeeper {
         for connect in ["tls://a:2281", "tcp+tls://a:2281,b:2281"] {
             let error = DistributedLock::builder().zookeeper(connect).build().map(drop).expect_err("no TLS");
             assert!(error.to_string().contains("TLS"), "{connect:?}: {error}");

@@ -6,25 +6,15 @@ use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::{FirstStart, LockBuilder, Mode};
 
-use crate::backends::service::{NAME, ServiceKind, ms};
-use crate::backends::support::{Live, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let serverless = live_tests![
-        current_thread:
-            one_lock_has_one_back_end,
-            a_back_end_that_is_not_in_the_build_is_named_with_its_feature;
-    ];
-    let serverless = serverless.into_iter().map(|test| test.needing(|| Ok(())));
-    serverless
-        .chain(crate::backends::service::on_all_backends![bad_settings_are_typed_errors_and_send_no_request])
-        .collect()
-}
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, ms};
+use crate::backends::support::{live, require_nothing};
 
 fn build_error(builder: LockBuilder) -> ConfigError {
     builder.build().map(|_| ()).expect_err("a mistake")
 }
 
+#[live(needs = require_nothing)]
 async fn one_lock_has_one_back_end() {
     let builder = DistributedLock::builder;
     assert_eq!(build_error(builder()), ConfigError::NoNodes);
@@ -40,6 +30,7 @@ async fn one_lock_has_one_back_end() {
     assert!(capabilities.min_ttl < ms(10) && capabilities.extend_by_owner);
 }
 
+#[live(needs = require_nothing)]
 async fn a_back_end_that_is_not_in_the_build_is_named_with_its_feature() {
     let builder = DistributedLock::builder;
     let cases = [
@@ -58,20 +49,21 @@ async fn a_back_end_that_is_not_in_the_build_is_named_with_its_feature() {
     }
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres])]
 async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
     // Nothing listens at this address, and no request should be sent.
     let valid = || kind.builder(&["127.0.0.1:1".to_owned()]);
     let builder_for = |address: &str| match kind {
-        ServiceKind::Etcd => DistributedLock::builder().etcd([address]),
-        ServiceKind::ZooKeeper => DistributedLock::builder().zookeeper(address),
-        ServiceKind::Postgres | ServiceKind::PgBouncer => DistributedLock::builder().postgres(address),
+        Etcd => DistributedLock::builder().etcd([address]),
+        ZooKeeper => DistributedLock::builder().zookeeper(address),
+        Postgres | ServiceKind::PgBouncer => DistributedLock::builder().postgres(address),
     };
     let bad_addresses: &[&str] = match kind {
-        ServiceKind::Etcd => {
+        Etcd => {
             &["", "a:1", "redis://a:1", "http://", "http://a", "http://a:x", "http://u@a:1", "http://a:1/x"]
         }
-        ServiceKind::ZooKeeper => &["", ",", "a:x", "a:0", "a:1//x", "a:1/.."],
-        ServiceKind::Postgres | ServiceKind::PgBouncer => &[
+        ZooKeeper => &["", ",", "a:x", "a:0", "a:1//x", "a:1/.."],
+        Postgres | ServiceKind::PgBouncer => &[
             "",
             "a:1",
             "redis://a:1",
@@ -99,7 +91,7 @@ async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
             assert!(matches!(build_error(builder), ConfigError::OutOfRange { .. }), "{extreme:?}");
         }
     }
-    if kind == ServiceKind::Etcd {
+    if kind == Etcd {
         let error = build_error(builder_for("http://root:secret@a"));
         assert!(!error.to_string().contains("secret"), "{error}");
         let plain = builder_for("http://a:1").tls_authority("x");

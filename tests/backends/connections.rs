@@ -6,36 +6,14 @@ use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::proto::semaphore::{permit_name, queue_name};
 
 use crate::backends::inputs::InputRecorder;
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
 use crate::backends::service::{
-    NAME, ProxiedService, SHORT_TTL, Service, ServiceKind, acquire, ms, on_all_backends, on_backends,
-    on_etcd_and_zookeeper, print_measurement, release, token, warm_up, within_deadline,
+    NAME, ProxiedService, SHORT_TTL, Service, acquire, ms, print_measurement, release, token, warm_up,
+    within_deadline,
 };
-use crate::backends::support::{DEADLINE, Live, SHORT_DEADLINE, Stopwatch};
+use crate::backends::support::{DEADLINE, SHORT_DEADLINE, Stopwatch, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![
-            b89_the_entry_of_an_expired_session_does_not_grant_the_lock,
-            b90_a_release_without_a_connection_is_retried,
-            b90_an_acquisition_cut_off_half_way_leaves_nothing,
-            b91_a_wait_cancelled_without_connection_leaves_nothing,
-            a_waiter_reconnects_to_a_restarted_service,
-            a_semaphores_waiters_outlast_an_outage_that_is_longer_than_their_ttl,
-        ],
-        on_etcd_and_zookeeper![
-            an_unreachable_service_is_not_reported_as_contention,
-            an_error_says_which_member_is_down_and_which_is_silent,
-        ],
-        on_backends![PgBouncer =>
-            b90_an_acquisition_cut_off_half_way_leaves_nothing,
-            a_waiter_reconnects_to_a_restarted_service,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b89_the_entry_of_an_expired_session_does_not_grant_the_lock(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let (partitioned, inputs) =
@@ -67,6 +45,7 @@ async fn b89_the_entry_of_an_expired_session_does_not_grant_the_lock(kind: Servi
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn a_semaphores_waiters_outlast_an_outage_that_is_longer_than_their_ttl(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let (service, direct) = (&proxied.service, proxied.service.locks());
@@ -91,6 +70,7 @@ async fn a_semaphores_waiters_outlast_an_outage_that_is_longer_than_their_ttl(ki
     }
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b90_a_release_without_a_connection_is_retried(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let (partitioned, direct) = (proxied.locks(), proxied.service.locks());
@@ -107,6 +87,7 @@ async fn b90_a_release_without_a_connection_is_retried(kind: ServiceKind) {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Postgres, PgBouncer], long_on = [Etcd, ZooKeeper])]
 async fn b90_an_acquisition_cut_off_half_way_leaves_nothing(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let partitioned = proxied.builder().ttl(ms(3_000)).build().expect("a lock");
@@ -129,6 +110,7 @@ async fn b90_an_acquisition_cut_off_half_way_leaves_nothing(kind: ServiceKind) {
     proxied.service.wait_for_entries(NAME, 0).await;
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b91_a_wait_cancelled_without_connection_leaves_nothing(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let (partitioned, direct) = (proxied.locks(), proxied.service.locks());
@@ -149,6 +131,8 @@ async fn b91_a_wait_cancelled_without_connection_leaves_nothing(kind: ServiceKin
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn an_unreachable_service_is_not_reported_as_contention(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let locks = service.client_with_node_timeout(ms(2_000));
@@ -165,13 +149,15 @@ async fn an_unreachable_service_is_not_reported_as_contention(kind: ServiceKind)
     assert!(wait <= stopwatch.elapsed(), "{:?}", stopwatch.elapsed());
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn an_error_says_which_member_is_down_and_which_is_silent(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     service.kill(0);
     service.freeze(1);
     service.kill(2);
     // ZooKeeper stops connecting early, and probes the members for a fifth of the node timeout.
-    let locks = service.client_with_node_timeout(ms(if kind == ServiceKind::Etcd { 5_000 } else { 10_000 }));
+    let locks = service.client_with_node_timeout(ms(if kind == Etcd { 5_000 } else { 10_000 }));
     let error = locks.try_acquire(NAME).await.map(drop).expect_err("no quorum");
     print_measurement("one is silent", kind, "told", error.to_string());
     let replies: Vec<_> = error.report().expect("a report").iter().map(|report| &report.answer).collect();
@@ -180,6 +166,7 @@ async fn an_error_says_which_member_is_down_and_which_is_silent(kind: ServiceKin
     assert!(replies.len() == 3 && down(replies[0]) && silent(replies[1]) && down(replies[2]), "{error}");
 }
 
+#[live(multi_thread, on = [Postgres, PgBouncer], long_on = [Etcd, ZooKeeper])]
 async fn a_waiter_reconnects_to_a_restarted_service(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     // The session timeout bounds the pause before ZooKeeper's client reconnects.

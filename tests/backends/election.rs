@@ -4,18 +4,9 @@ use redfence::primitives::{Candidate, Leader, LeaderWatch, Term};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::backends::service::{NAME, SHORT_TTL, Service, ServiceKind, ms, on_all_backends, on_backends};
-use crate::backends::support::{Live, SHORT_DEADLINE};
-
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![only_the_first_live_candidate_leads_and_observers_follow],
-        on_backends![Postgres => a_value_that_the_server_has_lost_is_published_again],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, SHORT_TTL, Service, ms};
+use crate::backends::support::{SHORT_DEADLINE, live};
 
 fn spawn_candidate(service: &Service, value: &str) -> JoinHandle<(Candidate, Term)> {
     // Every term here outlasts this maximum hold.
@@ -40,6 +31,7 @@ async fn expect_leader(watch: &mut LeaderWatch, term: &Term, value: &str) {
     assert_eq!(leader.map(|leader| (leader.token, leader.value)), Some((term.token(), value.to_owned())));
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn only_the_first_live_candidate_leads_and_observers_follow(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let mut watch = service.locks().election(NAME).watch();
@@ -75,6 +67,7 @@ async fn only_the_first_live_candidate_leads_and_observers_follow(kind: ServiceK
     assert_eq!(next_change(&mut watch).await, None);
 }
 
+#[live(multi_thread, on = [Postgres])]
 async fn a_value_that_the_server_has_lost_is_published_again(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let Service::Postgres(server, _) = &service else { panic!("only PostgreSQL commits labels lazily") };

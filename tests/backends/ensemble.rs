@@ -5,20 +5,13 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::{LockState, Overview};
 use redfence::{DistributedLock, LockGuard};
 
-use crate::backends::service::{
-    NAME, ProxiedService, Service, ServiceKind, TTL, acquire, ms, on_backends, release, within_deadline,
-};
-use crate::backends::support::{Live, Proxy, SHORT_DEADLINE, eventually};
-
-pub(crate) fn tests() -> Vec<Live> {
-    on_backends![ZooKeeper =>
-        holders_and_new_calls_avoid_a_silent_member,
-        the_first_call_on_a_dead_connection_succeeds,
-        an_extension_and_a_release_are_repeated_after_a_reset,
-    ]
-}
+use crate::backends::service::ServiceKind::{self, ZooKeeper};
+use crate::backends::service::{NAME, ProxiedService, Service, TTL, acquire, ms, release, within_deadline};
+use crate::backends::support::{Proxy, SHORT_DEADLINE, eventually, live};
 
 /// Three proxies to one server simulate three members.
+#[live(multi_thread, on = [ZooKeeper])]
+#[ignore = "long"]
 async fn holders_and_new_calls_avoid_a_silent_member(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let members = [(); 3].map(|()| Proxy::to(service.addresses()[0].parse().expect("an address")));
@@ -44,6 +37,8 @@ async fn holders_and_new_calls_avoid_a_silent_member(kind: ServiceKind) {
     calls.join_all().await;
 }
 
+#[live(multi_thread, on = [ZooKeeper])]
+#[ignore = "long"]
 async fn the_first_call_on_a_dead_connection_succeeds(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let locks = proxied.builder().node_timeout(SHORT_DEADLINE / 5).build().expect("a lock");
@@ -62,6 +57,8 @@ async fn the_first_call_on_a_dead_connection_succeeds(kind: ServiceKind) {
     assert_eq!(proxied.service.entries("free").await, []);
 }
 
+#[live(multi_thread, on = [ZooKeeper])]
+#[ignore = "long"]
 async fn an_extension_and_a_release_are_repeated_after_a_reset(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     let guard = acquire(&proxied.builder().node_timeout(SHORT_DEADLINE).build().expect("a lock")).await;

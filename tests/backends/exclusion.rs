@@ -4,28 +4,11 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::backends::service::{
-    NAME, Service, ServiceKind, acquire, ms, on_all_backends, on_backends, on_etcd_and_zookeeper,
-    print_measurement, release, token,
-};
-use crate::backends::support::{Live, SHORT_DEADLINE, Stopwatch};
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service, acquire, ms, print_measurement, release, token};
+use crate::backends::support::{SHORT_DEADLINE, Stopwatch, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![
-            eight_tasks_lose_no_increment_and_tokens_rise,
-            b92_names_that_look_alike_are_independent,
-        ],
-        on_etcd_and_zookeeper![tokens_rise_when_the_leader_is_killed,],
-        on_backends![PgBouncer =>
-            eight_tasks_lose_no_increment_and_tokens_rise,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
+#[live(multi_thread, on = [Postgres, PgBouncer], long_on = [Etcd, ZooKeeper])]
 async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: ServiceKind) {
     const TASKS: u64 = 8;
     const HOLDS_PER_TASK: u64 = 25;
@@ -58,6 +41,8 @@ async fn eight_tasks_lose_no_increment_and_tokens_rise(kind: ServiceKind) {
     service.wait_for_entries(NAME, 0).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn tokens_rise_when_the_leader_is_killed(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let locks = service.locks();
@@ -79,6 +64,7 @@ async fn tokens_rise_when_the_leader_is_killed(kind: ServiceKind) {
     }
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres])]
 async fn b92_names_that_look_alike_are_independent(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();

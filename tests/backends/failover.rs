@@ -8,20 +8,12 @@ use redfence::memory::{InProcessStore, SharedMemory, Strategy};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::backends::service::{
-    NAME, Service, ServiceKind, TTL, acquire, ms, on_backends, print_measurement, release, token,
-};
-use crate::backends::support::{DEADLINE, EtcdCluster, Live, SHORT_DEADLINE, Stopwatch, eventually};
+use crate::backends::service::ServiceKind::{self, Etcd, ZooKeeper};
+use crate::backends::service::{NAME, Service, TTL, acquire, ms, print_measurement, release, token};
+use crate::backends::support::{DEADLINE, EtcdCluster, SHORT_DEADLINE, Stopwatch, eventually, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = on_backends![Etcd, ZooKeeper =>
-        a_holder_and_its_waiters_outlive_the_leader,
-        a_fenced_counter_outlives_the_leader,
-    ];
-    tests.extend(on_backends![Etcd => a_holder_on_an_isolated_member_learns_that_its_key_is_gone]);
-    tests
-}
-
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn a_holder_and_its_waiters_outlive_the_leader(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let (leader, addresses) = (service.leader(), service.addresses());
@@ -58,6 +50,8 @@ async fn a_holder_and_its_waiters_outlive_the_leader(kind: ServiceKind) {
     release(previous).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn a_fenced_counter_outlives_the_leader(kind: ServiceKind) {
     const WORKERS: u64 = 3;
     const UPDATES_PER_WORKER: u64 = 200;
@@ -95,6 +89,8 @@ async fn a_fenced_counter_outlives_the_leader(kind: ServiceKind) {
 }
 
 /// The holder's watch stays open and silent, and its lease can still be renewed.
+#[live(multi_thread, on = [Etcd])]
+#[ignore = "long"]
 async fn a_holder_on_an_isolated_member_learns_that_its_key_is_gone(kind: ServiceKind) {
     let service = Service::Etcd(EtcdCluster::partitionable(3));
     let Service::Etcd(etcd) = &service else { unreachable!() };

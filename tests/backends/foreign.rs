@@ -5,19 +5,9 @@ use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::{LockState, LostReason, Overview};
 use zookeeper_client::{Acls, CreateMode};
 
-use crate::backends::service::{NAME, Service, ServiceKind, TTL, acquire, on_backends, release};
-use crate::backends::support::{Live, SHORT_DEADLINE};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = on_backends![Etcd, ZooKeeper =>
-        an_entry_that_never_expires_is_named_in_the_error,
-        another_clients_entry_is_waited_for,
-    ];
-    tests.extend(
-        on_backends![Etcd => an_extension_fails_if_the_key_was_deleted, a_list_may_exceed_one_response],
-    );
-    tests
-}
+use crate::backends::service::ServiceKind::{self, Etcd, ZooKeeper};
+use crate::backends::service::{NAME, Service, TTL, acquire, release};
+use crate::backends::support::{SHORT_DEADLINE, live};
 
 /// A foreign entry, and the client that created it.
 enum ForeignEntry {
@@ -32,7 +22,7 @@ async fn etcd(service: &Service) -> etcd_client::Client {
 impl ForeignEntry {
     /// Appends an entry to the queue, and returns its path.
     async fn create(service: &Service, expires: bool) -> (Self, String) {
-        if service.kind() == ServiceKind::Etcd {
+        if service.kind() == Etcd {
             let (mut client, path) = (etcd(service).await, format!("redfence/{NAME}/other"));
             let lease = if expires { client.lease_grant(600, None).await.expect("a lease").id() } else { 0 };
             client.put(path.as_str(), "", Some(PutOptions::new().with_lease(lease))).await.expect("a key");
@@ -58,6 +48,7 @@ impl ForeignEntry {
     }
 }
 
+#[live(multi_thread, on = [Etcd], long_on = [ZooKeeper])]
 async fn an_entry_that_never_expires_is_named_in_the_error(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, locks) = (service.locks(), service.locks());
@@ -83,6 +74,7 @@ async fn an_entry_that_never_expires_is_named_in_the_error(kind: ServiceKind) {
     release(acquire(&locks).await).await;
 }
 
+#[live(multi_thread, on = [Etcd], long_on = [ZooKeeper])]
 async fn another_clients_entry_is_waited_for(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -98,6 +90,7 @@ async fn another_clients_entry_is_waited_for(kind: ServiceKind) {
 }
 
 /// The watch starts 100 ms after the acquisition, so the extension normally detects the deletion first.
+#[live(multi_thread, on = [Etcd])]
 async fn an_extension_fails_if_the_key_was_deleted(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (locks, mut admin) = (service.locks(), etcd(&service).await);
@@ -109,6 +102,8 @@ async fn an_extension_fails_if_the_key_was_deleted(kind: ServiceKind) {
     }
 }
 
+#[live(multi_thread, on = [Etcd])]
+#[ignore = "long"]
 async fn a_list_may_exceed_one_response(kind: ServiceKind) {
     // Two entries each, 6 MB in all. A gRPC response may have 4 MiB.
     const LOCKS: usize = 3_000;

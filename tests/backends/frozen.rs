@@ -10,31 +10,14 @@ use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::Timestamp;
 
 use crate::backends::child;
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
 use crate::backends::service::{
-    FOREVER, NAME, ProxiedService, SHORT_TTL, Service, ServiceKind, TTL, acquire, ms, on_all_backends,
-    on_etcd_and_zookeeper, print_measurement, release, token, warm_up, within_deadline,
+    FOREVER, NAME, ProxiedService, SHORT_TTL, Service, TTL, acquire, ms, print_measurement, release, token,
+    warm_up, within_deadline,
 };
-use crate::backends::support::{DEADLINE, Live, SHORT_DEADLINE, Stopwatch};
+use crate::backends::support::{DEADLINE, SHORT_DEADLINE, Stopwatch, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![
-            a_loss_is_reported_before_the_next_grant_when_all_servers_are_frozen,
-            b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock,
-            b83_a_holder_frozen_for_longer_than_its_lease_finds_it_lost,
-            b85_the_lock_of_a_killed_process_ends_with_its_ttl,
-            a_wait_at_frozen_servers_ends_in_time,
-            an_attempt_that_never_reached_a_server_needs_no_clean_up,
-            a_release_during_an_outage_completes_when_the_service_is_back,
-            after_a_suspend_a_loss_is_reported_without_waiting_for_the_ttl,
-        ],
-        on_etcd_and_zookeeper![locking_continues_with_one_of_three_members_frozen,],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn a_loss_is_reported_before_the_next_grant_when_all_servers_are_frozen(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let (locks, other) = (service.locks(), service.locks());
@@ -64,6 +47,7 @@ async fn a_loss_is_reported_before_the_next_grant_when_all_servers_are_frozen(ki
     service.wait_for_entries(NAME, 0).await;
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -84,6 +68,7 @@ async fn b82_a_waiter_frozen_for_longer_than_its_lease_is_not_given_the_lock(kin
     service.wait_for_entries(NAME, 0).await;
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b83_a_holder_frozen_for_longer_than_its_lease_finds_it_lost(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -101,6 +86,7 @@ async fn b83_a_holder_frozen_for_longer_than_its_lease_finds_it_lost(kind: Servi
     }
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn b85_the_lock_of_a_killed_process_ends_with_its_ttl(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -113,6 +99,8 @@ async fn b85_the_lock_of_a_killed_process_ends_with_its_ttl(kind: ServiceKind) {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn locking_continues_with_one_of_three_members_frozen(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     // The lease must outlast an election with a split vote.
@@ -128,7 +116,7 @@ async fn locking_continues_with_one_of_three_members_frozen(kind: ServiceKind) {
     release(other).await;
     // ZooKeeper's client can need most of a session timeout to detect the frozen server and reach the new
     // leader. etcd's lease is renewed in time through another member.
-    if kind == ServiceKind::Etcd {
+    if kind == Etcd {
         tokio::time::sleep(ttl.saturating_sub(stopwatch.elapsed())).await;
         assert!(guard.is_held(), "{:?}", guard.lost_reason());
     }
@@ -136,6 +124,7 @@ async fn locking_continues_with_one_of_three_members_frozen(kind: ServiceKind) {
     assert!(locks.drain(SHORT_DEADLINE * 2).await);
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn a_wait_at_frozen_servers_ends_in_time(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     // One client is connected and the other is not. Only the acquisition's timeout can end their requests.
@@ -156,6 +145,7 @@ async fn a_wait_at_frozen_servers_ends_in_time(kind: ServiceKind) {
     }
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn an_attempt_that_never_reached_a_server_needs_no_clean_up(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let node_timeout = ms(1_000);
@@ -173,11 +163,11 @@ async fn an_attempt_that_never_reached_a_server_needs_no_clean_up(kind: ServiceK
     assert!(locks.drain(SHORT_DEADLINE / 2).await, "requests go on although nobody wants anything");
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn a_release_during_an_outage_completes_when_the_service_is_back(kind: ServiceKind) {
     let proxied = ProxiedService::start(kind);
     // On ZooKeeper the session expires during the outage. Elsewhere only the release can remove the entry.
-    let (ttl, outage) =
-        if kind == ServiceKind::ZooKeeper { (SHORT_TTL, ms(6_600)) } else { (TTL, ms(1_000)) };
+    let (ttl, outage) = if kind == ZooKeeper { (SHORT_TTL, ms(6_600)) } else { (TTL, ms(1_000)) };
     let (partitioned, direct) = (proxied.builder().ttl(ttl).build().expect("a lock"), &proxied.service);
     for frozen in [true, false] {
         let guard = acquire(&partitioned).await;
@@ -234,6 +224,7 @@ impl Clock for SuspendableClock {
     }
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn after_a_suspend_a_loss_is_reported_without_waiting_for_the_ttl(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let clock = SuspendableClock::default();

@@ -7,38 +7,17 @@ use redfence::lock::{LostReason, ReleaseOutcome};
 use redfence_proto::queue::{Fault, Input};
 
 use crate::backends::inputs::InputRecorder;
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
 use crate::backends::service::{
-    NAME, SHORT_TTL, Service, ServiceKind, acquire, assert_detected_by_watch, ms, on_all_backends,
-    on_backends, on_etcd_and_zookeeper, print_measurement, release, token, within_deadline,
+    NAME, SHORT_TTL, Service, acquire, assert_detected_by_watch, ms, print_measurement, release, token,
+    within_deadline,
 };
-use crate::backends::support::{DEADLINE, Live, MAX_SESSION, SHORT_DEADLINE, Stopwatch, eventually};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let polling_test = Live::multi_thread("etcd::holding::a_holder_polls_its_key", a_holder_polls_its_key);
-    let mut tests = [
-        on_all_backends![
-            an_extension_keeps_the_token_and_never_shortens,
-            automatic_extension_outlives_the_ttl_until_max_hold,
-            without_extension_the_lock_ends_with_its_ttl,
-            a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl,
-            a_holder_notices_at_once_that_its_entry_was_removed,
-        ],
-        on_etcd_and_zookeeper![validity_follows_the_granted_ttl_and_not_the_requested_one,],
-        on_backends![PgBouncer =>
-            without_extension_the_lock_ends_with_its_ttl,
-            a_holder_notices_at_once_that_its_entry_was_removed,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect::<Vec<_>>();
-    tests.push(polling_test.needing(ServiceKind::Etcd.requirement()));
-    tests
-}
+use crate::backends::support::{DEADLINE, MAX_SESSION, SHORT_DEADLINE, Stopwatch, eventually, live};
 
 /// A silent watch does not prove that the key exists.
-async fn a_holder_polls_its_key() {
-    let service = Service::start(ServiceKind::Etcd, 1);
+#[live(multi_thread, on = [Etcd])]
+async fn a_holder_polls_its_key(kind: ServiceKind) {
+    let service = Service::start(kind, 1);
     let locks = service.locks();
     let guard = locks
         .lock(NAME)
@@ -54,6 +33,7 @@ async fn a_holder_polls_its_key() {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Postgres], long_on = [Etcd, ZooKeeper])]
 async fn an_extension_keeps_the_token_and_never_shortens(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let locks = service.locks();
@@ -75,6 +55,7 @@ async fn an_extension_keeps_the_token_and_never_shortens(kind: ServiceKind) {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn automatic_extension_outlives_the_ttl_until_max_hold(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let ((locks, inputs), other) = (InputRecorder::build_client(service.builder()), service.locks());
@@ -101,6 +82,7 @@ async fn automatic_extension_outlives_the_ttl_until_max_hold(kind: ServiceKind) 
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn without_extension_the_lock_ends_with_its_ttl(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (locks, other) = (service.locks(), service.locks());
@@ -126,6 +108,7 @@ async fn without_extension_the_lock_ends_with_its_ttl(kind: ServiceKind) {
     assert!(matches!(outcome, ReleaseOutcome::NotHeld | ReleaseOutcome::Released), "{outcome}");
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (locks, other) = (service.locks(), service.locks());
@@ -141,6 +124,7 @@ async fn a_kept_lock_stays_after_its_guard_and_ends_with_its_ttl(kind: ServiceKi
     release(next).await;
 }
 
+#[live(multi_thread, on = [Etcd], long_on = [ZooKeeper])]
 async fn validity_follows_the_granted_ttl_and_not_the_requested_one(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -151,7 +135,7 @@ async fn validity_follows_the_granted_ttl_and_not_the_requested_one(kind: Servic
     print_measurement("granted ttl", kind, "validity", validity);
     assert!(validity > ms(1_000), "{validity:?}");
     drop(guard);
-    if kind == ServiceKind::ZooKeeper {
+    if kind == ZooKeeper {
         let guard =
             locks.lock(NAME).ttl(MAX_SESSION * 5).timeout(SHORT_DEADLINE).acquire().await.expect("free");
         assert!(guard.remaining() < MAX_SESSION, "{:?}", guard.remaining());
@@ -159,6 +143,7 @@ async fn validity_follows_the_granted_ttl_and_not_the_requested_one(kind: Servic
     }
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn a_holder_notices_at_once_that_its_entry_was_removed(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();

@@ -3,25 +3,9 @@
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
 
-use crate::backends::service::{
-    NAME, Service, ServiceKind, TTL, acquire, on_all_backends, on_backends, release,
-};
-use crate::backends::support::{Live, SHORT_DEADLINE, eventually_async};
-
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![
-            a_holder_is_listed_with_its_label,
-            a_broken_lock_goes_to_the_next_with_a_larger_token,
-        ],
-        on_backends![PgBouncer =>
-            a_holder_is_listed_with_its_label,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service, TTL, acquire, release};
+use crate::backends::support::{SHORT_DEADLINE, eventually_async, live};
 
 /// Waits until the holder's label is visible.
 async fn wait_for_label(locks: &DistributedLock, text: &str) -> Overview {
@@ -33,6 +17,7 @@ async fn wait_for_label(locks: &DistributedLock, text: &str) -> Overview {
     .await
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn a_holder_is_listed_with_its_label(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, other) =
@@ -58,6 +43,7 @@ async fn a_holder_is_listed_with_its_label(kind: ServiceKind) {
     assert!(other.list().await.locks.is_empty());
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres])]
 async fn a_broken_lock_goes_to_the_next_with_a_larger_token(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (stuck, operator) = (service.builder().label("stuck").build().expect("a lock"), service.locks());

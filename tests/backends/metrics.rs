@@ -5,19 +5,12 @@ use std::collections::BTreeSet;
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 use crate::backends::inputs::InputRecorder;
-use crate::backends::service::{NAME, Service, ServiceKind, acquire, ms, release};
-use crate::backends::support::{Live, SHORT_DEADLINE, eventually};
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service, acquire, ms, release};
+use crate::backends::support::{SHORT_DEADLINE, eventually, live};
 
-/// Each test runs on one thread, so that its thread-local recorder sees no other test's metrics.
-pub(crate) fn tests() -> Vec<Live> {
-    let test = |kind: ServiceKind| {
-        let name = format!("{}::metrics::a_hand_over_and_a_loss_are_measured", kind.name());
-        Live::current_thread(&name, move || a_hand_over_and_a_loss_are_measured(kind))
-            .needing(kind.requirement())
-    };
-    [ServiceKind::Etcd, ServiceKind::ZooKeeper, ServiceKind::Postgres].into_iter().map(test).collect()
-}
-
+/// It runs on one thread, so that its thread-local recorder sees no other test's metrics.
+#[live(on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_hand_over_and_a_loss_are_measured(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let recorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));

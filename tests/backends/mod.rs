@@ -2,6 +2,7 @@
 
 use redfence_testing as support;
 
+#[cfg(all(feature = "etcd", feature = "zookeeper"))]
 mod access;
 mod child;
 mod config;
@@ -9,13 +10,16 @@ mod connections;
 mod election;
 mod ensemble;
 mod exclusion;
+#[cfg(feature = "etcd")]
 mod failover;
+#[cfg(all(feature = "etcd", feature = "zookeeper"))]
 mod foreign;
 mod frozen;
 mod holding;
 mod inputs;
 mod inspection;
 mod metrics;
+#[cfg(feature = "etcd")]
 mod passwords;
 mod primitives;
 mod queue;
@@ -23,40 +27,7 @@ mod recorded;
 mod reference;
 mod semaphore;
 mod service;
+#[cfg(all(feature = "etcd", feature = "zookeeper"))]
 mod sessions;
 
 pub(crate) use child::run_if_child;
-
-pub(crate) fn tests() -> Vec<support::Live> {
-    let modules = [
-        config::tests(),
-        access::tests(),
-        passwords::tests(),
-        election::tests(),
-        exclusion::tests(),
-        queue::tests(),
-        holding::tests(),
-        semaphore::tests(),
-        primitives::tests(),
-        inspection::tests(),
-        metrics::tests(),
-        frozen::tests(),
-        connections::tests(),
-        sessions::tests(),
-        ensemble::tests(),
-        failover::tests(),
-        foreign::tests(),
-        recorded::tests(),
-        reference::tests(),
-    ];
-    modules.into_iter().flatten().map(|test| if is_long(test.name()) { test.long() } else { test }).collect()
-}
-
-/// These cases start, stop or load several members.
-fn is_long(name: &str) -> bool {
-    let path: Vec<_> = name.split("::").collect();
-    matches!(
-        path[..],
-        ["etcd" | "zookeeper", "connections" | "failover" | "frozen", ..] | ["zookeeper", "exclusion", ..]
-    )
-}

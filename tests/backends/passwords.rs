@@ -6,13 +6,11 @@ use redfence::DistributedLock;
 use redfence::credentials::{Credentials, CredentialsFile};
 use redfence::lock::error::AcquireError;
 
-use crate::backends::service::{NAME, ServiceKind, TTL, acquire, on_backends, release};
-use crate::backends::support::{EtcdCluster, Live, SHORT_DEADLINE};
+use crate::backends::service::ServiceKind::{self, Etcd};
+use crate::backends::service::{NAME, TTL, acquire, release};
+use crate::backends::support::{EtcdCluster, SHORT_DEADLINE, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    on_backends![Etcd => a_password_outside_the_url_is_not_decoded]
-}
-
+#[live(multi_thread, on = [Etcd])]
 async fn a_password_outside_the_url_is_not_decoded(_: ServiceKind) {
     let etcd = EtcdCluster::start(1);
     let url = etcd.urls().remove(0);

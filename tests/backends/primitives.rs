@@ -2,13 +2,11 @@
 
 use redfence::lock::error::AcquireError;
 
-use crate::backends::service::{NAME, Service, ServiceKind, on_all_backends};
-use crate::backends::support::{Live, SHORT_DEADLINE};
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service};
+use crate::backends::support::{SHORT_DEADLINE, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    on_all_backends![a_writer_waits_for_readers_and_holds_back_later_ones, several_locks_are_all_or_none,]
-}
-
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (readers, writers) = (service.locks(), service.locks());
@@ -29,6 +27,7 @@ async fn a_writer_waits_for_readers_and_holds_back_later_ones(kind: ServiceKind)
     assert!(downgraded.is_held() && late.barrier().map(|fence| fence.token) > token);
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn several_locks_are_all_or_none(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();

@@ -6,38 +6,14 @@ use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::report::NodeAnswer;
 
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
 use crate::backends::service::{
-    NAME, SHORT_TTL, Service, ServiceKind, TTL, acquire, assert_detected_by_watch, ms, on_all_backends,
-    on_backends, on_etcd_and_zookeeper, print_measurement, release, token, within_deadline,
+    NAME, SHORT_TTL, Service, TTL, acquire, assert_detected_by_watch, ms, print_measurement, release, token,
+    within_deadline,
 };
-use crate::backends::support::{Live, SHORT_DEADLINE, Stopwatch, soak};
+use crate::backends::support::{SHORT_DEADLINE, Stopwatch, live, soak};
 
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![
-            waiters_are_served_in_order,
-            waiters_of_one_client_share_an_entry_and_alternate_with_other_clients,
-            a_wait_ends_in_time_and_leaves_the_queue,
-            a_cancelled_waiter_leaves_the_queue,
-            a_single_attempt_fails_at_once_and_leaves_no_entry,
-            b84_a_waiter_whose_entry_is_removed_queues_again_at_once,
-            a_waiter_outlives_its_ttl_in_the_queue,
-            dropping_a_guard_frees_the_lock,
-            b90_a_release_that_is_repeated_never_removes_a_newer_lock,
-            an_owner_value_identifies_extends_and_releases_a_lease,
-        ],
-        on_etcd_and_zookeeper![a_hand_over_costs_the_same_however_many_wait,],
-        on_backends![PgBouncer =>
-            waiters_are_served_in_order,
-            a_cancelled_waiter_leaves_the_queue,
-            an_owner_value_identifies_extends_and_releases_a_lease,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn waiters_are_served_in_order(kind: ServiceKind) {
     const WAITERS: usize = 6;
     let service = Service::start(kind, 1);
@@ -62,6 +38,7 @@ async fn waiters_are_served_in_order(kind: ServiceKind) {
     assert_eq!(served_order, (0..WAITERS).collect::<Vec<_>>());
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn waiters_of_one_client_share_an_entry_and_alternate_with_other_clients(kind: ServiceKind) {
     const WAITERS: usize = 50;
     let service = Service::start(kind, 1);
@@ -96,6 +73,8 @@ async fn waiters_of_one_client_share_an_entry_and_alternate_with_other_clients(k
     );
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper])]
+#[ignore = "long"]
 async fn a_hand_over_costs_the_same_however_many_wait(kind: ServiceKind) {
     const HAND_OVERS: usize = 8;
     let allowed_cost = |baseline: (u64, u64)| (baseline.0 * 2 + 10, baseline.1 * 2 + 2_000);
@@ -161,6 +140,7 @@ async fn a_hand_over_costs_the_same_however_many_wait(kind: ServiceKind) {
     assert!(crowded_cost.1 <= max_cost.1, "answers grow with the waiters: {costs:?}");
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_wait_ends_in_time_and_leaves_the_queue(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, waiter) = (service.locks(), service.locks());
@@ -183,6 +163,7 @@ async fn a_wait_ends_in_time_and_leaves_the_queue(kind: ServiceKind) {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn a_cancelled_waiter_leaves_the_queue(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, waiter) = (service.locks(), service.locks());
@@ -204,6 +185,7 @@ async fn a_cancelled_waiter_leaves_the_queue(kind: ServiceKind) {
     release(acquire(&waiter).await).await;
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_single_attempt_fails_at_once_and_leaves_no_entry(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, other) = (service.locks(), service.locks());
@@ -220,6 +202,7 @@ async fn a_single_attempt_fails_at_once_and_leaves_no_entry(kind: ServiceKind) {
     release(other.try_acquire(NAME).await.expect("free")).await;
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn b84_a_waiter_whose_entry_is_removed_queues_again_at_once(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, waiter) = (service.locks(), service.locks());
@@ -247,6 +230,7 @@ async fn b84_a_waiter_whose_entry_is_removed_queues_again_at_once(kind: ServiceK
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn a_waiter_outlives_its_ttl_in_the_queue(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let ttl = SHORT_TTL;
@@ -269,6 +253,7 @@ async fn a_waiter_outlives_its_ttl_in_the_queue(kind: ServiceKind) {
     release(guard).await;
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn dropping_a_guard_frees_the_lock(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (holder, waiter) = (service.locks(), service.locks());
@@ -281,6 +266,7 @@ async fn dropping_a_guard_frees_the_lock(kind: ServiceKind) {
     assert_eq!(service.entries(NAME).await, []);
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn b90_a_release_that_is_repeated_never_removes_a_newer_lock(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -304,6 +290,7 @@ async fn b90_a_release_that_is_repeated_never_removes_a_newer_lock(kind: Service
     release(other).await;
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn an_owner_value_identifies_extends_and_releases_a_lease(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let (locks, other) = (service.locks(), service.locks());
@@ -321,14 +308,14 @@ async fn an_owner_value_identifies_extends_and_releases_a_lease(kind: ServiceKin
     assert_eq!(inspection.number, Some(token(&guard)));
     let extended = other.extend_owner(NAME, guard.owner(), ms(1_000)).await;
     match kind {
-        ServiceKind::Etcd | ServiceKind::Postgres | ServiceKind::PgBouncer => {
+        Etcd | Postgres | PgBouncer => {
             assert_eq!(extended.expect("possible").count(|reply| *reply == NodeAnswer::Extended), 1);
             let longer = other.extend_owner(NAME, guard.owner(), TTL * 2).await;
             assert!(matches!(longer, Err(ConfigError::TtlFixed { .. })), "{longer:?}");
         }
-        ServiceKind::ZooKeeper => assert!(extended.is_err(), "{extended:?}"),
+        ZooKeeper => assert!(extended.is_err(), "{extended:?}"),
     }
-    assert_eq!(other.capabilities().extend_by_owner, kind != ServiceKind::ZooKeeper);
+    assert_eq!(other.capabilities().extend_by_owner, kind != ZooKeeper);
     let released = other.release_owner(NAME, guard.owner()).await.expect("a name");
     assert_eq!(released.count(|reply| *reply == NodeAnswer::Released), 1, "{released}");
     tokio::time::timeout(SHORT_DEADLINE, guard.lost()).await.expect("the holder hears of it");

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use redfence::lock::recorder::{QueueStep, Recorder, Step};
 use redfence_proto::Owner;
 
-use crate::backends::service::{NAME, ProxiedService, ServiceKind, ms, on_all_backends, print_measurement};
-use crate::backends::support::{CampaignReplay, DEADLINE, Live, SHORT_DEADLINE};
-
-pub(crate) fn tests() -> Vec<Live> {
-    on_all_backends![replayed_acquisitions_produce_the_recorded_outputs,]
-}
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, ProxiedService, ms, print_measurement};
+use crate::backends::support::{CampaignReplay, DEADLINE, SHORT_DEADLINE, live};
 
 #[derive(Debug, Default)]
 struct ReplayRecorder(CampaignReplay);
@@ -30,6 +27,7 @@ impl Recorder for ReplayRecorder {
     }
 }
 
+#[live(multi_thread, on = [Etcd, Postgres], long_on = [ZooKeeper])]
 async fn replayed_acquisitions_produce_the_recorded_outputs(kind: ServiceKind) {
     const WORKERS: usize = 3;
     const HOLDS_PER_WORKER: usize = 5;

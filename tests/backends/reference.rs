@@ -8,21 +8,10 @@ use redfence::lock::error::AcquireError;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::backends::service::{NAME, Service, ServiceKind, on_all_backends, on_backends, release, token};
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service, release, token};
 use crate::backends::support::queue::ReferenceQueue;
-use crate::backends::support::{DEADLINE, Live, SHORT_DEADLINE};
-
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![random_requests_have_the_same_outcome_as_in_the_specification,],
-        on_backends![PgBouncer =>
-            random_requests_have_the_same_outcome_as_in_the_specification,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
+use crate::backends::support::{DEADLINE, SHORT_DEADLINE, live};
 
 /// Numbered contenders, each with its own client, in both a real queue and the specification.
 struct Contenders {
@@ -107,6 +96,7 @@ impl Contenders {
     }
 }
 
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn random_requests_have_the_same_outcome_as_in_the_specification(kind: ServiceKind) {
     const STEPS: usize = 60;
     let mut rng = fastrand::Rng::with_seed(7);

@@ -3,21 +3,11 @@
 use redfence::lock::error::AcquireError;
 use redfence_proto::semaphore::{permit_name, queue_name};
 
-use crate::backends::service::{NAME, Service, ServiceKind, on_all_backends, on_backends, release, token};
-use crate::backends::support::{Live, SHORT_DEADLINE};
+use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, Service, release, token};
+use crate::backends::support::{SHORT_DEADLINE, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    [
-        on_all_backends![a_semaphore_admits_its_size_and_serves_waiters_in_order,],
-        on_backends![PgBouncer =>
-            a_semaphore_admits_its_size_and_serves_waiters_in_order,
-        ],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn a_semaphore_admits_its_size_and_serves_waiters_in_order(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let request = |permits| service.locks().semaphore(NAME, permits).timeout(SHORT_DEADLINE * 2);

@@ -7,8 +7,9 @@ use redfence::lock::ReleaseReport;
 use redfence::{DistributedLock, LockBuilder, LockGuard};
 
 use crate::backends::support::{
-    Deadline, EtcdCluster, PgBouncer, PostgresServer, Proxy, SHORT_DEADLINE, Stopwatch, Traffic,
-    ZooKeeperEnsemble, require_etcd, require_pgbouncer, require_postgres, require_zookeeper, wait_until,
+    Deadline, EtcdCluster, PgBouncer, PostgresServer, Proxy, SHORT_DEADLINE, Stopwatch, Traffic, Variant,
+    ZooKeeperEnsemble, require_etcd, require_feature, require_pgbouncer, require_postgres, require_zookeeper,
+    wait_until,
 };
 pub(crate) use crate::live::setup::{FOREVER, within_deadline};
 
@@ -63,22 +64,6 @@ impl ServiceKind {
         }
     }
 
-    /// The check that this service is installed and compiled in.
-    pub(crate) fn requirement(self) -> fn() -> Result<(), String> {
-        match self {
-            Self::Etcd => || {
-                require_feature(cfg!(feature = "etcd"), "etcd")?;
-                require_etcd()
-            },
-            Self::ZooKeeper => || {
-                require_feature(cfg!(feature = "zookeeper"), "zookeeper")?;
-                require_zookeeper()
-            },
-            Self::Postgres => require_postgres,
-            Self::PgBouncer => require_pgbouncer,
-        }
-    }
-
     /// A builder for the service at these `host:port` addresses.
     pub(crate) fn builder(self, addresses: &[String]) -> LockBuilder {
         // A long node timeout, so that a busy machine does not fail the test.
@@ -91,8 +76,22 @@ impl ServiceKind {
     }
 }
 
-fn require_feature(is_compiled: bool, feature: &str) -> Result<(), String> {
-    is_compiled.then_some(()).ok_or_else(|| format!("this build is without the cargo feature {feature}"))
+impl Variant for ServiceKind {
+    fn test_name(self, module: &str, function: &str) -> String {
+        let module = module.trim_start_matches("backends::");
+        format!("backends::{}::{module}::{function}", self.name())
+    }
+
+    fn require(self) -> Result<(), String> {
+        match self {
+            Self::Etcd => require_feature("etcd", cfg!(feature = "etcd")).and_then(|()| require_etcd()),
+            Self::ZooKeeper => {
+                require_feature("zookeeper", cfg!(feature = "zookeeper")).and_then(|()| require_zookeeper())
+            }
+            Self::Postgres => require_postgres(),
+            Self::PgBouncer => require_pgbouncer(),
+        }
+    }
 }
 
 /// A queue entry, as read directly from the service.
@@ -404,38 +403,3 @@ async fn postgres_entries(addresses: &[String], name: &str) -> Vec<QueueEntry> {
         }
     }
 }
-
-/// Lists cases, each a function of the kind, once for each given kind:
-/// `on_backends![Etcd, Postgres => one, two]`.
-macro_rules! on_backends {
-    ($($kind:ident),+ => $($case:ident),+ $(,)?) => {{
-        use $crate::backends::service::ServiceKind;
-        use $crate::backends::support::{Live, test_name};
-        [$(ServiceKind::$kind),+]
-            .into_iter()
-            .flat_map(|kind| {
-                [$({
-                    let name = format!("{}::{}", kind.name(), test_name(module_path!(), stringify!($case)));
-                    Live::multi_thread(&name, move || $case(kind)).needing(kind.requirement())
-                }),+]
-            })
-            .collect::<Vec<Live>>()
-    }};
-}
-pub(crate) use on_backends;
-
-/// Lists cases once for etcd and once for ZooKeeper, the services with several members.
-macro_rules! on_etcd_and_zookeeper {
-    ($($case:ident),+ $(,)?) => {
-        $crate::backends::service::on_backends![Etcd, ZooKeeper => $($case),+]
-    };
-}
-pub(crate) use on_etcd_and_zookeeper;
-
-/// Lists cases once for each back end with a queue.
-macro_rules! on_all_backends {
-    ($($case:ident),+ $(,)?) => {
-        $crate::backends::service::on_backends![Etcd, ZooKeeper, Postgres => $($case),+]
-    };
-}
-pub(crate) use on_all_backends;

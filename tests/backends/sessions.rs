@@ -4,16 +4,12 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::backends::service::{NAME, Service, ServiceKind, TTL, acquire, ms, on_backends, release};
-use crate::backends::support::{EtcdCluster, Live, MAX_SESSION, SHORT_DEADLINE, ZooKeeperEnsemble};
+use crate::backends::service::ServiceKind::{self, Etcd, ZooKeeper};
+use crate::backends::service::{NAME, Service, TTL, acquire, ms, release};
+use crate::backends::support::{EtcdCluster, MAX_SESSION, SHORT_DEADLINE, ZooKeeperEnsemble, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests =
-        on_backends![ZooKeeper => many_ttls_share_few_sessions, a_chroot_is_created_only_if_a_lock_needs_it];
-    tests.extend(on_backends![Etcd => one_encoded_password_serves_all_members]);
-    tests
-}
-
+#[live(multi_thread, on = [ZooKeeper])]
+#[ignore = "long"]
 async fn many_ttls_share_few_sessions(kind: ServiceKind) {
     let service = Service::start(kind, 1);
     let locks = service.locks();
@@ -43,6 +39,8 @@ async fn admin(connect: &str) -> Client {
     Client::connector().with_session_timeout(TTL).connect(connect).await.expect("a client")
 }
 
+#[live(multi_thread, on = [ZooKeeper])]
+#[ignore = "long"]
 async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: ServiceKind) {
     let server = ZooKeeperEnsemble::start(1);
     let admin = admin(&server.connect_string()).await;
@@ -66,6 +64,7 @@ async fn a_chroot_is_created_only_if_a_lock_needs_it(kind: ServiceKind) {
     );
 }
 
+#[live(multi_thread, on = [Etcd])]
 async fn one_encoded_password_serves_all_members(_: ServiceKind) {
     let (etcd, unused_port) = (EtcdCluster::start(1), crate::backends::support::Port::reserve());
     let mut admin = etcd_client::Client::connect(etcd.urls(), None).await.expect("a client");

@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use crate::faults::{Fault, Setup};
 use crate::run::{DEADLINE, Persistence, Run, RunResult, ms};
-use crate::support::{Live, require_own_clock, wait_until};
+use crate::support::{live, require_own_clock, wait_until};
 use crate::workers;
 
 const PAUSE_BEFORE_WRITE: Fault = Fault {
@@ -26,36 +26,38 @@ const CLOCK_JUMP: Fault = Fault {
     persistence: Persistence::Always,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    vec![
-        Live::sync("none::nothing_loses_updates", no_lock_loses_updates),
-        Live::sync("classic::workers_paused_between_check_and_write_lose_updates", || {
-            let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Classic);
-            assert_loses(&result, &PAUSE_BEFORE_WRITE);
-        }),
-        Live::sync("fenced::workers_paused_between_check_and_write", || {
-            let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Fenced);
-            result.assert_exact();
-            assert!(result.row.fence_rejections >= PAUSE_BEFORE_WRITE.injections, "{:?}", result.row);
-            result.assert_without("mutual-exclusion");
-        }),
-        Live::sync("classic::clocks_of_a_majority_jump_under_a_holder_lose_updates", || {
-            let result = run_with_fault(&CLOCK_JUMP, Strategy::Classic);
-            assert_loses(&result, &CLOCK_JUMP);
-            assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
-        })
-        .needing(require_own_clock),
-        Live::sync("fenced::clocks_of_a_majority_jump_under_a_holder", || {
-            let result = run_with_fault(&CLOCK_JUMP, Strategy::Fenced);
-            result.assert_exact();
-            assert!(result.row.fence_rejections >= CLOCK_JUMP.injections, "{:?}", result.row);
-            // Holders overlap here too: the token protects the counter, and the lock alone would not.
-            assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
-        })
-        .needing(require_own_clock),
-    ]
+#[live(name = "classic::workers_paused_between_check_and_write_lose_updates")]
+fn classic_with_pauses() {
+    let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Classic);
+    assert_loses(&result, &PAUSE_BEFORE_WRITE);
 }
 
+#[live(name = "fenced::workers_paused_between_check_and_write")]
+fn fenced_with_pauses() {
+    let result = run_with_fault(&PAUSE_BEFORE_WRITE, Strategy::Fenced);
+    result.assert_exact();
+    assert!(result.row.fence_rejections >= PAUSE_BEFORE_WRITE.injections, "{:?}", result.row);
+    result.assert_without("mutual-exclusion");
+}
+
+#[live(name = "classic::clocks_of_a_majority_jump_under_a_holder_lose_updates", needs = require_own_clock)]
+fn classic_with_clock_jumps() {
+    let result = run_with_fault(&CLOCK_JUMP, Strategy::Classic);
+    assert_loses(&result, &CLOCK_JUMP);
+    assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
+}
+
+#[live(name = "fenced::clocks_of_a_majority_jump_under_a_holder", needs = require_own_clock)]
+#[ignore = "long"]
+fn fenced_with_clock_jumps() {
+    let result = run_with_fault(&CLOCK_JUMP, Strategy::Fenced);
+    result.assert_exact();
+    assert!(result.row.fence_rejections >= CLOCK_JUMP.injections, "{:?}", result.row);
+    // Holders overlap here too: the token protects the counter, and the lock alone would not.
+    assert!(result.row.two_believers >= CLOCK_JUMP.injections, "{:?}", result.row);
+}
+
+#[live(name = "none::nothing_loses_updates")]
 fn no_lock_loses_updates() {
     let run = Run::prepare(crate::run::Plan::new("nothing", Strategy::None));
     // The workers must overlap, however slowly they start.

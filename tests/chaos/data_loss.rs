@@ -13,7 +13,7 @@ use redfence_proto::scripts::NODE_RECORD;
 
 use crate::nodes::replicate;
 use crate::run::DEADLINE;
-use crate::support::{Cluster, Live, Options, Proxy, RedisServer, Restart, wait_until};
+use crate::support::{Cluster, Live, Options, Proxy, RedisServer, Restart, live, wait_until};
 
 const LONG_TTL: Duration = Duration::from_secs(300);
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,23 +31,20 @@ enum DataLoss {
     WasReplica,
 }
 
-pub(crate) fn tests() -> Vec<Live> {
-    macro_rules! controls {
-        ($($name:ident: $loss:ident,)*) => {
-            vec![$(Live::sync(concat!("control::", stringify!($name)), || control(DataLoss::$loss))),*]
-        };
-    }
-    controls! {
-        nodes_restarted_empty: Emptied,
-        all_nodes_without_persistence_killed: AllEmptied,
-        a_node_flushed: Flushed,
-        nodes_back_from_old_snapshots: OldSnapshot,
-        all_nodes_back_from_old_snapshots: AllOldSnapshots,
-        nodes_restarted_behind_kept_connections: BehindKeptConnection,
-        last_writes_lost: LastWrites,
-        replicas_promoted: ReplicaPromoted,
-        masters_that_were_replicas: WasReplica,
-    }
+#[live(table)]
+fn controls() -> Vec<Live> {
+    let losses = [
+        ("nodes_restarted_empty", DataLoss::Emptied),
+        ("all_nodes_without_persistence_killed", DataLoss::AllEmptied),
+        ("a_node_flushed", DataLoss::Flushed),
+        ("nodes_back_from_old_snapshots", DataLoss::OldSnapshot),
+        ("all_nodes_back_from_old_snapshots", DataLoss::AllOldSnapshots),
+        ("nodes_restarted_behind_kept_connections", DataLoss::BehindKeptConnection),
+        ("last_writes_lost", DataLoss::LastWrites),
+        ("replicas_promoted", DataLoss::ReplicaPromoted),
+        ("masters_that_were_replicas", DataLoss::WasReplica),
+    ];
+    losses.map(|(name, loss)| Live::sync(&format!("control::{name}"), move || control(loss))).into()
 }
 
 fn control(loss: DataLoss) {

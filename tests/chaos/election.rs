@@ -17,37 +17,32 @@ use crate::faults::{FAULTS, Fault, Setup};
 use crate::process::now;
 use crate::run::{DEADLINE, Run, TTL, ms};
 use crate::strategy::Strategy;
-use crate::support::{Cluster, Live, Options, PostgresServer, Proxy, require_own_clock, require_postgres};
-use crate::support::{soak, wait_until};
+use crate::support::{
+    Cluster, Live, Options, PostgresServer, Proxy, live, require_postgres, soak, wait_until,
+};
 
 const ELECTION: &str = "chaos/leader";
 const CANDIDATES: usize = 5;
 
-/// The faults that run without `REDFENCE_SOAK`.
-const QUICK_FAULTS: [&str; 1] = ["a_majority_cut_off"];
+/// The other faults are long tests.
+const GATE_FAULTS: [&str; 1] = ["a_majority_cut_off"];
 
-pub(crate) fn tests() -> Vec<Live> {
-    let faults = FAULTS.iter().filter(|fault| soak(QUICK_FAULTS.contains(&fault.name), true));
-    let on_redis = faults.map(|fault| {
-        let live = Live::sync(fault.name, move || run_with_fault(fault));
-        if fault.setup == Setup::Clocks { live.needing(require_own_clock) } else { live }
-    });
-    let others = [
-        Live::sync("postgres_restarted", postgres_restarted).needing(require_postgres),
-        Live::sync("a_plain_lock_has_two_leaders_on_redis", || {
-            let nodes = Cluster::with(3, &Options::new().in_memory());
-            control(DistributedLock::builder().nodes(nodes.urls()));
-        }),
-    ];
-    let second_control = Live::sync("a_plain_lock_has_two_leaders_on_postgres", || {
-        let server = PostgresServer::start();
-        control(DistributedLock::builder().url(PostgresServer::url_at(server.addr(), "postgres")));
-    });
-    on_redis
-        .chain(others)
-        .chain(soak(None, Some(second_control.needing(require_postgres))))
-        .map(|live| live.in_suite("election"))
-        .collect()
+#[live(table)]
+fn each_fault() -> Vec<Live> {
+    FAULTS.iter().map(|fault| fault.test("election", &GATE_FAULTS, run_with_fault)).collect()
+}
+
+#[live]
+fn a_plain_lock_has_two_leaders_on_redis() {
+    let nodes = Cluster::with(3, &Options::new().in_memory());
+    control(DistributedLock::builder().nodes(nodes.urls()));
+}
+
+#[live(needs = require_postgres)]
+#[ignore = "long"]
+fn a_plain_lock_has_two_leaders_on_postgres() {
+    let server = PostgresServer::start();
+    control(DistributedLock::builder().url(PostgresServer::url_at(server.addr(), "postgres")));
 }
 
 /// The state that the candidates share with the test.
@@ -191,6 +186,7 @@ fn run_with_fault(fault: &Fault) {
     assert!(overlaps == 0 || matches!(fault.setup, Setup::Clocks | Setup::TotalLoss), "{overlaps} overlaps");
 }
 
+#[live(needs = require_postgres)]
 fn postgres_restarted() {
     let server = PostgresServer::start();
     let url = PostgresServer::url_at(server.addr(), "postgres");

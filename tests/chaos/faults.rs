@@ -4,7 +4,7 @@ use crate::strategy::Strategy;
 use fastrand::Rng;
 
 use crate::run::{DEADLINE, OPERATIONS, Persistence, Plan, Run};
-use crate::support::{Live, require_own_clock, soak, wait_until};
+use crate::support::{Live, live, require_own_clock, soak, wait_until};
 use crate::{links, nodes, workers};
 
 /// A kind of fault, and the setup that it needs.
@@ -150,7 +150,7 @@ pub(crate) const FAULTS: [Fault; 34] = [
     fault("workers_killed_and_replaced", 6, Nothing, workers::killed, &[]),
 ];
 
-/// Partitions, pauses and restarts always run, with 3 x 1000 increments. The other faults are long tests.
+/// Partitions, pauses and restarts always run with 3 x 1000 increments.
 const FULL_LENGTH_FAULTS: [&str; 5] = [
     "a_minority_cut_off",
     "a_majority_cut_off",
@@ -162,23 +162,31 @@ const FULL_LENGTH_FAULTS: [&str; 5] = [
 /// Increments per worker under the other faults, which are injected as often as in a full run.
 const SHORT_OPERATIONS: u64 = 300;
 
-pub(crate) fn tests() -> Vec<Live> {
-    assert!(FULL_LENGTH_FAULTS.iter().all(|name| FAULTS.iter().any(|fault| fault.name == *name)));
-    let mut tests: Vec<_> = FAULTS.iter().map(|fault| test(fault, Strategy::Fenced)).collect();
-    if std::env::var_os("REDFENCE_CHAOS_CLASSIC").is_some_and(|value| value == "1") {
-        tests.extend(FAULTS.iter().map(|fault| test(fault, Strategy::Classic)));
+/// The other faults are long tests.
+const GATE_FAULTS: [&str; 3] = ["a_minority_cut_off", "a_majority_cut_off", "one_worker_cut_off"];
+
+#[live(table)]
+fn each_fault() -> Vec<Live> {
+    let exists = |name: &&str| FAULTS.iter().any(|fault| fault.name == *name);
+    assert!(FULL_LENGTH_FAULTS.iter().chain(&GATE_FAULTS).all(exists));
+    let mut tests = Vec::new();
+    for fault in FAULTS.iter() {
+        tests.push(fault.test("fenced", &GATE_FAULTS, |fault| run_with_fault(fault, Strategy::Fenced)));
+        if std::env::var_os("REDFENCE_CHAOS_CLASSIC").is_some_and(|value| value == "1") {
+            tests.push(fault.test("classic", &GATE_FAULTS, |fault| run_with_fault(fault, Strategy::Classic)));
+        }
     }
     tests
 }
 
-fn test(fault: &'static Fault, strategy: Strategy) -> Live {
-    let name = format!("{}::{}", strategy.name(), fault.name);
-    let live = Live::sync(&name, move || run_with_fault(fault, strategy));
-    let live = if FULL_LENGTH_FAULTS.contains(&fault.name) { live } else { live.long() };
-    if fault.setup == Clocks { live.needing(require_own_clock) } else { live }
-}
-
 impl Fault {
+    /// The test of this fault in `group`. It is long unless `gate` names the fault.
+    pub(crate) fn test(self, group: &str, gate: &[&str], body: fn(&Self)) -> Live {
+        let test = Live::sync(&format!("{group}::{}", self.name), move || body(&self));
+        let test = if gate.contains(&self.name) { test } else { test.long() };
+        if self.setup == Clocks { test.needs(require_own_clock) } else { test }
+    }
+
     pub(crate) fn plan(&self, strategy: Strategy) -> Plan {
         let mut plan = Plan::new(self.name, strategy);
         plan.links = if matches!(self.setup, Links | KeptConnections) { 3 } else { 0 };

@@ -6,20 +6,14 @@ use std::time::Duration;
 
 use crate::run::{NODES, Plan, Run, ms};
 use crate::strategy::Strategy;
-use crate::support::{Live, Restart, wait_until};
+use crate::support::{Restart, live, wait_until};
 
 /// The first worker's lease must outlast both waits of the test.
 const LONG_TTL: Duration = Duration::from_secs(60);
 
-pub(crate) fn tests() -> Vec<Live> {
-    vec![Live::sync(
-        "fenced::s4_last_writes_lost_under_trust_repeat_a_token_and_cost_an_update",
-        a_token_is_repeated,
-    )]
-}
-
 /// Three of five nodes grant the lock to one worker. One of them loses that write, votes at once because
 /// restarts are trusted, and so gives the next worker the same token.
+#[live(name = "fenced::s4_last_writes_lost_under_trust_repeat_a_token_and_cost_an_update")]
 fn a_token_is_repeated() {
     let mut plan = Plan::new("last_writes_lost_under_trust", Strategy::Fenced);
     plan.trusts_restarts = true;

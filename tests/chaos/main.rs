@@ -38,20 +38,7 @@ mod workload;
 fn main() {
     worker::run_if_worker();
     namespaces::run_if_child();
-    // The mix takes longest, so it starts first and overlaps with the other tests.
-    let tests = [
-        mix::tests(),
-        rolling::tests(),
-        primitives::tests(),
-        updates::tests(),
-        faults::tests(),
-        namespaces::tests(),
-        contrast::tests(),
-        election::tests(),
-        limits::tests(),
-        data_loss::tests(),
-    ];
-    let conclusion = support::conclude_live(tests.into_iter().flatten().collect());
+    let conclusion = support::conclude_live();
     table::print();
     conclusion.exit();
 }

@@ -8,7 +8,7 @@ use crate::strategy::Strategy;
 use fastrand::Rng;
 
 use crate::run::{NODES, Persistence, Plan, Run, ms};
-use crate::support::{Condition, Live, RedisServer, Stopwatch, require_own_clock};
+use crate::support::{Condition, RedisServer, Stopwatch, live, require_own_clock};
 use crate::{links, nodes, workers};
 
 #[derive(Clone, Copy)]
@@ -61,11 +61,6 @@ pub(crate) fn within_the_assumptions_of_exclusion() -> Vec<fn(&Run, &mut Rng)> {
     faults.map(|fault| fault.inject).collect()
 }
 
-pub(crate) fn tests() -> Vec<Live> {
-    let limit = Duration::from_secs(seconds() + 600);
-    vec![Live::sync("fenced::a_random_mix", a_random_mix).needing(require_own_clock).within(limit)]
-}
-
 fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text}: a whole number is expected")))
@@ -75,6 +70,12 @@ fn seconds() -> u64 {
     env_number("REDFENCE_CHAOS_SECONDS").unwrap_or(15)
 }
 
+#[live(
+    name = "fenced::a_random_mix",
+    needs = require_own_clock,
+    within = Duration::from_secs(seconds() + 600)
+)]
+#[ignore = "long"]
 fn a_random_mix() {
     let seed = env_number("REDFENCE_CHAOS_SEED").unwrap_or(7);
     let seconds = seconds();

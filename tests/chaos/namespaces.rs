@@ -12,7 +12,7 @@ use fastrand::Rng;
 use crate::nodes::{expect_no_acquisitions, minority, random_nodes};
 use crate::run::{DEADLINE, NODES, Plan, Run, ms};
 use crate::support::{
-    KillOnDrop, Live, memory_folder, redis_binary, remove_at_the_end, require_redis, wait_until,
+    KillOnDrop, live, memory_folder, redis_binary, remove_at_the_end, require_redis, wait_until,
 };
 use crate::table;
 
@@ -20,10 +20,6 @@ use crate::table;
 const NAMESPACE_VAR: &str = "REDFENCE_CHAOS_NAMESPACE";
 
 const FAULT: &str = "cables_pulled";
-
-pub(crate) fn tests() -> Vec<Live> {
-    vec![Live::sync("fenced::cables_pulled", veth_links_down).where_possible(require_namespaces)]
-}
 
 fn require_namespaces() -> Result<(), String> {
     require_redis()?;
@@ -39,6 +35,8 @@ fn require_namespaces() -> Result<(), String> {
 }
 
 /// Runs the experiment in a child process, and takes over its row of the table.
+#[live(name = "fenced::cables_pulled", where_possible = require_namespaces)]
+#[ignore = "long"]
 fn veth_links_down() {
     let this = std::env::current_exe().expect("a path");
     let mut command = Command::new("unshare");

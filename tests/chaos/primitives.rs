@@ -6,7 +6,7 @@ use fastrand::Rng;
 use crate::run::{DEADLINE, NODES, OPERATIONS, Plan, Run, ms};
 use crate::store::{ACCOUNTS, balances};
 use crate::strategy::Strategy;
-use crate::support::{Live, PostgresServer, require_postgres, soak, wait_until};
+use crate::support::{PostgresServer, live, require_postgres, soak, wait_until};
 use crate::workload::Workload::{self, ReadWrite, Transfers, UnlockedReaders};
 use crate::{links, mix, nodes, workers};
 
@@ -15,22 +15,29 @@ pub(crate) type InjectFault = fn(&Run, &mut Rng);
 /// A paused client, lost replies, and a restart with a rejoin.
 const QUICK_FAULTS: [InjectFault; 3] = [workers::paused_before_write, links::replies_dropped, nodes::emptied];
 
-pub(crate) fn tests() -> Vec<Live> {
-    let test =
-        |name: &str, test: fn()| Live::sync(&format!("primitives::{name}"), test).within(DEADLINE * 15);
-    let mut tests = vec![
-        test("transfers_keep_their_total_on_redis", || on_redis(Transfers)),
-        test("readers_see_whole_writes_on_redis", || on_redis(ReadWrite)),
-        test("transfers_keep_their_total_on_postgres", || on_postgres(Transfers)).needing(require_postgres),
-        test("readers_see_whole_writes_on_postgres", || on_postgres(ReadWrite)).needing(require_postgres),
-        test("transfers_without_locks_change_the_total", transfers_without_locks_change_the_total),
-        test("readers_without_a_lock_see_half_a_write_on_redis", || {
-            readers_without_a_lock_see_half_a_write(&Run::start(unlocked_readers()));
-        }),
-    ];
-    let control = test("readers_without_a_lock_see_half_a_write_on_postgres", unlocked_readers_on_postgres);
-    tests.extend(soak(None, Some(control.needing(require_postgres))));
-    tests
+#[live(within = DEADLINE * 15)]
+fn transfers_keep_their_total_on_redis() {
+    on_redis(Transfers);
+}
+
+#[live(within = DEADLINE * 15)]
+fn readers_see_whole_writes_on_redis() {
+    on_redis(ReadWrite);
+}
+
+#[live(needs = require_postgres, within = DEADLINE * 15)]
+fn transfers_keep_their_total_on_postgres() {
+    on_postgres(Transfers);
+}
+
+#[live(needs = require_postgres, within = DEADLINE * 15)]
+fn readers_see_whole_writes_on_postgres() {
+    on_postgres(ReadWrite);
+}
+
+#[live(within = DEADLINE * 15)]
+fn readers_without_a_lock_see_half_a_write_on_redis() {
+    readers_without_a_lock_see_half_a_write(&Run::start(unlocked_readers()));
 }
 
 fn plan(fault: &'static str, workload: Workload, strategy: Strategy, operations: u64) -> Plan {
@@ -133,6 +140,7 @@ fn check_run(run: Run) -> usize {
     reads.len()
 }
 
+#[live(within = DEADLINE * 15)]
 fn transfers_without_locks_change_the_total() {
     let run = Run::prepare(plan("transfers", Transfers, Strategy::None, 20));
     // One worker reads two balances, and writes them after all other transfers.
@@ -155,7 +163,9 @@ fn unlocked_readers() -> Plan {
     plan("unlocked_readers", UnlockedReaders, Strategy::Fenced, u32::MAX.into())
 }
 
-fn unlocked_readers_on_postgres() {
+#[live(needs = require_postgres, within = DEADLINE * 15)]
+#[ignore = "long"]
+fn readers_without_a_lock_see_half_a_write_on_postgres() {
     let server = PostgresServer::start();
     let plan = Plan { ttl: ms(2_000), node_timeout: ms(2_000), ..unlocked_readers() };
     let urls = vec![PostgresServer::url_at(server.addr(), "postgres")];

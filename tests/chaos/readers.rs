@@ -7,9 +7,8 @@ use futures_util::future::join_all;
 use redfence::DistributedLock;
 use redfence::lock::clock::{Clock, SystemClock};
 
-use crate::run::{WORKERS, ms};
 use crate::store::Store;
-use crate::worker::{Job, LOCK_NAME};
+use crate::worker::{Job, LOCK_NAME, WORKERS};
 use crate::workload::Workload;
 
 /// The number of readers over all processes.
@@ -22,7 +21,7 @@ pub(crate) async fn read(job: &Job, locks: Option<&DistributedLock>) {
         let (mut store, mut rng) = (Store::new(&job.store), fastrand::Rng::with_seed(reader as u64));
         loop {
             read_once(&mut store, locks).await;
-            tokio::time::sleep(ms(rng.u64(..1_500))).await;
+            tokio::time::sleep(Duration::from_millis(rng.u64(..1_500))).await;
         }
     }))
     .await;
@@ -42,11 +41,11 @@ async fn read_once(store: &mut Store, locks: Option<&DistributedLock>) {
     // so.
     let _ = store.read(guard.as_ref().and_then(|guard| Some(guard.barrier()?.token))).await;
     let value = store.read(None).await.expect("no token to refuse").value;
-    tokio::time::sleep(ms(10)).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
     let mut version = store.read(None).await.expect("no token to refuse").version;
     // The control does not depend on luck: it stays between its requests until a write has come.
     while guard.is_none() && version == value {
-        tokio::time::sleep(ms(10)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
         version = store.read(None).await.expect("no token to refuse").version;
     }
     let until = clock.now().as_micros();

@@ -9,14 +9,12 @@ use redfence_proto::lua::QUARANTINE;
 
 use crate::run::{NODES, OPERATIONS, Persistence, Plan, Run, ms};
 use crate::strategy::Strategy;
-use crate::support::{Live, Restart, Stopwatch, soak};
+use crate::support::{Restart, Stopwatch, live, soak};
 
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
-pub(crate) fn tests() -> Vec<Live> {
-    vec![Live::sync("fenced::nodes_without_persistence_restarted_in_turn", restarted_in_turn)]
-}
-
+#[live(name = "fenced::nodes_without_persistence_restarted_in_turn")]
+#[ignore = "long"]
 fn restarted_in_turn() {
     let mut plan = Plan::new("nodes_without_persistence_restarted_in_turn", Strategy::Fenced);
     let period = soak(ms(400), ms(3_000));

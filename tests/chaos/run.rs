@@ -13,11 +13,10 @@ use crate::process::{WorkerProcess, WorkerReport};
 use crate::store;
 use crate::support::{Cluster, Condition, Options, Proxy, RedisServer, Stopwatch, wait_until};
 use crate::table::{self, Row};
-use crate::worker::{Job, LOCK_NAME, builder};
+use crate::worker::{Job, LOCK_NAME, WORKERS, builder};
 use crate::workload::Workload;
 
 pub(crate) const NODES: usize = 5;
-pub(crate) const WORKERS: usize = 3;
 pub(crate) const OPERATIONS: u64 = 1_000;
 
 /// Longer than a busy machine needs for one critical section, shorter than the node timeout with a

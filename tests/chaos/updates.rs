@@ -6,7 +6,7 @@ use redfence::memory::Strategy::{Adaptive, Locked, Optimistic};
 use crate::primitives::{InjectFault, run_until_all_injected};
 use crate::run::{DEADLINE, NODES, Plan, Run};
 use crate::strategy::Strategy;
-use crate::support::{Live, soak};
+use crate::support::{live, soak};
 use crate::workload::Workload;
 use crate::{links, nodes, workers};
 
@@ -27,26 +27,37 @@ const LOCKING_FAULTS: &[InjectFault] = &[
     links::reset,
 ];
 
-pub(crate) fn tests() -> Vec<Live> {
-    let table = [
-        ("mixed_updates", None, soak(&LOCKING_FAULTS[..1], LOCKING_FAULTS)),
-        ("locked_updates", Some(Locked), LOCKING_FAULTS),
-        ("adaptive_updates", Some(Adaptive), &[]),
-        ("optimistic_updates", Some(Optimistic), &[]),
-    ];
-    let test = |(name, strategy, more): (&'static str, _, &[InjectFault])| {
-        let (workload, faults) = (Workload::Updates(strategy), [COMMON_FAULTS, more].concat());
-        let plan =
-            Plan { workload, links: soak(3, NODES), store_link: true, ..Plan::new(name, Strategy::Fenced) };
-        let test = move || {
-            let mut rng = Rng::with_seed(7);
-            let inject = |run: &Run, index: usize| {
-                run.expect_progress(20);
-                faults[index](run, &mut rng);
-            };
-            run_until_all_injected(|| Run::start(plan), faults.len(), inject);
-        };
-        Live::sync(&format!("updates::{name}"), test).within(DEADLINE * 15)
+#[live(within = DEADLINE * 15)]
+fn mixed_updates() {
+    run_updates("mixed_updates", Workload::Updates(None), soak(&LOCKING_FAULTS[..1], LOCKING_FAULTS));
+}
+
+#[live(within = DEADLINE * 15)]
+#[ignore = "long"]
+fn locked_updates() {
+    run_updates("locked_updates", Workload::Updates(Some(Locked)), LOCKING_FAULTS);
+}
+
+#[live(within = DEADLINE * 15)]
+#[ignore = "long"]
+fn adaptive_updates() {
+    run_updates("adaptive_updates", Workload::Updates(Some(Adaptive)), &[]);
+}
+
+#[live(within = DEADLINE * 15)]
+#[ignore = "long"]
+fn optimistic_updates() {
+    run_updates("optimistic_updates", Workload::Updates(Some(Optimistic)), &[]);
+}
+
+fn run_updates(name: &'static str, workload: Workload, more_faults: &[InjectFault]) {
+    let faults = [COMMON_FAULTS, more_faults].concat();
+    let plan =
+        Plan { workload, links: soak(3, NODES), store_link: true, ..Plan::new(name, Strategy::Fenced) };
+    let mut rng = Rng::with_seed(7);
+    let inject = |run: &Run, index: usize| {
+        run.expect_progress(20);
+        faults[index](run, &mut rng);
     };
-    table.into_iter().take(soak(1, table.len())).map(test).collect()
+    run_until_all_injected(|| Run::start(plan), faults.len(), inject);
 }

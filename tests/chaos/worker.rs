@@ -18,6 +18,8 @@ use crate::store::{ACCOUNTS, Operation, Store, account};
 use crate::updater;
 use crate::workload::Workload;
 
+pub(crate) const WORKERS: usize = 3;
+
 /// The environment variable that carries a worker's [`Job`].
 pub(crate) const JOB_VAR: &str = "REDFENCE_CHAOS_WORKER";
 

@@ -10,16 +10,8 @@ use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 use crate::calls::{Call, Contents, SendMode, compare_call, contents_of, text, words};
 use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{Client, RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync:
-        the_embedded_node_answers_batches_as_redis_does,
-        a_batch_is_its_members_run_singly_under_any_acl_and_namespace,
-        a_batch_declines_only_its_unusual_members_and_needs_no_new_permission,
-    ]
-}
 
 const OWNERS: [&str; 3] = [
     "0000000000000000000000000000000a",
@@ -112,6 +104,7 @@ fn draw_batch(rng: &mut Rng, locks: usize) -> Call {
     Call::Script(script, pick(rng, &[SendMode::Text, SendMode::Digest, denied]), line)
 }
 
+#[live]
 fn the_embedded_node_answers_batches_as_redis_does() {
     let mut pair = ServerPair::start(Resp::V2);
     check(120, draw, |calls| {
@@ -250,6 +243,7 @@ impl Server {
     }
 }
 
+#[live]
 fn a_batch_is_its_members_run_singly_under_any_acl_and_namespace() {
     let mut server = Server::start();
     for (namespace, rights) in [
@@ -272,6 +266,7 @@ fn a_batch_is_its_members_run_singly_under_any_acl_and_namespace() {
     }
 }
 
+#[live]
 fn a_batch_declines_only_its_unusual_members_and_needs_no_new_permission() {
     let mut server = Server::start();
     server.allow(&format!("~* &redfence:* {COMMANDS_0_2_0} {SORTED_SETS}"));

@@ -4,12 +4,8 @@ use fastrand::Rng;
 
 use crate::pair::{ServerPair, same_ttl};
 use crate::sequence::{check, pick};
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: commands_agree_in_resp2, commands_agree_in_resp3]
-}
 
 type Words = Vec<String>;
 
@@ -138,11 +134,13 @@ fn run(pair: &mut ServerPair, steps: &[Words]) -> Result<(), String> {
     Ok(())
 }
 
+#[live]
 fn commands_agree_in_resp2() {
     let mut pair = ServerPair::start(Resp::V2);
     check(500, draw, |steps| run(&mut pair, steps));
 }
 
+#[live]
 fn commands_agree_in_resp3() {
     let mut pair = ServerPair::start(Resp::V3);
     check(300, draw, |steps| run(&mut pair, steps));

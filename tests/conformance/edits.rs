@@ -10,20 +10,12 @@ use crate::calls::{Call, SendMode, compare_pipelined, words};
 use crate::locks::LEGACY_OWNER;
 use crate::pair::ServerPair;
 use crate::sequence::{check, first_difference};
-use crate::support::{DEADLINE, Live, live_tests};
+use crate::support::{DEADLINE, live};
 use crate::wire::{RedisReply, Resp};
 use crate::{batches, locks, specification};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![sync:
-        every_edit_of_the_scripts_of_rejoins_is_found,
-        every_edit_of_the_other_scripts_is_found,
-        every_edit_of_the_batches_is_found,
-        without_an_edit_nothing_is_found,
-    ];
-    // Some edits show in one sequence of thousands.
-    tests.into_iter().map(|test| test.long().within(DEADLINE * 15)).collect()
-}
+/// Some edits show in one sequence of thousands.
+const TIME_LIMIT: std::time::Duration = DEADLINE.saturating_mul(15);
 
 /// The maximum number of sequences for each edit.
 const MAX_SEQUENCES: u64 = 6_000;
@@ -206,10 +198,14 @@ fn scans() -> Vec<Vec<Call>> {
     vec![sequence(&["a", "b", "other", "res"]), sequence(&["a", "b", "res"])]
 }
 
+#[live(within = TIME_LIMIT)]
+#[ignore = "long"]
 fn every_edit_of_the_scripts_of_rejoins_is_found() {
     find_edits(draw, &[lua!("handshake"), lua!("join"), lua!("copy"), lua!("sweep"), lua!("convert")]);
 }
 
+#[live(within = TIME_LIMIT)]
+#[ignore = "long"]
 fn every_edit_of_the_other_scripts_is_found() {
     find_edits(
         draw,
@@ -226,6 +222,8 @@ fn every_edit_of_the_other_scripts_is_found() {
     );
 }
 
+#[live(within = TIME_LIMIT)]
+#[ignore = "long"]
 fn every_edit_of_the_batches_is_found() {
     find_edits(
         batches::draw,
@@ -233,6 +231,8 @@ fn every_edit_of_the_batches_is_found() {
     );
 }
 
+#[live(within = TIME_LIMIT)]
+#[ignore = "long"]
 fn without_an_edit_nothing_is_found() {
     let mut pair = ServerPair::start(Resp::V2);
     check(MAX_SEQUENCES, draw, |steps| run(&mut pair, steps));

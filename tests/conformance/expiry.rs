@@ -3,13 +3,10 @@
 use redfence::node::NodeOptions;
 
 use crate::pair::{Embedded, ServerPair};
-use crate::support::{Live, SHORT_DEADLINE, live_tests, wait_until};
+use crate::support::{SHORT_DEADLINE, live, wait_until};
 use crate::wire::{Client, RedisReply, Resp};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: keys_expire_in_real_time_on_both_servers, redis_reads_the_log_of_the_embedded_node]
-}
-
+#[live]
 fn keys_expire_in_real_time_on_both_servers() {
     let mut pair = ServerPair::start(Resp::V2);
     for words in [
@@ -41,6 +38,7 @@ fn keys_expire_in_real_time_on_both_servers() {
 }
 
 /// A Redis server that starts on the embedded node's log has the same data.
+#[live]
 fn redis_reads_the_log_of_the_embedded_node() {
     use crate::support::{Options, Restart};
 

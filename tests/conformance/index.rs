@@ -10,20 +10,8 @@ use redfence_proto::scripts::NODE_RECORD;
 use crate::calls::{Call, Contents, SendMode, TTL_UNIT, compare_call, text, words};
 use crate::locks::LEGACY_OWNER;
 use crate::pair::ServerPair;
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync:
-        paging_skips_no_key_whatever_is_removed_between_two_pages,
-        sweeping_removes_every_expired_name_and_no_other,
-        a_lease_that_cannot_be_listed_is_reported_as_a_quarantine,
-        a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists,
-        a_conflict_loses_its_list_when_an_older_release_may_have_written_it,
-        a_copy_leaves_other_data_alone_and_shows_progress,
-        the_conversion_lists_old_leases_and_leaves_other_data_alone,
-    ]
-}
 
 const OWNER: Owner = Owner::from_bits(0xA);
 
@@ -85,6 +73,7 @@ fn names() -> Vec<String> {
     ["A", "Z", "a", "a-b", "a0", "aa", "b", "z", "é"].map(str::to_owned).into()
 }
 
+#[live]
 fn paging_skips_no_key_whatever_is_removed_between_two_pages() {
     let mut servers = ComparedServers::voting();
     for seed in 0..12 {
@@ -115,6 +104,7 @@ fn paging_skips_no_key_whatever_is_removed_between_two_pages() {
     }
 }
 
+#[live]
 fn sweeping_removes_every_expired_name_and_no_other() {
     let mut servers = ComparedServers::voting();
     for (count, period) in [(1, 2), (2, 1), (2, 3), (3, 4), (20, 2)] {
@@ -133,6 +123,7 @@ fn sweeping_removes_every_expired_name_and_no_other() {
     }
 }
 
+#[live]
 fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
     let mut servers = ComparedServers::voting();
     servers.grant("job", SendMode::Denied("ZADD"));
@@ -145,6 +136,7 @@ fn a_lease_that_cannot_be_listed_is_reported_as_a_quarantine() {
 }
 
 /// The last step checks that the script behaves differently without its scan.
+#[live]
 fn a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists() {
     let mut servers = ComparedServers::voting();
     let read = Call::Script(
@@ -161,6 +153,7 @@ fn a_denied_name_is_reported_as_a_quarantine_only_while_its_key_exists() {
 }
 
 /// Every page of release 0.4.0 advances `progress`, and its admission drops unknown fields.
+#[live]
 fn a_conflict_loses_its_list_when_an_older_release_may_have_written_it() {
     let (mut servers, conflict) = (ComparedServers::claimed(), Owner::CONFLICT);
     let write = |name| format!("upgrade write 1 0 {name} {OWNER} {TTL_UNIT} {name} {conflict} {TTL_UNIT}");
@@ -183,6 +176,7 @@ fn a_conflict_loses_its_list_when_an_older_release_may_have_written_it() {
     }
 }
 
+#[live]
 fn a_copy_leaves_other_data_alone_and_shows_progress() {
     let mut servers = ComparedServers::claimed();
     let mut progress = BTreeSet::new();
@@ -200,6 +194,7 @@ fn a_copy_leaves_other_data_alone_and_shows_progress() {
     }
 }
 
+#[live]
 fn the_conversion_lists_old_leases_and_leaves_other_data_alone() {
     let mut servers = ComparedServers(ServerPair::start(Resp::V2));
     let terms = "cluster 1 nodes 3 longest 900000 restarts trusted";

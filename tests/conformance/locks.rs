@@ -8,15 +8,8 @@ use redfence_proto::scripts::{Keys, NODE_RECORD};
 use crate::calls::{Call, SendMode, compare_call, words};
 use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync:
-        the_scripts_agree_whatever_the_keys_and_arguments_hold,
-        a_release_is_published_by_both,
-    ]
-}
 
 const LOCK: &str = "res";
 const SLOT: &str = "n1";
@@ -261,6 +254,7 @@ fn draw_script(rng: &mut Rng, script: Script) -> Call {
     Call::Script(script, by, words)
 }
 
+#[live]
 fn the_scripts_agree_whatever_the_keys_and_arguments_hold() {
     let mut pair = ServerPair::start(Resp::V2);
     check(400, draw, |calls| {
@@ -269,6 +263,7 @@ fn the_scripts_agree_whatever_the_keys_and_arguments_hold() {
     });
 }
 
+#[live]
 fn a_release_is_published_by_both() {
     let mut pair = ServerPair::start(Resp::V2);
     let Keys { lock, channel, .. } = Keys::new("", LOCK);

@@ -1,22 +1,9 @@
 //! Compares other clients' scripts, and the corner cases of Redis's Lua.
 
 use crate::pair::ServerPair;
-use crate::support::{Live, live_tests};
-use crate::version::only_with_redis_7_0;
+use crate::support::live;
+use crate::version::require_redis_7_0;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![sync:
-        scripts_of_other_redlock_clients_agree,
-        digests_agree,
-        endless_scripts_are_killed,
-    ];
-    tests.extend(only_with_redis_7_0(live_tests![sync:
-        conversions_and_errors_agree_in_resp2,
-        conversions_and_errors_agree_in_resp3,
-    ]));
-    tests
-}
 
 /// Asserts that both servers give the same reply, including the source location of an error.
 #[track_caller]
@@ -79,6 +66,7 @@ const REENTRANT_UNLOCK: &str = "if (redis.call('hexists', KEYS[1], ARGV[3]) == 0
     if (counter > 0) then redis.call('pexpire', KEYS[1], ARGV[2]); return 0; \
     else redis.call('del', KEYS[1]); redis.call('publish', KEYS[2], ARGV[1]); return 1; end; return nil;";
 
+#[live]
 fn scripts_of_other_redlock_clients_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     let pair = &mut pair;
@@ -216,14 +204,17 @@ fn conversions_agree(resp: Resp) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
+#[live(where_possible = require_redis_7_0)]
 fn conversions_and_errors_agree_in_resp2() {
     conversions_agree(Resp::V2);
 }
 
+#[live(where_possible = require_redis_7_0)]
 fn conversions_and_errors_agree_in_resp3() {
     conversions_agree(Resp::V3);
 }
 
+#[live]
 fn digests_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     let pair = &mut pair;
@@ -247,6 +238,7 @@ fn digests_agree() {
 }
 
 /// Tests only the embedded node. Redis would keep running these scripts, and reply BUSY to other clients.
+#[live]
 fn endless_scripts_are_killed() {
     let mut pair = ServerPair::start(Resp::V2);
     let node = &mut pair.embedded;

@@ -26,18 +26,5 @@ mod waitlist;
 mod wire;
 
 fn main() {
-    let tests = [
-        locks::tests(),
-        batches::tests(),
-        edits::tests(),
-        commands::tests(),
-        lua::tests(),
-        protocol::tests(),
-        expiry::tests(),
-        specification::tests(),
-        index::tests(),
-        waitlist::tests(),
-        redis_cli::tests(),
-    ];
-    support::run_live(tests.into_iter().flatten().collect());
+    support::run_live();
 }

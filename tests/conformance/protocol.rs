@@ -1,19 +1,9 @@
 //! Compares the wire protocol, authentication and subscriptions.
 
 use crate::pair::ServerPair;
-use crate::support::{Live, live_tests};
-use crate::version::only_with_redis_7_0;
+use crate::support::live;
+use crate::version::require_redis_7_0;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![sync: admin_commands_agree, subscribers_receive_the_same_messages];
-    tests.extend(only_with_redis_7_0(live_tests![sync:
-        bytes_agree,
-        authentication_replies_agree,
-        hello_replies_agree,
-    ]));
-    tests
-}
 
 /// Raw inputs to which both servers must reply with the same bytes.
 const RAW_INPUTS: &[&str] = &[
@@ -64,6 +54,7 @@ fn without_id(text: &str) -> String {
     })
 }
 
+#[live(where_possible = require_redis_7_0)]
 fn bytes_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     let conversations = CONVERSATIONS.iter().map(|conversation| requests(conversation));
@@ -76,6 +67,7 @@ fn bytes_agree() {
     }
 }
 
+#[live]
 fn admin_commands_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     for line in [
@@ -101,6 +93,7 @@ fn admin_commands_agree() {
     }
 }
 
+#[live]
 fn subscribers_receive_the_same_messages() {
     for resp in [Resp::V2, Resp::V3] {
         let mut pair = ServerPair::start(Resp::V2);
@@ -125,6 +118,7 @@ fn subscribers_receive_the_same_messages() {
     }
 }
 
+#[live(where_possible = require_redis_7_0)]
 fn authentication_replies_agree() {
     use crate::pair::Embedded;
     use crate::support::Options;
@@ -161,6 +155,7 @@ fn authentication_replies_agree() {
     }
 }
 
+#[live(where_possible = require_redis_7_0)]
 fn hello_replies_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     let fields = |reply: RedisReply| match reply {

@@ -1,22 +1,10 @@
 //! `redis-cli` against the embedded node.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use crate::pair::Embedded;
-use crate::support::{Live, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![sync: redis_cli_works, redis_cli_receives_published_messages];
-    tests.into_iter().map(|test| test.needing(require_redis_cli)).collect()
-}
-
-fn require_redis_cli() -> Result<(), String> {
-    match Command::new("redis-cli").arg("--version").output() {
-        Ok(_) => Ok(()),
-        Err(error) => Err(format!("redis-cli cannot be run ({error}): install redis-tools")),
-    }
-}
+use crate::support::{KillOnDrop, live, require_redis_cli};
 
 fn redis_cli(node: &Embedded, words: &[&str]) -> Command {
     let mut command = Command::new("redis-cli");
@@ -30,6 +18,7 @@ fn check(node: &Embedded, words: &[&str], expected: &str) {
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), expected, "{words:?}");
 }
 
+#[live(needs = require_redis_cli)]
 fn redis_cli_works() {
     let node = Embedded::start();
     check(&node, &["PING"], "PONG");
@@ -54,23 +43,14 @@ fn redis_cli_works() {
     assert!(printed.contains("OK\n1\n") && printed.contains("redis_mode:standalone"), "{printed}");
 }
 
-/// Kills the child process even if the test fails.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
+#[live(needs = require_redis_cli)]
 fn redis_cli_receives_published_messages() {
     let node = Embedded::start();
-    let mut child = KillOnDrop(
-        redis_cli(&node, &["SUBSCRIBE", "news"]).stdout(Stdio::piped()).spawn().expect("redis-cli runs"),
-    );
-    let mut lines =
-        BufReader::new(child.0.stdout.take().expect("an output")).lines().map(|line| line.expect("a line"));
+    let mut command = redis_cli(&node, &["SUBSCRIBE", "news"]);
+    let mut subscriber = KillOnDrop::spawn(command.stdout(Stdio::piped())).expect("redis-cli runs");
+    let mut lines = BufReader::new(subscriber.child().stdout.take().expect("an output"))
+        .lines()
+        .map(|line| line.expect("a line"));
     let printed: Vec<String> = lines.by_ref().take(3).collect();
     assert_eq!(printed, ["subscribe", "news", "1"]);
     check(&node, &["PUBLISH", "news", "hello"], "1");

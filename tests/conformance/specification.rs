@@ -14,12 +14,8 @@ use redfence_proto::{Operation, Owner, Reply, Request, Ttl};
 use crate::calls::{Call, Contents, Row, SendMode, TTL_UNIT, compare_call, rounded, words};
 use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: the_specification_the_embedded_node_and_redis_agree]
-}
 
 const OWNERS: [u128; 5] = [0xA, 0xA, 0xA, 0xB, u128::MAX];
 const ENDINGS: [Ending; 2] = [Ending::Released, Ending::Broken];
@@ -416,6 +412,7 @@ fn compare(pair: &mut ServerPair, node: &mut Server, step: &Step) -> Result<(), 
     }
 }
 
+#[live]
 fn the_specification_the_embedded_node_and_redis_agree() {
     let mut pair = ServerPair::start(Resp::V2);
     check(200, draw, |steps| {

@@ -5,7 +5,7 @@
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::support::{Live, redis_binary};
+use crate::support::redis_binary;
 use crate::wire::RedisReply;
 
 static IS_REDIS_7_0: LazyLock<bool> = LazyLock::new(|| {
@@ -13,13 +13,12 @@ static IS_REDIS_7_0: LazyLock<bool> = LazyLock::new(|| {
     output.is_ok_and(|output| output.stdout.starts_with(b"Redis server v=7.0."))
 });
 
-/// These tests compare details of the imitation, so they are ignored with another server.
-pub(crate) fn only_with_redis_7_0(tests: Vec<Live>) -> impl Iterator<Item = Live> {
-    let possible = || match *IS_REDIS_7_0 {
+/// For tests that compare details of the imitation.
+pub(crate) fn require_redis_7_0() -> Result<(), String> {
+    match *IS_REDIS_7_0 {
         true => Ok(()),
         false => Err("it compares details of Redis 7.0, which the embedded node imitates".to_owned()),
-    };
-    tests.into_iter().map(move |test| test.where_possible(possible))
+    }
 }
 
 /// With a server other than Redis 7.0, gives its error the embedded node's wording if both have the same

@@ -8,12 +8,8 @@ use redfence_proto::waitlist::scripts::{CHANNEL_PREFIX, LIST_PREFIX, SHOW, TURN_
 use crate::calls::Call;
 use crate::pair::ServerPair;
 use crate::sequence::{check, pick};
-use crate::support::{Live, live_tests};
+use crate::support::live;
 use crate::wire::{Client, RedisReply, Resp};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: the_wait_list_scripts_agree_with_their_specification]
-}
 
 /// TTLs are multiples of this many milliseconds, and are compared after rounding.
 const TTL_UNIT: i64 = 600_000;
@@ -86,6 +82,7 @@ fn observe(wire: &mut Client, listener: &mut Client, step: &Step) -> Vec<RedisRe
     seen.into_iter().map(rounded).collect()
 }
 
+#[live]
 fn the_wait_list_scripts_agree_with_their_specification() {
     let mut pair = ServerPair::start(Resp::V2);
     let (mut embedded, mut real) = pair.connect();

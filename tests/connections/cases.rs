@@ -7,25 +7,32 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, join_all};
 use redfence::LockGuard;
 use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
-use redfence_testing::{DEADLINE, Deadline, Flow, Options, Proxy, Stopwatch, eventually, log};
+use redfence_testing::{DEADLINE, Deadline, Flow, Options, Proxy, Stopwatch, eventually, live, log};
 use tokio::time::sleep;
 
 use super::client::{Client, NODE_TIMEOUT, Settings};
-use super::deployment::{BackendKind, Deployment, Topology, point_to};
+use super::deployment::BackendKind::{
+    self, Cluster, Etcd, Postgres, PostgresStore, Redis, RedisStore, Sentinel, ZooKeeper,
+};
+use super::deployment::{Deployment, Topology, point_to};
 
 const SLOW_STEP: Duration = Duration::from_millis(5_100);
 
 /// Long enough for the client to treat an unused connection as possibly dead.
 const IDLE_TIME: Duration = Duration::from_millis(1_200);
 
-pub(crate) async fn a_slow_lookup_is_reported_and_waited_for(kind: BackendKind) {
+#[live(on = [Redis, Etcd], long_on = BackendKind::ALL)]
+async fn a_slow_lookup_is_reported_and_waited_for(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     Client::connected(&deployment).await;
     deployment.resolve_after(SLOW_STEP);
     check_slow_step(&deployment, Settings::default(), "the name lookup of member-").await;
 }
 
-pub(crate) async fn a_lookup_that_hangs_is_replaced(kind: BackendKind) {
+/// A store that fails to open keeps no lookup.
+#[live(on = BackendKind::except(&[RedisStore, PostgresStore]))]
+#[ignore = "long"]
+async fn a_lookup_that_hangs_is_replaced(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     Client::connected(&deployment).await;
     deployment.resolve_after(DEADLINE * 4);
@@ -36,7 +43,9 @@ pub(crate) async fn a_lookup_that_hangs_is_replaced(kind: BackendKind) {
     retry_until(async || client.try_take("x").await.is_ok()).await;
 }
 
-pub(crate) async fn one_slow_lookup_does_not_prevent_a_bootstrap(kind: BackendKind) {
+#[live(on = BackendKind::ALL)]
+#[ignore = "long"]
+async fn one_slow_lookup_does_not_prevent_a_bootstrap(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::ThreeMembers);
     point_to(&deployment.members[0], SLOW_STEP);
     Client::open(&deployment, Settings::default())
@@ -47,7 +56,9 @@ pub(crate) async fn one_slow_lookup_does_not_prevent_a_bootstrap(kind: BackendKi
         .expect("free");
 }
 
-pub(crate) async fn a_reconnection_outlasts_an_outage_of_the_name_service(kind: BackendKind) {
+/// ZooKeeper's client library looks names up itself.
+#[live(on = [Redis], long_on = BackendKind::except(&[ZooKeeper]))]
+async fn a_reconnection_outlasts_an_outage_of_the_name_service(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     let client = Client::connected(&deployment).await;
     deployment.fail_lookups();
@@ -56,7 +67,8 @@ pub(crate) async fn a_reconnection_outlasts_an_outage_of_the_name_service(kind: 
     client.try_take("x").await.expect("free");
 }
 
-pub(crate) async fn a_runtime_that_is_blocked_while_connecting_does_not_stop_another(kind: BackendKind) {
+#[live(on = [Postgres], long_on = BackendKind::ALL)]
+async fn a_runtime_that_is_blocked_while_connecting_does_not_stop_another(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     Client::connected(&deployment).await;
     let client = Client::open(&deployment, Settings::default()).await.expect("a client");
@@ -68,7 +80,9 @@ pub(crate) async fn a_runtime_that_is_blocked_while_connecting_does_not_stop_ano
     block_on_other_runtime(async move { drop(client.try_take("healthy").await.expect("free")) });
 }
 
-pub(crate) async fn a_slow_handshake_is_reported_and_waited_for(kind: BackendKind) {
+/// The ZooKeeper back end has no TLS.
+#[live(on = [Postgres], long_on = BackendKind::except(&[ZooKeeper]))]
+async fn a_slow_handshake_is_reported_and_waited_for(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Encrypted);
     Client::connected(&deployment).await;
     deployment.proxies().for_each(|proxy| proxy.set(Flow::DelayHandshake(SLOW_STEP), Flow::Pass));
@@ -87,15 +101,20 @@ impl CredentialsProvider for SlowProvider {
     }
 }
 
-pub(crate) async fn a_slow_provider_is_reported_and_waited_for(kind: BackendKind) {
+/// The ZooKeeper back end has no login.
+#[live(on = [RedisStore], long_on = BackendKind::except(&[ZooKeeper]))]
+async fn a_slow_provider_is_reported_and_waited_for(kind: BackendKind) {
     let (deployment, mut credentials) =
         (Deployment::start(kind, Topology::Smallest), Credentials::new("secret"));
     Client::connected(&deployment).await;
-    if kind == BackendKind::Etcd {
-        let mut admin = etcd_client::Client::connect([deployment.url()], None).await.expect("a client");
-        admin.user_add("root", "secret", None).await.expect("a user");
-        admin.user_grant_role("root", "root").await.expect("a role");
-        admin.auth_enable().await.expect("authentication is on");
+    if kind == Etcd {
+        #[cfg(feature = "etcd")]
+        {
+            let mut admin = etcd_client::Client::connect([deployment.url()], None).await.expect("a client");
+            admin.user_add("root", "secret", None).await.expect("a user");
+            admin.user_grant_role("root", "root").await.expect("a role");
+            admin.auth_enable().await.expect("authentication is on");
+        }
         credentials = credentials.with_user("root");
     } else if !deployment.redis().is_empty() {
         credentials = credentials.with_user("default");
@@ -135,7 +154,9 @@ async fn check_slow_step(deployment: &Deployment, settings: Settings, step: &str
     assert_eq!((taken.map(drop), read), (Ok(()), Ok(false)));
 }
 
-pub(crate) async fn a_release_that_is_cancelled_while_connecting_continues(kind: BackendKind) {
+/// On the other back ends, a release by owner ends with its caller. A store has no leases.
+#[live(on = [Redis], long_on = [Sentinel, Cluster])]
+async fn a_release_that_is_cancelled_while_connecting_continues(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     let client = Client::connected(&deployment).await;
     let Client::Locks(locks) = &client else { unreachable!() };
@@ -146,9 +167,10 @@ pub(crate) async fn a_release_that_is_cancelled_while_connecting_continues(kind:
     retry_until(async || client.is_taken("x").await == Ok(false)).await;
 }
 
-pub(crate) async fn a_client_leaves_a_wrong_deployment_when_its_host_name_is_corrected(kind: BackendKind) {
+#[live(on = [Redis], long_on = BackendKind::ALL)]
+async fn a_client_leaves_a_wrong_deployment_when_its_host_name_is_corrected(kind: BackendKind) {
     let [right, wrong] = [(); 2].map(|()| Deployment::start(kind, Topology::Smallest));
-    if kind == BackendKind::Cluster {
+    if kind == Cluster {
         wrong.announce(&right.members[0]);
     }
     let alternates: Vec<_> =
@@ -159,7 +181,7 @@ pub(crate) async fn a_client_leaves_a_wrong_deployment_when_its_host_name_is_cor
     let observer = Client::connected(&right).await;
     let _held = observer.try_take("right").await.expect("free");
 
-    if kind == BackendKind::RedisStore {
+    if kind == RedisStore {
         // The client refuses any other store than the one that it opened, and recovers when the name points
         // to that store again.
         retry_until(async || misdirected.is_taken("right").await.is_err()).await;
@@ -171,7 +193,10 @@ pub(crate) async fn a_client_leaves_a_wrong_deployment_when_its_host_name_is_cor
     assert_eq!(observer.is_taken("own").await, Ok(true));
 }
 
-pub(crate) async fn a_client_leaves_a_wrong_node_when_its_host_name_is_corrected(kind: BackendKind) {
+/// Elsewhere, any member answers for all, or there is only one primary.
+#[live(on = [Redis])]
+#[ignore = "long"]
+async fn a_client_leaves_a_wrong_node_when_its_host_name_is_corrected(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::ThreeMembers);
     Client::connected(&deployment).await;
     let alternate = deployment.members[0].twin(deployment.members[1].addr());
@@ -182,7 +207,10 @@ pub(crate) async fn a_client_leaves_a_wrong_node_when_its_host_name_is_corrected
     retry_until(async || misdirected.try_take("x").await.is_ok()).await;
 }
 
-pub(crate) async fn a_node_keeps_its_seat_when_its_host_name_moves_to_a_wrong_server(kind: BackendKind) {
+/// Only Redis nodes form a quorum of seats.
+#[live(on = [Redis])]
+#[ignore = "long"]
+async fn a_node_keeps_its_seat_when_its_host_name_moves_to_a_wrong_server(kind: BackendKind) {
     let (deployment, empty) = (Deployment::start(kind, Topology::ThreeMembers), Options::new().start());
     let ((lines, _log_guard), members) = (log::listen(), &deployment.members);
     let client = Client::connected(&deployment).await;
@@ -211,15 +239,18 @@ pub(crate) async fn a_node_keeps_its_seat_when_its_host_name_moves_to_a_wrong_se
     wait_for_extension(&guard).await;
 }
 
-pub(crate) async fn a_connection_that_was_closed_during_a_freeze_fails_no_call(kind: BackendKind) {
+#[live(on = [Etcd, RedisStore], long_on = BackendKind::ALL)]
+async fn a_connection_that_was_closed_during_a_freeze_fails_no_call(kind: BackendKind) {
     assert_calls_succeed(kind, Proxy::reset).await;
 }
 
-pub(crate) async fn an_idle_connection_that_is_reset_on_use_fails_no_call(kind: BackendKind) {
+#[live(on = [Postgres, PostgresStore], long_on = BackendKind::ALL)]
+async fn an_idle_connection_that_is_reset_on_use_fails_no_call(kind: BackendKind) {
     assert_calls_succeed(kind, Proxy::abandon_and_refuse).await;
 }
 
-pub(crate) async fn an_idle_connection_that_is_silent_fails_no_call(kind: BackendKind) {
+#[live(on = [Redis, Sentinel, RedisStore], long_on = BackendKind::ALL)]
+async fn an_idle_connection_that_is_silent_fails_no_call(kind: BackendKind) {
     assert_calls_succeed(kind, Proxy::abandon).await;
 }
 
@@ -263,7 +294,9 @@ async fn wait_for_extension(guard: &Option<LockGuard>) {
     .await;
 }
 
-pub(crate) async fn a_silent_member_ends_no_lease_and_fails_no_call(kind: BackendKind) {
+#[live(on = BackendKind::ALL)]
+#[ignore = "long"]
+async fn a_silent_member_ends_no_lease_and_fails_no_call(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::ThreeMembers);
     let holders = holders(&deployment).await;
     for (member, proxy) in deployment.members.iter().enumerate() {
@@ -280,13 +313,15 @@ pub(crate) async fn a_silent_member_ends_no_lease_and_fails_no_call(kind: Backen
     }
 }
 
-pub(crate) async fn a_rolling_restart_ends_no_lease(kind: BackendKind) {
+#[live(on = BackendKind::ALL)]
+#[ignore = "long"]
+async fn a_rolling_restart_ends_no_lease(kind: BackendKind) {
     let deployment = Arc::new(Deployment::start(kind, Topology::ThreeMembers));
     let holders = holders(&deployment).await;
     for member in 0..3 {
         let servers = Arc::clone(&deployment);
         tokio::task::spawn_blocking(move || servers.restart(member)).await.expect("restarted");
-        if kind == BackendKind::Redis {
+        if kind == Redis {
             // As the manual requires, the next restart waits for this node's vote.
             let Client::Locks(locks) = &holders[0].0 else { unreachable!() };
             let votes = |answer: &Result<redfence::lock::Inspection, _>| {
@@ -301,7 +336,8 @@ pub(crate) async fn a_rolling_restart_ends_no_lease(kind: BackendKind) {
     }
 }
 
-pub(crate) async fn a_blocked_runtime_does_not_stop_another(kind: BackendKind) {
+#[live(on = [Redis, ZooKeeper, PostgresStore], long_on = BackendKind::ALL)]
+async fn a_blocked_runtime_does_not_stop_another(kind: BackendKind) {
     let deployment = Deployment::start(kind, Topology::Smallest);
     let client = Client::connected(&deployment).await;
     let _blocked = client.try_take("blocked").await.expect("free");

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use redfence_testing::{
     Certificates, DEADLINE, EtcdCluster, Members, Options, PostgresServer, Proxy, RedisCluster, RedisServer,
-    Restart, ZooKeeperEnsemble, wait_until,
+    Restart, Variant, ZooKeeperEnsemble, require_etcd, require_feature, require_postgres, require_redis,
+    require_zookeeper, wait_until,
 };
 use tempfile::TempDir;
 
@@ -21,6 +22,50 @@ pub(crate) enum BackendKind {
     ZooKeeper,
     RedisStore,
     PostgresStore,
+}
+
+impl BackendKind {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Redis,
+        Self::Sentinel,
+        Self::Cluster,
+        Self::Postgres,
+        Self::Etcd,
+        Self::ZooKeeper,
+        Self::RedisStore,
+        Self::PostgresStore,
+    ];
+
+    pub(crate) fn except(excluded: &[Self]) -> Vec<Self> {
+        Self::ALL.into_iter().filter(|kind| !excluded.contains(kind)).collect()
+    }
+}
+
+impl Variant for BackendKind {
+    fn test_name(self, _: &str, function: &str) -> String {
+        let backend = match self {
+            Self::Redis => "redis",
+            Self::Sentinel => "sentinel",
+            Self::Cluster => "cluster",
+            Self::Postgres => "postgres",
+            Self::Etcd => "etcd",
+            Self::ZooKeeper => "zookeeper",
+            Self::RedisStore => "redis_store",
+            Self::PostgresStore => "postgres_store",
+        };
+        format!("connections::{function}::{backend}")
+    }
+
+    fn require(self) -> Result<(), String> {
+        match self {
+            Self::Redis | Self::Sentinel | Self::Cluster | Self::RedisStore => require_redis(),
+            Self::Postgres | Self::PostgresStore => require_postgres(),
+            Self::Etcd => require_feature("etcd", cfg!(feature = "etcd")).and_then(|()| require_etcd()),
+            Self::ZooKeeper => {
+                require_feature("zookeeper", cfg!(feature = "zookeeper")).and_then(|()| require_zookeeper())
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

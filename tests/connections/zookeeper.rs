@@ -3,20 +3,26 @@
 use std::time::Duration;
 
 use redfence::DistributedLock;
-use redfence_testing::{DEADLINE, Live, Proxy, ZooKeeperEnsemble, require_zookeeper};
+use redfence_testing::{DEADLINE, Proxy, ZooKeeperEnsemble, live};
 
+use super::deployment::BackendKind;
 use super::resolver;
 
 /// Shorter than the lookups.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_200);
 
-pub(crate) fn tests() -> Vec<Live> {
-    // The library receives the name in the first case, and its address in the second.
-    let cases = [("slow", 1_300), ("very_slow", 3_000)].map(|(speed, millis)| {
-        let name = format!("a_dead_session_with_a_{speed}_name_fails_no_call::zookeeper");
-        Live::current_thread(&name, move || assert_calls_succeed(Duration::from_millis(millis)))
-    });
-    cases.into_iter().map(|case| case.needing(require_zookeeper).long()).collect()
+/// The library receives the name.
+#[live(on = [BackendKind::ZooKeeper])]
+#[ignore = "long"]
+async fn a_dead_session_with_a_slow_name_fails_no_call(_: BackendKind) {
+    assert_calls_succeed(Duration::from_millis(1_300)).await;
+}
+
+/// The library receives the name's address.
+#[live(on = [BackendKind::ZooKeeper])]
+#[ignore = "long"]
+async fn a_dead_session_with_a_very_slow_name_fails_no_call(_: BackendKind) {
+    assert_calls_succeed(Duration::from_millis(3_000)).await;
 }
 
 async fn assert_calls_succeed(lookup_delay: Duration) {

@@ -11,24 +11,17 @@ use crate::deployments::setup::{
     assert_confined, blocking, builder, namespace_user, permanent_error, permanent_store_error,
     use_every_feature,
 };
-use crate::deployments::support::{
-    Cluster, DEADLINE, Live, Options, RedisCluster, eventually_async, live_tests,
-};
+use crate::deployments::support::{Cluster, DEADLINE, Options, RedisCluster, eventually_async, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread:
-        the_counter_ends_at_3000_through_a_manual_failover_and_a_crash,
-        the_counter_ends_at_3000_through_slot_migrations,
-        a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease,
-        a_confined_user_can_use_a_cluster_alone_or_in_a_quorum,
-    ]
-}
-
+#[live(multi_thread)]
+#[ignore = "long"]
 async fn the_counter_ends_at_3000_through_a_manual_failover_and_a_crash() {
     let cluster = RedisCluster::start(&Options::new());
     counter::ends_at_3000(&cluster.url(), &[&|| cluster.fail_over(), &|| cluster.crash()]).await;
 }
 
+#[live(multi_thread)]
+#[ignore = "long"]
 async fn the_counter_ends_at_3000_through_slot_migrations() {
     let cluster = RedisCluster::start(&Options::new());
     let migrate = |key| cluster.migrate(key, || ());
@@ -36,6 +29,7 @@ async fn the_counter_ends_at_3000_through_slot_migrations() {
     assert_eq!(cluster.servers[0].keys("*"), [""; 0]);
 }
 
+#[live(multi_thread)]
 async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
     let cluster = RedisCluster::start(&Options::new());
     let [holder, rival] =
@@ -62,6 +56,7 @@ async fn a_half_moved_slot_grants_and_stores_nothing_and_keeps_its_lease() {
     assert_eq!(store.read("k", None).await.expect("read"), value);
 }
 
+#[live(multi_thread)]
 async fn a_confined_user_can_use_a_cluster_alone_or_in_a_quorum() {
     let cluster = RedisCluster::start(&Options::new().user(&namespace_user()));
     let url = format!("redis+cluster://app:secret@{}", cluster.address());

@@ -13,16 +13,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use crate::deployments::setup::builder;
-use crate::deployments::support::{DEADLINE, Live, Options, Proxy, RedisServer, live_tests, wait_until};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread:
-        verification_ignores_an_extension_that_no_replica_has,
-        a_failover_is_seen_where_only_scripts_may_not_call_info,
-        tokens_grow_by_the_clock_where_nobody_may_call_info,
-        a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1,
-    ]
-}
+use crate::deployments::support::{DEADLINE, Options, Proxy, RedisServer, live, wait_until};
 
 /// Makes `INFO` an unknown command in every script that it sends.
 #[derive(Debug)]
@@ -98,6 +89,7 @@ impl ManagedRedis {
     }
 }
 
+#[live(multi_thread)]
 async fn a_failover_is_seen_where_only_scripts_may_not_call_info() {
     let service = ManagedRedis::start();
     let client = service.client("", "").connector(Arc::new(NoInfoInScripts));
@@ -106,6 +98,7 @@ async fn a_failover_is_seen_where_only_scripts_may_not_call_info() {
     assert!(service.replica.votes(), "scripts that can call INFO see the same incarnation");
 }
 
+#[live(multi_thread)]
 async fn tokens_grow_by_the_clock_where_nobody_may_call_info() {
     let service = ManagedRedis::start();
     let [before, after] =
@@ -113,6 +106,7 @@ async fn tokens_grow_by_the_clock_where_nobody_may_call_info() {
     assert_eq!(before, after, "the failover went unnoticed");
 }
 
+#[live(multi_thread)]
 async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
     let service = ManagedRedis::start();
     let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");
@@ -125,6 +119,7 @@ async fn a_primary_that_has_lost_its_replica_grants_nothing_with_wait_1() {
     assert!(error.is_retryable(), "{error}");
 }
 
+#[live(multi_thread)]
 async fn verification_ignores_an_extension_that_no_replica_has() {
     let service = ManagedRedis::start();
     let locks = service.client("", "?wait=1").node_timeout(Duration::from_secs(1)).build().expect("a lock");

@@ -10,15 +10,3 @@ mod primitives;
 mod sentinel;
 mod setup;
 mod tls;
-
-pub(crate) fn tests() -> Vec<support::Live> {
-    let modules = [
-        sentinel::tests(),
-        cluster::tests(),
-        namespace::tests(),
-        managed::tests(),
-        tls::tests(),
-        primitives::tests(),
-    ];
-    modules.into_iter().flatten().collect()
-}

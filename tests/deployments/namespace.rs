@@ -4,15 +4,9 @@ use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::memory::{InProcessStore, SharedMemory, StoreError, Strategy, UpdateError};
 
 use crate::deployments::setup::{assert_confined, builder, namespace_user, use_every_feature};
-use crate::deployments::support::{Cluster, DEADLINE, Live, Options, Restart, eventually, live_tests};
+use crate::deployments::support::{Cluster, DEADLINE, Options, Restart, eventually, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread:
-        a_namespace_holds_every_key_and_channel_also_through_a_rejoin,
-        no_lock_has_two_counters,
-    ]
-}
-
+#[live(multi_thread)]
 async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
     let nodes = Cluster::with(3, &Options::new().user(&namespace_user()));
     let urls: Vec<_> = nodes.iter().map(|node| node.url_as("app", "secret")).collect();
@@ -42,6 +36,7 @@ async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
     assert_confined(&nodes[2]);
 }
 
+#[live(multi_thread)]
 async fn no_lock_has_two_counters() {
     let nodes = Cluster::start(3);
     let client = builder(&nodes.urls().join(","));

@@ -3,12 +3,9 @@
 use redfence::lock::error::AcquireError;
 
 use crate::deployments::setup::builder;
-use crate::deployments::support::{DEADLINE, Live, Options, RedisCluster, live_tests};
+use crate::deployments::support::{DEADLINE, Options, RedisCluster, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread: names_of_different_hash_slots_are_locked_together,]
-}
-
+#[live(multi_thread)]
 async fn names_of_different_hash_slots_are_locked_together() {
     let cluster = RedisCluster::start(&Options::new());
     let [holder, rival] = [(); 2].map(|()| builder(&cluster.url()).build().expect("a lock"));

@@ -11,22 +11,11 @@ use crate::deployments::setup::{
     use_every_feature,
 };
 use crate::deployments::support::{
-    DEADLINE, Live, Options, RedisServer, SentinelGroup, eventually_async, live_tests, wait_until,
+    DEADLINE, Options, RedisServer, SentinelGroup, eventually_async, live, wait_until,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread:
-        the_counter_ends_at_3000_through_a_planned_failover_and_a_crash,
-        a_replaced_primary_that_accepts_writes_grants_and_stores_nothing,
-        a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced,
-        a_silent_replica_is_ignored_unless_the_url_sets_wait,
-        a_confined_user_finds_the_primary_through_the_sentinels_that_answer,
-        sentinels_and_primary_are_reached_over_tls,
-        a_primary_or_sentinel_with_two_addresses_counts_as_one_server,
-        configuration_errors_name_their_cause,
-    ]
-}
-
+#[live(multi_thread)]
+#[ignore = "long"]
 async fn the_counter_ends_at_3000_through_a_planned_failover_and_a_crash() {
     let group = SentinelGroup::start(2, 3);
     let planned = || {
@@ -36,6 +25,7 @@ async fn the_counter_ends_at_3000_through_a_planned_failover_and_a_crash() {
     counter::ends_at_3000(&group.url(), &[&planned, &|| _ = group.crash()]).await;
 }
 
+#[live(multi_thread)]
 async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
     let group = SentinelGroup::start(1, 1);
     let [holder, bystander] = [(); 2].map(|()| builder(&group.url()).build().expect("a lock"));
@@ -72,6 +62,7 @@ async fn a_replaced_primary_that_accepts_writes_grants_and_stores_nothing() {
     );
 }
 
+#[live(multi_thread)]
 async fn a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_replaced() {
     let group = SentinelGroup::start(1, 1);
     let (old, locks) = (group.primary(), builder(&group.url()).build().expect("a lock"));
@@ -94,6 +85,7 @@ async fn a_busy_client_leaves_a_primary_that_was_cut_off_from_its_replica_and_re
     assert!(old.is_primary());
 }
 
+#[live(multi_thread)]
 async fn a_silent_replica_is_ignored_unless_the_url_sets_wait() {
     let group = SentinelGroup::start(1, 1);
     let (lenient, strict) = (group.url(), format!("{}?wait=1", group.url()));
@@ -130,6 +122,7 @@ async fn a_silent_replica_is_ignored_unless_the_url_sets_wait() {
     assert!(lenient_store.write("k", Change::set(b"")).await.is_err());
 }
 
+#[live(multi_thread)]
 async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
     let group = SentinelGroup::with(1, 3, &Options::new().user(&namespace_user()), |sentinel| sentinel);
     for sentinel in &group.sentinels {
@@ -146,6 +139,7 @@ async fn a_confined_user_finds_the_primary_through_the_sentinels_that_answer() {
 }
 
 /// Also checks that the client sends the primary's password to a Sentinel that requires one.
+#[live(multi_thread)]
 async fn sentinels_and_primary_are_reached_over_tls() {
     let primary = Options::new().tls().password("secret").start();
     let address = primary.tls_url().trim_start_matches("rediss://").parse().expect("an address");
@@ -165,6 +159,7 @@ async fn sentinels_and_primary_are_reached_over_tls() {
     assert!(permanent_error(builder(&url).tls_authority(read(&primary))).await.contains("TLS failed"));
 }
 
+#[live(multi_thread)]
 async fn a_primary_or_sentinel_with_two_addresses_counts_as_one_server() {
     let group = SentinelGroup::with(0, 3, &Options::new(), |sentinel| sentinel);
     let (by_hostname, port) = (&group.sentinels[2], group.primary().addr().port().to_string());
@@ -194,6 +189,7 @@ async fn a_primary_or_sentinel_with_two_addresses_counts_as_one_server() {
     assert!(error.to_string().contains("no majority of the Sentinels"), "{error}");
 }
 
+#[live(multi_thread)]
 async fn configuration_errors_name_their_cause() {
     let group = SentinelGroup::with(0, 1, &Options::new(), |sentinel| sentinel);
     let (sentinel, primary) = (group.sentinels[0].addr(), group.servers[0].addr());

@@ -4,16 +4,8 @@ use redfence::memory::{Change, StoreError, StoreOptions, StoreUrl};
 
 use crate::deployments::setup::{blocking, builder, permanent_error};
 use crate::deployments::support::{
-    Certificates, DEADLINE, Issued, Live, Options, RedisServer, Restart, live_tests, wait_until,
+    Certificates, DEADLINE, Issued, Options, RedisServer, Restart, live, wait_until,
 };
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![multi_thread:
-        a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store,
-        a_store_reads_its_certificates_again_when_it_reconnects,
-        members_that_report_addresses_are_verified_by_the_name_in_the_url,
-    ]
-}
 
 /// Restarts the server with this certificate and more configuration.
 fn restart_with_certificate(server: &RedisServer, authority: &Issued, certificate: &Issued, config: &str) {
@@ -28,6 +20,7 @@ async fn write(url: &str, options: &StoreOptions) -> Result<(), StoreError> {
     store.write("k", Change::set(b"v")).await.map(drop)
 }
 
+#[live(multi_thread)]
 async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store() {
     let (server, certificate) = (Options::new().tls().start(), Issued::authority("localhost", &[]));
     restart_with_certificate(&server, &certificate, &certificate, "tls-auth-clients yes");
@@ -56,6 +49,7 @@ async fn a_self_signed_certificate_and_a_client_certificate_serve_lock_and_store
     }
 }
 
+#[live(multi_thread)]
 async fn a_store_reads_its_certificates_again_when_it_reconnects() {
     let server = Options::new().tls().start();
     let options = StoreOptions::default().tls_authority_file(&server.certificates().authority);
@@ -69,6 +63,7 @@ async fn a_store_reads_its_certificates_again_when_it_reconnects() {
     store.write("k", Change::set(b"v")).await.expect("written");
 }
 
+#[live(multi_thread)]
 async fn members_that_report_addresses_are_verified_by_the_name_in_the_url() {
     let authority = Issued::authority("authority", &[]);
     let [right_name, wrong_name] =

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::interop::support::{Cluster, DEADLINE, KillOnDrop, require_redis};
+use crate::interop::support::{Cluster, DEADLINE, KillOnDrop, Variant, require_program, require_redis};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Client {
@@ -17,10 +17,22 @@ pub(crate) enum Client {
     NodeRedlock5,
 }
 
-impl Client {
+impl Variant for Client {
+    fn test_name(self, _: &str, function: &str) -> String {
+        let client = match self {
+            Self::RedlockPy => "redlock_py",
+            Self::NodeRedlock4 => "node_redlock_4",
+            Self::NodeRedlock5 => "node_redlock_5",
+        };
+        format!("interop::{client}::{function}")
+    }
+
     /// Checks that this client and a Redis server are installed.
-    pub(crate) fn require(self) -> Result<(), String> {
+    fn require(self) -> Result<(), String> {
         require_redis()?;
+        if self != Self::RedlockPy {
+            require_program("node")?;
+        }
         let (name, marker) = match self {
             Self::RedlockPy => ("redlock-py", install_path("venv/bin/python")),
             Self::NodeRedlock4 => ("node-redlock 4", install_path("node/node_modules/redlock-4")),
@@ -31,9 +43,13 @@ impl Client {
         }
         Err(format!("{name} is not installed ({} is missing): run scripts/test once", marker.display()))
     }
+}
+
+impl Client {
+    pub(crate) const ALL: [Self; 3] = [Self::RedlockPy, Self::NodeRedlock4, Self::NodeRedlock5];
 
     pub(crate) fn require_all() -> Result<(), String> {
-        [Self::RedlockPy, Self::NodeRedlock4, Self::NodeRedlock5].into_iter().try_for_each(Self::require)
+        Self::ALL.into_iter().try_for_each(Self::require)
     }
 
     /// Makes one attempt. On success, the process holds the lock until [`ForeignLock::release`].

@@ -10,7 +10,7 @@ use redfence::{DistributedLock, LockGuard};
 
 use crate::interop::TTL;
 use crate::interop::clients::Client;
-use crate::interop::support::{Cluster, SHORT_DEADLINE, Stopwatch, eventually};
+use crate::interop::support::{Cluster, SHORT_DEADLINE, Stopwatch, eventually, live};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -27,7 +27,8 @@ async fn acquire_on_all_nodes(locks: &DistributedLock, nodes: &Cluster) -> Resul
     Ok(guard)
 }
 
-pub(crate) async fn excludes_redfence(client: Client) -> TestResult {
+#[live(multi_thread, on = Client::ALL)]
+async fn excludes_redfence(client: Client) -> TestResult {
     let nodes = Cluster::start(3);
     let locks = redfence_client(&nodes)?;
     let held = client.try_acquire(&nodes, "resource", TTL).expect("a free lock");
@@ -43,7 +44,8 @@ pub(crate) async fn excludes_redfence(client: Client) -> TestResult {
     Ok(())
 }
 
-pub(crate) async fn is_excluded_by_redfence(client: Client) -> TestResult {
+#[live(multi_thread, on = Client::ALL)]
+async fn is_excluded_by_redfence(client: Client) -> TestResult {
     let nodes = Cluster::start(3);
     let locks = redfence_client(&nodes)?;
     let guard = acquire_on_all_nodes(&locks, &nodes).await?;
@@ -56,7 +58,8 @@ pub(crate) async fn is_excluded_by_redfence(client: Client) -> TestResult {
     Ok(())
 }
 
-pub(crate) async fn cannot_release_a_redfence_lock(client: Client) -> TestResult {
+#[live(multi_thread, on = Client::ALL)]
+async fn cannot_release_a_redfence_lock(client: Client) -> TestResult {
     let nodes = Cluster::start(3);
     let locks = redfence_client(&nodes)?;
     let guard = acquire_on_all_nodes(&locks, &nodes).await?;
@@ -71,7 +74,8 @@ pub(crate) async fn cannot_release_a_redfence_lock(client: Client) -> TestResult
 
 /// The other client neither publishes its releases nor raises the token counter. Waiting and token order must
 /// work regardless.
-pub(crate) async fn alternates_with_redfence(client: Client) -> TestResult {
+#[live(multi_thread, on = Client::ALL)]
+async fn alternates_with_redfence(client: Client) -> TestResult {
     let nodes = Cluster::start(3);
     let locks = redfence_client(&nodes)?;
     let first = locks.try_acquire("resource").await?;
@@ -106,7 +110,8 @@ pub(crate) async fn alternates_with_redfence(client: Client) -> TestResult {
 }
 
 /// All clients compete for one lock. Each holds it three times, and no two holds overlap.
-pub(crate) async fn never_two_holders() -> TestResult {
+#[live(multi_thread, name = "interop::all::never_two_holders", needs = Client::require_all)]
+async fn never_two_holders() -> TestResult {
     const ROUNDS: usize = 3;
     let nodes = Arc::new(Cluster::start(3));
     let locks = redfence_client(&nodes)?;

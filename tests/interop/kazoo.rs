@@ -8,12 +8,7 @@ use redfence::lock::{LockState, Overview};
 
 use super::TTL;
 use super::clients::{ForeignLock, install_path};
-use super::support::{Live, SHORT_DEADLINE, ZooKeeperEnsemble, require_zookeeper};
-
-pub(super) fn test() -> Live {
-    Live::multi_thread("kazoo::exclusion_is_mutual_with_a_pattern", exclusion_is_mutual_with_a_pattern)
-        .needing(require)
-}
+use super::support::{SHORT_DEADLINE, ZooKeeperEnsemble, live, require_zookeeper};
 
 fn require() -> Result<(), String> {
     require_zookeeper()?;
@@ -27,6 +22,7 @@ fn python() -> Command {
     Command::new(install_path("venv/bin/python"))
 }
 
+#[live(multi_thread, needs = require)]
 async fn exclusion_is_mutual_with_a_pattern() {
     let server = ZooKeeperEnsemble::start(1);
     let hosts = server.connect_string();

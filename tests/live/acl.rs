@@ -10,18 +10,8 @@ use redfence_proto::lua::QUARANTINE;
 use crate::live::setup::{
     LONG_TTL, NAME, builder, hold_everywhere, ms, print_measurement, subscribers, wait_for_all_nodes, warm_up,
 };
-use crate::live::support::{
-    Cluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests,
-};
+use crate::live::support::{Cluster, Options, RedisServer, Restart, SHORT_DEADLINE, eventually, live};
 use crate::live::tokens::assert_token_rises;
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            the_documented_user_may_do_what_the_lock_needs_and_nothing_else,
-            the_user_of_release_0_2_0_locks_and_is_safe_through_a_restart
-    ]
-}
 
 /// The rights that release 0.2.0 documented. Redis 6 accepts a channel pattern only after `resetchannels`.
 pub(super) const RIGHTS_0_2_0: &str = "~* resetchannels &redfence:* -@all +hello +info +eval +evalsha +get +set +del \
@@ -92,6 +82,7 @@ fn create_user(node: &RedisServer) {
     node.ask::<String>(&["CONFIG", "RESETSTAT"]);
 }
 
+#[live]
 async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
     let released: Vec<_> = RIGHTS_0_2_0.split(' ').chain(ADDED_IN_0_3_0.split(' ')).collect();
     for right in documented_rights().split(' ') {
@@ -124,6 +115,7 @@ async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
 }
 
 /// Without sorted sets there is no index, so a node that rejoins waits out the leases that it cannot copy.
+#[live]
 async fn the_user_of_release_0_2_0_locks_and_is_safe_through_a_restart() {
     let nodes = Cluster::with(3, &Options::new().user(&format!("app on >secret {RIGHTS_0_2_0}")));
     let client = builder(nodes.iter().map(|node| node.url_as("app", "secret")));

@@ -15,37 +15,9 @@ use crate::live::setup::{
     FOREVER, LONG_TTL, NAME, NODE_TIMEOUT, ProxiedNodes, builder, locks, ms, print_measurement, timed,
     warm_up, within_deadline,
 };
-use crate::live::support::{Cluster, DEADLINE, Live, SHORT_DEADLINE, eventually, live_tests};
-use crate::live::version::since_redis_7;
+use crate::live::support::{Cluster, DEADLINE, SHORT_DEADLINE, eventually, live, require_redis_7};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline,
-            b8_held_by_another_and_redis_down_are_different_errors,
-            b11_a_zero_timeout_always_acquires_a_free_lock;
-        multi_thread:
-            b5_one_dead_node_of_three_stops_nothing_and_status_names_it,
-            b6_one_black_holed_node_does_not_slow_the_lock,
-            b7_an_attempt_slower_than_the_ttl_reports_the_durations,
-            b10_application_data_under_the_name_of_the_lock_stays_untouched,
-            b10_application_data_at_one_node_does_not_stop_the_lock,
-            b12_max_attempts_is_exact_and_no_pause_follows_the_last,
-            b13_a_single_attempt_is_not_retried_and_returns_at_once,
-            b15_overlapping_node_lists_do_not_both_lock,
-            b17b_one_to_five_nodes_tolerate_exactly_a_minority_of_dead_nodes;
-    ];
-    // Needs min-replicas-to-write within scripts.
-    tests.extend(since_redis_7(
-        live_tests![multi_thread: b9_one_refusing_node_is_tolerated_and_two_fail_without_leaving_keys],
-    ));
-    // Redis 6 lacks the setting `cluster-port`.
-    tests.extend(since_redis_7(
-        live_tests![multi_thread: b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason],
-    ));
-    tests
-}
-
+#[live(multi_thread)]
 async fn b5_one_dead_node_of_three_stops_nothing_and_status_names_it() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -63,6 +35,7 @@ async fn b5_one_dead_node_of_three_stops_nothing_and_status_names_it() {
     }
 }
 
+#[live(multi_thread)]
 async fn b6_one_black_holed_node_does_not_slow_the_lock() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().node_timeout(FOREVER).build().expect("a lock");
@@ -75,6 +48,7 @@ async fn b6_one_black_holed_node_does_not_slow_the_lock() {
     }
 }
 
+#[live]
 async fn b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline() {
     let proxied = ProxiedNodes::start(3);
     let clock = TestClock::start();
@@ -107,6 +81,7 @@ async fn b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline() {
     assert!(wait <= elapsed, "{elapsed:?}");
 }
 
+#[live(multi_thread)]
 async fn b7_an_attempt_slower_than_the_ttl_reports_the_durations() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.locks();
@@ -126,6 +101,7 @@ async fn b7_an_attempt_slower_than_the_ttl_reports_the_durations() {
     guard.release().await;
 }
 
+#[live]
 async fn b8_held_by_another_and_redis_down_are_different_errors() {
     let nodes = Cluster::start(3);
     let (client, rival) = (locks(&nodes), locks(&nodes));
@@ -139,6 +115,8 @@ async fn b8_held_by_another_and_redis_down_are_different_errors() {
     drop(guard);
 }
 
+/// Needs min-replicas-to-write within scripts.
+#[live(multi_thread, where_possible = require_redis_7)]
 async fn b9_one_refusing_node_is_tolerated_and_two_fail_without_leaving_keys() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.locks();
@@ -168,6 +146,7 @@ const APPLICATION_DATA: [(&[&str], &str); 3] = [
     (&["SET", NAME, "a session"], "is not a lock"),
 ];
 
+#[live(multi_thread)]
 async fn b10_application_data_under_the_name_of_the_lock_stays_untouched() {
     let nodes = Cluster::start(3);
     warm_up(&locks(&nodes)).await;
@@ -201,6 +180,7 @@ async fn b10_application_data_under_the_name_of_the_lock_stays_untouched() {
     }
 }
 
+#[live(multi_thread)]
 async fn b10_application_data_at_one_node_does_not_stop_the_lock() {
     let nodes = Cluster::start(3);
     warm_up(&locks(&nodes)).await;
@@ -222,6 +202,7 @@ async fn b10_application_data_at_one_node_does_not_stop_the_lock() {
     }
 }
 
+#[live]
 async fn b11_a_zero_timeout_always_acquires_a_free_lock() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -235,6 +216,7 @@ async fn b11_a_zero_timeout_always_acquires_a_free_lock() {
     }
 }
 
+#[live(multi_thread)]
 async fn b12_max_attempts_is_exact_and_no_pause_follows_the_last() {
     let proxied = ProxiedNodes::start(3);
     let clock = TestClock::start();
@@ -257,6 +239,7 @@ async fn b12_max_attempts_is_exact_and_no_pause_follows_the_last() {
     drop(holder);
 }
 
+#[live(multi_thread)]
 async fn b13_a_single_attempt_is_not_retried_and_returns_at_once() {
     let proxied = ProxiedNodes::start(3);
     let (client, rival) = (proxied.locks(), locks(&proxied.nodes));
@@ -275,6 +258,7 @@ async fn b13_a_single_attempt_is_not_retried_and_returns_at_once() {
     drop(holder);
 }
 
+#[live(multi_thread)]
 async fn b15_overlapping_node_lists_do_not_both_lock() {
     let nodes = Cluster::start(5);
     let urls = nodes.urls();
@@ -290,6 +274,8 @@ async fn b15_overlapping_node_lists_do_not_both_lock() {
     assert!(guard.is_held() && nodes_holding(&nodes, &guard) >= 2);
 }
 
+/// Redis 6 lacks the setting `cluster-port`.
+#[live(multi_thread, where_possible = require_redis_7)]
 async fn b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason() {
     let shards = Cluster::shards(3);
     for mode in [Mode::Fenced, Mode::Classic] {
@@ -308,6 +294,7 @@ async fn b16_b17_shards_of_a_redis_cluster_are_refused_with_the_reason() {
     assert!(error.to_string().contains("write redis+cluster://"), "{error}");
 }
 
+#[live(multi_thread)]
 async fn b17b_one_to_five_nodes_tolerate_exactly_a_minority_of_dead_nodes() {
     let proxied = ProxiedNodes::start(5);
     for (n, tolerated) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {

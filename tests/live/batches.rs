@@ -7,17 +7,7 @@ use redfence::{DistributedLock, LockGuard};
 
 use crate::live::acl::{ADDED_IN_0_3_0, RIGHTS_0_2_0};
 use crate::live::setup::{LONG_TTL, NAME, bootstrap, builder, diskless, locks, wait_for_all_nodes, warm_up};
-use crate::live::support::{Cluster, Live, Options, RedisServer, SHORT_DEADLINE, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            sixty_four_locks_share_a_few_script_calls,
-            a_bad_key_does_not_fail_its_neighbours,
-            a_batch_that_stops_halfway_grants_nothing_and_names_the_cause,
-            the_acls_of_earlier_releases_allow_many_locks_at_once
-    ]
-}
+use crate::live::support::{Cluster, Options, RedisServer, SHORT_DEADLINE, live};
 
 fn names(count: usize) -> Vec<String> {
     (0..count).map(|index| format!("job/{index}")).collect()
@@ -54,6 +44,7 @@ async fn extend_and_release_all(
     tokens
 }
 
+#[live]
 async fn sixty_four_locks_share_a_few_script_calls() {
     let (nodes, names) = (diskless(3), names(64));
     bootstrap(&nodes).await;
@@ -77,6 +68,7 @@ async fn sixty_four_locks_share_a_few_script_calls() {
     }
 }
 
+#[live]
 async fn a_bad_key_does_not_fail_its_neighbours() {
     let rights = RIGHTS_0_2_0.replace("~*", &format!("~job/* ~warm-up ~{NAME} ~redfence:*"));
     let user = format!("app on >secret {rights} {ADDED_IN_0_3_0}");
@@ -108,6 +100,7 @@ async fn a_bad_key_does_not_fail_its_neighbours() {
     assert_eq!(nodes[0].get("job/2").as_deref(), Some("no TTL"));
 }
 
+#[live]
 async fn a_batch_that_stops_halfway_grants_nothing_and_names_the_cause() {
     let user = format!("app on >secret {RIGHTS_0_2_0} {ADDED_IN_0_3_0}");
     let nodes = Cluster::with(3, &Options::new().append_only(false).user(&user));
@@ -125,6 +118,7 @@ async fn a_batch_that_stops_halfway_grants_nothing_and_names_the_cause() {
     assert!(nodes.iter().all(|node| !names(4).iter().any(|name| node.exists(name))));
 }
 
+#[live]
 async fn the_acls_of_earlier_releases_allow_many_locks_at_once() {
     for rights in [RIGHTS_0_2_0.to_owned(), format!("{RIGHTS_0_2_0} {ADDED_IN_0_3_0}")] {
         let nodes =

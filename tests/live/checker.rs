@@ -12,7 +12,6 @@ use redfence::lock::report::NodeAnswer;
 use redfence_proto::invariants::{Acquisition, History, judge};
 use redfence_proto::{FencingToken, Owner, Timestamp};
 
-pub(crate) use crate::live::support::soak;
 use crate::live::support::{Cluster, Proxy, Seen, Stopwatch};
 
 /// The intervals in which clients considered the lock theirs, measured on one clock.

@@ -12,34 +12,14 @@ use redfence_proto::scripts::NODE_RECORD;
 
 use crate::live::setup::{LONG_TTL, NAME, builder, counter_field, locks, ms, warm_up};
 use crate::live::support::{
-    Cluster, DEADLINE, Live, Options, Port, RedisServer, SHORT_DEADLINE, eventually, live_tests,
+    Cluster, DEADLINE, Options, Port, RedisServer, SHORT_DEADLINE, eventually, live, require_redis_7,
 };
-use crate::live::version::since_redis_7;
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        sync:
-            invalid_node_lists_are_refused_before_any_request,
-            an_acquisition_outside_a_runtime_is_refused;
-        current_thread:
-            invalid_arguments_are_refused_before_any_request,
-            unreachable_nodes_are_named_with_the_reason,
-            a_key_that_holds_something_else_is_an_error_and_stays_as_it_is,
-            a_damaged_record_is_an_error_and_stays_as_it_is,
-            b76_a_denied_script_call_is_reported_with_its_command,
-            b76_a_command_denied_inside_a_script_is_reported,
-            a_replica_is_refused,
-            a_wrong_password_is_reported_but_not_printed
-    ];
-    // Redis 6 lacks the setting `cluster-port`.
-    tests.extend(since_redis_7(live_tests![current_thread: shards_of_a_redis_cluster_are_refused]));
-    tests
-}
 
 fn build_error<const N: usize>(urls: [&str; N]) -> ConfigError {
     DistributedLock::builder().nodes(urls).build().expect_err("it cannot work")
 }
 
+#[live]
 fn invalid_node_lists_are_refused_before_any_request() {
     let [a, b] = ["redis://127.0.0.1:1", "redis://127.0.0.1:2"];
     assert_eq!(build_error([]), ConfigError::NoNodes);
@@ -67,6 +47,7 @@ fn invalid_node_lists_are_refused_before_any_request() {
     assert!(matches!(error.expect_err("no node timeout"), ConfigError::OutOfRange { .. }));
 }
 
+#[live]
 async fn invalid_arguments_are_refused_before_any_request() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -106,6 +87,7 @@ async fn invalid_arguments_are_refused_before_any_request() {
     assert!(guard.is_held(), "a bad argument costs nothing");
 }
 
+#[live]
 fn an_acquisition_outside_a_runtime_is_refused() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -115,6 +97,7 @@ fn an_acquisition_outside_a_runtime_is_refused() {
     assert!(matches!(result, Err(AcquireError::Config(ConfigError::NoRuntime))), "{result:?}");
 }
 
+#[live]
 async fn unreachable_nodes_are_named_with_the_reason() {
     let (nodes, unused_port) = (Cluster::start(3), Port::reserve());
     let locks = builder([nodes[0].url(), nodes[1].url(), nodes[2].url()]).build().expect("a lock");
@@ -147,6 +130,7 @@ fn application_data(nodes: &Cluster) -> Vec<Option<BTreeMap<String, Vec<u8>>>> {
     })
 }
 
+#[live]
 async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -182,6 +166,7 @@ async fn a_key_that_holds_something_else_is_an_error_and_stays_as_it_is() {
     }
 }
 
+#[live]
 async fn a_damaged_record_is_an_error_and_stays_as_it_is() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -234,6 +219,7 @@ async fn denied_error(rights: &str) -> AcquireError {
     error
 }
 
+#[live]
 async fn b76_a_denied_script_call_is_reported_with_its_command() {
     let error = denied_error("~* &* +@all -@scripting").await;
     assert!(error.to_string().contains("'eval' command"), "{error}");
@@ -243,6 +229,7 @@ async fn b76_a_denied_script_call_is_reported_with_its_command() {
     assert!(error.to_string().contains("'evalsha' command"), "{error}");
 }
 
+#[live]
 async fn b76_a_command_denied_inside_a_script_is_reported() {
     for rights in ["~* &* +@all -set", "~* &* +@all -hmget", "~data &* +@all"] {
         denied_error(rights).await;
@@ -260,6 +247,8 @@ async fn b76_a_command_denied_inside_a_script_is_reported() {
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
+/// Redis 6 lacks the setting `cluster-port`.
+#[live(where_possible = require_redis_7)]
 async fn shards_of_a_redis_cluster_are_refused() {
     let shards = Cluster::shards(3);
     let locks = locks(&shards);
@@ -277,6 +266,7 @@ async fn shards_of_a_redis_cluster_are_refused() {
     assert_eq!(shards.keys("*"), vec![Some(Vec::<String>::new()); 3]);
 }
 
+#[live]
 async fn a_replica_is_refused() {
     let nodes = Cluster::with(4, &Options::new().config("repl-diskless-sync-delay", "0"));
     for used_before in [false, true] {
@@ -307,6 +297,7 @@ async fn a_replica_is_refused() {
     }
 }
 
+#[live]
 async fn a_wrong_password_is_reported_but_not_printed() {
     let nodes = Cluster::with(3, &Options::new().password("right").user("app on >secret ~* &* +@all"));
     let urls = |user: &str, password: &str| nodes.iter().map(|node| node.url_as(user, password)).collect();

@@ -6,19 +6,7 @@ use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{DistributedLock, LockBuilder};
 
 use crate::live::setup::{LONG_TTL, NAME, builder};
-use crate::live::support::{
-    Cluster, DEADLINE, Live, Options, RedisServer, SHORT_DEADLINE, eventually, live_tests,
-};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            unix_sockets_reach_the_nodes,
-            users_with_passwords_reach_the_nodes,
-            tls_reaches_nodes_whose_authority_is_trusted,
-            tls_shows_a_certificate_to_nodes_that_ask_for_one
-    ]
-}
+use crate::live::support::{Cluster, DEADLINE, Options, RedisServer, SHORT_DEADLINE, eventually, live};
 
 /// Acquires, extends, wakes a waiter and releases, which covers each kind of traffic on a connection.
 async fn assert_lock_works(locks: &DistributedLock, nodes: &Cluster) {
@@ -34,6 +22,7 @@ async fn assert_lock_works(locks: &DistributedLock, nodes: &Cluster) {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
+#[live]
 async fn unix_sockets_reach_the_nodes() {
     let nodes = Cluster::with(3, &Options::new().unix_socket());
     let urls: Vec<_> = nodes.iter().map(RedisServer::unix_url).collect();
@@ -47,6 +36,7 @@ async fn unix_sockets_reach_the_nodes() {
     );
 }
 
+#[live]
 async fn users_with_passwords_reach_the_nodes() {
     // Minimal rights, and a password that needs percent-encoding in a URL.
     let rights = "+hello +client +evalsha +eval +get +set +del +pttl +pexpire +exists +type +hmget +hset +hdel +info +subscribe +unsubscribe +publish";
@@ -67,6 +57,7 @@ fn tls(nodes: &Cluster) -> LockBuilder {
     builder(nodes.iter().map(RedisServer::tls_url)).allow_weak_quorum(true)
 }
 
+#[live]
 async fn tls_reaches_nodes_whose_authority_is_trusted() {
     let nodes = Cluster::with(3, &Options::new().tls());
     assert_lock_works(&tls(&nodes).tls_authority(authorities(&nodes)).build().expect("a lock"), &nodes).await;
@@ -88,6 +79,7 @@ async fn tls_reaches_nodes_whose_authority_is_trusted() {
     assert!(matches!(plain, Err(ConfigError::PlainNode { .. })), "{plain:?}");
 }
 
+#[live]
 async fn tls_shows_a_certificate_to_nodes_that_ask_for_one() {
     let nodes = Cluster::with(1, &Options::new().tls());
     nodes[0].ask::<()>(&["CONFIG", "SET", "tls-auth-clients", "yes"]);

@@ -9,24 +9,9 @@ use redfence::{AcquireError, DistributedLock, LockBuilder, Mode};
 
 use crate::live::setup::{LONG_TTL, NAME, builder, ms};
 use crate::live::support::{
-    Certificates, DEADLINE, Deadline, Live, Options, Port, RedisServer, eventually_async, live_tests, log,
+    Certificates, DEADLINE, Deadline, Options, Port, RedisServer, eventually_async, live, log,
+    require_redis_7,
 };
-use crate::live::version::since_redis_7;
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            a_corrected_password_works_on_the_next_attempt,
-            a_failing_provider_is_reported_and_asked_again,
-            a_server_without_hello_does_not_reveal_the_password,
-            a_connection_to_a_demoted_primary_is_replaced
-    ];
-    // Needs CONFIG SET with several settings.
-    tests.extend(since_redis_7(
-        live_tests![current_thread: a_lease_survives_the_rotation_of_password_ca_and_client_certificate],
-    ));
-    tests
-}
 
 fn single_node_builder(url: String) -> LockBuilder {
     builder([url]).allow_weak_quorum(true)
@@ -42,6 +27,8 @@ async fn reconnect(node: &RedisServer, locks: &DistributedLock) {
     .await;
 }
 
+/// Needs CONFIG SET with several settings.
+#[live(where_possible = require_redis_7)]
 async fn a_lease_survives_the_rotation_of_password_ca_and_client_certificate() {
     let node = Options::new().tls().user("app on >first ~* &* +@all").start();
     let folder = tempfile::tempdir().expect("a folder");
@@ -87,6 +74,7 @@ async fn a_lease_survives_the_rotation_of_password_ca_and_client_certificate() {
     assert!(lines.of("previous TLS certificates") > 0 && lines.of("previous credentials") > 0, "{lines:?}");
 }
 
+#[live]
 async fn a_corrected_password_works_on_the_next_attempt() {
     let node = Options::new().user("app on >first ~* &* +@all").start();
     let (lines, _log_guard) = log::listen();
@@ -113,6 +101,7 @@ impl CredentialsProvider for OneAddressProvider {
     }
 }
 
+#[live]
 async fn a_failing_provider_is_reported_and_asked_again() {
     let node = Options::new().password("other").user("app on >right ~* &* +@all").start();
     let provider = Arc::new(OneAddressProvider::default());
@@ -126,6 +115,7 @@ async fn a_failing_provider_is_reported_and_asked_again() {
     drop(locks.acquire_timeout(NAME, DEADLINE).await.expect("free"));
 }
 
+#[live]
 async fn a_server_without_hello_does_not_reveal_the_password() {
     let node = Options::new().config("rename-command", "HELLO HIDDEN").start();
     let locks = single_node_builder(node.url_as("app", "hunter2")).build().expect("a lock");
@@ -133,6 +123,7 @@ async fn a_server_without_hello_does_not_reveal_the_password() {
     assert!(error.contains("HELLO") && !error.contains("hunter2"), "{error}");
 }
 
+#[live]
 async fn a_connection_to_a_demoted_primary_is_replaced() {
     for mode in [Mode::Classic, Mode::Fenced] {
         let [old, new] = [(); 2].map(|()| Options::new().unix_socket().start());

@@ -11,30 +11,10 @@ use redfence_proto::scripts::NODE_RECORD;
 use crate::live::joins::{lock_until_node_votes, short_ttl_builder, without_persistence};
 use crate::live::setup::{NAME, bootstrap, builder, ms, print_measurement, warm_up};
 use crate::live::support::{
-    Cluster, DEADLINE, Live, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually,
-    live_tests, wait_until,
+    Cluster, DEADLINE, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually, live,
+    require_redis_7, wait_until,
 };
 use crate::live::tokens::assert_token_rises;
-use crate::live::version::since_redis_7;
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            a_node_back_from_an_old_snapshot_repeats_no_token,
-            an_old_snapshot_behind_a_connection_that_a_proxy_kept_repeats_no_token,
-            a_node_whose_keys_were_evicted_repeats_no_token,
-            a_node_that_lost_one_of_our_keys_repeats_no_token,
-            a_replica_promoted_behind_the_address_repeats_no_token,
-            a_primary_that_was_briefly_a_replica_repeats_no_token;
-        multi_thread:
-            tokens_rise_when_one_or_all_nodes_restart_from_old_snapshots
-    ];
-    // Needs an append-only file in several parts.
-    tests.extend(since_redis_7(
-        live_tests![current_thread: a_node_that_lost_its_last_writes_repeats_no_token],
-    ));
-    tests
-}
 
 /// Nodes 0 and 1 issue tokens while node 2 is frozen. Then node 0 loses those writes and node 1 is frozen. If
 /// node 0 still voted, it would repeat the tokens together with node 2.
@@ -87,11 +67,13 @@ async fn check_data_loss(
     assert_no_repeated_token(&nodes, &nodes[0], &locks, &next, save_state, lose_data).await;
 }
 
+#[live]
 async fn a_node_back_from_an_old_snapshot_repeats_no_token() {
     let restore = |node: &RedisServer| node.restart(Restart::Snapshot);
     check_data_loss(&without_persistence(), RedisServer::keep_snapshot, restore).await;
 }
 
+#[live]
 async fn an_old_snapshot_behind_a_connection_that_a_proxy_kept_repeats_no_token() {
     let nodes = Cluster::with(3, &without_persistence());
     bootstrap(&nodes).await;
@@ -104,6 +86,8 @@ async fn an_old_snapshot_behind_a_connection_that_a_proxy_kept_repeats_no_token(
 }
 
 /// A power loss under `appendfsync everysec`.
+/// Needs an append-only file in several parts.
+#[live(where_possible = require_redis_7)]
 async fn a_node_that_lost_its_last_writes_repeats_no_token() {
     let length = std::cell::Cell::new(0);
     let save_state = |node: &RedisServer| length.set(node.append_only_length());
@@ -115,6 +99,7 @@ async fn a_node_that_lost_its_last_writes_repeats_no_token() {
     check_data_loss(&Options::new().append_fsync("everysec"), save_state, lose_data).await;
 }
 
+#[live]
 async fn a_node_whose_keys_were_evicted_repeats_no_token() {
     let evict = |node: &RedisServer| {
         node.ask::<()>(&["CONFIG", "SET", "maxmemory", "4mb"]);
@@ -131,6 +116,7 @@ async fn a_node_whose_keys_were_evicted_repeats_no_token() {
     check_data_loss(&without_persistence().maxmemory_policy("allkeys-random"), |_| {}, evict).await;
 }
 
+#[live]
 async fn a_node_that_lost_one_of_our_keys_repeats_no_token() {
     let nodes = Cluster::start(3);
     warm_up(&short_ttl_builder(&nodes).build().expect("a lock")).await;
@@ -168,6 +154,7 @@ async fn attach_first_replica(node: &RedisServer, replica: &RedisServer, locks: 
     lock_until_node_votes(locks, node, &mut last_token).await;
 }
 
+#[live]
 async fn a_replica_promoted_behind_the_address_repeats_no_token() {
     let (nodes, replica) = with_spare();
     bootstrap(&nodes).await;
@@ -192,6 +179,7 @@ async fn a_replica_promoted_behind_the_address_repeats_no_token() {
 }
 
 /// The process keeps running, but its data is replaced by another server's.
+#[live]
 async fn a_primary_that_was_briefly_a_replica_repeats_no_token() {
     let (nodes, older) = with_spare();
     bootstrap(&nodes).await;
@@ -256,6 +244,7 @@ impl Workload {
 }
 
 /// Uses Redis's default persistence: periodic snapshots, and no append-only file.
+#[live(multi_thread)]
 async fn tokens_rise_when_one_or_all_nodes_restart_from_old_snapshots() {
     let nodes = Cluster::with(3, &without_persistence().config("save", "3600 1 300 100 60 10000"));
     bootstrap(&nodes).await;

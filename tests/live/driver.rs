@@ -9,19 +9,9 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
 use crate::live::setup::{LONG_TTL, NAME, bootstrap, builder, diskless, locks, wait_for_all_nodes, warm_up};
-use crate::live::support::{Live, SHORT_DEADLINE, live_tests, wait_until};
+use crate::live::support::{SHORT_DEADLINE, live, wait_until};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            a_lease_outlives_the_runtime_that_opened_the_connections,
-            a_caller_that_drops_a_guard_and_blocks_does_not_stop_the_driver;
-        current_thread:
-            a_recorder_that_panics_ends_only_its_own_lease,
-            a_connector_that_panics_fails_only_its_node
-    ]
-}
-
+#[live]
 fn a_lease_outlives_the_runtime_that_opened_the_connections() {
     let nodes = diskless(3);
     let runtime = || Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
@@ -37,6 +27,7 @@ fn a_lease_outlives_the_runtime_that_opened_the_connections() {
     });
 }
 
+#[live]
 fn a_caller_that_drops_a_guard_and_blocks_does_not_stop_the_driver() {
     let nodes = diskless(3);
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -62,6 +53,7 @@ impl Connector for PanickingConnector {
     }
 }
 
+#[live]
 async fn a_connector_that_panics_fails_only_its_node() {
     let nodes = diskless(3);
     bootstrap(&nodes).await;
@@ -82,6 +74,7 @@ impl Recorder for PanickingRecorder {
     }
 }
 
+#[live]
 async fn a_recorder_that_panics_ends_only_its_own_lease() {
     let (nodes, recorder) = (diskless(3), Arc::<PanickingRecorder>::default());
     bootstrap(&nodes).await;

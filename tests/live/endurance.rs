@@ -8,22 +8,15 @@ use std::time::Duration;
 use redfence::{DistributedLock, FencingToken};
 use tokio::task::JoinSet;
 
-use crate::live::checker::soak;
 use crate::live::many_waiters::{require_procfs, resident_bytes};
 use crate::live::setup::{bootstrap, builder, ms, print_measurement, warm_up};
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, Proxy, Restart, SHORT_DEADLINE, Stopwatch, live_tests,
+    Cluster, DEADLINE, Deadline, Proxy, Restart, SHORT_DEADLINE, Stopwatch, live, soak,
 };
 
 const WORKERS: usize = 200;
 const LOCKS: usize = 50;
 const TTL: Duration = ms(2_000);
-
-pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![multi_thread: a_long_run_with_faults_loses_no_update_and_leaks_nothing];
-    let limit = soak(ms(180_000), ms(3_900_000));
-    tests.into_iter().map(|test| test.within(limit).where_possible(require_procfs)).collect()
-}
 
 /// A counter that rejects tokens below the largest that it has seen.
 #[derive(Default)]
@@ -121,6 +114,7 @@ async fn inject_fault(
     }
 }
 
+#[live(multi_thread, where_possible = require_procfs, within = soak(ms(180_000), ms(3_900_000)))]
 async fn a_long_run_with_faults_loses_no_update_and_leaks_nothing() {
     let duration = soak(ms(12_000), ms(3_600_000));
     let mut rng = fastrand::Rng::with_seed(1);

@@ -8,19 +8,10 @@ use crate::live::setup::{
     LONG_TTL, NAME, builder, locks, ms, print_measurement, wait_for_all_nodes, warm_up,
 };
 use crate::live::support::{
-    Cluster, Live, Options, Restart, SHORT_DEADLINE, Stopwatch, eventually, eventually_async, live_tests,
+    Cluster, Options, Restart, SHORT_DEADLINE, Stopwatch, eventually, eventually_async, live,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_node_that_did_not_reply_to_a_release_is_reported_as_silent,
-            a_restarted_node_is_no_longer_reported_as_unreachable,
-            a_run_that_lost_its_lock_names_the_unreachable_nodes,
-            tls_to_a_plain_port_suggests_the_right_scheme
-    ]
-}
-
+#[live]
 async fn a_node_that_did_not_reply_to_a_release_is_reported_as_silent() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -35,6 +26,7 @@ async fn a_node_that_did_not_reply_to_a_release_is_reported_as_silent() {
     assert!(silent, "{report}");
 }
 
+#[live]
 async fn a_restarted_node_is_no_longer_reported_as_unreachable() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -51,6 +43,7 @@ async fn a_restarted_node_is_no_longer_reported_as_unreachable() {
     print_measurement("told", "a node that is back counts after", stopwatch.elapsed());
 }
 
+#[live]
 async fn a_run_that_lost_its_lock_names_the_unreachable_nodes() {
     let nodes = Cluster::start(3);
     let clock = TestClock::start();
@@ -71,6 +64,7 @@ async fn a_run_that_lost_its_lock_names_the_unreachable_nodes() {
     assert!(unreachable >= 2 && error.to_string().contains(&nodes[0].addr().to_string()), "{error}");
 }
 
+#[live]
 async fn tls_to_a_plain_port_suggests_the_right_scheme() {
     let node = Options::new().in_memory().start();
     let url = node.url().replace("redis://", "rediss://");

@@ -10,20 +10,11 @@ use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
 
-use crate::live::checker::{HoldHistory, soak};
+use crate::live::checker::HoldHistory;
 use crate::live::setup::{NAME, locks, ms, print_measurement, warm_up};
-use crate::live::support::{Cluster, DEADLINE, Deadline, Live, SHORT_DEADLINE, Stopwatch, live_tests};
+use crate::live::support::{Cluster, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, live, soak};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let limit = soak(ms(120_000), ms(600_000));
-    let tests = live_tests![
-        multi_thread:
-            five_contenders_never_hold_the_lock_at_the_same_time,
-            b14_no_mix_of_wait_and_ttl_lets_two_holders_in;
-    ];
-    tests.into_iter().map(|test| test.within(limit)).collect()
-}
-
+#[live(multi_thread, within = soak(ms(120_000), ms(600_000)))]
 async fn five_contenders_never_hold_the_lock_at_the_same_time() {
     const HOLDS_PER_CLIENT: u64 = 12;
     let nodes = Cluster::start(5);
@@ -55,6 +46,7 @@ async fn five_contenders_never_hold_the_lock_at_the_same_time() {
     assert_eq!(Arc::into_inner(holds).expect("all tasks have ended").check() as u64, 5 * HOLDS_PER_CLIENT);
 }
 
+#[live(multi_thread, within = soak(ms(120_000), ms(600_000)))]
 async fn b14_no_mix_of_wait_and_ttl_lets_two_holders_in() {
     let nodes = Cluster::start(3);
     // Connection setup must not use up the shortest wait.

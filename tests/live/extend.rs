@@ -14,28 +14,9 @@ use crate::live::setup::{
     LONG_TTL, NAME, NODE_TIMEOUT, ProxiedNodes, builder, locks, ms, print_measurement, wait_for_all_nodes,
     wait_for_key_expiry, warm_up,
 };
-use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, SHORT_DEADLINE, Stopwatch, eventually, live_tests,
-};
+use crate::live::support::{Cluster, DEADLINE, Deadline, SHORT_DEADLINE, Stopwatch, eventually, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            b37_a_holder_that_was_frozen_reports_the_loss_at_its_first_check;
-        current_thread:
-            b31_a_failed_extension_leaves_the_lock_ours,
-            b43_a_reused_request_does_not_keep_an_earlier_ttl,
-            b44_an_extension_beyond_the_first_ttl_is_kept;
-        multi_thread:
-            b28_an_extension_slower_than_the_ttl_fails,
-            b29_extend_and_release_after_a_deletion_say_not_held,
-            b35_a_release_stays_behind_the_extension_on_the_wire,
-            b35_unsent_extensions_do_not_pile_up_before_the_release,
-            b38_extending_an_expired_lock_returns_an_error,
-            b45b_a_stale_holder_does_not_prolong_its_successors_lock;
-    ]
-}
-
+#[live(multi_thread)]
 async fn b28_an_extension_slower_than_the_ttl_fails() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -66,6 +47,7 @@ async fn b28_an_extension_slower_than_the_ttl_fails() {
     assert!(next.valid_until() > valid_until);
 }
 
+#[live(multi_thread)]
 async fn b29_extend_and_release_after_a_deletion_say_not_held() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -87,6 +69,7 @@ async fn b29_extend_and_release_after_a_deletion_say_not_held() {
     assert_eq!(nodes.count_with(NAME, "another"), 3, "another's keys were deleted");
 }
 
+#[live]
 async fn b31_a_failed_extension_leaves_the_lock_ours() {
     let nodes = Cluster::start(3);
     let clock = TestClock::start();
@@ -117,6 +100,7 @@ async fn b31_a_failed_extension_leaves_the_lock_ours() {
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
 }
 
+#[live(multi_thread)]
 async fn b35_a_release_stays_behind_the_extension_on_the_wire() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().node_timeout(DEADLINE).build().expect("a lock");
@@ -158,6 +142,7 @@ async fn b35_a_release_stays_behind_the_extension_on_the_wire() {
     }
 }
 
+#[live(multi_thread)]
 async fn b35_unsent_extensions_do_not_pile_up_before_the_release() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().node_timeout(DEADLINE).build().expect("a lock");
@@ -186,6 +171,7 @@ async fn b35_unsent_extensions_do_not_pile_up_before_the_release() {
     assert_eq!(request_counts, [(5, 1), (5, 1), (1, 1)]);
 }
 
+#[live]
 fn b37_a_holder_that_was_frozen_reports_the_loss_at_its_first_check() {
     let nodes = Cluster::start(3);
     let mut child = child::holder(&nodes.urls());
@@ -208,6 +194,7 @@ fn b37_a_holder_that_was_frozen_reports_the_loss_at_its_first_check() {
     assert_eq!(child.believes(), "lost");
 }
 
+#[live(multi_thread)]
 async fn b38_extending_an_expired_lock_returns_an_error() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -224,6 +211,7 @@ async fn b38_extending_an_expired_lock_returns_an_error() {
     assert!(next.is_held() && nodes_holding(&nodes, &next) >= 2);
 }
 
+#[live]
 async fn b43_a_reused_request_does_not_keep_an_earlier_ttl() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -240,6 +228,7 @@ async fn b43_a_reused_request_does_not_keep_an_earlier_ttl() {
     }
 }
 
+#[live]
 async fn b44_an_extension_beyond_the_first_ttl_is_kept() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -260,6 +249,7 @@ async fn b44_an_extension_beyond_the_first_ttl_is_kept() {
     }
 }
 
+#[live(multi_thread)]
 async fn b45b_a_stale_holder_does_not_prolong_its_successors_lock() {
     let nodes = Cluster::start(3);
     let (client, rival) = (locks(&nodes), locks(&nodes));

@@ -10,23 +10,9 @@ use crate::live::checker::{TtlBounds, nodes_holding, nodes_replying};
 use crate::live::setup::{
     LONG_TTL, NAME, bootstrap, builder, locks, ms, trust_restarts, wait_for_all_nodes, warm_up,
 };
-use crate::live::support::{Cluster, Condition, Live, Restart, SHORT_DEADLINE, eventually, live_tests};
+use crate::live::support::{Cluster, Condition, Restart, SHORT_DEADLINE, eventually, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_lock_is_acquired_and_released,
-            an_expired_lock_can_be_acquired_by_another_client,
-            a_foreign_release_is_refused;
-        multi_thread:
-            an_extension_raises_the_ttl_of_the_keys,
-            one_and_two_of_five_nodes_dead_do_not_stop_the_lock,
-            one_and_two_of_five_nodes_hung_do_not_stop_the_lock,
-            one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock,
-            three_of_five_nodes_wiped_are_an_error_that_names_them;
-    ]
-}
-
+#[live]
 async fn a_lock_is_acquired_and_released() {
     let nodes = Cluster::start(5);
     let (client, rival) = (locks(&nodes), locks(&nodes));
@@ -51,6 +37,7 @@ async fn a_lock_is_acquired_and_released() {
     assert!(guard.token() > first, "{:?} after {first:?}", guard.token());
 }
 
+#[live]
 async fn an_expired_lock_can_be_acquired_by_another_client() {
     let nodes = Cluster::start(3);
     let (client, rival) = (locks(&nodes), locks(&nodes));
@@ -67,6 +54,7 @@ async fn an_expired_lock_can_be_acquired_by_another_client() {
     assert!(next.is_held() && nodes_holding(&nodes, &next) >= 2);
 }
 
+#[live]
 async fn a_foreign_release_is_refused() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -80,6 +68,7 @@ async fn a_foreign_release_is_refused() {
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
 }
 
+#[live(multi_thread)]
 async fn an_extension_raises_the_ttl_of_the_keys() {
     let nodes = Cluster::start(5);
     let client = locks(&nodes);
@@ -123,6 +112,7 @@ async fn assert_lock_works(client: &DistributedLock, nodes: &Cluster, case: &str
     assert_eq!(released.outcome, ReleaseOutcome::Released, "{case}: {}", released.report);
 }
 
+#[live(multi_thread)]
 async fn one_and_two_of_five_nodes_dead_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
     trust_restarts(&nodes).await;
@@ -141,6 +131,7 @@ async fn one_and_two_of_five_nodes_dead_do_not_stop_the_lock() {
     guard.release().await;
 }
 
+#[live(multi_thread)]
 async fn one_and_two_of_five_nodes_hung_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
     let client = locks(&nodes);
@@ -167,6 +158,7 @@ async fn one_and_two_of_five_nodes_hung_do_not_stop_the_lock() {
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
+#[live(multi_thread)]
 async fn one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock() {
     let nodes = Cluster::start(5);
     bootstrap(&nodes).await;
@@ -186,6 +178,7 @@ async fn one_and_two_of_five_nodes_wiped_do_not_vote_and_do_not_stop_the_lock() 
     assert_eq!(nodes_replying(&error, |reply| *reply == NodeAnswer::Empty), [0, 3]);
 }
 
+#[live(multi_thread)]
 async fn three_of_five_nodes_wiped_are_an_error_that_names_them() {
     let nodes = Cluster::start(5);
     // With this setting, the operator decides what happens after a majority has lost its counters.

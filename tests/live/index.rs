@@ -7,17 +7,9 @@ use crate::live::setup::{
     LONG_TTL, NAME, bootstrap, builder, diskless, hold_everywhere, locks, ms, print_measurement,
     wait_for_all_nodes, wait_for_key_expiry,
 };
-use crate::live::support::{Cluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, live_tests};
+use crate::live::support::{Cluster, Options, RedisServer, Restart, SHORT_DEADLINE, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            ordinary_use_removes_the_names_of_expired_keys,
-            single_grants_make_an_index_of_several_leases_a_skip_list,
-            a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists
-    ]
-}
-
+#[live]
 async fn ordinary_use_removes_the_names_of_expired_keys() {
     let nodes = diskless(3);
     let locks = locks(&nodes);
@@ -44,6 +36,7 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
     print_measurement("index", "grants until 601 names were gone", grants);
 }
 
+#[live]
 async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
     let nodes = diskless(3);
     let locks = locks(&nodes);
@@ -65,6 +58,7 @@ async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
     }
 }
 
+#[live]
 async fn a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exists() {
     let options =
         Options::new().append_only(false).user("shop on >secret ~shop:* ~redfence:* allchannels +@all");

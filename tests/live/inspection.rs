@@ -11,21 +11,7 @@ use crate::live::setup::{
     LONG_TTL, NAME, ProxiedNodes, builder, diskless, hold_everywhere, locks, ms, print_measurement, timed,
     warm_up,
 };
-use crate::live::support::{Cluster, Live, SHORT_DEADLINE, eventually, eventually_async, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_holders_label_is_visible_while_it_holds_the_lock,
-            the_label_of_a_kept_lock_outlives_its_client,
-            all_locks_are_listed_among_other_data;
-        multi_thread:
-            a_broken_lock_is_free_and_its_old_holder_has_the_smaller_token,
-            a_broken_lock_is_not_restored_when_one_node_replies_first,
-            a_lock_of_another_client_is_broken_too,
-            breaking_a_free_lock_changes_nothing
-    ]
-}
+use crate::live::support::{Cluster, SHORT_DEADLINE, eventually, eventually_async, live};
 
 /// Waits until the holder's label is visible.
 async fn wait_for_label(locks: &DistributedLock, text: &str) {
@@ -49,6 +35,7 @@ async fn labels(locks: &DistributedLock, read: fn(Inspection) -> Option<Label>) 
         .collect()
 }
 
+#[live]
 async fn a_holders_label_is_visible_while_it_holds_the_lock() {
     let nodes = Cluster::start(3);
     let holder =
@@ -85,6 +72,7 @@ async fn a_holders_label_is_visible_while_it_holds_the_lock() {
     drop(guard);
 }
 
+#[live]
 async fn the_label_of_a_kept_lock_outlives_its_client() {
     let nodes = Cluster::start(3);
     let holder = builder(nodes.urls()).label("a script").build().expect("a lock");
@@ -101,6 +89,7 @@ async fn the_label_of_a_kept_lock_outlives_its_client() {
     assert_eq!(overview(&other).await.label.map(|label| label.text).as_deref(), Some("a script"));
 }
 
+#[live]
 async fn all_locks_are_listed_among_other_data() {
     const OTHER_KEYS: usize = 200_000;
     let nodes = diskless(3);
@@ -145,6 +134,7 @@ async fn all_locks_are_listed_among_other_data() {
     print_measurement("list", "us of a node for a step (scan, look)", (per_call("scan"), per_call("eval")));
 }
 
+#[live(multi_thread)]
 async fn a_broken_lock_is_free_and_its_old_holder_has_the_smaller_token() {
     let nodes = Cluster::start(3);
     let (stuck, operator) = (builder(nodes.urls()).label("stuck").build().expect("a lock"), locks(&nodes));
@@ -167,6 +157,7 @@ async fn a_broken_lock_is_free_and_its_old_holder_has_the_smaller_token() {
 
 /// A holder restores its key on a node that lacks it. It must not do so on the first such reply, because the
 /// key may be missing after a break or a release by owner value.
+#[live(multi_thread)]
 async fn a_broken_lock_is_not_restored_when_one_node_replies_first() {
     let proxied = ProxiedNodes::start(3);
     let (holder, operator) = (proxied.locks(), locks(&proxied.nodes));
@@ -187,6 +178,7 @@ async fn a_broken_lock_is_not_restored_when_one_node_replies_first() {
     }
 }
 
+#[live(multi_thread)]
 async fn a_lock_of_another_client_is_broken_too() {
     let nodes = Cluster::start(3);
     let operator = locks(&nodes);
@@ -200,6 +192,7 @@ async fn a_lock_of_another_client_is_broken_too() {
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
+#[live(multi_thread)]
 async fn breaking_a_free_lock_changes_nothing() {
     let nodes = Cluster::start(3);
     let operator = locks(&nodes);

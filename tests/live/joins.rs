@@ -15,34 +15,11 @@ use crate::live::checker::nodes_holding;
 use crate::live::setup::{
     FOREVER, LONG_TTL, NAME, bootstrap, builder, hold_everywhere, ms, print_measurement, warm_up,
 };
-use crate::live::support::log;
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, Options, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually,
-    live_tests,
+    Cluster, DEADLINE, Deadline, Options, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually,
 };
+use crate::live::support::{live, log, require_redis_7};
 use crate::live::tokens::assert_token_rises;
-use crate::live::version::since_redis_7;
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held,
-            a_node_whose_restarts_are_trusted_votes_at_once,
-            an_interrupted_bootstrap_is_completed_by_the_next_client,
-            a_join_that_ends_at_any_step_is_completed_by_the_next_client,
-            three_joins_at_once_bring_a_node_back,
-            a_client_without_auto_join_reports_the_non_voting_nodes,
-            recovery_from_lost_counters_can_be_left_to_the_operator,
-            a_version_1_record_has_no_vote_but_keeps_its_counter_bound,
-            nodes_that_cannot_join_cause_only_one_warning;
-        multi_thread:
-            simultaneous_first_attempts_bootstrap_new_nodes_and_all_succeed,
-            an_automatically_extended_lock_survives_a_rolling_restart
-    ];
-    // Redis 6 lacks the setting `loading-process-events-interval-bytes`.
-    tests.extend(since_redis_7(live_tests![current_thread: a_node_that_still_loads_its_data_is_waited_for]));
-    tests
-}
 
 const SHORT_TTL: Duration = ms(1_000);
 
@@ -69,6 +46,7 @@ pub(crate) async fn lock_until_node_votes(
     stopwatch.elapsed()
 }
 
+#[live]
 async fn a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held() {
     for (restart, label) in
         [(Restart::KeepData, "restarted with its data"), (Restart::Empty, "lost its data")]
@@ -88,6 +66,7 @@ async fn a_node_that_restarted_or_lost_its_data_votes_while_a_long_lease_is_held
     }
 }
 
+#[live]
 async fn a_node_whose_restarts_are_trusted_votes_at_once() {
     let nodes = Cluster::start(3);
     let locks = short_ttl_builder(&nodes).ttl(LONG_TTL).build().expect("a lock");
@@ -106,6 +85,8 @@ async fn a_node_whose_restarts_are_trusted_votes_at_once() {
     assert!(last_token < 100, "{last_token}: there must be no second bootstrap");
 }
 
+/// Redis 6 lacks the setting `loading-process-events-interval-bytes`.
+#[live(where_possible = require_redis_7)]
 async fn a_node_that_still_loads_its_data_is_waited_for() {
     // Redis pauses after loading each key, and replies to clients in between.
     let slow_loading = [
@@ -156,6 +137,7 @@ fn run_join_step(node: &RedisServer, arguments: &[&str]) {
     node.ask::<redis::Value>(&[&prefix, arguments].concat());
 }
 
+#[live]
 async fn an_interrupted_bootstrap_is_completed_by_the_next_client() {
     let nodes = Cluster::start(5);
     nodes.iter().for_each(|node| run_join_step(node, &["claim", "5"]));
@@ -191,6 +173,7 @@ async fn an_interrupted_bootstrap_is_completed_by_the_next_client() {
     assert!(nodes.iter().all(RedisServer::votes));
 }
 
+#[live]
 async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
     type StepFilter = fn(&JoinStep) -> bool;
     let steps: [(&str, StepFilter); 5] = [
@@ -231,6 +214,7 @@ async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
     assert!(nodes.iter().all(RedisServer::votes));
 }
 
+#[live]
 async fn three_joins_at_once_bring_a_node_back() {
     let nodes = Cluster::start(3);
     let (locks, mut last_token) = (short_ttl_builder(&nodes).auto_join(false), 0);
@@ -256,6 +240,7 @@ async fn three_joins_at_once_bring_a_node_back() {
     }
 }
 
+#[live]
 async fn a_client_without_auto_join_reports_the_non_voting_nodes() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).auto_join(false).build().expect("a lock");
@@ -269,6 +254,7 @@ async fn a_client_without_auto_join_reports_the_non_voting_nodes() {
     locks.try_acquire(NAME).await.expect("all nodes vote").release().await;
 }
 
+#[live]
 async fn recovery_from_lost_counters_can_be_left_to_the_operator() {
     let nodes = Cluster::start(3);
     let locks = short_ttl_builder(&nodes)
@@ -294,6 +280,7 @@ async fn recovery_from_lost_counters_can_be_left_to_the_operator() {
     assert_token_rises(&locks, &mut last_token).await;
 }
 
+#[live]
 async fn a_version_1_record_has_no_vote_but_keeps_its_counter_bound() {
     let nodes = Cluster::start(3);
     // Above any counter that is derived from a clock.
@@ -315,6 +302,7 @@ async fn a_version_1_record_has_no_vote_but_keeps_its_counter_bound() {
     assert!(stopwatch.elapsed() >= SHORT_TTL, "{:?}", stopwatch.elapsed());
 }
 
+#[live]
 async fn nodes_that_cannot_join_cause_only_one_warning() {
     let nodes = Cluster::start(3);
     let (lines, _log_guard) = log::listen();
@@ -342,6 +330,7 @@ async fn nodes_that_cannot_join_cause_only_one_warning() {
 }
 
 /// An attempt waits for a bootstrap in progress instead of failing on non-voting nodes.
+#[live(multi_thread)]
 async fn simultaneous_first_attempts_bootstrap_new_nodes_and_all_succeed() {
     for round in 0..10 {
         let nodes = Cluster::with(3, &without_persistence());
@@ -361,6 +350,7 @@ async fn simultaneous_first_attempts_bootstrap_new_nodes_and_all_succeed() {
 }
 
 /// The nodes have no persistence, so each must get its state back from the others.
+#[live(multi_thread)]
 async fn an_automatically_extended_lock_survives_a_rolling_restart() {
     let nodes = Cluster::with(3, &without_persistence());
     let client = builder(nodes.urls()).extend_interval(ms(200));

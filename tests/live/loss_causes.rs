@@ -4,20 +4,14 @@ use redfence::{ExtendError, LockBuilder};
 
 use crate::live::clock::TestClock;
 use crate::live::setup::{LONG_TTL, NAME, builder, ms, warm_up};
-use crate::live::support::{Live, RedisServer, SHORT_DEADLINE, eventually, live_tests, log};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![current_thread:
-        the_log_names_why_the_keys_are_gone,
-        an_expiry_names_what_prevented_the_extension,
-    ]
-}
+use crate::live::support::{RedisServer, SHORT_DEADLINE, eventually, live, log};
 
 fn single_node_builder(node: &RedisServer) -> LockBuilder {
     builder([node.url()]).allow_weak_quorum(true)
 }
 
 /// One client sees all cases, so an earlier cause must not be blamed for a later loss.
+#[live]
 async fn the_log_names_why_the_keys_are_gone() {
     let (node, (lines, _log_guard)) = (RedisServer::start(), log::listen());
     let locks = single_node_builder(&node).build().expect("a lock");
@@ -52,6 +46,7 @@ async fn the_log_names_why_the_keys_are_gone() {
     }
 }
 
+#[live]
 async fn an_expiry_names_what_prevented_the_extension() {
     let node = RedisServer::start();
     for (cause, overshoot) in

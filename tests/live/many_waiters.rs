@@ -12,29 +12,14 @@ use crate::live::setup::{
     FOREVER, LONG_TTL, NAME, bootstrap, builder, diskless, locks, ms, print_measurement, timed,
     wait_list_entries, warm_up, within_deadline,
 };
-use crate::live::support::{Cluster, DEADLINE, Live, SHORT_DEADLINE, Stopwatch, eventually, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            the_releases_of_a_thousand_locks_wake_all_their_waiters,
-            a_client_can_acquire_right_after_dropping_its_guard,
-            a_frozen_node_keeps_few_requests_waiting,
-            a_short_wait_ends_in_time_while_nodes_are_frozen;
-        multi_thread:
-            waiters_of_one_process_cost_the_nodes_no_more_than_one,
-            processes_share_a_lock_without_starving
-    ];
-    let memory = live_tests![current_thread: a_thousand_waiters_take_little_memory];
-    tests.extend(memory.into_iter().map(|test| test.where_possible(require_procfs)));
-    tests
-}
+use crate::live::support::{Cluster, DEADLINE, SHORT_DEADLINE, Stopwatch, eventually, live};
 
 /// The number of script calls, summed over the nodes.
 fn script_calls(nodes: &Cluster) -> u64 {
     nodes.iter().map(|node| node.calls("evalsha") + node.calls("eval")).sum()
 }
 
+#[live]
 async fn the_releases_of_a_thousand_locks_wake_all_their_waiters() {
     let nodes = diskless(3);
     let holder = builder(nodes.urls()).ttl(LONG_TTL * 10).node_timeout(DEADLINE).build().expect("a lock");
@@ -73,6 +58,7 @@ async fn the_releases_of_a_thousand_locks_wake_all_their_waiters() {
     }
 }
 
+#[live]
 async fn a_client_can_acquire_right_after_dropping_its_guard() {
     let nodes = diskless(3);
     let locks = locks(&nodes);
@@ -84,6 +70,7 @@ async fn a_client_can_acquire_right_after_dropping_its_guard() {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
+#[live]
 async fn a_frozen_node_keeps_few_requests_waiting() {
     let nodes = diskless(5);
     bootstrap(&nodes).await;
@@ -113,6 +100,7 @@ async fn a_frozen_node_keeps_few_requests_waiting() {
     assert!(locks.drain(SHORT_DEADLINE).await);
 }
 
+#[live]
 async fn a_short_wait_ends_in_time_while_nodes_are_frozen() {
     let nodes = diskless(3);
     let locks = builder(nodes.urls()).node_timeout(FOREVER).build().expect("a lock");
@@ -138,6 +126,7 @@ pub(crate) fn resident_bytes() -> usize {
     pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4_096
 }
 
+#[live(where_possible = require_procfs)]
 async fn a_thousand_waiters_take_little_memory() {
     const WAITERS: usize = 1_000;
     let nodes = diskless(3);
@@ -186,6 +175,7 @@ async fn serve_waiters(locks: &DistributedLock, nodes: &Cluster, waiters: usize)
     }
 }
 
+#[live(multi_thread)]
 async fn waiters_of_one_process_cost_the_nodes_no_more_than_one() {
     let nodes = diskless(3);
     // A waiter that misses its turn sleeps until the test has failed.
@@ -206,6 +196,7 @@ async fn waiters_of_one_process_cost_the_nodes_no_more_than_one() {
 }
 
 /// Each worker has its own client, as separate processes would.
+#[live(multi_thread)]
 async fn processes_share_a_lock_without_starving() {
     let nodes = diskless(3);
     let mut workers = JoinSet::new();

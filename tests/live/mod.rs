@@ -42,50 +42,7 @@ mod semaphore;
 pub(crate) mod setup;
 mod tokens;
 mod ttl;
-mod version;
 mod waiting;
 mod watchdog;
 
 pub(crate) use child::run_if_child;
-
-pub(crate) fn tests() -> Vec<support::Live> {
-    let modules = [
-        nodes::tests(),
-        faults::tests(),
-        exclusion::tests(),
-        acquire::tests(),
-        batches::tests(),
-        driver::tests(),
-        ttl::tests(),
-        extend::tests(),
-        watchdog::tests(),
-        recovery::tests(),
-        rejoin::tests(),
-        replacement::tests(),
-        index::tests(),
-        release::tests(),
-        restoration::tests(),
-        orphans::tests(),
-        waiting::tests(),
-        order::tests(),
-        semaphore::tests(),
-        many_waiters::tests(),
-        endurance::tests(),
-        network::tests(),
-        nodes_restart::tests(),
-        joins::tests(),
-        data_loss::tests(),
-        node_lists::tests(),
-        inspection::tests(),
-        tokens::tests(),
-        error_reports::tests(),
-        risks::tests(),
-        loss_causes::tests(),
-        config::tests(),
-        acl::tests(),
-        connections::tests(),
-        credentials::tests(),
-        recorded::tests(),
-    ];
-    modules.into_iter().flatten().collect()
-}

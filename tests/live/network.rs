@@ -4,27 +4,13 @@
 use redfence::lock::report::NodeError;
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::live::checker::soak;
 use crate::live::clock::TestClock;
 use crate::live::setup::{
     NAME, ProxiedNodes, builder, hold_everywhere, ms, print_measurement, timed, warm_up, within_deadline,
 };
-use crate::live::support::{Cluster, DEADLINE, Live, Proxy, Restart, SHORT_DEADLINE, eventually, live_tests};
+use crate::live::support::{Cluster, DEADLINE, Proxy, Restart, SHORT_DEADLINE, eventually, live, soak};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            one_client_works_in_successive_runtimes;
-        current_thread:
-            an_acquisition_succeeds_on_connections_that_died_while_idle,
-            a_grant_whose_reply_was_lost_is_retried_with_a_new_owner,
-            a_grant_that_is_denied_halfway_leaves_no_key,
-            a_repeated_grant_has_a_new_token_although_the_first_failed_halfway,
-            the_lock_works_soon_after_the_last_new_node_is_up,
-            a_load_balancer_in_front_of_two_servers_is_detected
-    ]
-}
-
+#[live]
 async fn an_acquisition_succeeds_on_connections_that_died_while_idle() {
     let cluster = ProxiedNodes::start(3);
     let clock = TestClock::start();
@@ -43,6 +29,7 @@ async fn an_acquisition_succeeds_on_connections_that_died_while_idle() {
     print_measurement("links", "an acquisition on connections that were dropped silently took", &times);
 }
 
+#[live]
 async fn a_grant_whose_reply_was_lost_is_retried_with_a_new_owner() {
     let (cluster, clock) = (ProxiedNodes::start(1), TestClock::start());
     let builder = cluster.builder().allow_weak_quorum(true).node_timeout(ms(60_000)).ttl(ms(600_000));
@@ -60,6 +47,7 @@ async fn a_grant_whose_reply_was_lost_is_retried_with_a_new_owner() {
     assert_eq!(node.ask::<String>(&["GET", NAME]), owner);
 }
 
+#[live]
 async fn a_grant_that_is_denied_halfway_leaves_no_key() {
     let nodes = Cluster::start(1);
     let locks = builder(nodes.urls()).allow_weak_quorum(true).ttl(ms(600_000)).build().expect("a lock");
@@ -71,6 +59,7 @@ async fn a_grant_that_is_denied_halfway_leaves_no_key() {
     eventually(SHORT_DEADLINE, || !nodes[0].exists(NAME)).await;
 }
 
+#[live]
 async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {
     let (cluster, clock) = (ProxiedNodes::start(1), TestClock::start());
     let builder = cluster.builder().allow_weak_quorum(true).node_timeout(ms(60_000)).ttl(ms(600_000));
@@ -91,6 +80,7 @@ async fn a_repeated_grant_has_a_new_token_although_the_first_failed_halfway() {
     assert_eq!(node.ask::<u64>(&["HGET", NODE_RECORD, "ttl"]), 900_000, "a quarantine must cover this lease");
 }
 
+#[live]
 fn one_client_works_in_successive_runtimes() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).build().expect("a lock");
@@ -108,6 +98,7 @@ fn one_client_works_in_successive_runtimes() {
     }
 }
 
+#[live]
 async fn the_lock_works_soon_after_the_last_new_node_is_up() {
     let nodes = Cluster::start(3);
     nodes.iter().for_each(|node| node.kill());
@@ -121,6 +112,7 @@ async fn the_lock_works_soon_after_the_last_new_node_is_up() {
 }
 
 /// Each address leads to one of two servers, as behind a load balancer.
+#[live]
 async fn a_load_balancer_in_front_of_two_servers_is_detected() {
     let (original, other) = (Cluster::start(3), Cluster::start(3));
     let proxies = Proxy::before_each(&original);

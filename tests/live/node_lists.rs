@@ -10,24 +10,11 @@ use redfence_proto::scripts::NODE_RECORD;
 use crate::live::checker::nodes_replying;
 use crate::live::joins::short_ttl_builder;
 use crate::live::setup::{NAME, builder, locks, ms, warm_up};
-use crate::live::support::log;
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, Options, Proxy, Restart, SHORT_DEADLINE, eventually, live_tests,
+    Cluster, DEADLINE, Deadline, Options, Proxy, Restart, SHORT_DEADLINE, eventually,
 };
+use crate::live::support::{live, log};
 use crate::live::tokens::assert_token_rises;
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_list_of_three_on_nodes_of_five_is_refused,
-            a_shorter_list_is_refused_if_the_bootstrap_follows_its_first_handshake,
-            a_node_of_another_cluster_is_named,
-            one_server_under_two_addresses_is_refused,
-            a_size_mismatch_clears_after_the_nodes_are_wiped,
-            a_node_that_denies_info_votes_and_says_that_restarts_are_not_seen,
-        the_first_client_that_may_call_info_causes_one_rejoin,
-    ]
-}
 
 fn failed_nodes(error: &AcquireError, is_match: fn(&NodeError) -> bool) -> Vec<usize> {
     nodes_replying(error, |reply| matches!(reply, NodeAnswer::Failed(error) if is_match(error)))
@@ -38,6 +25,7 @@ fn is_other_size(error: &NodeError) -> bool {
 }
 
 /// A majority of one list need not overlap with a majority of the other.
+#[live]
 async fn a_list_of_three_on_nodes_of_five_is_refused() {
     let nodes = Cluster::start(5);
     warm_up(&locks(&nodes)).await;
@@ -55,6 +43,7 @@ async fn a_list_of_three_on_nodes_of_five_is_refused() {
 
 /// A handshake with new nodes learns no cluster size, so the size must be checked again after their
 /// bootstrap.
+#[live]
 async fn a_shorter_list_is_refused_if_the_bootstrap_follows_its_first_handshake() {
     let nodes = Cluster::start(5);
     let short_list = builder(&nodes.urls()[..3]).auto_join(false).build().expect("a lock");
@@ -66,6 +55,7 @@ async fn a_shorter_list_is_refused_if_the_bootstrap_follows_its_first_handshake(
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
+#[live]
 async fn a_node_of_another_cluster_is_named() {
     let (ours, theirs) = (Cluster::start(3), Cluster::start(3));
     warm_up(&locks(&ours)).await;
@@ -87,6 +77,7 @@ async fn a_node_of_another_cluster_is_named() {
     assert!(ours[0].votes() && theirs[0].votes(), "nothing was changed");
 }
 
+#[live]
 async fn one_server_under_two_addresses_is_refused() {
     let nodes = Cluster::start(3);
     let (duplicate, other) = (Proxy::before(&nodes[0]), Proxy::before(&nodes[1]));
@@ -112,6 +103,7 @@ async fn one_server_under_two_addresses_is_refused() {
 }
 
 /// The error must clear although the connections stay open.
+#[live]
 async fn a_size_mismatch_clears_after_the_nodes_are_wiped() {
     let nodes = Cluster::start(5);
     warm_up(&locks(&nodes)).await;
@@ -123,6 +115,7 @@ async fn a_size_mismatch_clears_after_the_nodes_are_wiped() {
     assert_token_rises(&short_list, &mut last_token).await;
 }
 
+#[live]
 async fn a_node_that_denies_info_votes_and_says_that_restarts_are_not_seen() {
     let nodes = Cluster::with(3, &Options::new().user("app on >secret ~* &* +@all -info"));
     let urls = || nodes.iter().map(|node| node.url_as("app", "secret"));
@@ -149,6 +142,7 @@ async fn a_node_that_denies_info_votes_and_says_that_restarts_are_not_seen() {
     );
 }
 
+#[live]
 async fn the_first_client_that_may_call_info_causes_one_rejoin() {
     let nodes = Cluster::with(3, &Options::new().user("app on >secret ~* &* +@all -info"));
     let denied = || {

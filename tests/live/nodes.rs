@@ -1,11 +1,8 @@
 //! Checks that the test nodes are independent, which all other live tests assume.
 
-use crate::live::support::{Cluster, Live, live_tests};
+use crate::live::support::{Cluster, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: five_independent_nodes_keep_their_own_keys]
-}
-
+#[live]
 fn five_independent_nodes_keep_their_own_keys() {
     let nodes = Cluster::start(5);
     for (i, node) in nodes.iter().enumerate() {

@@ -9,21 +9,8 @@ use redfence::lock::{LockGuard, ReleaseOutcome};
 use crate::live::checker::nodes_holding;
 use crate::live::setup::{LONG_TTL, NAME, ProxiedNodes, locks, ms, trust_restarts, warm_up};
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests,
+    Cluster, DEADLINE, Deadline, RedisServer, Restart, SHORT_DEADLINE, eventually, live,
 };
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            b74_flushed_scripts_and_a_restarted_node_go_unnoticed,
-            b75_a_holder_keeps_its_lease_when_a_node_loses_its_data,
-            b75_a_node_that_lost_its_data_does_not_allow_a_second_majority,
-            a_client_that_reached_no_node_bootstraps_the_nodes_once_they_start,
-            a_client_keeps_working_after_all_nodes_restart,
-            killed_connections_come_back_by_themselves,
-            a_connection_reset_during_a_request_costs_at_most_a_retry
-    ]
-}
 
 /// Retries an extension that fails on a connection that has just closed. The lease stays valid meanwhile.
 pub(crate) async fn extend_with_retries(guard: &LockGuard, ttl: Duration) {
@@ -34,6 +21,7 @@ pub(crate) async fn extend_with_retries(guard: &LockGuard, ttl: Duration) {
     Deadline::after(SHORT_DEADLINE).poll_every(ms(20), attempt).await;
 }
 
+#[live]
 async fn b74_flushed_scripts_and_a_restarted_node_go_unnoticed() {
     let nodes = Cluster::start(3);
     trust_restarts(&nodes).await;
@@ -57,6 +45,7 @@ async fn b74_flushed_scripts_and_a_restarted_node_go_unnoticed() {
     assert!(!released.report.to_string().contains("NOSCRIPT"), "{}", released.report);
 }
 
+#[live]
 async fn b75_a_holder_keeps_its_lease_when_a_node_loses_its_data() {
     let nodes = Cluster::start(3);
     let (holder, other) = (locks(&nodes), locks(&nodes));
@@ -71,6 +60,7 @@ async fn b75_a_holder_keeps_its_lease_when_a_node_loses_its_data() {
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::Released);
 }
 
+#[live]
 async fn b75_a_node_that_lost_its_data_does_not_allow_a_second_majority() {
     // The long lease guarantees attempts while it is held. The short one is contested until it expires.
     contest_after_data_loss(LONG_TTL, 4).await;
@@ -104,6 +94,7 @@ async fn contest_after_data_loss(ttl: Duration, max_attempts: usize) {
 }
 
 /// An attempt that reached no node must not delay a later bootstrap.
+#[live]
 async fn a_client_that_reached_no_node_bootstraps_the_nodes_once_they_start() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -114,6 +105,7 @@ async fn a_client_that_reached_no_node_bootstraps_the_nodes_once_they_start() {
     locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("fresh nodes").release().await;
 }
 
+#[live]
 async fn a_client_keeps_working_after_all_nodes_restart() {
     let nodes = Cluster::start(3);
     trust_restarts(&nodes).await;
@@ -130,6 +122,7 @@ async fn a_client_keeps_working_after_all_nodes_restart() {
     }
 }
 
+#[live]
 async fn killed_connections_come_back_by_themselves() {
     let nodes = Cluster::start(3);
     let (locks, waiter) = (locks(&nodes), locks(&nodes));
@@ -161,6 +154,7 @@ async fn assert_waiter_acquires(nodes: &Cluster, waiter: &DistributedLock, guard
     next.expect("no panic").expect("free now").release().await;
 }
 
+#[live]
 async fn a_connection_reset_during_a_request_costs_at_most_a_retry() {
     let proxied = ProxiedNodes::start(3);
     let locks = proxied.locks();

@@ -14,27 +14,8 @@ use crate::live::setup::{
     warm_up,
 };
 use crate::live::support::{
-    Cluster, DEADLINE, Live, Options, RedisServer, SHORT_DEADLINE, eventually, eventually_async, live_tests,
+    Cluster, DEADLINE, Options, RedisServer, SHORT_DEADLINE, eventually, eventually_async, live,
 };
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            o1_fifty_killed_waiters_do_not_block_a_live_one,
-            o2_short_tries_leave_no_entry_and_displace_nobody,
-            o3_waiters_keep_their_order_when_the_lists_expire,
-            o4_the_first_waiter_follows_a_holder_that_expires,
-            o5_five_hundred_waiters_are_served_in_order_at_a_flat_cost,
-            o6_a_holder_that_asks_again_goes_to_the_back,
-            o7_three_nodes_with_three_different_heads_serve_everyone,
-            paused_waiters_lose_their_turn_and_keep_their_ticket,
-            a_cancelled_waiter_passes_on_its_turn,
-            break_and_release_by_owner_wake_the_first_waiter,
-            a_client_without_the_list_excludes_and_wakes_waiters,
-            a_user_with_the_earlier_acl_waits_without_an_order,
-            inspection_names_the_live_waiters_in_order
-    ]
-}
 
 fn key(prefix: &str) -> String {
     format!("{prefix}{NAME}")
@@ -87,6 +68,7 @@ impl<'a> Waiters<'a> {
     }
 }
 
+#[live]
 async fn o1_fifty_killed_waiters_do_not_block_a_live_one() {
     let proxied = ProxiedNodes::start(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&proxied.nodes), &proxied.nodes).await;
@@ -102,6 +84,7 @@ async fn o1_fifty_killed_waiters_do_not_block_a_live_one() {
     assert_eq!(queue.wait_until_served(1).await, [50]);
 }
 
+#[live]
 async fn o2_short_tries_leave_no_entry_and_displace_nobody() {
     let nodes = diskless(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&nodes), &nodes).await;
@@ -121,6 +104,7 @@ async fn o2_short_tries_leave_no_entry_and_displace_nobody() {
     .await;
 }
 
+#[live]
 async fn o3_waiters_keep_their_order_when_the_lists_expire() {
     let nodes = diskless(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&nodes), &nodes).await;
@@ -136,6 +120,7 @@ async fn o3_waiters_keep_their_order_when_the_lists_expire() {
     assert_eq!(queue.wait_until_served(4).await, [0, 1, 2, 3]);
 }
 
+#[live]
 async fn o4_the_first_waiter_follows_a_holder_that_expires() {
     let nodes = diskless(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&nodes), &nodes).await;
@@ -147,6 +132,7 @@ async fn o4_the_first_waiter_follows_a_holder_that_expires() {
     assert_eq!(queue.wait_until_served(3).await, [0, 1, 2]);
 }
 
+#[live]
 async fn o5_five_hundred_waiters_are_served_in_order_at_a_flat_cost() {
     let nodes = diskless(3);
     let (mut queue, guard) =
@@ -164,6 +150,7 @@ async fn o5_five_hundred_waiters_are_served_in_order_at_a_flat_cost() {
     assert!(script_calls() - before <= 500 * 3 * 3, "{} scripts after entering", script_calls() - before);
 }
 
+#[live]
 async fn o6_a_holder_that_asks_again_goes_to_the_back() {
     for mode in [Mode::Fenced, Mode::Classic] {
         let nodes = diskless(3);
@@ -187,6 +174,7 @@ async fn o6_a_holder_that_asks_again_goes_to_the_back() {
     }
 }
 
+#[live]
 async fn o7_three_nodes_with_three_different_heads_serve_everyone() {
     let nodes = diskless(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&nodes), &nodes).await;
@@ -199,6 +187,7 @@ async fn o7_three_nodes_with_three_different_heads_serve_everyone() {
     assert_eq!(queue.wait_until_served(3).await.len(), 3);
 }
 
+#[live]
 async fn paused_waiters_lose_their_turn_and_keep_their_ticket() {
     let proxied = ProxiedNodes::start(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&proxied.nodes), &proxied.nodes).await;
@@ -222,6 +211,7 @@ async fn paused_waiters_lose_their_turn_and_keep_their_ticket() {
     assert_eq!(queue.wait_until_served(3).await, [0, 1, 2]);
 }
 
+#[live]
 async fn a_cancelled_waiter_passes_on_its_turn() {
     let proxied = ProxiedNodes::start(3);
     let (mut queue, guard) = Waiters::behind_holder(&locks(&proxied.nodes), &proxied.nodes).await;
@@ -241,6 +231,7 @@ async fn a_cancelled_waiter_passes_on_its_turn() {
     assert_eq!(queue.wait_until_served(1).await, [1]);
 }
 
+#[live]
 async fn break_and_release_by_owner_wake_the_first_waiter() {
     let nodes = diskless(3);
     let operator = locks(&nodes);
@@ -257,6 +248,7 @@ async fn break_and_release_by_owner_wake_the_first_waiter() {
 }
 
 /// Clients of earlier versions set the key and publish its release, but ignore the wait list.
+#[live]
 async fn a_client_without_the_list_excludes_and_wakes_waiters() {
     let nodes = diskless(3);
     let client = builder(nodes.urls()).backoff(ms(100), ms(100)).build().expect("a lock");
@@ -283,6 +275,7 @@ async fn a_client_without_the_list_excludes_and_wakes_waiters() {
     assert!(payload.starts_with(&format!("{token} ")), "{payload}");
 }
 
+#[live]
 async fn a_user_with_the_earlier_acl_waits_without_an_order() {
     let rules = "earlier on >secret ~* resetchannels &redfence:* +@all -@sortedset";
     let nodes = Cluster::with(3, &Options::new().append_only(false).user(rules));
@@ -298,6 +291,7 @@ async fn a_user_with_the_earlier_acl_waits_without_an_order() {
     unordered.await.expect("no panic").expect("served as well");
 }
 
+#[live]
 async fn inspection_names_the_live_waiters_in_order() {
     let proxied = ProxiedNodes::start(3);
     let operator = locks(&proxied.nodes);

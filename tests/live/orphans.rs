@@ -13,33 +13,14 @@ use crate::live::setup::{
     FOREVER, LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, counter, hold_everywhere, locks, ms,
     print_measurement, timed, warm_up, within_deadline,
 };
-use crate::live::support::{
-    Cluster, DEADLINE, Live, Proxy, SHORT_DEADLINE, eventually, live_tests, wait_until,
-};
+use crate::live::support::{Cluster, DEADLINE, Proxy, SHORT_DEADLINE, eventually, live, wait_until};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            b61_a_guard_dropped_outside_any_runtime_leaves_no_key,
-            b61_a_guard_that_outlives_its_runtime_is_harmless;
-        current_thread:
-            b61_a_guard_dropped_in_a_current_thread_runtime_leaves_no_key,
-            b62_an_acquire_that_is_dropped_early_leaves_no_key,
-            b63_a_set_that_arrives_after_the_release_leaves_no_key,
-            b63_a_set_on_a_connection_that_was_given_up_leaves_no_key,
-            b63_a_set_that_arrives_after_a_release_found_no_key_leaves_no_key,
-            b64_dropping_the_client_ends_no_lease_and_leaves_no_key,
-            b65_a_drain_ends_at_its_timeout;
-        multi_thread:
-            b61_a_guard_dropped_in_a_multi_thread_runtime_leaves_no_key,
-            b66_a_cancelled_wait_never_acquires_the_lock
-    ]
-}
-
+#[live]
 async fn b61_a_guard_dropped_in_a_current_thread_runtime_leaves_no_key() {
     check_drop_in_runtime().await;
 }
 
+#[live(multi_thread)]
 async fn b61_a_guard_dropped_in_a_multi_thread_runtime_leaves_no_key() {
     check_drop_in_runtime().await;
 }
@@ -64,6 +45,7 @@ fn drop_without_blocking(nodes: &Cluster, guard: LockGuard) {
     assert!(!lease.is_held(), "a copy of the lease goes on believing");
 }
 
+#[live]
 fn b61_a_guard_dropped_outside_any_runtime_leaves_no_key() {
     let nodes = Cluster::start(3);
     let runtime = runtime(tokio::runtime::Builder::new_multi_thread().worker_threads(1));
@@ -74,6 +56,7 @@ fn b61_a_guard_dropped_outside_any_runtime_leaves_no_key() {
     wait_until(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME));
 }
 
+#[live]
 fn b61_a_guard_that_outlives_its_runtime_is_harmless() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).node_timeout(FOREVER).build().expect("a lock");
@@ -94,6 +77,7 @@ fn runtime(builder: &mut tokio::runtime::Builder) -> tokio::runtime::Runtime {
     builder.enable_all().build().expect("a runtime")
 }
 
+#[live]
 async fn b62_an_acquire_that_is_dropped_early_leaves_no_key() {
     let proxied = ProxiedNodes::start(3);
     let warmed = proxied.locks();
@@ -167,6 +151,7 @@ impl LateGrant {
     }
 }
 
+#[live]
 async fn b63_a_set_that_arrives_after_the_release_leaves_no_key() {
     let late_grant = LateGrant::start(DEADLINE).await;
     late_grant.proxy.hold_requests();
@@ -181,6 +166,7 @@ async fn b63_a_set_that_arrives_after_the_release_leaves_no_key() {
     late_grant.assert_no_key_left().await;
 }
 
+#[live]
 async fn b63_a_set_on_a_connection_that_was_given_up_leaves_no_key() {
     // The client abandons the connection after a second without a reply, while the grant is still in flight.
     let late_grant = LateGrant::start(ms(500)).await;
@@ -192,6 +178,7 @@ async fn b63_a_set_on_a_connection_that_was_given_up_leaves_no_key() {
     late_grant.assert_no_key_left().await;
 }
 
+#[live]
 async fn b63_a_set_that_arrives_after_a_release_found_no_key_leaves_no_key() {
     let late_grant = LateGrant::start(DEADLINE).await;
     late_grant.proxy.drop_requests();
@@ -210,6 +197,7 @@ async fn b63_a_set_that_arrives_after_a_release_found_no_key_leaves_no_key() {
     assert_eq!(late_grant.nodes.count_with(NAME, "somebody else"), 2, "another's keys were touched");
 }
 
+#[live]
 async fn b64_dropping_the_client_ends_no_lease_and_leaves_no_key() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -228,6 +216,7 @@ async fn b64_dropping_the_client_ends_no_lease_and_leaves_no_key() {
     eventually(SHORT_DEADLINE, || held() == [0, 0, 0]).await;
 }
 
+#[live]
 async fn b65_a_drain_ends_at_its_timeout() {
     let proxied = ProxiedNodes::start(3);
     let locks = proxied.locks();
@@ -246,6 +235,7 @@ async fn b65_a_drain_ends_at_its_timeout() {
     assert!(!proxied.nodes.exists_anywhere(NAME));
 }
 
+#[live(multi_thread)]
 async fn b66_a_cancelled_wait_never_acquires_the_lock() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);

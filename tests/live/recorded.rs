@@ -9,14 +9,7 @@ use redfence_proto::session::Config;
 use redfence_proto::{Output, Owner, Session};
 
 use crate::live::setup::{LONG_TTL, NAME, ProxiedNodes, bootstrap, ms, print_measurement};
-use crate::live::support::{DEADLINE, Live, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        multi_thread:
-            replayed_attempts_produce_the_recorded_outputs;
-    ]
-}
+use crate::live::support::{DEADLINE, live};
 
 /// Replays every attempt while it is being recorded.
 #[derive(Debug, Default)]
@@ -68,6 +61,7 @@ impl Recorder for ReplayRecorder {
     }
 }
 
+#[live(multi_thread)]
 async fn replayed_attempts_produce_the_recorded_outputs() {
     const HOLDS_PER_WORKER: u32 = 15;
     let proxied = ProxiedNodes::start(5);

@@ -15,29 +15,9 @@ use crate::live::joins::without_persistence;
 use crate::live::nodes_restart::extend_with_retries;
 use crate::live::setup::{LONG_TTL, NAME, assert_held, builder, epoch, hold_everywhere, warm_up};
 use crate::live::support::{
-    Cluster, Live, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, eventually, live_tests, log,
+    Cluster, Options, Proxy, RedisServer, Restart, SHORT_DEADLINE, eventually, live, log, require_redis_cli,
 };
 use crate::live::tokens::assert_token_rises;
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied,
-            a_lock_released_while_a_node_was_down_does_not_come_back,
-            a_release_removes_a_key_that_a_rejoin_copied,
-            held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client,
-            granted_ttls_are_recorded_and_refused_ones_are_not,
-            a_ttl_is_recorded_again_after_the_records_were_replaced,
-            a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all,
-            a_holder_cannot_undo_a_break_that_missed_a_node,
-            inspection_writes_nothing_and_shows_the_wait,
-            a_newer_node_record_is_refused_and_left_untouched,
-            the_floor_is_raised_under_a_held_lock,
-            counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots,
-            a_backup_is_logged_as_the_cause_of_a_rejoin,
-            an_acl_without_other_keys_scan_or_time_still_recovers
-    ]
-}
 
 const DAY: Duration = Duration::from_secs(86_400);
 const MAX_REJOIN_WAIT: Duration = Duration::from_millis(500);
@@ -67,6 +47,7 @@ fn record(node: &RedisServer) -> BTreeMap<String, String> {
     node.ask(&["HGETALL", NODE_RECORD])
 }
 
+#[live]
 async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copied() {
     let nodes = volatile_nodes();
     let _guard = hold(&client(&nodes), NAME).await;
@@ -89,6 +70,7 @@ async fn day_long_locks_survive_the_loss_of_each_node_and_other_data_is_not_copi
     assert_held(&nodes, "many/2500").await;
 }
 
+#[live]
 async fn a_lock_released_while_a_node_was_down_does_not_come_back() {
     let nodes = volatile_nodes();
     let locks = client(&nodes);
@@ -102,6 +84,7 @@ async fn a_lock_released_while_a_node_was_down_does_not_come_back() {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
+#[live]
 async fn a_release_removes_a_key_that_a_rejoin_copied() {
     let nodes = volatile_nodes();
     warm_up(&client(&nodes)).await;
@@ -114,6 +97,7 @@ async fn a_release_removes_a_key_that_a_rejoin_copied() {
     assert!(locks.drain(SHORT_DEADLINE).await && !nodes.exists_anywhere(NAME));
 }
 
+#[live]
 async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_no_client() {
     let nodes = Cluster::start(3);
     let connect = || short_wait_builder(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
@@ -154,6 +138,7 @@ async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_n
     assert_held(&nodes, NAME).await;
 }
 
+#[live]
 async fn granted_ttls_are_recorded_and_refused_ones_are_not() {
     let nodes = volatile_nodes();
     let locks = builder(nodes.urls()).ttl(DAY).build().expect("a lock");
@@ -166,6 +151,7 @@ async fn granted_ttls_are_recorded_and_refused_ones_are_not() {
     assert!(ttl_is_recorded());
 }
 
+#[live]
 async fn a_ttl_is_recorded_again_after_the_records_were_replaced() {
     let nodes = volatile_nodes();
     let locks = client(&nodes);
@@ -176,6 +162,7 @@ async fn a_ttl_is_recorded_again_after_the_records_were_replaced() {
     assert!(nodes.iter().filter(|node| record(node)["ttl"] == "86400000").count() >= 2);
 }
 
+#[live]
 async fn a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all() {
     let nodes = volatile_nodes();
     let connect = || short_wait_builder(&nodes).max_rejoin_wait(DAY).build().expect("a lock");
@@ -198,6 +185,7 @@ async fn a_client_that_notices_a_total_data_loss_starts_a_quarantine_for_all() {
     tokio::join!(assert_quarantined(&old_client), check_new_client);
 }
 
+#[live]
 async fn a_holder_cannot_undo_a_break_that_missed_a_node() {
     let nodes = volatile_nodes();
     let (holder_proxies, operator_proxies) = (Proxy::before_each(&nodes), Proxy::before_each(&nodes));
@@ -214,6 +202,7 @@ async fn a_holder_cannot_undo_a_break_that_missed_a_node() {
     assert!(!nodes[1].exists(NAME));
 }
 
+#[live]
 async fn inspection_writes_nothing_and_shows_the_wait() {
     let nodes = Cluster::start(3);
     warm_up(&client(&nodes)).await;
@@ -233,6 +222,7 @@ async fn inspection_writes_nothing_and_shows_the_wait() {
     );
 }
 
+#[live]
 async fn a_newer_node_record_is_refused_and_left_untouched() {
     let nodes = volatile_nodes();
     warm_up(&client(&nodes)).await;
@@ -249,6 +239,7 @@ async fn a_newer_node_record_is_refused_and_left_untouched() {
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
+#[live]
 async fn the_floor_is_raised_under_a_held_lock() {
     let nodes = volatile_nodes();
     let (locks, floor) = (builder(nodes.urls()).ttl(DAY).build().expect("a lock"), 1 << 52);
@@ -264,6 +255,7 @@ async fn the_floor_is_raised_under_a_held_lock() {
     }
 }
 
+#[live]
 async fn counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots() {
     let nodes = volatile_nodes();
     let (locks, mut last_token) = (client(&nodes), 1 << 52);
@@ -278,6 +270,7 @@ async fn counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots() {
     assert!(format!("{lines:?}").contains("ahead of every clock"), "{lines:?}");
 }
 
+#[live(needs = require_redis_cli)]
 async fn a_backup_is_logged_as_the_cause_of_a_rejoin() {
     let nodes = Cluster::with(3, &without_persistence().config("repl-diskless-sync-delay", "0"));
     warm_up(&client(&nodes)).await;
@@ -289,6 +282,7 @@ async fn a_backup_is_logged_as_the_cause_of_a_rejoin() {
     assert!(format!("{lines:?}").contains("its replication id changed"), "{lines:?}");
 }
 
+#[live]
 async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
     for rules in ["~redfence:* ~warm-up +@all", "~* +@all -scan -time"] {
         let nodes = Cluster::with(3, &Options::new().user(&format!("app on >secret &* {rules}")));

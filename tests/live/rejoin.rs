@@ -14,23 +14,11 @@ use crate::live::setup::{
     locks, ms, print_measurement, timed, warm_up, within_deadline,
 };
 use crate::live::support::{
-    Cluster, Deadline, Live, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually, live_tests, soak,
+    Cluster, Deadline, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually, live, soak,
 };
 use crate::live::tokens::assert_token_rises;
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_rejoin_reads_none_of_many_other_keys,
-            a_rolling_restart_refuses_no_lock_and_ends_no_lease,
-            a_node_that_is_out_of_memory_stops_no_rejoin,
-            a_node_that_refuses_all_writes_stops_no_rejoin,
-            application_keys_that_look_like_locks_are_never_touched,
-            a_node_with_other_data_under_a_held_locks_name_rejoins_after_the_release,
-            a_release_that_missed_a_node_stays_released_after_two_restarts
-    ]
-}
-
+#[live]
 async fn a_rejoin_reads_none_of_many_other_keys() {
     let (nodes, other_keys) = (diskless(3), soak(10_000, 500_000));
     nodes.iter().for_each(|node| node.ask::<()>(&["DEBUG", "POPULATE", &other_keys.to_string()]));
@@ -48,6 +36,7 @@ async fn a_rejoin_reads_none_of_many_other_keys() {
     }
 }
 
+#[live]
 async fn a_rolling_restart_refuses_no_lock_and_ends_no_lease() {
     for restart in [Restart::KeepData, Restart::Empty] {
         let nodes = Cluster::start(3);
@@ -77,10 +66,12 @@ async fn a_rolling_restart_refuses_no_lock_and_ends_no_lease() {
     }
 }
 
+#[live]
 async fn a_node_that_is_out_of_memory_stops_no_rejoin() {
     rejoins_beside_a_faulty_node("maxmemory", "OOM").await;
 }
 
+#[live]
 async fn a_node_that_refuses_all_writes_stops_no_rejoin() {
     rejoins_beside_a_faulty_node("min-replicas-to-write", "NOREPLICAS").await;
 }
@@ -122,6 +113,7 @@ async fn rejoins_beside_a_faulty_node(setting: &str, refusal: &str) {
     assert_eq!(BTreeSet::from_iter(nodes.each(epoch)).len(), 1);
 }
 
+#[live]
 async fn application_keys_that_look_like_locks_are_never_touched() {
     let nodes = Cluster::start(3);
     let connect = || builder(nodes.urls()).max_rejoin_wait(ms(100)).build().expect("a lock");
@@ -154,6 +146,7 @@ async fn application_keys_that_look_like_locks_are_never_touched() {
     assert_eq!(nodes.each(data), before);
 }
 
+#[live]
 async fn a_node_with_other_data_under_a_held_locks_name_rejoins_after_the_release() {
     let nodes = diskless(3);
     let (locks, mut last_token) = (locks(&nodes), 0);
@@ -178,6 +171,7 @@ async fn a_node_with_other_data_under_a_held_locks_name_rejoins_after_the_releas
     assert_eq!(nodes[2].get("held").as_deref(), Some("other data"));
 }
 
+#[live]
 async fn a_release_that_missed_a_node_stays_released_after_two_restarts() {
     for release_by in ["guard", "portable", "owner"] {
         let proxied = ProxiedNodes::start(3);

@@ -15,30 +15,9 @@ use crate::live::setup::{
     FOREVER, LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, hold_everywhere, locks, ms, print_measurement,
     timed, wait_for_key_expiry, warm_up, within_deadline,
 };
-use crate::live::support::{Cluster, Live, Proxy, RedisServer, SHORT_DEADLINE, eventually, live_tests};
+use crate::live::support::{Cluster, Proxy, RedisServer, SHORT_DEADLINE, eventually, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            b46_a_late_release_leaves_the_successors_lock_alone,
-            b47_tasks_of_one_thread_do_not_free_each_others_lock,
-            b49_releasing_an_expired_lock_answers_at_once,
-            b53_a_release_whose_replies_were_lost_still_reports_released,
-            b54_releasing_a_lock_that_is_not_held_is_reported_and_changes_nothing,
-            b55_run_returns_the_error_of_the_work_although_no_node_replies,
-            b56_the_same_client_locks_again_after_an_expiry,
-            b57_a_cancelled_release_ends_the_lease_and_continues_in_the_background,
-            b58_nothing_is_touched_but_the_lock_and_the_node_record,
-            b58b_an_error_in_the_work_releases_at_once,
-            the_next_acquisition_finds_no_old_key_at_a_slow_node;
-        multi_thread:
-            b48_every_acquisition_has_its_own_owner_value,
-            b50_a_release_around_the_expiry_is_released_or_not_held,
-            b52_a_node_that_hung_during_the_release_is_cleared_when_it_wakes,
-            b58b_a_panic_in_the_work_releases_at_once
-    ]
-}
-
+#[live]
 async fn the_next_acquisition_finds_no_old_key_at_a_slow_node() {
     let proxied = ProxiedNodes::start(3);
     let locks = proxied.locks();
@@ -53,12 +32,14 @@ async fn the_next_acquisition_finds_no_old_key_at_a_slow_node() {
     }
 }
 
+#[live]
 async fn b46_a_late_release_leaves_the_successors_lock_alone() {
     let nodes = Cluster::start(5);
     let (a, b) = (locks(&nodes), locks(&nodes));
     late_release_is_harmless(&nodes, &a, &b).await;
 }
 
+#[live]
 async fn b47_tasks_of_one_thread_do_not_free_each_others_lock() {
     let nodes = Cluster::start(3);
     let shared = locks(&nodes);
@@ -85,6 +66,7 @@ async fn late_release_is_harmless(nodes: &Cluster, a: &DistributedLock, b: &Dist
     assert_eq!(second.release().await.outcome, ReleaseOutcome::Released);
 }
 
+#[live(multi_thread)]
 async fn b48_every_acquisition_has_its_own_owner_value() {
     let nodes = Cluster::start(3);
     let (a, b) = (locks(&nodes), locks(&nodes));
@@ -107,6 +89,7 @@ async fn b48_every_acquisition_has_its_own_owner_value() {
     assert_eq!(owners.len(), 60);
 }
 
+#[live]
 async fn b49_releasing_an_expired_lock_answers_at_once() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).node_timeout(FOREVER).build().expect("a lock");
@@ -120,6 +103,7 @@ async fn b49_releasing_an_expired_lock_answers_at_once() {
     assert!(drained, "it went on releasing what is not held for {elapsed:?}");
 }
 
+#[live(multi_thread)]
 async fn b50_a_release_around_the_expiry_is_released_or_not_held() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -156,6 +140,7 @@ async fn b50_a_release_around_the_expiry_is_released_or_not_held() {
     );
 }
 
+#[live(multi_thread)]
 async fn b52_a_node_that_hung_during_the_release_is_cleared_when_it_wakes() {
     let nodes = Cluster::start(3);
     bootstrap(&nodes).await;
@@ -175,6 +160,7 @@ async fn b52_a_node_that_hung_during_the_release_is_cleared_when_it_wakes() {
     }
 }
 
+#[live]
 async fn b53_a_release_whose_replies_were_lost_still_reports_released() {
     let proxied = ProxiedNodes::start(3);
     let locks = proxied.locks();
@@ -190,6 +176,7 @@ async fn b53_a_release_whose_replies_were_lost_still_reports_released() {
     assert_eq!(released.outcome, ReleaseOutcome::Released, "{}", released.report);
 }
 
+#[live]
 async fn b54_releasing_a_lock_that_is_not_held_is_reported_and_changes_nothing() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -211,6 +198,7 @@ async fn b54_releasing_a_lock_that_is_not_held_is_reported_and_changes_nothing()
     assert_eq!(late.outcome, ReleaseOutcome::NotHeld, "{}", late.report);
 }
 
+#[live]
 async fn b55_run_returns_the_error_of_the_work_although_no_node_replies() {
     for fault in [Proxy::cut, Proxy::black_hole] {
         let proxied = ProxiedNodes::start(3);
@@ -224,6 +212,7 @@ async fn b55_run_returns_the_error_of_the_work_although_no_node_replies() {
     }
 }
 
+#[live]
 async fn b56_the_same_client_locks_again_after_an_expiry() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -238,6 +227,7 @@ async fn b56_the_same_client_locks_again_after_an_expiry() {
     }
 }
 
+#[live]
 async fn b57_a_cancelled_release_ends_the_lease_and_continues_in_the_background() {
     let proxied = ProxiedNodes::start(3);
     bootstrap(&proxied.nodes).await;
@@ -262,6 +252,7 @@ async fn b57_a_cancelled_release_ends_the_lease_and_continues_in_the_background(
     eventually(SHORT_DEADLINE, || !proxied.nodes.exists_anywhere(NAME)).await;
 }
 
+#[live]
 async fn b58_nothing_is_touched_but_the_lock_and_the_node_record() {
     let nodes = Cluster::start(3);
     nodes.each(write_application_data);
@@ -328,6 +319,7 @@ fn other_database_size(node: &RedisServer) -> usize {
     redis::cmd("DBSIZE").query(&mut other).expect("an answer")
 }
 
+#[live]
 async fn b58b_an_error_in_the_work_releases_at_once() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -344,6 +336,7 @@ async fn b58b_an_error_in_the_work_releases_at_once() {
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
 }
 
+#[live(multi_thread)]
 async fn b58b_a_panic_in_the_work_releases_at_once() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);

@@ -10,19 +10,11 @@ use crate::live::setup::{
     LONG_TTL, NAME, bootstrap, builder, diskless, epoch, hold_everywhere, locks, wait_for_all_nodes,
 };
 use crate::live::support::{
-    Cluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, eventually, eventually_async, live_tests,
+    Cluster, Options, RedisServer, Restart, SHORT_DEADLINE, eventually, eventually_async, live,
 };
 use crate::live::tokens::assert_token_rises;
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_replaced_node_never_votes_again,
-            the_originals_of_promoted_replicas_grant_nothing,
-            a_node_back_from_an_old_dump_at_its_own_address_rejoins
-    ]
-}
-
+#[live]
 async fn a_replaced_node_never_votes_again() {
     let servers = Cluster::start(4);
     let [a, b, c, d] = [0, 1, 2, 3].map(|index: usize| &servers[index]);
@@ -68,6 +60,7 @@ async fn a_replaced_node_never_votes_again() {
     }
 }
 
+#[live]
 async fn the_originals_of_promoted_replicas_grant_nothing() {
     let options = Options::new().append_only(false).config("repl-diskless-sync-delay", "0");
     let (originals, copies) = (Cluster::with(3, &options), Cluster::with(3, &options));
@@ -107,6 +100,7 @@ async fn the_originals_of_promoted_replicas_grant_nothing() {
     assert!(copies.iter().all(RedisServer::votes));
 }
 
+#[live]
 async fn a_node_back_from_an_old_dump_at_its_own_address_rejoins() {
     let nodes = diskless(3);
     let (locks, mut last_token) = (locks(&nodes), 0);

@@ -8,20 +8,11 @@ use redfence::lock::report::NodeAnswer;
 use crate::live::checker::{count_extensions, count_grants, nodes_holding};
 use crate::live::clock::TestClock;
 use crate::live::setup::{NAME, ProxiedNodes, builder, ms, wait_for_all_nodes, warm_up};
-use crate::live::support::{Cluster, DEADLINE, Flow, Live, Proxy, SHORT_DEADLINE, eventually, live_tests};
+use crate::live::support::{Cluster, DEADLINE, Flow, Proxy, SHORT_DEADLINE, eventually, live};
 
 const TTL: Duration = Duration::from_secs(600);
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![current_thread:
-        a_new_holder_restores_a_missing_key_without_an_extension,
-        a_node_refuses_a_restoration_after_the_lease_has_ended,
-        an_automatic_holder_restores_its_key_as_soon_as_a_node_is_back,
-        a_release_under_another_name_leaves_the_lease_alone,
-        an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_fails,
-    ]
-}
-
+#[live]
 async fn a_new_holder_restores_a_missing_key_without_an_extension() {
     for cause in ["a rival's key", "a cut link"] {
         let (proxied, clock) = (ProxiedNodes::start(3), TestClock::start());
@@ -51,6 +42,7 @@ async fn a_new_holder_restores_a_missing_key_without_an_extension() {
     }
 }
 
+#[live]
 async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
     for meanwhile in ["nothing", "release", "break"] {
         let nodes = Cluster::start(3);
@@ -94,6 +86,7 @@ async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
     }
 }
 
+#[live]
 async fn an_automatic_holder_restores_its_key_as_soon_as_a_node_is_back() {
     let proxied = ProxiedNodes::start(3);
     let locks = proxied.builder().ttl(TTL).build().expect("a lock");
@@ -108,6 +101,7 @@ async fn an_automatic_holder_restores_its_key_as_soon_as_a_node_is_back() {
     eventually(SHORT_DEADLINE, || nodes_holding(&proxied.nodes, &guard) == 3).await;
 }
 
+#[live]
 async fn a_release_under_another_name_leaves_the_lease_alone() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).ttl(TTL).build().expect("a lock");
@@ -117,6 +111,7 @@ async fn a_release_under_another_name_leaves_the_lease_alone() {
     guard.extend(TTL).await.expect("no node has a tombstone");
 }
 
+#[live]
 async fn an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_fails() {
     let proxied = ProxiedNodes::start(3);
     let (holder, operator) = (builder(proxied.nodes.urls()).ttl(TTL), proxied.builder());

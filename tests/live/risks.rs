@@ -4,16 +4,7 @@ use redfence::{DistributedLock, Mode};
 
 use crate::live::clock::TestClock;
 use crate::live::setup::{LONG_TTL, builder, diskless, locks, trust_restarts, wait_for_all_nodes, warm_up};
-use crate::live::support::{Cluster, Live, Options, Restart, SHORT_DEADLINE, eventually, live_tests, log};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            each_risk_is_logged_once_per_node,
-            a_denied_check_is_not_repeated,
-            only_an_empty_server_that_takes_a_seat_is_a_warning
-    ]
-}
+use crate::live::support::{Cluster, Options, Restart, SHORT_DEADLINE, eventually, live, log};
 
 /// Skips to the client's next check of the nodes. The skip also makes their clocks look slow.
 async fn check_again(locks: &DistributedLock, clock: &TestClock) {
@@ -22,6 +13,7 @@ async fn check_again(locks: &DistributedLock, clock: &TestClock) {
     assert!(locks.drain(SHORT_DEADLINE).await);
 }
 
+#[live]
 async fn each_risk_is_logged_once_per_node() {
     let nodes = Cluster::start(3);
     let enable_eviction = |node: usize| {
@@ -51,6 +43,7 @@ async fn each_risk_is_logged_once_per_node() {
     assert_eq!(warning_counts(), [4, 2, 2, 3], "{lines:?}");
 }
 
+#[live]
 async fn a_denied_check_is_not_repeated() {
     let nodes = Cluster::with(3, &Options::new().user("app on >secret ~* &* +@all -config"));
     trust_restarts(&nodes).await;
@@ -63,6 +56,7 @@ async fn a_denied_check_is_not_repeated() {
     assert!(errors.lines().any(|line| line == "errorstat_NOPERM:count=1"), "{errors}");
 }
 
+#[live]
 async fn only_an_empty_server_that_takes_a_seat_is_a_warning() {
     let (nodes, (lines, _log_guard)) = (diskless(3), log::listen());
     warm_up(&locks(&nodes)).await;

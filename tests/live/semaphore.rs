@@ -14,24 +14,7 @@ use crate::live::clock::TestClock;
 use crate::live::setup::{
     LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, diskless, locks, ms, wait_for_all_nodes, warm_up,
 };
-use crate::live::support::{Cluster, DEADLINE, Live, Proxy, Restart, SHORT_DEADLINE, eventually, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            s1_three_clients_that_each_miss_another_node_share_two_permits,
-            s2_a_client_whose_clock_is_ahead_evicts_nobody,
-            s3_a_short_ttl_shortens_no_other_permit,
-            s4_a_dead_holders_permit_returns_and_a_working_one_stays,
-            s5_releasing_a_lost_permit_adds_no_capacity,
-            s6_simultaneous_releases_wake_as_many_waiters,
-            s7_another_size_is_an_error_and_a_wiped_node_adds_no_permit,
-            waiters_are_served_in_order_and_a_holder_that_asks_again_is_last,
-            the_last_of_many_permits_takes_one_read_and_one_attempt,
-            simultaneous_callers_that_do_not_wait_take_every_permit,
-            sizes_and_names_that_cannot_work_are_refused
-    ]
-}
+use crate::live::support::{Cluster, DEADLINE, Proxy, Restart, SHORT_DEADLINE, eventually, live};
 
 async fn take_permit(locks: &DistributedLock, permits: u32) -> LockGuard {
     let guard = locks.semaphore(NAME, permits).timeout(SHORT_DEADLINE).acquire().await.expect("a permit");
@@ -65,6 +48,7 @@ async fn wait_for_permit(waiter: JoinHandle<LockGuard>) -> LockGuard {
     tokio::time::timeout(SHORT_DEADLINE, waiter).await.expect("woken").expect("no panic")
 }
 
+#[live]
 async fn s1_three_clients_that_each_miss_another_node_share_two_permits() {
     let nodes = diskless(3);
     bootstrap(&nodes).await;
@@ -80,6 +64,7 @@ async fn s1_three_clients_that_each_miss_another_node_share_two_permits() {
     assert_eq!(permits, [Some(0), Some(1), None]);
 }
 
+#[live]
 async fn s2_a_client_whose_clock_is_ahead_evicts_nobody() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
@@ -92,6 +77,7 @@ async fn s2_a_client_whose_clock_is_ahead_evicts_nobody() {
     }
 }
 
+#[live]
 async fn s3_a_short_ttl_shortens_no_other_permit() {
     let nodes = diskless(3);
     let client = locks(&nodes);
@@ -113,6 +99,7 @@ async fn s3_a_short_ttl_shortens_no_other_permit() {
     assert_eq!(take_permit(&client, 2).await.permit(), short.permit());
 }
 
+#[live]
 async fn s4_a_dead_holders_permit_returns_and_a_working_one_stays() {
     let nodes = diskless(3);
     let (client, ttl) = (locks(&nodes), ms(4_000));
@@ -125,6 +112,7 @@ async fn s4_a_dead_holders_permit_returns_and_a_working_one_stays() {
     assert_full(&client, 2).await;
 }
 
+#[live]
 async fn s5_releasing_a_lost_permit_adds_no_capacity() {
     let nodes = diskless(3);
     let client = locks(&nodes);
@@ -142,6 +130,7 @@ async fn s5_releasing_a_lost_permit_adds_no_capacity() {
     successor.extend(LONG_TTL).await.expect("still held");
 }
 
+#[live]
 async fn s6_simultaneous_releases_wake_as_many_waiters() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
@@ -155,6 +144,7 @@ async fn s6_simultaneous_releases_wake_as_many_waiters() {
     );
 }
 
+#[live]
 async fn s7_another_size_is_an_error_and_a_wiped_node_adds_no_permit() {
     let nodes = diskless(3);
     bootstrap(&nodes).await;
@@ -171,6 +161,7 @@ async fn s7_another_size_is_an_error_and_a_wiped_node_adds_no_permit() {
     assert_eq!(take_permit(&client, 3).await.permit(), Some(0), "an idle semaphore can be resized");
 }
 
+#[live]
 async fn waiters_are_served_in_order_and_a_holder_that_asks_again_is_last() {
     let nodes = diskless(3);
     let holder = locks(&nodes);
@@ -188,6 +179,7 @@ async fn waiters_are_served_in_order_and_a_holder_that_asks_again_is_last() {
     }
 }
 
+#[live]
 async fn the_last_of_many_permits_takes_one_read_and_one_attempt() {
     let proxied = ProxiedNodes::start(3);
     let (holder, client) = (locks(&proxied.nodes), proxied.locks());
@@ -213,6 +205,7 @@ async fn the_last_of_many_permits_takes_one_read_and_one_attempt() {
     );
 }
 
+#[live]
 async fn simultaneous_callers_that_do_not_wait_take_every_permit() {
     let nodes = diskless(3);
     let clients: Vec<_> = (0..12).map(|_| locks(&nodes)).collect();
@@ -227,6 +220,7 @@ async fn simultaneous_callers_that_do_not_wait_take_every_permit() {
     }
 }
 
+#[live]
 async fn sizes_and_names_that_cannot_work_are_refused() {
     let client = builder(["redis://127.0.0.1:1"]).allow_weak_quorum(true).build().expect("a lock");
     for given in [0, 1_025] {

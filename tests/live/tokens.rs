@@ -10,43 +10,19 @@ use redfence::lock::{Inspection, LostReason, ReleaseOutcome};
 use redfence::{DistributedLock, NodeId};
 use redfence_proto::scripts::NODE_RECORD;
 
-use crate::live::checker::{nodes_holding, soak};
+use crate::live::checker::nodes_holding;
 use crate::live::clock::TestClock;
 use crate::live::setup::{
     LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, counter, counter_field, diskless, locks, ms,
     print_measurement, trust_restarts, warm_up,
 };
 use crate::live::support::{
-    Cluster, Condition, DEADLINE, Flow, Live, Options, RedisServer, Restart, SHORT_DEADLINE, Stopwatch,
-    eventually, live_tests,
+    Cluster, Condition, DEADLINE, Flow, Options, RedisServer, Restart, SHORT_DEADLINE, Stopwatch, eventually,
+    live, soak,
 };
 
 /// The largest counter that a node stores.
 const MAX_COUNTER: u64 = (1 << 53) - 1;
-
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        current_thread:
-            p2_one_counter_far_ahead_is_not_forgotten_when_its_node_is_gone,
-            p7_failed_confirm_rounds_lower_no_counter_and_reuse_no_token,
-            p8_counters_are_stored_as_integers_and_fail_at_their_maximum,
-            p9_the_token_stays_the_same_through_extensions,
-            b78_released_locks_leave_only_counters_in_the_node_record,
-            b79_a_stale_holder_keeps_its_own_token,
-            b80_another_client_sees_who_holds_the_lock_and_for_how_long,
-            b81_an_unreachable_node_does_not_make_a_held_lock_look_free;
-        multi_thread:
-            b77_a_hundred_parallel_acquisitions_use_every_node_once
-    ];
-    let long = live_tests![
-        current_thread:
-            p1_tokens_rise_while_a_random_node_of_three_is_frozen,
-            tokens_rise_while_random_nodes_are_frozen_killed_and_restarted
-    ];
-    let limit = Duration::from_secs(soak(180, 3600));
-    tests.extend(long.into_iter().map(|test| test.within(limit)));
-    tests
-}
 
 /// Acquires and releases the lock. Checks that the token exceeds `last_token`, and stores it there.
 pub(crate) async fn assert_token_rises(locks: &DistributedLock, last_token: &mut u64) {
@@ -61,6 +37,7 @@ pub(crate) async fn assert_token_rises(locks: &DistributedLock, last_token: &mut
     assert!(released.outcome != ReleaseOutcome::NotHeld || expired, "{}", released.report);
 }
 
+#[live(within = Duration::from_secs(soak(180, 3600)))]
 async fn p1_tokens_rise_while_a_random_node_of_three_is_frozen() {
     let nodes = diskless(3);
     // A node that has just resumed may still hold an old key when the next one freezes. A short node timeout
@@ -79,6 +56,7 @@ async fn p1_tokens_rise_while_a_random_node_of_three_is_frozen() {
     print_measurement("P1", "rounds, all tokens rising", rounds);
 }
 
+#[live(within = Duration::from_secs(soak(180, 3600)))]
 async fn tokens_rise_while_random_nodes_are_frozen_killed_and_restarted() {
     let nodes = Cluster::with(5, &Options::new().in_memory());
     bootstrap(&nodes).await;
@@ -123,6 +101,7 @@ async fn tokens_rise_while_random_nodes_are_frozen_killed_and_restarted() {
     );
 }
 
+#[live]
 async fn p2_one_counter_far_ahead_is_not_forgotten_when_its_node_is_gone() {
     let nodes = Cluster::start(3);
     trust_restarts(&nodes).await;
@@ -141,6 +120,7 @@ async fn p2_one_counter_far_ahead_is_not_forgotten_when_its_node_is_gone() {
     assert_token_rises(&b, &mut last_token).await;
 }
 
+#[live]
 async fn p7_failed_confirm_rounds_lower_no_counter_and_reuse_no_token() {
     let proxied = ProxiedNodes::start(3);
     let clock = TestClock::start();
@@ -188,6 +168,7 @@ async fn p7_failed_confirm_rounds_lower_no_counter_and_reuse_no_token() {
     assert_token_rises(&direct, &mut largest).await;
 }
 
+#[live]
 async fn p8_counters_are_stored_as_integers_and_fail_at_their_maximum() {
     let nodes = Cluster::start(3);
     let (a, b) = (locks(&nodes), locks(&nodes));
@@ -221,6 +202,7 @@ async fn p8_counters_are_stored_as_integers_and_fail_at_their_maximum() {
     a.try_acquire("another resource").await.expect("it has numbers of its own").release().await;
 }
 
+#[live]
 async fn p9_the_token_stays_the_same_through_extensions() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -237,6 +219,7 @@ async fn p9_the_token_stays_the_same_through_extensions() {
     guard.release().await;
 }
 
+#[live(multi_thread)]
 async fn b77_a_hundred_parallel_acquisitions_use_every_node_once() {
     const NAMES: usize = 1_000;
     let nodes = Cluster::with(5, &Options::new().append_only(false));
@@ -269,6 +252,7 @@ async fn b77_a_hundred_parallel_acquisitions_use_every_node_once() {
     eventually(SHORT_DEADLINE, || held() == [0; 5]).await;
 }
 
+#[live]
 async fn b78_released_locks_leave_only_counters_in_the_node_record() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -286,6 +270,7 @@ async fn b78_released_locks_leave_only_counters_in_the_node_record() {
     );
 }
 
+#[live]
 async fn b79_a_stale_holder_keeps_its_own_token() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -299,6 +284,7 @@ async fn b79_a_stale_holder_keeps_its_own_token() {
     assert_eq!(stale.remaining(), Duration::ZERO);
 }
 
+#[live]
 async fn b80_another_client_sees_who_holds_the_lock_and_for_how_long() {
     let nodes = Cluster::start(3);
     let (holder, inspector) = (locks(&nodes), locks(&nodes));
@@ -326,6 +312,7 @@ async fn b80_another_client_sees_who_holds_the_lock_and_for_how_long() {
     assert_eq!(free.count(is_free), 3, "{free:?}");
 }
 
+#[live]
 async fn b81_an_unreachable_node_does_not_make_a_held_lock_look_free() {
     let nodes = Cluster::start(3);
     let (holder, inspector) = (locks(&nodes), locks(&nodes));

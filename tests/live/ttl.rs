@@ -10,38 +10,17 @@ use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence_proto::Timestamp;
 
-use crate::live::checker::{TtlBounds, library_panics, nodes_holding, soak};
+use crate::live::checker::{TtlBounds, library_panics, nodes_holding};
 use crate::live::child;
 use crate::live::setup::{
     LONG_TTL, NAME, builder, diskless, locks, ms, print_measurement, wait_for_key_expiry, warm_up,
 };
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, Options, RedisServer, SHORT_DEADLINE, Stopwatch, eventually,
-    eventually_async, live_tests, require_own_clock,
+    Cluster, DEADLINE, Deadline, Options, RedisServer, SHORT_DEADLINE, Stopwatch, eventually,
+    eventually_async, live, require_own_clock, soak,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    let mut tests = live_tests![
-        sync:
-            b23_a_client_killed_at_any_moment_leaves_no_key_without_ttl;
-        current_thread:
-            b21_a_ttl_is_kept_to_the_millisecond_or_refused,
-            b26b_acquire_and_extend_read_the_ttl_in_the_same_unit;
-        multi_thread:
-            b18_tiny_ttls_are_refused_or_leave_less_validity_than_ttl,
-            b19_auto_extension_works_with_a_small_ttl_and_refuses_a_tiny_one,
-            b20_a_ttl_is_not_rounded_to_whole_seconds,
-            b25_a_client_with_a_wrong_wall_clock_sets_the_right_ttl,
-            b26_a_ttl_of_a_quarter_of_a_second_is_honoured;
-    ];
-    let clock_tests = live_tests![
-        multi_thread:
-            b24_the_lock_tolerates_a_node_whose_clock_is_or_steps_an_hour_ahead;
-    ];
-    tests.extend(clock_tests.into_iter().map(|test| test.needing(require_own_clock)));
-    tests
-}
-
+#[live(multi_thread)]
 async fn b18_tiny_ttls_are_refused_or_leave_less_validity_than_ttl() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -77,6 +56,7 @@ async fn b18_tiny_ttls_are_refused_or_leave_less_validity_than_ttl() {
     assert_eq!(library_panics(), panics);
 }
 
+#[live(multi_thread)]
 async fn b19_auto_extension_works_with_a_small_ttl_and_refuses_a_tiny_one() {
     let nodes = diskless(3);
     let client = locks(&nodes);
@@ -104,6 +84,7 @@ async fn b19_auto_extension_works_with_a_small_ttl_and_refuses_a_tiny_one() {
     assert_eq!(library_panics(), panics);
 }
 
+#[live(multi_thread)]
 async fn b20_a_ttl_is_not_rounded_to_whole_seconds() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -128,6 +109,7 @@ async fn b20_a_ttl_is_not_rounded_to_whole_seconds() {
     }
 }
 
+#[live]
 async fn b21_a_ttl_is_kept_to_the_millisecond_or_refused() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -150,6 +132,7 @@ async fn b21_a_ttl_is_kept_to_the_millisecond_or_refused() {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
+#[live]
 fn b23_a_client_killed_at_any_moment_leaves_no_key_without_ttl() {
     let nodes = Cluster::start(3);
     let (deadline, mut keys_seen, mut kills) = (Deadline::after(DEADLINE), 0, 0);
@@ -177,6 +160,7 @@ fn lock_keys(nodes: &Cluster) -> Vec<(String, i64)> {
     nodes.each(keys_of).into_iter().flatten().flatten().collect()
 }
 
+#[live(multi_thread, needs = require_own_clock)]
 async fn b24_the_lock_tolerates_a_node_whose_clock_is_or_steps_an_hour_ahead() {
     const HOUR: i64 = 3_600_000;
     let nodes = Cluster::with(3, &Options::new().own_clock());
@@ -228,6 +212,7 @@ impl Clock for OffsetClock {
     }
 }
 
+#[live(multi_thread)]
 async fn b25_a_client_with_a_wrong_wall_clock_sets_the_right_ttl() {
     let nodes = Cluster::start(3);
     for offset_micros in [30_000_000, -30_000_000, i64::MIN / 4] {
@@ -256,6 +241,7 @@ async fn b25_a_client_with_a_wrong_wall_clock_sets_the_right_ttl() {
     }
 }
 
+#[live(multi_thread)]
 async fn b26_a_ttl_of_a_quarter_of_a_second_is_honoured() {
     let nodes = Cluster::start(3);
     let (client, rival) = (locks(&nodes), locks(&nodes));
@@ -276,6 +262,7 @@ async fn b26_a_ttl_of_a_quarter_of_a_second_is_honoured() {
     assert!(next.is_held());
 }
 
+#[live]
 async fn b26b_acquire_and_extend_read_the_ttl_in_the_same_unit() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);

@@ -15,24 +15,7 @@ use crate::live::setup::{
     FOREVER, NAME, ProxiedNodes, builder, hold_everywhere, locks, ms, print_measurement, subscribers, timed,
     wait_list_entries, warm_up, within_deadline,
 };
-use crate::live::support::{
-    Cluster, DEADLINE, Live, Options, SHORT_DEADLINE, Stopwatch, eventually, live_tests,
-};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        current_thread:
-            a_release_wakes_a_waiter_that_does_not_poll,
-            a_waiter_finds_the_release_where_notifications_are_forbidden,
-            b69_fifty_waiters_are_idle,
-            b72_a_wait_ends_in_time_when_all_nodes_are_silent;
-        multi_thread:
-            b67b_a_vanished_waiter_does_not_hinder_later_ones,
-            b68_a_woken_waiter_that_loses_the_race_keeps_waiting,
-            b70_a_wait_cancelled_at_the_moment_of_the_release_hangs_nobody,
-            b71_two_clients_that_lock_in_opposite_orders_both_make_progress
-    ]
-}
+use crate::live::support::{Cluster, DEADLINE, Options, SHORT_DEADLINE, Stopwatch, eventually, live};
 
 /// Removes the jitter, so that every randomized pause has its minimum length.
 #[derive(Debug, Default)]
@@ -48,6 +31,7 @@ impl Entropy for NoJitter {
     }
 }
 
+#[live]
 async fn a_release_wakes_a_waiter_that_does_not_poll() {
     let nodes = Cluster::start(5);
     let holder = locks(&nodes);
@@ -68,6 +52,7 @@ async fn a_release_wakes_a_waiter_that_does_not_poll() {
     }
 }
 
+#[live]
 async fn a_waiter_finds_the_release_where_notifications_are_forbidden() {
     let rules = "quiet on >secret ~* resetchannels +@all -publish -subscribe";
     let nodes = Cluster::with(3, &Options::new().user(rules));
@@ -85,6 +70,7 @@ async fn a_waiter_finds_the_release_where_notifications_are_forbidden() {
     }
 }
 
+#[live(multi_thread)]
 async fn b67b_a_vanished_waiter_does_not_hinder_later_ones() {
     let nodes = Cluster::start(3);
     let (a, b) = (locks(&nodes), locks(&nodes));
@@ -122,6 +108,7 @@ async fn b67b_a_vanished_waiter_does_not_hinder_later_ones() {
     assert!(per_round < 40.0, "busy: {per_round} requests per node and round");
 }
 
+#[live(multi_thread)]
 async fn b68_a_woken_waiter_that_loses_the_race_keeps_waiting() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
@@ -144,6 +131,7 @@ async fn b68_a_woken_waiter_that_loses_the_race_keeps_waiting() {
     print_measurement("b68", "the last of ten waiters, each holding 100ms, after", max_wait);
 }
 
+#[live]
 async fn b69_fifty_waiters_are_idle() {
     const WAITERS: u32 = 50;
     let nodes = Cluster::start(3);
@@ -177,6 +165,7 @@ fn thread_cpu_time() -> Duration {
     Duration::new(seconds.expect("a time"), nanos.expect("a time"))
 }
 
+#[live(multi_thread)]
 async fn b70_a_wait_cancelled_at_the_moment_of_the_release_hangs_nobody() {
     // Persistence is irrelevant here, and would slow the thousand rounds.
     let nodes = Cluster::with(3, &Options::new().append_only(false));
@@ -201,6 +190,7 @@ async fn b70_a_wait_cancelled_at_the_moment_of_the_release_hangs_nobody() {
     assert!(!nodes.exists_anywhere(NAME));
 }
 
+#[live(multi_thread)]
 async fn b71_two_clients_that_lock_in_opposite_orders_both_make_progress() {
     let nodes = Cluster::with(3, &Options::new().append_only(false));
     // Bootstrap first, because that takes longer than the timeouts below.
@@ -251,6 +241,7 @@ async fn take_all(locks: &DistributedLock, names: &[&str]) -> bool {
     true
 }
 
+#[live]
 async fn b72_a_wait_ends_in_time_when_all_nodes_are_silent() {
     let proxied = ProxiedNodes::start(3);
     let node_timeout = ms(300);

@@ -11,39 +11,19 @@ use redfence::lock::{LostReason, ReleaseOutcome, RunError};
 use redfence::{DistributedLock, Lease, LockGuard};
 use tokio::task::JoinHandle;
 
-use crate::live::checker::{count_extensions, library_panics, nodes_holding, soak};
+use crate::live::checker::{count_extensions, library_panics, nodes_holding};
 use crate::live::clock::TestClock;
 use crate::live::setup::{
     LONG_TTL, NAME, ProxiedNodes, bootstrap, builder, diskless, locks, ms, print_measurement,
     wait_for_all_nodes, wait_for_key_expiry, wait_list_entries, warm_up, within_deadline,
 };
 use crate::live::support::{
-    Cluster, DEADLINE, Deadline, Live, Proxy, Restart, SHORT_DEADLINE, Stopwatch, eventually, live_tests,
+    Cluster, DEADLINE, Deadline, Proxy, Restart, SHORT_DEADLINE, Stopwatch, eventually, live, soak,
     wait_until,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![
-        sync:
-            b41_a_runtime_that_ends_stops_the_extensions,
-            a_lease_expires_while_its_runtime_is_blocked;
-        current_thread:
-            b39_max_hold_is_respected,
-            b39_a_deleted_lock_ends_the_work_and_is_not_recreated,
-            b41_a_dropped_guard_stops_the_extensions,
-            b42_a_task_that_panics_releases_its_lock,
-            a_lock_is_not_re_entrant;
-        multi_thread:
-            b32_extension_survives_killed_connections_a_restart_and_a_pause,
-            b32_a_lease_survives_the_loss_of_one_round_of_extensions,
-            b33_cancelled_acquires_leave_no_key_and_no_extension,
-            b36_a_loss_is_reported_before_a_second_holder_can_acquire,
-            b40_a_busy_machine_never_loses_a_lease_unnoticed,
-            b45_the_loss_of_all_nodes_is_reported_once_without_a_panic,
-            b45c_frequent_renewals_stop_when_the_hold_ends;
-    ];
-    let limit = soak(ms(180_000), ms(900_000));
-    tests.into_iter().map(|test| test.within(limit)).collect()
+fn time_limit() -> Duration {
+    soak(ms(180_000), ms(900_000))
 }
 
 /// Acquires [`NAME`] with automatic extension.
@@ -58,6 +38,7 @@ async fn hold_with_auto_extend(locks: &DistributedLock, ttl: Duration) -> LockGu
         .expect("the lock is free")
 }
 
+#[live(multi_thread, within = time_limit())]
 async fn b32_extension_survives_killed_connections_a_restart_and_a_pause() {
     let nodes = Cluster::start(3);
     let client = builder(nodes.urls()).extend_interval(ms(300)).build().expect("a lock");
@@ -86,6 +67,7 @@ async fn b32_extension_survives_killed_connections_a_restart_and_a_pause() {
 
 /// As `LockBuilder::extend_interval` documents, silent connections are replaced after max(2 x node_timeout,
 /// 1 s), and the next extension succeeds.
+#[live(multi_thread, within = time_limit())]
 async fn b32_a_lease_survives_the_loss_of_one_round_of_extensions() {
     let proxied = ProxiedNodes::start(3);
     bootstrap(&proxied.nodes).await;
@@ -118,6 +100,7 @@ async fn b32_a_lease_survives_the_loss_of_one_round_of_extensions() {
     assert_eq!(clock.paused(guard.release()).await.outcome, ReleaseOutcome::Released);
 }
 
+#[live(multi_thread, within = time_limit())]
 async fn b33_cancelled_acquires_leave_no_key_and_no_extension() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().extend_interval(ms(20)).build().expect("a lock");
@@ -150,6 +133,7 @@ async fn assert_no_extensions(proxies: &[Proxy], period: Duration) {
     assert_eq!(proxies.iter().map(count_extensions).sum::<usize>(), 0, "an extension went out after the end");
 }
 
+#[live(multi_thread, within = time_limit())]
 async fn b36_a_loss_is_reported_before_a_second_holder_can_acquire() {
     let nodes = Cluster::start(3);
     let (client, rival) = (locks(&nodes), locks(&nodes));
@@ -205,6 +189,7 @@ async fn b36_a_loss_is_reported_before_a_second_holder_can_acquire() {
     assert!(nodes_holding(&nodes, &next) >= 2);
 }
 
+#[live(within = time_limit())]
 async fn b39_a_deleted_lock_ends_the_work_and_is_not_recreated() {
     let nodes = Cluster::start(3);
     let interval = ms(300);
@@ -248,6 +233,7 @@ impl Drop for SetWhenDropped {
     }
 }
 
+#[live(within = time_limit())]
 async fn b39_max_hold_is_respected() {
     let proxied = ProxiedNodes::start(3);
     let clock = TestClock::start();
@@ -271,6 +257,7 @@ async fn b39_max_hold_is_respected() {
 
 /// The runtime's two workers are blocked for less than the extension interval, for more, and for more than
 /// the TTL. Only the long form also saturates the CPU, which would disturb other tests.
+#[live(multi_thread, within = time_limit())]
 async fn b40_a_busy_machine_never_loses_a_lease_unnoticed() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -321,6 +308,7 @@ async fn b40_a_busy_machine_never_loses_a_lease_unnoticed() {
     assert!(checks > 0, "the lock was never held");
 }
 
+#[live(within = time_limit())]
 async fn b41_a_dropped_guard_stops_the_extensions() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().extend_interval(ms(100)).build().expect("a lock");
@@ -335,6 +323,7 @@ async fn b41_a_dropped_guard_stops_the_extensions() {
     assert_no_extensions(&proxied.proxies, ms(500)).await;
 }
 
+#[live(within = time_limit())]
 fn b41_a_runtime_that_ends_stops_the_extensions() {
     let proxied = ProxiedNodes::start(3);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -358,6 +347,7 @@ fn b41_a_runtime_that_ends_stops_the_extensions() {
     drop(guard);
 }
 
+#[live(within = time_limit())]
 fn a_lease_expires_while_its_runtime_is_blocked() {
     let nodes = Cluster::start(3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -373,6 +363,7 @@ fn a_lease_expires_while_its_runtime_is_blocked() {
     });
 }
 
+#[live(within = time_limit())]
 async fn a_lock_is_not_re_entrant() {
     let nodes = Cluster::start(3);
     let clock = TestClock::start();
@@ -391,6 +382,7 @@ async fn a_lock_is_not_re_entrant() {
     guard.release().await;
 }
 
+#[live(within = time_limit())]
 async fn b42_a_task_that_panics_releases_its_lock() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
@@ -412,6 +404,7 @@ async fn b42_a_task_that_panics_releases_its_lock() {
     assert!(client.drain(SHORT_DEADLINE).await);
 }
 
+#[live(multi_thread, within = time_limit())]
 async fn b45_the_loss_of_all_nodes_is_reported_once_without_a_panic() {
     let proxied = ProxiedNodes::start(3);
     let client = proxied.builder().node_timeout(DEADLINE).build().expect("a lock");
@@ -439,6 +432,7 @@ async fn b45_the_loss_of_all_nodes_is_reported_once_without_a_panic() {
     assert_eq!(library_panics(), panics);
 }
 
+#[live(multi_thread, within = time_limit())]
 async fn b45c_frequent_renewals_stop_when_the_hold_ends() {
     let nodes = diskless(3);
     let client = builder(nodes.urls()).extend_interval(ms(10)).build().expect("a lock");

@@ -3,22 +3,10 @@
 use std::sync::Arc;
 
 use redfence::memory::{BackendId, StoreError, Written};
+use redfence_testing::live;
 
-use crate::case::{
-    Case, applied, cases, conflict, fence_of, fenced, fenced_read, read, set, value_at, write,
-};
+use crate::case::{applied, conflict, fence_of, fenced, fenced_read, read, set, value_at, write};
 use crate::fixture::{Fixture, StoreKind};
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::ALL =>
-        the_first_token_sets_the_back_end,
-        only_one_of_two_racing_back_ends_is_accepted,
-        a_store_is_moved_to_another_back_end,
-        a_back_end_change_must_name_the_current_back_end,
-        a_back_end_change_is_atomic_for_concurrent_writers,
-        a_reset_forgets_tokens_and_can_be_resumed,
-    ]
-}
 
 fn assert_other_backend(
     result: &Result<impl std::fmt::Debug, StoreError>,
@@ -30,6 +18,7 @@ fn assert_other_backend(
     assert!(is_expected, "{result:?}");
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn the_first_token_sets_the_back_end(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, two) = (fixture.open().await, fixture.open().await);
@@ -44,6 +33,7 @@ async fn the_first_token_sets_the_back_end(kind: StoreKind) {
     assert_eq!(read(&*one, "k").await, value_at(b"x", 1));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn only_one_of_two_racing_back_ends_is_accepted(kind: StoreKind) {
     for round in 0..5_u32 {
         let fixture = Fixture::start(kind).await;
@@ -64,6 +54,7 @@ async fn only_one_of_two_racing_back_ends_is_accepted(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_store_is_moved_to_another_back_end(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, other) = (fixture.open().await, fixture.open().await);
@@ -92,6 +83,7 @@ async fn a_store_is_moved_to_another_back_end(kind: StoreKind) {
     assert_eq!(store.read("k", Some(&fence_of("old", 1))).await.expect("a reply"), value_at(b"y", 2));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_back_end_change_must_name_the_current_back_end(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -104,6 +96,7 @@ async fn a_back_end_change_must_name_the_current_back_end(kind: StoreKind) {
     assert_eq!(store.backend().await.expect("a reply"), Some(b));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_reset_forgets_tokens_and_can_be_resumed(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -125,6 +118,7 @@ async fn a_reset_forgets_tokens_and_can_be_resumed(kind: StoreKind) {
 
 /// Holders of both back ends write while the store is moved. No write under the old back end may follow one
 /// under the new.
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_back_end_change_is_atomic_for_concurrent_writers(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let stores = [fixture.open().await, fixture.open().await, fixture.open().await];

@@ -1,55 +1,7 @@
-//! Runs each test case against several kinds of store, and provides their common helpers.
-
-use std::collections::BTreeSet;
-use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+//! Helpers that the cases share.
 
 use redfence::memory::{BackendId, Change, Fence, Operation, Read, Store, StoreError, Written};
 use redfence_proto::FencingToken;
-
-use crate::fixture::StoreKind;
-use crate::support::Live;
-
-#[derive(Clone, Copy)]
-pub(crate) struct Case {
-    pub(crate) name: &'static str,
-    pub(crate) kinds: &'static [StoreKind],
-    pub(crate) body: fn(StoreKind) -> Pin<Box<dyn Future<Output = ()>>>,
-}
-
-/// Lists functions with the stores that they run on:
-/// `cases![StoreKind::ALL => one, two; StoreKind::REMOTE => three]`.
-macro_rules! cases {
-    ($($kinds:expr => $($name:ident),+ $(,)?);+ $(;)?) => {
-        vec![$($($crate::case::Case {
-            name: stringify!($name),
-            kinds: $kinds,
-            body: |kind| Box::pin($name(kind)),
-        }),+),+]
-    };
-}
-pub(crate) use cases;
-
-/// The cases that have passed on each store, for the final report.
-static PASSED: Mutex<BTreeSet<(&'static str, StoreKind)>> = Mutex::new(BTreeSet::new());
-
-pub(crate) fn has_passed(case: &Case, kind: StoreKind) -> bool {
-    PASSED.lock().unwrap_or_else(PoisonError::into_inner).contains(&(case.name, kind))
-}
-
-pub(crate) fn tests(cases: &[Case]) -> Vec<Live> {
-    let tests = cases.iter().flat_map(|case| case.kinds.iter().map(|kind| test(*case, *kind)));
-    tests.collect()
-}
-
-fn test(case: Case, kind: StoreKind) -> Live {
-    let name = format!("{}::{}", kind.name(), case.name);
-    let body = move || async move {
-        (case.body)(kind).await;
-        PASSED.lock().unwrap_or_else(PoisonError::into_inner).insert((case.name, kind));
-    };
-    Live::multi_thread(&name, body).needing(kind.prerequisite())
-}
 
 pub(crate) type StoreResult<T> = Result<T, StoreError>;
 

@@ -1,25 +1,12 @@
 //! A store's checks of back end, operation ID, token and version, and their order.
 
 use redfence::memory::{Change, Operation, Read, StoreError, Written};
+use redfence_testing::live;
 
-use crate::case::{
-    Case, applied, cases, conflict, fence, fence_of, fenced, fenced_read, read, set, value_at, write,
-};
+use crate::case::{applied, conflict, fence, fence_of, fenced, fenced_read, read, set, value_at, write};
 use crate::fixture::{Fixture, StoreKind};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::ALL =>
-        back_end_operation_id_token_and_version_are_checked_in_order,
-        a_read_records_its_token,
-        a_stale_token_neither_reads_nor_writes,
-        a_conflicting_write_records_its_token,
-        a_removal_keeps_the_version_and_the_recorded_token,
-        an_access_without_a_token_is_not_fenced,
-        large_tokens_and_operation_ids_are_compared_exactly,
-        keys_are_independent,
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn back_end_operation_id_token_and_version_are_checked_in_order(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -40,6 +27,7 @@ async fn back_end_operation_id_token_and_version_are_checked_in_order(kind: Stor
     assert_eq!(store.read("k", Some(&new)).await.expect("a reply"), value_at(b"three", 3));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_read_records_its_token(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -51,6 +39,7 @@ async fn a_read_records_its_token(kind: StoreKind) {
     assert_eq!(store.keys("", None, 9).await.expect("a reply"), Vec::<String>::new());
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_stale_token_neither_reads_nor_writes(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, other) = (fixture.open().await, fixture.open().await);
@@ -61,6 +50,7 @@ async fn a_stale_token_neither_reads_nor_writes(kind: StoreKind) {
     assert_eq!(read(&*one, "k").await, value_at(b"same", 2));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_conflicting_write_records_its_token(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -71,6 +61,7 @@ async fn a_conflicting_write_records_its_token(kind: StoreKind) {
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(3)).expecting(0)).await, applied(1));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_removal_keeps_the_version_and_the_recorded_token(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -88,6 +79,7 @@ async fn a_removal_keeps_the_version_and_the_recorded_token(kind: StoreKind) {
     assert_eq!(write(&*store, "never", Change::remove()).await, applied(1));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn an_access_without_a_token_is_not_fenced(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -97,6 +89,7 @@ async fn an_access_without_a_token_is_not_fenced(kind: StoreKind) {
     assert_eq!(write(&*store, "k", set(b"z", 3).under(&fence(2))).await, fenced(3));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn large_tokens_and_operation_ids_are_compared_exactly(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -118,6 +111,7 @@ async fn large_tokens_and_operation_ids_are_compared_exactly(kind: StoreKind) {
     assert_eq!(write(&*store, "k", Change::set(b"b").by(smallest)).await, applied(1));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn keys_are_independent(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;

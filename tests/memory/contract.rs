@@ -4,24 +4,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use redfence::memory::{
-    BackendId, Change, Expiry, Fence, Filter, InProcessStore, Put, Query, Read, Store, StoreError,
-    StoreOptions, StoreUrl, Written, conformance, new_operation,
+    Change, Expiry, Fence, Filter, InProcessStore, Put, Query, Read, Store, StoreError, StoreOptions,
+    StoreUrl, Written, conformance, new_operation,
 };
 use serde_json::json;
 
-use crate::case::{Case, StoreResult, cases, set, write};
+use crate::case::{StoreResult, set, write};
 use crate::fixture::{Fixture, PREFIX, STORE_TIMEOUT, StoreKind};
+use crate::support::{live, store_wrapper};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::ALL => passes_the_conformance_suite, writes_reclaim_expired_values;
-        StoreKind::PERSISTENT => existing_only_creates_nothing;
-        &[StoreKind::InProcess] => the_suite_accepts_a_minimal_store_and_rejects_faulty_ones,
-            bad_filters_are_explained;
-        &[StoreKind::Redis] => a_page_reads_only_its_own_keys,
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn passes_the_conformance_suite(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let report = conformance::run(&*fixture.open().await).await.expect("it conforms");
@@ -29,6 +21,7 @@ async fn passes_the_conformance_suite(kind: StoreKind) {
     assert!(report.skipped.iter().all(may_skip), "{report:?}");
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn writes_reclaim_expired_values(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -39,6 +32,7 @@ async fn writes_reclaim_expired_values(kind: StoreKind) {
     assert_eq!(store.purge_expired(9).await.expect("a reply"), 0);
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn existing_only_creates_nothing(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let url: StoreUrl = fixture.url(kind).parse().expect("a URL");
@@ -51,6 +45,7 @@ async fn existing_only_creates_nothing(kind: StoreKind) {
     url.open_with(PREFIX, &options).await.expect("it exists").check().await.expect("it is ready");
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_page_reads_only_its_own_keys(_: StoreKind) {
     let server = crate::support::Options::new().in_memory().start();
     let store = redfence::memory::RedisStore::open_within(&server.url(), PREFIX, STORE_TIMEOUT)
@@ -66,6 +61,7 @@ async fn a_page_reads_only_its_own_keys(_: StoreKind) {
     assert_eq!(store.search(&Query::prefix("").text("1499")).await.expect("a page").entries.len(), 1);
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn bad_filters_are_explained(_: StoreKind) {
     for (filter, problem) in [
         (json!([]), "JSON object"),
@@ -79,6 +75,7 @@ async fn bad_filters_are_explained(_: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: StoreKind) {
     let run = async |fault| conformance::run(&MinimalStore(InProcessStore::default(), fault)).await;
     let report = run("").await.expect("it conforms");
@@ -92,6 +89,7 @@ async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: StoreKind)
 #[derive(Debug)]
 struct MinimalStore(InProcessStore, &'static str);
 
+#[store_wrapper(inner = self.0)]
 #[async_trait]
 impl Store for MinimalStore {
     async fn read(&self, key: &str, fence: Option<&Fence>) -> StoreResult<Read<Vec<u8>>> {
@@ -109,17 +107,5 @@ impl Store for MinimalStore {
 
     async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> StoreResult<Vec<String>> {
         self.0.keys(prefix, after.filter(|_| self.1 != "pages"), limit).await
-    }
-
-    async fn forget(&self, key: &str) -> StoreResult<()> {
-        self.0.forget(key).await
-    }
-
-    async fn backend(&self) -> StoreResult<Option<BackendId>> {
-        self.0.backend().await
-    }
-
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> StoreResult<()> {
-        self.0.change_backend(from, to).await
     }
 }

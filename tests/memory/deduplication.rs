@@ -1,23 +1,13 @@
 //! A resent write is applied only once, even after later writes or a crash.
 
 use redfence::memory::{Change, Operation, REMEMBERED, Read, Store};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, conflict, fence, fenced, read, set, value_at, write};
+use crate::case::{applied, conflict, fence, fenced, read, set, value_at, write};
 use crate::child::{Child, sequence_write};
 use crate::fixture::{Fixture, StoreKind};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::ALL =>
-            a_resent_write_is_applied_once,
-            exactly_1024_operations_are_remembered,
-            a_forgotten_key_restarts_at_version_0;
-        StoreKind::PERSISTENT =>
-            a_server_crash_loses_no_acknowledged_write,
-            a_killed_writer_leaves_no_partial_write;
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_resent_write_is_applied_once(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, two) = (fixture.open().await, fixture.open().await);
@@ -35,6 +25,7 @@ async fn a_resent_write_is_applied_once(kind: StoreKind) {
     assert_eq!(read(&*one, "k").await, Read::Missing { version: 3 });
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn exactly_1024_operations_are_remembered(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -54,6 +45,7 @@ async fn exactly_1024_operations_are_remembered(kind: StoreKind) {
     assert_eq!(write(&*store, "k", set(b"z", 2).expecting(1)).await, applied(3));
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_forgotten_key_restarts_at_version_0(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -68,6 +60,7 @@ async fn a_forgotten_key_restarts_at_version_0(kind: StoreKind) {
     assert!(store.forget("").await.is_err());
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_server_crash_loses_no_acknowledged_write(kind: StoreKind) {
     let mut fixture = Fixture::start_dedicated(kind).await;
     let store = fixture.open().await;
@@ -84,6 +77,7 @@ async fn a_server_crash_loses_no_acknowledged_write(kind: StoreKind) {
 }
 
 /// Kills a writing process ten times. Each write must be applied fully or not at all, and be safe to resend.
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_killed_writer_leaves_no_partial_write(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let mut acknowledged = 0;

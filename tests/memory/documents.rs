@@ -1,24 +1,11 @@
 //! SQLite's `write_document` and `nearest`: atomic writes of a value and its embedding, and vector search.
 
 use redfence::memory::{Change, MAX_DIMENSION, Operation, SqliteStore, Store, StoreError, Written};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, fence, fenced, read, set, value_at, write};
+use crate::case::{applied, fence, fenced, read, set, value_at, write};
 use crate::child::Child;
 use crate::fixture::{Fixture, StoreKind};
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::SQLITE =>
-        an_exact_hit_comes_first,
-        nearest_matches_a_brute_force_search,
-        value_and_embedding_change_together_or_not_at_all,
-        a_write_without_an_embedding_removes_the_old_one,
-        an_embedding_of_another_dimension_is_refused,
-        an_empty_store_adopts_the_dimension_of_the_next_embedding,
-        racing_writers_never_mix_dimensions,
-        invalid_embeddings_are_refused,
-        embeddings_are_visible_to_other_connections_and_persist,
-    ]
-}
 
 async fn put(store: &SqliteStore, key: &str, embedding: &[f32]) -> Written<Vec<u8>> {
     store.write_document(key, Change::set(key.as_bytes()), Some(embedding)).await.expect("a reply")
@@ -32,6 +19,7 @@ fn random_embedding(rng: &mut fastrand::Rng, numbers: usize) -> Vec<f32> {
     (0..numbers).map(|_| rng.f32() * 2.0 - 1.0).collect()
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn an_exact_hit_comes_first(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -50,6 +38,7 @@ async fn an_exact_hit_comes_first(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn nearest_matches_a_brute_force_search(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -80,6 +69,7 @@ async fn nearest_matches_a_brute_force_search(kind: StoreKind) {
     assert_eq!(nearest_keys(&store, &all[0].1, usize::MAX).await.len(), 60);
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn value_and_embedding_change_together_or_not_at_all(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -104,6 +94,7 @@ async fn value_and_embedding_change_together_or_not_at_all(kind: StoreKind) {
     assert_eq!(nearest_keys(&store, &[1.0, 0.0], 9).await, ["other", "k"]);
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_write_without_an_embedding_removes_the_old_one(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -126,6 +117,7 @@ async fn a_write_without_an_embedding_removes_the_old_one(kind: StoreKind) {
     assert_eq!(nearest_keys(&store, &[1.0, 1.0], 9).await, ["a"]);
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn an_embedding_of_another_dimension_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -140,6 +132,7 @@ async fn an_embedding_of_another_dimension_is_refused(kind: StoreKind) {
     assert_eq!(write(&store, "k", set(b"x", 5).under(&fence(6))).await, applied(2));
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn invalid_embeddings_are_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.sqlite().await;
@@ -153,6 +146,7 @@ async fn invalid_embeddings_are_refused(kind: StoreKind) {
     assert_eq!(nearest_keys(&store, &long[1..], 1).await, ["k"]);
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn embeddings_are_visible_to_other_connections_and_persist(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, two) = (fixture.sqlite().await, fixture.sqlite().await);
@@ -172,6 +166,7 @@ async fn embeddings_are_visible_to_other_connections_and_persist(kind: StoreKind
 
 /// The dimension can change once the last embedding is gone, whether it was removed, forgotten or
 /// overwritten.
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn an_empty_store_adopts_the_dimension_of_the_next_embedding(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, other) = (fixture.sqlite().await, fixture.sqlite().await);
@@ -201,6 +196,7 @@ async fn an_empty_store_adopts_the_dimension_of_the_next_embedding(kind: StoreKi
 
 /// Two writers with different dimensions repeatedly race for an empty store. The first write sets the
 /// dimension, and the store never holds both.
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn racing_writers_never_mix_dimensions(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let writers = [(fixture.sqlite().await, 2), (fixture.sqlite().await, 3)];

@@ -5,23 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use redfence::memory::dump::{self, DumpError, Import};
 use redfence::memory::{InProcessStore, Put, RESERVED, Store, new_operation};
+use redfence_testing::live;
 
-use crate::case::{Case, cases, read, value_at};
+use crate::case::{read, value_at};
 use crate::fixture::{Fixture, StoreKind};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::ALL => a_dump_round_trips,
-            an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned;
-        &[StoreKind::InProcess] => a_bad_line_is_named_and_nothing_is_imported,
-            an_array_with_extra_fields_is_imported,
-            an_incomplete_dump_is_refused, a_damaged_array_is_refused, a_small_import_is_one_transaction,
-            a_large_dump_with_a_late_fault_changes_nothing, an_interrupted_import_can_be_repeated;
-        StoreKind::PERSISTENT => a_large_dump_is_written_in_batches,
-    ]
-}
-
 /// Every store reproduces the same text, so a dump moves between any two.
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_dump_round_trips(kind: StoreKind) {
     let meta = r#""version":7,"created_at_us":1,"updated_at_us":2"#;
     let text = format!(
@@ -43,6 +33,7 @@ async fn a_dump_round_trips(kind: StoreKind) {
     assert_eq!(read(&*store, "b").await, value_at(b"\0\xff", 8), "a version is never reused");
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn a_bad_line_is_named_and_nothing_is_imported(_: StoreKind) {
     let (store, good) = (InProcessStore::default(), r#"{"key":"a","value":1,"embedding":[1]}"#);
     for (bad, expected) in [
@@ -71,6 +62,7 @@ async fn a_bad_line_is_named_and_nothing_is_imported(_: StoreKind) {
     assert_eq!(store.count("").await.expect("a count"), 0);
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn an_array_with_extra_fields_is_imported(_: StoreKind) {
     let store = InProcessStore::default();
     let text = "\u{feff}[\r\n {\"key\": \"a\",\r\n  \"source\": {}, \"text\": \"x\"}\r\n]";
@@ -78,6 +70,7 @@ async fn an_array_with_extra_fields_is_imported(_: StoreKind) {
     assert_eq!(read(&store, "a").await, value_at(b"x", 1));
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn an_incomplete_dump_is_refused(_: StoreKind) {
     let (source, target) = (InProcessStore::default(), InProcessStore::default());
     let handwritten = ["a1", "a2", "b"].map(|key| format!(r#"{{"key":"{key}","value":1}}"#)).join("\n");
@@ -97,6 +90,7 @@ async fn an_incomplete_dump_is_refused(_: StoreKind) {
     assert_eq!(dump::import(&target, &[a, b].concat()[..], drop).await.expect("two whole dumps"), 3);
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn a_damaged_array_is_refused(_: StoreKind) {
     let store = InProcessStore::default();
     let text = r#"[{"key":"a],\"}\\","value":[{}, "]"]} , {"key":"b","value":1}]"#;
@@ -133,6 +127,7 @@ fn checked(text: String) -> Import<Cursor<String>> {
     Import::check(Cursor::new(text), drop).expect("a valid dump")
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn a_small_import_is_one_transaction(_: StoreKind) {
     let store = InProcessStore::default();
     assert_eq!(transactions(&store, checked(records(5000, 1))).await, [5000]);
@@ -140,6 +135,7 @@ async fn a_small_import_is_one_transaction(_: StoreKind) {
     assert_eq!(transactions(&store, checked(records(9, 1 << 20))).await, [2, 4, 6, 8, 9]);
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_large_dump_is_written_in_batches(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -151,6 +147,7 @@ async fn a_large_dump_is_written_in_batches(kind: StoreKind) {
     );
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn a_large_dump_with_a_late_fault_changes_nothing(_: StoreKind) {
     let store = InProcessStore::default();
     store.commit(&[Put::set("own", b"").embeddings(&[vec![1.0]])], new_operation()).await.expect("stored");
@@ -190,6 +187,7 @@ impl Seek for FailingReader<'_> {
     }
 }
 
+#[live(multi_thread, on = [StoreKind::InProcess])]
 async fn an_interrupted_import_can_be_repeated(_: StoreKind) {
     let (store, written) = (InProcessStore::default(), AtomicU64::new(0));
     let text = records(5001, 1) + r#"{"key":"l","text":"last","embedding":[1]}"#;
@@ -208,6 +206,7 @@ async fn an_interrupted_import_can_be_repeated(_: StoreKind) {
     );
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn an_interrupted_import_is_marked_until_it_is_repeated_or_abandoned(kind: StoreKind) {
     let (fixture, text) = (Fixture::start(kind).await, records(5001, 1));
     let store = &*fixture.open().await;

@@ -10,11 +10,11 @@ use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use tempfile::TempDir;
 
 use crate::support::{
-    DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, eventually_async, memory_folder,
-    require_postgres, require_redis,
+    DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, Variant, eventually_async, memory_folder,
+    require_feature, require_postgres, require_redis,
 };
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StoreKind {
     InProcess,
     Sqlite,
@@ -44,22 +44,23 @@ impl StoreKind {
             Self::Postgres => "postgres",
         }
     }
+}
 
-    /// Returns a check for the Cargo feature and the server that this store needs.
-    pub(crate) fn prerequisite(self) -> fn() -> Result<(), String> {
+impl Variant for StoreKind {
+    fn test_name(self, _: &str, function: &str) -> String {
+        format!("{}::{function}", self.name())
+    }
+
+    fn require(self) -> Result<(), String> {
         match self {
-            Self::InProcess | Self::Embedded => || Ok(()),
-            Self::Sqlite => || built_with("sqlite", cfg!(feature = "sqlite")),
-            Self::Redis => require_redis,
+            Self::InProcess | Self::Embedded => Ok(()),
+            Self::Sqlite => require_feature("sqlite", cfg!(feature = "sqlite")),
+            Self::Redis => require_redis(),
             Self::Postgres => {
-                || built_with("postgres", cfg!(feature = "postgres")).and_then(|()| require_postgres())
+                require_feature("postgres", cfg!(feature = "postgres")).and_then(|()| require_postgres())
             }
         }
     }
-}
-
-fn built_with(feature: &str, is_enabled: bool) -> Result<(), String> {
-    if is_enabled { Ok(()) } else { Err(format!("this build lacks the feature {feature}")) }
 }
 
 /// A store's data and its server, for the duration of one test.

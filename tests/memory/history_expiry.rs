@@ -1,22 +1,12 @@
 //! The expiry of operation IDs. The tests move the stored times back instead of waiting.
 
 use redfence::memory::{Change, Committed, Operation, Put, REMEMBERED_FOR, Read, Store};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, conflict, fence, fenced, read, set, value_at, write};
+use crate::case::{applied, conflict, fence, fenced, read, set, value_at, write};
 use crate::fixture::{Fixture, PREFIX, StoreKind};
 
 const HOUR: u64 = REMEMBERED_FOR.as_secs();
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::PERSISTENT =>
-            old_operations_expire_and_all_else_remains,
-            a_write_to_another_key_drops_old_operations,
-            operations_of_earlier_releases_expire;
-        StoreKind::REDIS => a_key_forgotten_by_0_3_0_keeps_its_new_operations;
-        &[StoreKind::Redis] => a_removed_key_shrinks;
-    ]
-}
 
 fn lua<T: redis::FromRedisValue>(fixture: &Fixture, script: &str) -> T {
     let mut connection = redis::Client::open(format!("redis://{}", fixture.addr()))
@@ -81,6 +71,7 @@ async fn remembers(store: &dyn Store, key: &str, operation_id: u128) -> bool {
     matches!(checked, Committed::Applied { replayed: true, .. })
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn old_operations_expire_and_all_else_remains(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = &*fixture.open().await;
@@ -111,6 +102,7 @@ async fn old_operations_expire_and_all_else_remains(kind: StoreKind) {
     assert_eq!(purge_all(&fixture, kind, store).await, 1);
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_write_to_another_key_drops_old_operations(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = &*fixture.open().await;
@@ -123,6 +115,7 @@ async fn a_write_to_another_key_drops_old_operations(kind: StoreKind) {
 
 /// Operation IDs without a timestamp are kept for the full time from when they are found. The ID that flags a
 /// key as removed before the upgrade from schema 1 never expires.
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn operations_of_earlier_releases_expire(kind: StoreKind) {
     let upgrade_id = u128::from_be_bytes(*b"redfence:upgrade");
     let fixture = Fixture::start(kind).await;
@@ -154,6 +147,7 @@ async fn operations_of_earlier_releases_expire(kind: StoreKind) {
     assert_eq!((remembers(store, "k", 1).await, remembers(store, "k", upgrade_id).await), (false, true));
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn a_key_forgotten_by_0_3_0_keeps_its_new_operations(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = &*fixture.open().await;
@@ -167,6 +161,7 @@ async fn a_key_forgotten_by_0_3_0_keeps_its_new_operations(kind: StoreKind) {
     assert_eq!(lua::<u64>(&fixture, "return redis.call('EXISTS', histories)"), 0);
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_removed_key_shrinks(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = &*fixture.open().await;

@@ -1,8 +1,9 @@
 //! Values and keys of every kind, and lists of keys.
 
 use redfence::memory::{Change, MAX_KEY_BYTES, MAX_VALUE_BYTES, Read, Store, StoreError};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, read, set, value_at, write};
+use crate::case::{applied, read, set, value_at, write};
 use crate::fixture::{Fixture, StoreKind};
 
 /// Keys with special characters, in byte order.
@@ -27,17 +28,7 @@ const SPECIAL_KEYS: [&str; 18] = [
     "鍵🔑",
 ];
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::ALL =>
-        values_of_all_sizes_and_bytes,
-        values_above_the_limit_are_refused,
-        keys_of_all_characters,
-        invalid_keys_are_refused,
-        keys_are_listed_in_order_and_in_pages,
-        a_prefix_is_matched_literally,
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn values_of_all_sizes_and_bytes(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, other) = (fixture.open().await, fixture.open().await);
@@ -60,6 +51,7 @@ async fn values_of_all_sizes_and_bytes(kind: StoreKind) {
     assert!(refused == crate::case::conflict(&values[5], 6), "another value");
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn values_above_the_limit_are_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -72,6 +64,7 @@ async fn values_above_the_limit_are_refused(kind: StoreKind) {
     assert!(read(&*store, "k").await == value_at(&value, 1), "another value");
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn keys_of_all_characters(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, other) = (fixture.open().await, fixture.open().await);
@@ -88,6 +81,7 @@ async fn keys_of_all_characters(kind: StoreKind) {
     assert_eq!(list_keys(&*other, "").await, SPECIAL_KEYS);
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn invalid_keys_are_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -103,6 +97,7 @@ async fn invalid_keys_are_refused(kind: StoreKind) {
     assert_eq!(list_keys(&*store, "").await, ["x".repeat(MAX_KEY_BYTES), "ä".repeat(MAX_KEY_BYTES / 2)]);
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn keys_are_listed_in_order_and_in_pages(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -138,6 +133,7 @@ async fn keys_are_listed_in_order_and_in_pages(kind: StoreKind) {
     assert_eq!(store.keys("", None, usize::MAX).await.expect("keys").len(), 44);
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_prefix_is_matched_literally(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;

@@ -5,22 +5,12 @@ use std::time::Duration;
 
 use redfence::memory::{Change, Read, Store, StoreError, Written};
 
-use crate::case::{Case, StoreResult, applied, cases, fence, read, set, value_at, write};
+use crate::case::{StoreResult, applied, fence, read, set, value_at, write};
 use crate::fixture::{Fixture, STORE_TIMEOUT, StoreKind};
 use crate::outages::{assert_write_resumes, retry};
-use crate::support::{DEADLINE, Proxy, eventually, eventually_async};
+use crate::support::{DEADLINE, Proxy, eventually, eventually_async, live};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::ALL => a_cancelled_writer_leaves_nothing_locked;
-        StoreKind::REMOTE =>
-            a_lost_reply_leaves_the_outcome_unknown,
-            a_request_that_is_lost_is_unknown_and_may_be_sent_again,
-            an_unreachable_server_is_unavailable_until_it_returns,
-            a_read_whose_reply_is_lost_fails_as_unavailable,
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_cancelled_writer_leaves_nothing_locked(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, other) = (fixture.open().await, fixture.open().await);
@@ -68,6 +58,7 @@ impl ProxiedStore {
     }
 }
 
+#[live(multi_thread, on = StoreKind::REMOTE)]
 async fn a_lost_reply_leaves_the_outcome_unknown(kind: StoreKind) {
     let stores = ProxiedStore::start(kind, STORE_TIMEOUT).await;
     assert_eq!(write(&*stores.proxied, "k", set(b"x", 1)).await, applied(1));
@@ -84,6 +75,7 @@ async fn a_lost_reply_leaves_the_outcome_unknown(kind: StoreKind) {
     assert_eq!(read(&*stores.direct, "k").await, value_at(b"y", 2));
 }
 
+#[live(multi_thread, on = StoreKind::REMOTE)]
 async fn a_request_that_is_lost_is_unknown_and_may_be_sent_again(kind: StoreKind) {
     let stores = ProxiedStore::start(kind, Duration::from_secs(1)).await;
     stores.proxy.drop_requests();
@@ -95,6 +87,7 @@ async fn a_request_that_is_lost_is_unknown_and_may_be_sent_again(kind: StoreKind
     assert_eq!(write(&*stores.direct, "k", set(b"x", 1)).await, applied(1));
 }
 
+#[live(multi_thread, on = StoreKind::REMOTE)]
 async fn an_unreachable_server_is_unavailable_until_it_returns(kind: StoreKind) {
     let stores = ProxiedStore::start(kind, STORE_TIMEOUT).await;
     assert_eq!(write(&*stores.proxied, "k", set(b"x", 1)).await, applied(1));
@@ -116,6 +109,7 @@ async fn an_unreachable_server_is_unavailable_until_it_returns(kind: StoreKind) 
     assert_eq!(write(&*stores.proxied, "k", set(b"y", 2)).await, applied(2));
 }
 
+#[live(multi_thread, on = StoreKind::REMOTE)]
 async fn a_read_whose_reply_is_lost_fails_as_unavailable(kind: StoreKind) {
     let stores = ProxiedStore::start(kind, STORE_TIMEOUT).await;
     let carried_before = stores.proxy.carried();

@@ -1,16 +1,10 @@
 //! A store written by a newer version is refused and left untouched.
 
 use redfence::memory::{StoreError, StoreOptions, StoreUrl};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, set, write};
+use crate::case::{applied, set, write};
 use crate::fixture::{Fixture, PREFIX, STORE_TIMEOUT, StoreKind};
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::SQLITE => a_newer_file_is_left_untouched;
-        &[StoreKind::Redis] => newer_keys_are_left_untouched;
-        StoreKind::POSTGRES => newer_tables_are_left_untouched,
-    ]
-}
 
 async fn fixture_with_value(kind: StoreKind) -> Fixture {
     let fixture = Fixture::start(kind).await;
@@ -27,6 +21,7 @@ async fn assert_refused(url: &str) {
     assert!(matches!(refused, Err(StoreError::Schema { found: 99, .. })), "{refused:?}");
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_newer_file_is_left_untouched(kind: StoreKind) {
     let fixture = fixture_with_value(kind).await;
     let open = |file| rusqlite::Connection::open(file).expect("a connection");
@@ -41,6 +36,7 @@ async fn a_newer_file_is_left_untouched(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn newer_keys_are_left_untouched(kind: StoreKind) {
     let fixture = fixture_with_value(kind).await;
     let url = format!("redis://{}", fixture.addr());
@@ -56,6 +52,7 @@ async fn newer_keys_are_left_untouched(kind: StoreKind) {
     assert_eq!(dump(), before);
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn newer_tables_are_left_untouched(kind: StoreKind) {
     // xmin changes whenever a row is rewritten, even with the same content.
     const ROWS: &str = "SELECT array_agg(line ORDER BY line) FROM (

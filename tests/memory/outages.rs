@@ -7,23 +7,11 @@ use futures_util::FutureExt;
 use redfence::credentials::CredentialsFile;
 use redfence::memory::{Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl};
 
-use crate::case::{Case, StoreResult, applied, cases, read, set, value_at, write};
+use crate::case::{StoreResult, applied, read, set, value_at, write};
 use crate::fixture::{Fixture, PREFIX, StoreKind};
 use crate::support::{
-    DEADLINE, LOCKED_USER, Options, PostgresServer, Proxy, RedisServer, Restart, Stopwatch, eventually,
+    DEADLINE, LOCKED_USER, Options, PostgresServer, Proxy, RedisServer, Restart, Stopwatch, eventually, live,
 };
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        &[StoreKind::Redis] =>
-            writes_follow_a_demoted_or_silent_primary, unsafe_settings_are_reported, lost_data_is_reported,
-            a_cluster_is_refused_on_opening, a_missing_permission_leaves_no_partial_write,
-            a_reconnect_with_a_rotated_password_is_retryable;
-        StoreKind::POSTGRES => writes_follow_a_promotion;
-        &[StoreKind::Redis, StoreKind::Postgres] => each_connection_asks_for_credentials;
-        StoreKind::SQLITE => a_deleted_file_is_reported, a_backup_gets_a_write_ahead_log,
-    ]
-}
 
 /// Opens a store with a timeout far beyond `DEADLINE`, so that no test recovers merely by timing out.
 async fn open_with(url: &str, options: StoreOptions) -> StoreResult<Arc<dyn Store>> {
@@ -50,9 +38,7 @@ pub(crate) async fn retry<T>(request: impl AsyncFn() -> StoreResult<T>) -> Store
 pub(crate) async fn assert_write_resumes(store: &dyn Store, version: u64) {
     let (change, stopwatch) = (set(b"x", version.into()), Stopwatch::start());
     assert_eq!(retry(async || store.write("k", change).await).await.expect("a reply"), applied(version));
-    if std::env::var_os("REDFENCE_MEMORY_TABLE").is_some() {
-        println!("{}: version {version} after {:?}", store.name(), stopwatch.elapsed());
-    }
+    eprintln!("measured {}: version {version} after {:?}", store.name(), stopwatch.elapsed());
 }
 
 async fn findings(store: &dyn Store) -> Vec<&'static str> {
@@ -76,6 +62,7 @@ fn assert_lost<T: std::fmt::Debug>(result: StoreResult<T>, expected: &str) {
     );
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn writes_follow_a_demoted_or_silent_primary(_: StoreKind) {
     let [one, two] =
         [(); 2].map(|()| Options::new().in_memory().config("repl-diskless-sync-delay", "0").start());
@@ -104,6 +91,7 @@ async fn writes_follow_a_demoted_or_silent_primary(_: StoreKind) {
     store.ready().await.expect("ready");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn writes_follow_a_promotion(_: StoreKind) {
     let old = PostgresServer::start();
     let silent = Proxy::to(old.addr());
@@ -138,6 +126,7 @@ async fn writes_follow_a_promotion(_: StoreKind) {
     assert_write_resumes(&*both, 7).await;
 }
 
+#[live(multi_thread, on = [StoreKind::Redis, StoreKind::Postgres])]
 async fn each_connection_asks_for_credentials(kind: StoreKind) {
     let redis = (kind == StoreKind::Redis).then(|| Options::new().in_memory().start());
     let postgres = redis.is_none().then(PostgresServer::start);
@@ -178,6 +167,7 @@ async fn each_connection_asks_for_credentials(kind: StoreKind) {
 }
 
 /// The first write gets `NOSCRIPT`, and the connection closes before the client can load the script.
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >first ~* +@all").start();
     let (proxy, file) = (Proxy::to(server.addr()), tempfile::NamedTempFile::new().expect("a file"));
@@ -209,6 +199,7 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
     assert!(matches!(result, Err(StoreError::Denied { .. })), "{result:?}");
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn unsafe_settings_are_reported(_: StoreKind) {
     let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
@@ -223,6 +214,7 @@ async fn unsafe_settings_are_reported(_: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn lost_data_is_reported(_: StoreKind) {
     let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
@@ -252,12 +244,14 @@ async fn lost_data_is_reported(_: StoreKind) {
     assert_lost(store.write("k", set(b"x", 4)).await, "is gone");
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_cluster_is_refused_on_opening(_: StoreKind) {
     let server = Options::new().in_memory().cluster().start();
     let error = open_with(&server.url(), StoreOptions::default()).await.expect_err("a cluster");
     assert!(error.with_causes().to_lowercase().contains("cluster"), "{error:?}");
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_missing_permission_leaves_no_partial_write(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
     let store = open(&server.url_as("app", "secret")).await;
@@ -272,6 +266,7 @@ async fn a_missing_permission_leaves_no_partial_write(_: StoreKind) {
     assert_eq!(findings(&*store).await, ["store-unverified"]);
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_deleted_file_is_reported(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -281,6 +276,7 @@ async fn a_deleted_file_is_reported(kind: StoreKind) {
     assert_lost(store.ready().await, "replaced");
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_backup_gets_a_write_ahead_log(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (_original, copy) = (fixture.open().await, fixture.file().with_extension("copy"));

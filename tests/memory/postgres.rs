@@ -3,34 +3,12 @@
 use redfence::memory::{PostgresStore, Query, Read, Store, StoreError};
 
 use crate::case::{
-    Case, applied, assert_concurrent_opens_succeed, assert_permanent_error, cases, error_chain, fence_of,
-    passwords, read, set, write,
+    applied, assert_concurrent_opens_succeed, assert_permanent_error, error_chain, fence_of, passwords, read,
+    set, write,
 };
 use crate::fixture::{Fixture, STORE_TIMEOUT, StoreKind};
 use crate::outages::retry;
-use crate::support::{DEADLINE, LOCKED_USER, PostgresServer, eventually_async};
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::POSTGRES =>
-        concurrent_opens_of_a_new_database_succeed,
-        a_newer_schema_is_refused,
-        requiring_tls_fails_on_a_server_without_it,
-        tls_requires_a_trusted_certificate,
-        invalid_postgres_urls_are_refused,
-        a_write_to_a_locked_row_times_out_without_effect,
-        a_back_end_change_waits_for_writes_in_progress,
-        the_second_of_two_racing_back_ends_waits_and_is_refused,
-        stores_fit_into_one_database_by_their_search_path,
-        permanent_server_errors_are_reported_as_refused,
-        bad_credentials_and_missing_permissions_are_denied,
-        a_blocked_key_does_not_stall_others,
-        a_refused_commit_leaves_no_row,
-        a_page_reads_only_its_own_rows_despite_stale_statistics,
-        a_latin1_database_migrates_and_conforms,
-        libpq_parameters_work_or_are_named,
-        no_piece_of_a_password_is_shown,
-    ]
-}
+use crate::support::{DEADLINE, LOCKED_USER, PostgresServer, eventually_async, live};
 
 /// A direct connection to the store's database.
 async fn admin_client(fixture: &Fixture) -> tokio_postgres::Client {
@@ -46,6 +24,7 @@ fn url(fixture: &Fixture) -> String {
     location.split_once(' ').expect("a kind and a URL").1.to_owned()
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn concurrent_opens_of_a_new_database_succeed(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let url = url(&fixture);
@@ -56,6 +35,7 @@ async fn concurrent_opens_of_a_new_database_succeed(kind: StoreKind) {
     .await;
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_newer_schema_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     drop(fixture.open().await);
@@ -68,6 +48,7 @@ async fn a_newer_schema_is_refused(kind: StoreKind) {
     assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn requiring_tls_fails_on_a_server_without_it(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let url = url(&fixture);
@@ -86,6 +67,7 @@ async fn requiring_tls_fails_on_a_server_without_it(kind: StoreKind) {
     assert!(names_parameter, "{invalid_mode:?}");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn tls_requires_a_trusted_certificate(_: StoreKind) {
     let server = PostgresServer::start_with_tls();
     let url = PostgresServer::url_at(server.addr(), "postgres");
@@ -127,6 +109,7 @@ async fn tls_requires_a_trusted_certificate(_: StoreKind) {
     PostgresStore::open_within(&url, STORE_TIMEOUT).await.expect("the client certificate is accepted");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn invalid_postgres_urls_are_refused(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     for url in ["nonsense", "postgres://tester:secret@localhost/x?nonsense=1", "redis://localhost"] {
@@ -137,6 +120,7 @@ async fn invalid_postgres_urls_are_refused(kind: StoreKind) {
 }
 
 /// An admin client holds a row lock for longer than the store's timeout.
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_write_to_a_locked_row_times_out_without_effect(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let with_long_timeout = fixture.open().await;
@@ -175,6 +159,7 @@ async fn wait_for_lock_waiters(admin: &tokio_postgres::Client, sessions: i64) {
 }
 
 /// A writer has passed the check of the old back end and waits for its row. It must not write after the move.
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_back_end_change_waits_for_writes_in_progress(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (writer, mover) = (fixture.open().await, fixture.open().await);
@@ -193,6 +178,7 @@ async fn a_back_end_change_waits_for_writes_in_progress(kind: StoreKind) {
     moves.await.expect("it ends").expect("it is moved");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn the_second_of_two_racing_back_ends_waits_and_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -208,6 +194,7 @@ async fn the_second_of_two_racing_back_ends_waits_and_is_refused(kind: StoreKind
     );
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn stores_fit_into_one_database_by_their_search_path(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     admin_client(&fixture).await.batch_execute("CREATE SCHEMA one; CREATE SCHEMA two").await.expect("done");
@@ -218,6 +205,7 @@ async fn stores_fit_into_one_database_by_their_search_path(kind: StoreKind) {
     assert_eq!(read(&two, "k").await, Read::Missing { version: 0 });
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn permanent_server_errors_are_reported_as_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -239,6 +227,7 @@ async fn permanent_server_errors_are_reported_as_refused(kind: StoreKind) {
     assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn bad_credentials_and_missing_permissions_are_denied(_: StoreKind) {
     let server = PostgresServer::start();
     let owner_url = PostgresServer::url_at(server.addr(), "postgres");
@@ -267,6 +256,7 @@ async fn bad_credentials_and_missing_permissions_are_denied(_: StoreKind) {
 }
 
 /// The passwords contain unescaped special characters. No server listens at the address.
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn no_piece_of_a_password_is_shown(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     let runtime = tokio::runtime::Handle::current();
@@ -284,6 +274,7 @@ async fn no_piece_of_a_password_is_shown(kind: StoreKind) {
 }
 
 /// Also with a default isolation level under which the waiting writers would fail.
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_blocked_key_does_not_stall_others(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let url = format!("{}?pool_size=3&options=-cdefault_transaction_isolation%3Dserializable", url(&fixture));
@@ -302,6 +293,7 @@ async fn a_blocked_key_does_not_stall_others(kind: StoreKind) {
     assert!(writers.join_all().await.contains(&applied(21)));
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_refused_commit_leaves_no_row(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     write(&*fixture.open().await, "k", set(b"x", 1).expecting(1)).await;
@@ -310,6 +302,7 @@ async fn a_refused_commit_leaves_no_row(kind: StoreKind) {
     );
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_page_reads_only_its_own_rows_despite_stale_statistics(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, admin) = (fixture.open().await, admin_client(&fixture).await);
@@ -330,6 +323,7 @@ async fn a_page_reads_only_its_own_rows_despite_stale_statistics(kind: StoreKind
     assert!(rows < 400, "two pages of 100 read {rows} rows");
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn libpq_parameters_work_or_are_named(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let open = async |query: &str| {
@@ -341,6 +335,7 @@ async fn libpq_parameters_work_or_are_named(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
 async fn a_latin1_database_migrates_and_conforms(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let create = "CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0";

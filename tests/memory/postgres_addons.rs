@@ -7,17 +7,11 @@ use redfence::memory::{Put, Query, StoreError, conformance, new_operation};
 use crate::case::{fence, set};
 use crate::outages::{assert_write_resumes, open};
 use crate::support::{
-    DEADLINE, Live, PgBouncer, PostgresServer, Proxy, Stopwatch, eventually, require_pgbouncer,
+    DEADLINE, PgBouncer, PostgresServer, Proxy, Stopwatch, eventually, live, require_pgbouncer,
     require_pgvector,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    vec![
-        Live::multi_thread("postgres::pgvector", pgvector).needing(require_pgvector),
-        Live::multi_thread("postgres::pgbouncer", pgbouncer).needing(require_pgbouncer),
-    ]
-}
-
+#[live(multi_thread, name = "postgres::pgvector", needs = require_pgvector)]
 async fn pgvector() {
     let server = PostgresServer::start_with_pgvector();
     // This role may not create the extension, and its search path will not include it.
@@ -40,6 +34,7 @@ async fn pgvector() {
     assert_eq!(found.iter().map(|entry| entry.score).collect::<Vec<_>>(), [Some(1.0), Some(0.0)]);
 }
 
+#[live(multi_thread, name = "postgres::pgbouncer", needs = require_pgbouncer)]
 async fn pgbouncer() {
     let server = PostgresServer::start();
     for (mode, connections) in [("transaction", 1), ("session", 20)] {

@@ -3,25 +3,14 @@
 use std::sync::Arc;
 
 use redfence::memory::{Change, Read, Store, Written};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, fence, read, set, write};
+use crate::case::{applied, fence, read, set, write};
 use crate::child::Child;
 use crate::fixture::{Fixture, StoreKind};
 
 const WRITERS: u64 = 16;
 const INCREMENTS_PER_WRITER: u64 = 10;
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![
-        StoreKind::ALL =>
-            racing_increments_are_not_lost,
-            racing_holders_write_in_the_order_of_their_tokens,
-            concurrent_copies_of_a_write_are_applied_once,
-            racing_writers_of_a_new_key_are_serialized,
-            a_second_connection_sees_everything;
-        StoreKind::PERSISTENT => a_second_process_sees_everything;
-    ]
-}
 
 /// Increments a number optimistically, retrying after each conflict.
 pub(crate) async fn increment(store: &dyn Store, key: &str) {
@@ -50,6 +39,7 @@ pub(crate) fn parse_number(value: &[u8]) -> u64 {
     std::str::from_utf8(value).expect("text").parse().expect("a number")
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn racing_increments_are_not_lost(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let stores = [fixture.open().await, fixture.open().await, fixture.open().await, fixture.open().await];
@@ -70,6 +60,7 @@ async fn racing_increments_are_not_lost(kind: StoreKind) {
 }
 
 /// A token is accepted until the store has seen a larger one, regardless of time.
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn racing_holders_write_in_the_order_of_their_tokens(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let stores = [fixture.open().await, fixture.open().await, fixture.open().await];
@@ -110,6 +101,7 @@ async fn write_until_fenced(store: Arc<dyn Store>, token: u64) -> Vec<(u64, u64)
     writes
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn concurrent_copies_of_a_write_are_applied_once(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let stores = [fixture.open().await, fixture.open().await];
@@ -125,6 +117,7 @@ async fn concurrent_copies_of_a_write_are_applied_once(kind: StoreKind) {
 }
 
 /// A new key has no row to lock, but its writers must still be serialized.
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn racing_writers_of_a_new_key_are_serialized(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let stores = [fixture.open().await, fixture.open().await];
@@ -142,6 +135,7 @@ async fn racing_writers_of_a_new_key_are_serialized(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_second_connection_sees_everything(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (one, two) = (fixture.open().await, fixture.open().await);
@@ -153,6 +147,7 @@ async fn a_second_connection_sees_everything(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_second_process_sees_everything(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;

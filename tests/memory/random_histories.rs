@@ -11,9 +11,8 @@ use redfence_proto::FencingToken;
 use redfence_proto::memory::fencing::{LockToken, Reading, Refusal, successor};
 use redfence_proto::memory::{self as spec, Edit};
 
-use crate::case::{Case, cases};
 use crate::fixture::{Fixture, StoreKind};
-use crate::support::soak;
+use crate::support::{live, soak};
 
 const ACCESSES: usize = 300;
 const KEYS: [&str; 3] = ["a", "b", "b/c"];
@@ -38,10 +37,7 @@ const COVERAGE_MARKS: [&str; 9] = [
     "later key refuses",
 ];
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::ALL => any_history_is_answered_as_specified]
-}
-
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn any_history_is_answered_as_specified(kind: StoreKind) {
     let mut covered = BTreeSet::new();
     for seed in 0..soak(4, 100) {

@@ -7,28 +7,10 @@ use redfence::memory::{
 };
 
 use crate::case::{
-    Case, applied, assert_permanent_error, cases, error_chain, fence, passwords, read, set, value_at, write,
+    applied, assert_permanent_error, error_chain, fence, passwords, read, set, value_at, write,
 };
 use crate::fixture::{Fixture, PREFIX, STORE_TIMEOUT, StoreKind};
-use crate::support::Options;
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::REDIS =>
-        a_prefix_keeps_stores_apart,
-        a_key_of_another_type_is_refused_and_left_alone,
-        flushed_scripts_are_reloaded,
-        a_newer_redis_schema_is_refused,
-        invalid_redis_urls_are_refused,
-        no_piece_of_a_password_is_shown;
-    &[StoreKind::Redis] =>
-        out_of_memory_errors_are_retryable,
-        a_full_server_accepts_removals,
-        an_update_runs_few_commands,
-        a_denied_command_leaves_no_part_of_a_commit,
-        bad_credentials_and_missing_permissions_are_denied,
-        an_untrusted_certificate_is_a_tls_error,
-    ]
-}
+use crate::support::{Options, live};
 
 async fn admin_command(fixture: &Fixture, arguments: &[&str]) -> redis::Value {
     let client = redis::Client::open(format!("redis://{}", fixture.addr())).expect("a URL");
@@ -40,6 +22,7 @@ async fn admin_command(fixture: &Fixture, arguments: &[&str]) -> redis::Value {
     redis::cmd(arguments[0]).arg(&arguments[1..]).query_async(&mut connection).await.expect("a reply")
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn a_prefix_keeps_stores_apart(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -52,6 +35,7 @@ async fn a_prefix_keeps_stores_apart(kind: StoreKind) {
     assert_eq!(other.keys("", None, 9).await.expect("keys"), ["k"]);
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn a_key_of_another_type_is_refused_and_left_alone(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -83,6 +67,7 @@ async fn a_key_of_another_type_is_refused_and_left_alone(kind: StoreKind) {
     assert_eq!(write(&*store, "other", set(b"x", 1).expecting(0)).await, applied(1));
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn flushed_scripts_are_reloaded(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -92,6 +77,7 @@ async fn flushed_scripts_are_reloaded(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn a_newer_redis_schema_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     drop(fixture.open().await);
@@ -100,6 +86,7 @@ async fn a_newer_redis_schema_is_refused(kind: StoreKind) {
     assert!(matches!(refused, Err(StoreError::Schema { found: 3, known: 2, .. })), "{refused:?}");
 }
 
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn invalid_redis_urls_are_refused(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     for url in ["", "localhost:6379", "http://localhost", "redis://:secret@"] {
@@ -110,6 +97,7 @@ async fn invalid_redis_urls_are_refused(kind: StoreKind) {
 }
 
 /// The passwords contain unescaped special characters. No server listens at the address.
+#[live(multi_thread, on = StoreKind::REDIS)]
 async fn no_piece_of_a_password_is_shown(kind: StoreKind) {
     drop(Fixture::start(kind).await);
     let runtime = tokio::runtime::Handle::current();
@@ -131,6 +119,7 @@ async fn no_piece_of_a_password_is_shown(kind: StoreKind) {
 }
 
 /// Both opening and writing fail with a retryable error, because memory can become free again.
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn out_of_memory_errors_are_retryable(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -150,6 +139,7 @@ async fn out_of_memory_errors_are_retryable(kind: StoreKind) {
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(1))).await, applied(1));
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_full_server_accepts_removals(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -179,6 +169,7 @@ async fn a_full_server_accepts_removals(kind: StoreKind) {
     assert_eq!(store.keys("", None, 9).await.expect("keys"), ["kept"]);
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn an_update_runs_few_commands(_: StoreKind) {
     let server = Options::new().in_memory().start();
     let store = RedisStore::open_within(&server.url(), PREFIX, STORE_TIMEOUT).await.expect("the store opens");
@@ -205,6 +196,7 @@ async fn an_update_runs_few_commands(_: StoreKind) {
     assert_eq!(commands(), 24);
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_denied_command_leaves_no_part_of_a_commit(_: StoreKind) {
     let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
     let (url, fence) = (server.url_as("app", "secret"), fence(1));
@@ -233,6 +225,7 @@ async fn a_denied_command_leaves_no_part_of_a_commit(_: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn bad_credentials_and_missing_permissions_are_denied(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     drop(fixture.open().await);
@@ -269,6 +262,7 @@ async fn bad_credentials_and_missing_permissions_are_denied(kind: StoreKind) {
     assert_permanent_error(&open("").await, "access denied");
 }
 
+#[live(multi_thread, on = [StoreKind::Redis])]
 async fn an_untrusted_certificate_is_a_tls_error(_: StoreKind) {
     let server = Options::new().in_memory().tls().start();
     assert_permanent_error(&RedisStore::open_within(&server.tls_url(), PREFIX, STORE_TIMEOUT).await, "TLS");

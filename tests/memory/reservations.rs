@@ -3,24 +3,19 @@
 use std::time::Duration;
 
 use redfence::memory::{BackendId, Committed, Fetch, Put, Store, new_operation};
+use redfence_testing::live;
 
-use crate::case::{Case, applied, cases, fence, fenced, read, set, value_at, write};
+use crate::case::{applied, fence, fenced, read, set, value_at, write};
 use crate::fixture::{Fixture, StoreKind};
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::ALL =>
-        a_renewal_does_not_make_a_stale_token_current,
-        a_reservation_survives_a_back_end_change,
-    ]
-}
 
 async fn is_reserved(store: &dyn Store) -> bool {
     let committed = store.commit(&[Put::check("k").yielding()], new_operation()).await.expect("a reply");
     committed == Committed::Reserved { index: 0 }
 }
 
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_renewal_does_not_make_a_stale_token_current(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = fixture.open().await;
@@ -38,6 +33,7 @@ async fn a_renewal_does_not_make_a_stale_token_current(kind: StoreKind) {
 }
 
 /// After the change of back end, the key has neither a value nor a recorded token, only its reservation.
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn a_reservation_survives_a_back_end_change(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, holder) = (fixture.open().await, fence(1).for_lock("a"));

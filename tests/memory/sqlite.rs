@@ -6,29 +6,16 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
 use redfence::memory::{Read, SqliteStore, Store, StoreError, StoreOptions, StoreUrl};
+use redfence_testing::live;
 use rusqlite::Connection;
 
 use crate::case::{
-    Case, applied, assert_concurrent_opens_succeed, assert_permanent_error, cases, read, set, value_at, write,
+    applied, assert_concurrent_opens_succeed, assert_permanent_error, read, set, value_at, write,
 };
 use crate::child::Child;
 use crate::fixture::{Fixture, PREFIX, STORE_TIMEOUT, StoreKind};
 
-pub(crate) fn cases() -> Vec<Case> {
-    cases![StoreKind::SQLITE =>
-        three_processes_lose_no_increment,
-        concurrent_opens_of_a_new_file_succeed,
-        a_newer_schema_is_refused,
-        opening_writes_nothing,
-        a_closed_store_is_one_file,
-        the_file_of_another_program_is_refused,
-        a_writer_elsewhere_blocks_neither_readers_nor_the_runtime,
-        queued_writes_share_one_wait_and_delay_no_read,
-        a_path_that_cannot_be_created_is_refused,
-        in_memory_paths_are_refused,
-    ]
-}
-
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn three_processes_lose_no_increment(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let children = [(); 3].map(|()| Child::start("count 200", kind, &fixture));
@@ -36,6 +23,7 @@ async fn three_processes_lose_no_increment(kind: StoreKind) {
     assert_eq!(read(&fixture.sqlite().await, "sum").await, value_at(b"600", 600));
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn concurrent_opens_of_a_new_file_succeed(kind: StoreKind) {
     // Each new file is another chance to read the schema while another connection creates it.
     for _ in 0..20 {
@@ -44,6 +32,7 @@ async fn concurrent_opens_of_a_new_file_succeed(kind: StoreKind) {
     }
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_newer_schema_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     drop(fixture.sqlite().await);
@@ -54,6 +43,7 @@ async fn a_newer_schema_is_refused(kind: StoreKind) {
 }
 
 /// Opening succeeds while another connection holds the write lock, and leaves the file unchanged.
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn opening_writes_nothing(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     assert_eq!(write(&fixture.sqlite().await, "k", set(b"x", 1)).await, applied(1));
@@ -70,6 +60,7 @@ async fn opening_writes_nothing(kind: StoreKind) {
     assert_eq!(changes(&admin), before, "nobody else has written");
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_closed_store_is_one_file(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     assert_eq!(write(&fixture.sqlite().await, "k", set(b"x", 1)).await, applied(1));
@@ -79,6 +70,7 @@ async fn a_closed_store_is_one_file(kind: StoreKind) {
     assert_eq!(read(&SqliteStore::open(copy).await.expect("the store opens"), "k").await, value_at(b"x", 1));
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn the_file_of_another_program_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let foreign = Connection::open(fixture.file()).expect("a connection");
@@ -94,6 +86,7 @@ async fn the_file_of_another_program_is_refused(kind: StoreKind) {
     assert!(matches!(refused, Err(StoreError::Refused { .. })), "{refused:?}");
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_writer_elsewhere_blocks_neither_readers_nor_the_runtime(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let (store, reader) = (fixture.sqlite().await, fixture.sqlite().await);
@@ -122,6 +115,7 @@ async fn a_writer_elsewhere_blocks_neither_readers_nor_the_runtime(kind: StoreKi
         .await;
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn queued_writes_share_one_wait_and_delay_no_read(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let url: StoreUrl = format!("sqlite:{}", fixture.file().display()).parse().expect("a URL");
@@ -153,6 +147,7 @@ async fn queued_writes_share_one_wait_and_delay_no_read(kind: StoreKind) {
     assert_eq!(waiting.await.expect("the file is free"), applied(2));
 }
 
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn a_path_that_cannot_be_created_is_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let missing_folder = fixture.file().join("deeper").join("memory.sqlite");
@@ -168,6 +163,7 @@ async fn a_path_that_cannot_be_created_is_refused(kind: StoreKind) {
 }
 
 /// SQLite accepts each of these paths, but none of them names a file that all handles would share.
+#[live(multi_thread, on = StoreKind::SQLITE)]
 async fn in_memory_paths_are_refused(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let memory = [

@@ -4,11 +4,7 @@ use redfence::memory::{Filter, Put, Query, Store, StoreError, VectorIndex, confo
 use serde_json::json;
 
 use crate::outages::open;
-use crate::support::{DEADLINE, Live, PostgresServer, eventually, require_pgvector};
-
-pub(crate) fn tests() -> Vec<Live> {
-    vec![Live::multi_thread("postgres::vector_index", vector_index).needing(require_pgvector)]
-}
+use crate::support::{DEADLINE, PostgresServer, eventually, live, require_pgvector};
 
 fn vector(seed: u64, dimension: usize) -> Vec<f32> {
     let mut random = fastrand::Rng::with_seed(seed);
@@ -87,6 +83,7 @@ async fn rebuilds_keep_the_working_index(server: &PostgresServer, store: &dyn St
     assert_eq!((indexes(), reported().await), (working, String::new()));
 }
 
+#[live(multi_thread, name = "postgres::vector_index", needs = require_pgvector)]
 async fn vector_index() {
     let server = PostgresServer::start_with_pgvector();
     // A scan of a table this small would be cheaper than the index.

@@ -6,22 +6,11 @@ use redfence::credentials::Credentials;
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::{AcquireError, DistributedLock};
 
-use crate::postgres::database::{
-    NAME, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
-};
+use crate::postgres::database::{NAME, Session, TTL, acquire, builder, locks, release, token, url};
 use crate::postgres::fence::fence;
-use crate::postgres::support::{DEADLINE, LOCKED_USER, Live, PgBouncer, PostgresServer, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            clients_that_start_together_create_one_schema,
-            a_newer_schema_is_refused,
-            the_documented_privileges_suffice,
-            passwords_are_checked_and_never_shown,
-            tls_follows_the_url;
-    ])
-}
+use crate::postgres::support::{
+    DEADLINE, LOCKED_USER, PgBouncer, PostgresServer, live, require_pgbouncer, require_postgres,
+};
 
 /// The permanent error that an acquisition reports without waiting.
 async fn permanent_error(locks: &DistributedLock) -> NodeError {
@@ -33,6 +22,7 @@ async fn permanent_error(locks: &DistributedLock) -> NodeError {
     }
 }
 
+#[live(multi_thread, needs = require_pgbouncer)]
 async fn clients_that_start_together_create_one_schema() {
     let server = PostgresServer::start();
     let pooler = PgBouncer::start(server.addr(), "transaction", 4);
@@ -57,6 +47,7 @@ async fn clients_that_start_together_create_one_schema() {
     assert_eq!(server.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"), "0");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_newer_schema_is_refused() {
     let server = PostgresServer::start();
     let running = locks(&url(server.addr()));
@@ -68,6 +59,7 @@ async fn a_newer_schema_is_refused() {
     }
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn the_documented_privileges_suffice() {
     let server = PostgresServer::start();
     server.sql("CREATE ROLE app LOGIN; CREATE ROLE other LOGIN");
@@ -88,6 +80,7 @@ async fn the_documented_privileges_suffice() {
     assert!(other.postgres_deployment().await.expect("PostgreSQL").expect("an answer").notifications);
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn passwords_are_checked_and_never_shown() {
     let server = PostgresServer::start();
     server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
@@ -105,6 +98,7 @@ async fn passwords_are_checked_and_never_shown() {
     assert!(error.to_string().contains("\"absent\" does not exist"), "{error}");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn tls_follows_the_url() {
     let server = PostgresServer::start_with_tls();
     let url = format!("postgres://tester@localhost:{}/postgres", server.addr().port());

@@ -10,22 +10,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::postgres::database::{
-    COUNT_ENTRIES, NAME, Session, TTL, acquire, builder, locks, needing_servers, release, spawn_waiter, url,
+    COUNT_ENTRIES, NAME, Session, TTL, acquire, builder, locks, release, spawn_waiter, url,
 };
 use crate::postgres::support::{
-    DEADLINE, Deadline, Live, Port, PostgresServer, Proxy, Stopwatch, live_tests,
+    DEADLINE, Deadline, Port, PostgresServer, Proxy, Stopwatch, live, require_postgres,
 };
 
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            connecting_does_not_count_towards_the_node_timeout,
-            a_slow_login_is_shared_and_the_holder_extends,
-            attempts_to_connect_pause_after_a_failure,
-            a_waiter_uses_one_connection_and_idle_ones_close;
-    ])
-}
-
+#[live(multi_thread, needs = require_postgres)]
 async fn connecting_does_not_count_towards_the_node_timeout() {
     const NODE_TIMEOUT: Duration = Duration::from_secs(3);
     let server = PostgresServer::start();
@@ -44,6 +35,7 @@ async fn connecting_does_not_count_towards_the_node_timeout() {
     release(guard.expect("the only attempt succeeds")).await;
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_waiter_uses_one_connection_and_idle_ones_close() {
     let server = PostgresServer::start();
     let direct = url(server.addr());
@@ -96,6 +88,7 @@ async fn counting_proxy(target: SocketAddr) -> (SocketAddr, Arc<AtomicU32>) {
     (address, count)
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_slow_login_is_shared_and_the_holder_extends() {
     let server = PostgresServer::start();
     let (admin, (address, opened)) =
@@ -127,6 +120,7 @@ async fn a_slow_login_is_shared_and_the_holder_extends() {
     assert!(opened <= 3, "{opened} connections");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn attempts_to_connect_pause_after_a_failure() {
     const MIN_PAUSE: Duration = Duration::from_millis(20);
     let unused_port = Port::reserve();

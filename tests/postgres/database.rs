@@ -8,7 +8,7 @@ use redfence::{AcquireError, DistributedLock, LockBuilder, LockGuard};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use crate::postgres::support::{DEADLINE, Deadline, Live, PostgresServer, require_pgbouncer};
+use crate::postgres::support::{DEADLINE, Deadline, PostgresServer};
 
 pub(crate) const NAME: &str = "invoices";
 
@@ -22,10 +22,6 @@ pub(crate) const COUNT_ENTRIES: &str = "SELECT count(*) FROM redfence_lock.entry
 
 /// How many sessions wait for a row or an advisory lock.
 pub(crate) const COUNT_BLOCKED: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-
-pub(crate) fn needing_servers(tests: Vec<Live>) -> Vec<Live> {
-    tests.into_iter().map(|test| test.needing(require_pgbouncer)).collect()
-}
 
 pub(crate) fn url(address: SocketAddr) -> String {
     PostgresServer::url_at(address, "postgres")

@@ -8,25 +8,12 @@ use redfence::{AcquireError, LockGuard, LostReason};
 use tokio::task::{JoinSet, block_in_place};
 
 use crate::postgres::database::{
-    COUNT_ENTRIES, NAME, NODE_TIMEOUT, Session, TTL, acquire, locks, needing_servers, release, spawn_waiter,
-    token, url,
+    COUNT_ENTRIES, NAME, NODE_TIMEOUT, Session, TTL, acquire, locks, release, spawn_waiter, token, url,
 };
 use crate::postgres::fence::{REJECTED_SQLSTATE, fence};
 use crate::postgres::support::{
-    DEADLINE, Deadline, Live, PostgresServer, Proxy, Stopwatch, eventually, live_tests,
+    DEADLINE, Deadline, PostgresServer, Proxy, Stopwatch, eventually, live, require_postgres,
 };
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            the_counter_ends_at_3000_through_a_restart,
-            the_counter_ends_at_3000_through_a_synchronous_promotion,
-            a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion,
-            an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow,
-            a_portable_release_outlasts_an_outage,
-        a_standby_grants_nothing_until_it_is_promoted;
-    ])
-}
 
 const WORKERS: usize = 3;
 const INCREMENTS_PER_WORKER: usize = 1000;
@@ -87,6 +74,8 @@ async fn count_through_fault(url: &str, fault: impl FnOnce()) {
     eprintln!("measured: 3000 increments in {:?}", stopwatch.elapsed());
 }
 
+#[live(multi_thread, needs = require_postgres)]
+#[ignore = "long"]
 async fn the_counter_ends_at_3000_through_a_restart() {
     let server = PostgresServer::start();
     // A crash loses the commits that this setting lets return early.
@@ -95,6 +84,8 @@ async fn the_counter_ends_at_3000_through_a_restart() {
     assert_eq!(server.sql(COUNT_ENTRIES), "0");
 }
 
+#[live(multi_thread, needs = require_postgres)]
+#[ignore = "long"]
 async fn the_counter_ends_at_3000_through_a_synchronous_promotion() {
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
@@ -106,6 +97,7 @@ async fn the_counter_ends_at_3000_through_a_synchronous_promotion() {
     assert_eq!(standby.sql(COUNT_ENTRIES), "0");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_holder_and_a_waiter_survive_a_crash_and_a_synchronous_promotion() {
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
@@ -143,6 +135,7 @@ async fn extend_with_retries(guard: &LockGuard) {
     }
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow() {
     let primary = PostgresServer::start();
     let old = locks(&url(primary.addr()));
@@ -170,6 +163,7 @@ async fn an_asynchronous_promotion_loses_a_lock_and_tokens_still_grow() {
     release(second).await;
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_standby_grants_nothing_until_it_is_promoted() {
     let primary = PostgresServer::start();
     let standby = primary.standby();
@@ -186,6 +180,7 @@ async fn a_standby_grants_nothing_until_it_is_promoted() {
     release(waiting.await.expect("no panic").expect("it is the primary now")).await;
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_portable_release_outlasts_an_outage() {
     let server = PostgresServer::start();
     let proxy = Proxy::to(server.addr());

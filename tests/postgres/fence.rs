@@ -6,18 +6,11 @@ use redfence::LockGuard;
 use redfence::lock::MAX_RESOURCE_BYTES;
 
 use crate::postgres::database::{
-    COUNT_BLOCKED, NAME, Session, TTL, acquire, builder, locks, needing_servers, release, token, url,
+    COUNT_BLOCKED, NAME, Session, TTL, acquire, builder, locks, release, token, url,
 };
-use crate::postgres::support::{DEADLINE, Live, PgBouncer, PostgresServer, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            a_stale_holder_is_rejected_directly_and_through_pgbouncer,
-            an_old_snapshot_does_not_hide_a_successor,
-            any_name_can_be_locked_and_fenced;
-    ])
-}
+use crate::postgres::support::{
+    DEADLINE, PgBouncer, PostgresServer, live, require_pgbouncer, require_postgres,
+};
 
 pub(crate) const REJECTED_SQLSTATE: &str = "RF001";
 
@@ -25,6 +18,7 @@ pub(crate) fn fence(guard: &LockGuard) -> String {
     format!("SELECT redfence_lock.fence('{NAME}', {})", token(guard))
 }
 
+#[live(multi_thread, needs = require_pgbouncer)]
 async fn a_stale_holder_is_rejected_directly_and_through_pgbouncer() {
     let server = PostgresServer::start();
     let pooler = PgBouncer::start(server.addr(), "transaction", 4);
@@ -69,6 +63,7 @@ async fn a_stale_holder_is_rejected_directly_and_through_pgbouncer() {
     }
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn an_old_snapshot_does_not_hide_a_successor() {
     let server = PostgresServer::start();
     let url = url(server.addr());
@@ -85,6 +80,7 @@ async fn an_old_snapshot_does_not_hide_a_successor() {
     }
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn any_name_can_be_locked_and_fenced() {
     let server = PostgresServer::start();
     let url = url(server.addr());

@@ -11,17 +11,3 @@ mod races;
 mod schemas;
 mod waiting;
 mod warnings;
-
-pub(crate) fn tests() -> Vec<support::Live> {
-    let modules = [
-        failover::tests(),
-        access::tests(),
-        fence::tests(),
-        races::tests(),
-        waiting::tests(),
-        connections::tests(),
-        schemas::tests(),
-        warnings::tests(),
-    ];
-    modules.into_iter().flatten().collect()
-}

@@ -3,23 +3,9 @@
 use redfence::AcquireError;
 
 use crate::postgres::database::{
-    COUNT_BLOCKED, COUNT_ENTRIES, NAME, Session, TTL, acquire, locks, needing_servers, release, spawn_waiter,
-    token, url,
+    COUNT_BLOCKED, COUNT_ENTRIES, NAME, Session, TTL, acquire, locks, release, spawn_waiter, token, url,
 };
-use crate::postgres::support::{DEADLINE, Live, PostgresServer, Proxy, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            an_entry_cannot_overtake_an_uncommitted_one,
-            a_timely_renewal_that_commits_late_keeps_the_lock,
-            a_late_renewal_does_not_revive_an_entry,
-            an_entry_that_arrives_after_its_withdrawal_is_refused,
-            expired_entries_of_unused_names_are_removed,
-            the_defaults_of_a_role_change_neither_isolation_nor_durability,
-            tokens_end_below_two_to_the_53rd;
-    ])
-}
+use crate::postgres::support::{DEADLINE, PostgresServer, Proxy, live, require_postgres};
 
 /// A server that has the schema, its URL, and two sessions.
 async fn start_with_schema() -> (PostgresServer, String, Session, Session) {
@@ -37,6 +23,7 @@ fn enter_sql(name: &str, owner: &str, ttl_ms: u64) -> String {
 
 const COUNT_EXPIRED: &str = "SELECT count(*) FROM redfence_lock.entry WHERE expires <= clock_timestamp()";
 
+#[live(multi_thread, needs = require_postgres)]
 async fn an_entry_cannot_overtake_an_uncommitted_one() {
     let (_server, url, slow, admin) = start_with_schema().await;
     let first: u64 =
@@ -50,6 +37,7 @@ async fn an_entry_cannot_overtake_an_uncommitted_one() {
     assert!(token(&waiting.await.expect("no panic").expect("its turn")) > first);
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_timely_renewal_that_commits_late_keeps_the_lock() {
     let (_server, url, holder, admin) = start_with_schema().await;
     let first = holder.run(&enter_sql(NAME, "holder", 120_000)).await;
@@ -70,6 +58,7 @@ async fn a_timely_renewal_that_commits_late_keeps_the_lock() {
     release(waiting.await.expect("no panic").expect("its turn")).await;
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_late_renewal_does_not_revive_an_entry() {
     let (_server, _, holder, admin) = start_with_schema().await;
     let first = holder.run(&enter_sql(NAME, "holder", 2_000)).await;
@@ -85,6 +74,7 @@ async fn a_late_renewal_does_not_revive_an_entry() {
     assert_eq!(admin.run(COUNT_EXPIRED).await, "1");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn an_entry_that_arrives_after_its_withdrawal_is_refused() {
     let (server, url, slow, admin) = start_with_schema().await;
     let withdraw = |owner| format!("SELECT redfence_lock.withdraw('{NAME}', '{owner}')");
@@ -119,6 +109,7 @@ async fn an_entry_that_arrives_after_its_withdrawal_is_refused() {
     assert_eq!(admin.run(COUNT_ENTRIES).await, "0");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn expired_entries_of_unused_names_are_removed() {
     let (_server, url, session, _) = start_with_schema().await;
     let neighbours = format!(
@@ -137,6 +128,7 @@ async fn expired_entries_of_unused_names_are_removed() {
     assert_eq!(session.run(COUNT_ENTRIES).await, "0");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn the_defaults_of_a_role_change_neither_isolation_nor_durability() {
     let (_server, url, admin, _) = start_with_schema().await;
     admin
@@ -172,6 +164,7 @@ async fn the_defaults_of_a_role_change_neither_isolation_nor_durability() {
     );
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn tokens_end_below_two_to_the_53rd() {
     let (_server, url, admin, _) = start_with_schema().await;
     let (locks, max_token) = (locks(&url), redfence::proto::message::MAX_NUMBER);

@@ -2,12 +2,8 @@
 
 use redfence::memory::{Change, PostgresStore, Read, Store, StoreError, conformance};
 
-use crate::postgres::database::{NAME, acquire, locks, needing_servers, release, url};
-use crate::postgres::support::{DEADLINE, Live, PgBouncer, PostgresServer, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![multi_thread: a_store_is_in_its_schema_or_is_refused])
-}
+use crate::postgres::database::{NAME, acquire, locks, release, url};
+use crate::postgres::support::{DEADLINE, PgBouncer, PostgresServer, live, require_pgbouncer};
 
 async fn open_error(url: &str) -> String {
     let error = PostgresStore::open_within(url, DEADLINE).await.expect_err(url);
@@ -15,6 +11,7 @@ async fn open_error(url: &str) -> String {
     error.with_causes()
 }
 
+#[live(multi_thread, needs = require_pgbouncer)]
 async fn a_store_is_in_its_schema_or_is_refused() {
     let server = PostgresServer::start();
     server.sql(

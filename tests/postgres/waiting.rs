@@ -4,18 +4,11 @@ use redfence::DistributedLock;
 use tokio::task::JoinSet;
 
 use crate::postgres::database::{
-    COUNT_ENTRIES, NAME, Session, TTL, acquire, locks, needing_servers, release, spawn_waiter, token, url,
+    COUNT_ENTRIES, NAME, Session, TTL, acquire, locks, release, spawn_waiter, token, url,
 };
-use crate::postgres::support::{Live, PgBouncer, PostgresServer, Stopwatch, live_tests};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![
-        multi_thread:
-            a_notification_alone_hands_the_lock_over,
-            pgbouncer_keeps_no_state_of_the_lock,
-            a_thousand_waiters_share_the_pool;
-    ])
-}
+use crate::postgres::support::{
+    PgBouncer, PostgresServer, Stopwatch, live, require_pgbouncer, require_postgres,
+};
 
 const LISTENERS: &str = "FROM pg_stat_activity WHERE pid IN (SELECT pid FROM listening)";
 
@@ -39,6 +32,7 @@ async fn hand_over(
     release(guard).await;
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_notification_alone_hands_the_lock_over() {
     let server = PostgresServer::start();
     let url = url(server.addr());
@@ -58,6 +52,7 @@ async fn a_notification_alone_hands_the_lock_over() {
     hand_over("notified", &holder, &waiter, &admin, &listening_again).await;
 }
 
+#[live(multi_thread, needs = require_pgbouncer)]
 async fn pgbouncer_keeps_no_state_of_the_lock() {
     let server = PostgresServer::start();
     let pooler = PgBouncer::start(server.addr(), "transaction", 1);
@@ -75,6 +70,7 @@ async fn pgbouncer_keeps_no_state_of_the_lock() {
     assert_eq!(admin.run(state).await, "0|0|0|0|on");
 }
 
+#[live(multi_thread, needs = require_postgres)]
 async fn a_thousand_waiters_share_the_pool() {
     const WAITERS: usize = 1000;
     let server = PostgresServer::start();

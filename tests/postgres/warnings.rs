@@ -1,12 +1,9 @@
 //! The log warns of risky server settings, and names the cause of a lost lease.
 
-use crate::postgres::database::{TTL, acquire, locks, needing_servers, release, url};
-use crate::postgres::support::{DEADLINE, Live, PostgresServer, eventually, live_tests, log};
+use crate::postgres::database::{TTL, acquire, locks, release, url};
+use crate::postgres::support::{DEADLINE, PostgresServer, eventually, live, log, require_postgres};
 
-pub(crate) fn tests() -> Vec<Live> {
-    needing_servers(live_tests![current_thread: risks_are_logged_once_and_a_loss_has_a_cause])
-}
-
+#[live(needs = require_postgres)]
 async fn risks_are_logged_once_and_a_loss_has_a_cause() {
     let (server, (lines, _log_guard)) = (PostgresServer::start(), log::listen());
     let _standby = server.standby();

@@ -8,6 +8,7 @@ use redfence::memory::{
     Capabilities, Committed, Entry, Fetch, Idempotency, KeyedWrite, Operation, Put, REMEMBERED,
 };
 use redfence::{FencingToken, RunError};
+use redfence_testing::store_wrapper;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +32,7 @@ impl LostReplyStore {
     }
 }
 
+#[store_wrapper(inner = self.inner)]
 #[async_trait::async_trait]
 impl Store for LostReplyStore {
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
@@ -48,24 +50,6 @@ impl Store for LostReplyStore {
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         self.reservations.fetch_add(u32::from(options.reserve > Some(Duration::ZERO)), Ordering::Relaxed);
         self.inner.fetch(key, options).await
-    }
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.inner.read(key, fence).await
-    }
-    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
-        self.inner.write(key, change).await
-    }
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.inner.keys(prefix, after, limit).await
-    }
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.inner.forget(key).await
-    }
-    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.inner.backend().await
-    }
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.inner.change_backend(from, to).await
     }
 }
 

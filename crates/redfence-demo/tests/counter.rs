@@ -5,16 +5,13 @@ use std::process::Command;
 
 use redfence_demo::tour;
 use redfence_demo::workload::{Experiment, Fault, Strategy, Watch};
-use redfence_testing::{Cluster, DEADLINE, Live, Options, Restart, run_live, wait_until};
+use redfence_testing::{Cluster, DEADLINE, Options, Restart, live, require_nothing, run_live, wait_until};
 
 fn main() {
-    run_live(vec![
-        Live::sync("the_demo_ends_at_3000", the_demo_ends_at_3000).needing(|| Ok(())),
-        Live::sync("the_demo_refuses_arguments", the_demo_refuses_arguments).needing(|| Ok(())),
-        Live::multi_thread("five_redis_nodes_end_at_3000", five_redis_nodes_end_at_3000),
-    ]);
+    run_live();
 }
 
+#[live(needs = require_nothing)]
 fn the_demo_ends_at_3000() {
     let demo = Command::new(env!("CARGO_BIN_EXE_tour")).output().expect("the demo starts");
     let (table, progress) = (String::from_utf8_lossy(&demo.stdout), String::from_utf8_lossy(&demo.stderr));
@@ -24,6 +21,7 @@ fn the_demo_ends_at_3000() {
     assert!(table.contains("cut") && table.contains("restarted"), "both faults must occur:\n{table}");
 }
 
+#[live(needs = require_nothing)]
 fn the_demo_refuses_arguments() {
     let demo = Command::new(env!("CARGO_BIN_EXE_tour")).arg("--ops=5").output().expect("the demo starts");
     assert_eq!(demo.status.code(), Some(64));
@@ -31,6 +29,7 @@ fn the_demo_refuses_arguments() {
 }
 
 /// The last stop of the tour cuts the connections. The test restarts the servers, without their data.
+#[live(multi_thread)]
 async fn five_redis_nodes_end_at_3000() {
     let nodes = Cluster::with(5, &Options::new().append_only(false));
     let base = Experiment::new(Strategy::Fenced, nodes.urls());

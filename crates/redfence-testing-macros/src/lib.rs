@@ -1,9 +1,10 @@
-//! The attribute `#[live]`, which `redfence-testing` re-exports. This crate is not published.
+//! The attributes that `redfence-testing` re-exports. This crate is not published.
 
-use proc_macro2::TokenStream;
-use quote::quote;
-use syn::meta::ParseNestedMeta;
-use syn::{Error, Expr, ItemFn, LitStr, parse_macro_input, parse_quote};
+mod live;
+mod store_wrapper;
+
+use proc_macro::TokenStream;
+use syn::{Error, ItemFn, ItemImpl, parse_macro_input};
 
 /// Registers a function as a test of a program that calls `run_live`.
 ///
@@ -22,92 +23,26 @@ use syn::{Error, Expr, ItemFn, LitStr, parse_macro_input, parse_quote};
 ///
 /// `#[live(table)]` registers a function that returns a `Vec<Live>`, for tests that are rows of data.
 #[proc_macro_attribute]
-pub fn live(arguments: proc_macro::TokenStream, item: proc_macro::TokenStream) -> proc_macro::TokenStream {
-    let mut options = Options::default();
+pub fn live(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    let mut options = live::Options::default();
     let parser = syn::meta::parser(|option| options.parse(&option));
     parse_macro_input!(arguments with parser);
     let function = parse_macro_input!(item as ItemFn);
-    register(options, function).unwrap_or_else(Error::into_compile_error).into()
+    live::register(options, function).unwrap_or_else(Error::into_compile_error).into()
 }
 
-#[derive(Default)]
-struct Options {
-    table: bool,
-    multi_thread: bool,
-    name: Option<LitStr>,
-    on: Option<Expr>,
-    long_on: Option<Expr>,
-    /// Method calls that apply to each `Live`.
-    settings: TokenStream,
-}
-
-impl Options {
-    fn parse(&mut self, option: &ParseNestedMeta<'_>) -> syn::Result<()> {
-        let key = option.path.require_ident()?;
-        match key.to_string().as_str() {
-            "table" => self.table = true,
-            "multi_thread" => self.multi_thread = true,
-            "name" => self.name = Some(option.value()?.parse()?),
-            "on" => self.on = Some(option.value()?.parse()?),
-            "long_on" => self.long_on = Some(option.value()?.parse()?),
-            "needs" | "where_possible" | "within" => {
-                let value: Expr = option.value()?.parse()?;
-                self.settings.extend(quote!(.#key(#value)));
-            }
-            _ => return Err(option.error("unknown option; see the documentation of `live`")),
-        }
-        Ok(())
-    }
-}
-
-fn register(mut options: Options, mut function: ItemFn) -> syn::Result<TokenStream> {
-    for mark in function.attrs.extract_if(.., |attribute| attribute.path().is_ident("ignore")) {
-        let reason = &mark.meta.require_name_value()?.value;
-        if !syn::parse2::<LitStr>(quote!(#reason))?.value().starts_with("long") {
-            return Err(Error::new_spanned(reason, "the release tier runs ignored tests: write \"long\""));
-        }
-        options.settings.extend(quote!(.long()));
-    }
-    let tests = tests(options, &function)?;
-    Ok(quote! {
-        #function
-        ::redfence_testing::registry::submit!(::redfence_testing::registry::Registration(|| #tests));
-    })
-}
-
-/// An expression of the type `Vec<Live>`.
-fn tests(options: Options, function: &ItemFn) -> syn::Result<TokenStream> {
-    let Options { table, multi_thread, name, on, long_on, settings } = options;
-    let body = &function.sig.ident;
-    let constructor = match (function.sig.asyncness.is_some(), multi_thread) {
-        (true, true) => quote!(::redfence_testing::Live::multi_thread),
-        (true, false) => quote!(::redfence_testing::Live::current_thread),
-        (false, false) => quote!(::redfence_testing::Live::sync),
-        (false, true) => return Err(Error::new_spanned(body, "`multi_thread` needs an async function")),
-    };
-    let has_variants = on.is_some() || long_on.is_some();
-    if table {
-        if has_variants || name.is_some() {
-            return Err(Error::new_spanned(body, "a table takes no `name`, `on` or `long_on`"));
-        }
-        return Ok(quote!(#body().into_iter().map(|test| test #settings).collect()));
-    }
-    let name = match name {
-        Some(name) => quote!(#name),
-        None => quote! {
-            ::redfence_testing::registry::without_crate(concat!(module_path!(), "::", stringify!(#body)))
-        },
-    };
-    if !has_variants {
-        return Ok(quote!(vec![#constructor(#name, #body) #settings]));
-    }
-    let on = on.unwrap_or_else(|| parse_quote!([]));
-    let long_on = long_on.unwrap_or_else(|| parse_quote!([]));
-    Ok(quote! {
-        ::redfence_testing::registry::on_variants(#name, &#on, &#long_on, |name, variant| {
-            #constructor(name, move || #body(variant))
-                .needs(move || ::redfence_testing::Variant::require(variant))
-                #settings
-        })
-    })
+/// Completes a test's implementation of the memory trait `Store`. It stands above `#[async_trait]`.
+///
+/// Each required method that the block lacks calls the store `inner = self.store`. With
+/// `hook = self.request`, it passes that call's future to the hook. Optional methods keep the trait's defaults.
+///
+/// A wrapper type could neither omit optional methods for each test, nor serve the library's unit tests,
+/// which have their own instance of the trait.
+#[proc_macro_attribute]
+pub fn store_wrapper(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    let mut options = store_wrapper::Options::default();
+    let parser = syn::meta::parser(|option| options.parse(&option));
+    parse_macro_input!(arguments with parser);
+    let block = parse_macro_input!(item as ItemImpl);
+    store_wrapper::complete(options, block).unwrap_or_else(Error::into_compile_error).into()
 }

@@ -35,15 +35,13 @@ pub use prerequisites::{
     require_feature, require_nothing, require_program, require_redis_7, require_redis_cli,
 };
 #[cfg(feature = "servers")]
-pub use redfence_testing_macros::live;
+pub use redfence_testing_macros::{live, store_wrapper};
 #[cfg(feature = "servers")]
 pub use registry::Variant;
 #[cfg(feature = "servers")]
 pub use replay::CampaignReplay;
 #[cfg(feature = "servers")]
-pub use runner::{
-    Live, TestOutcome, conclude_live, live_required, run_live, run_live_at_once, soak, test_name,
-};
+pub use runner::{Live, TestOutcome, conclude_live, live_required, run_live, run_live_at_once, soak};
 #[cfg(feature = "servers")]
 pub use servers::*;
 #[cfg(feature = "servers")]

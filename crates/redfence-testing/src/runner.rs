@@ -1,7 +1,6 @@
 //! A test runner that reports a test as ignored, with the reason, if a server that it needs is missing.
 //!
-//! With `REDFENCE_REQUIRE_LIVE=1`, which `scripts/test` sets, such a test fails instead, so that a full run
-//! cannot pass by skipping.
+//! With `REDFENCE_REQUIRE_LIVE=1`, such a test fails instead, so that a full run cannot pass by skipping.
 
 use std::any::Any;
 use std::pin::Pin;
@@ -31,7 +30,7 @@ impl<E: std::fmt::Debug> TestOutcome for Result<(), E> {
     }
 }
 
-/// A test that runs in real time, with its prerequisites and time limit.
+/// A test that runs in real time, with its prerequisites and time limit. [`live`](crate::live) makes one.
 pub struct Live {
     name: String,
     prerequisite: Box<dyn Fn() -> Result<(), String> + Send>,
@@ -89,10 +88,6 @@ impl Live {
         self
     }
 
-    pub fn needing(self, prerequisite: fn() -> Result<(), String>) -> Self {
-        self.needs(prerequisite)
-    }
-
     /// Adds a prerequisite that not every machine can meet. Without it the test is ignored, even with
     /// `REDFENCE_REQUIRE_LIVE=1`.
     pub fn where_possible(mut self, optional_prerequisite: fn() -> Result<(), String>) -> Self {
@@ -100,19 +95,13 @@ impl Live {
         self
     }
 
-    /// Prefixes the name with that of a suite, for programs that hold several.
-    pub fn in_suite(mut self, suite: &str) -> Self {
-        self.name = format!("{suite}::{}", self.name);
-        self
-    }
-
-    /// Leaves the test to `scripts/test long`, as `#[ignore]` does for an ordinary test.
+    /// Moves a row of a table to the release tier, as `#[ignore = "long"]` does for a function.
     pub fn long(mut self) -> Self {
         self.long = true;
         self
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
@@ -182,51 +171,34 @@ pub fn live_required() -> bool {
     std::env::var_os("REDFENCE_REQUIRE_LIVE").is_some_and(|value| value == "1")
 }
 
-/// Returns `short`, or `long` with `REDFENCE_SOAK=1`.
+/// Returns `short`, or `long` with `REDFENCE_SOAK=1`. It sets the length of a test, never whether it runs.
 pub fn soak<T>(short: T, long: T) -> T {
     if std::env::var_os("REDFENCE_SOAK").is_some_and(|value| value == "1") { long } else { short }
 }
 
-/// Runs the tests with the arguments and summary line of `cargo test`, and exits the process.
-pub fn run_live(tests: Vec<Live>) -> ! {
-    conclude_live(tests).exit()
+/// Runs the registered tests with the arguments and summary line of `cargo test`, and exits the process.
+pub fn run_live() -> ! {
+    conclude_live().exit()
 }
 
 /// Like [`run_live`], but runs `threads` tests at a time by default. For tests that mostly wait for servers.
-pub fn run_live_at_once(tests: Vec<Live>, threads: usize) -> ! {
+pub fn run_live_at_once(threads: usize) -> ! {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(threads);
-    run_tests(&arguments, tests).exit()
+    run_tests(&arguments).exit()
 }
 
 /// Like [`run_live`], but returns the result instead of exiting.
-pub fn conclude_live(tests: Vec<Live>) -> Conclusion {
-    run_tests(&Arguments::from_args(), tests)
+pub fn conclude_live() -> Conclusion {
+    run_tests(&Arguments::from_args())
 }
 
-fn run_tests(arguments: &Arguments, tests: Vec<Live>) -> Conclusion {
-    let tests = tests.into_iter().chain(registered());
+fn run_tests(arguments: &Arguments) -> Conclusion {
+    let tests = registered().into_iter();
     libtest_mimic::run(arguments, tests.map(|test| test.into_trial(arguments.list)).collect())
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic without text".into())
-}
-
-/// Lists test functions by their runtime, and names each after its module and function:
-/// `live_tests![sync: one, two; current_thread: three; multi_thread: four]`.
-#[macro_export]
-macro_rules! live_tests {
-    ($($runtime:ident: $($test:ident),+ $(,)?);* $(;)?) => {
-        vec![$($($crate::Live::$runtime(
-            &$crate::test_name(module_path!(), stringify!($test)),
-            $test,
-        )),+),*]
-    };
-}
-
-/// Names a test after its innermost module: `servers::live::waiting` and `wakes` give `waiting::wakes`.
-pub fn test_name(module: &str, test: &str) -> String {
-    module.rsplit_once("::").map_or_else(|| test.to_owned(), |(_, module)| format!("{module}::{test}"))
 }

@@ -5,58 +5,12 @@ use redfence_testing as support;
 use std::time::Duration;
 
 use support::{
-    Cluster, Condition, DEADLINE, Flow, Live, Options, Port, Proxy, RedisServer, Restart, Stopwatch,
-    eventually, live_tests, require_own_clock, wait_until,
+    Cluster, Condition, DEADLINE, Flow, Options, Port, Proxy, RedisServer, Restart, Stopwatch, eventually,
+    live, require_own_clock, wait_until,
 };
 
 fn main() {
-    let mut tests = tests();
-    tests.push(
-        Live::sync("a_server_has_its_own_clock", a_server_has_its_own_clock).needing(require_own_clock),
-    );
-    support::run_live(tests);
-}
-
-fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            a_server_answers_at_its_url_and_leaves_nothing_behind,
-            a_stopped_server_is_silent_until_it_continues,
-            a_killed_server_refuses_and_comes_back_with_its_data,
-            a_server_can_come_back_empty,
-            a_server_that_is_shut_down_comes_back,
-            without_an_append_only_file_a_crash_loses_everything,
-            passwords_and_acl_users_are_enforced,
-            a_server_listens_on_a_unix_socket,
-            a_server_talks_tls,
-            configuration_and_statistics_can_be_read,
-            reserved_ports_differ,
-            a_test_without_its_server_is_listed_as_ignored_unless_required,
-            a_stopped_server_dies_when_dropped,
-            servers_die_with_a_killed_test_process,
-            a_cluster_query_returns_one_entry_per_node,
-            shards_of_a_redis_cluster_send_clients_elsewhere,
-            a_proxy_forwards_and_records_requests,
-            a_proxy_delays_each_direction,
-            a_black_hole_accepts_and_never_answers,
-            a_request_is_executed_when_its_reply_is_dropped,
-            dropped_requests_never_arrive,
-            a_gap_in_a_stream_closes_the_connection,
-            held_requests_are_delivered_in_order,
-            held_requests_arrive_although_the_client_has_left,
-            held_replies_come_later,
-            a_partition_closes_and_refuses_connections_until_it_heals,
-            a_reset_closes_open_connections_and_accepts_new_ones,
-            a_proxy_survives_its_node,
-            a_reconnecting_proxy_keeps_connections_across_a_restart,
-            a_proxy_can_be_redirected_to_another_server,
-            a_server_comes_back_from_an_older_snapshot,
-            a_server_votes_only_in_its_recorded_incarnation;
-        current_thread:
-            a_proxy_serves_a_current_thread_runtime;
-        multi_thread:
-            a_proxy_serves_a_multi_thread_runtime;
-    ]
+    support::run_live();
 }
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(150);
@@ -81,6 +35,7 @@ fn process_exists(pid: u32) -> bool {
     std::path::Path::new("/proc").join(pid.to_string()).exists()
 }
 
+#[live]
 fn a_server_answers_at_its_url_and_leaves_nothing_behind() {
     let server = RedisServer::start();
     let mut connection = connect(&server.url());
@@ -94,6 +49,7 @@ fn a_server_answers_at_its_url_and_leaves_nothing_behind() {
     assert!(!folder.exists(), "the folder is still there");
 }
 
+#[live]
 fn a_stopped_server_is_silent_until_it_continues() {
     let server = RedisServer::start();
     let mut connection = connect(&server.url());
@@ -108,6 +64,7 @@ fn a_stopped_server_is_silent_until_it_continues() {
     assert_eq!(get(&mut connect(&server.url()), "key").expect("an answer"), None);
 }
 
+#[live]
 fn a_killed_server_refuses_and_comes_back_with_its_data() {
     let server = RedisServer::start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -123,6 +80,7 @@ fn a_killed_server_refuses_and_comes_back_with_its_data() {
     assert_eq!(server.get("key").as_deref(), Some("value"));
 }
 
+#[live]
 fn a_server_can_come_back_empty() {
     let server = RedisServer::start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -131,6 +89,7 @@ fn a_server_can_come_back_empty() {
     assert!(server.snapshot().is_empty());
 }
 
+#[live]
 fn a_server_that_is_shut_down_comes_back() {
     let server = RedisServer::start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -140,6 +99,7 @@ fn a_server_that_is_shut_down_comes_back() {
     assert_eq!(server.get("key").as_deref(), Some("value"));
 }
 
+#[live]
 fn without_an_append_only_file_a_crash_loses_everything() {
     let server = Options::new().append_only(false).start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -147,6 +107,7 @@ fn without_an_append_only_file_a_crash_loses_everything() {
     assert_eq!(server.get("key"), None);
 }
 
+#[live]
 fn passwords_and_acl_users_are_enforced() {
     let server = Options::new().password("secret").user("agent on >word ~agent:* -@all +get").start();
     let anonymous = redis::Client::open(format!("redis://{}", server.addr())).expect("a URL");
@@ -160,6 +121,7 @@ fn passwords_and_acl_users_are_enforced() {
     assert_eq!(refused.code(), Some("NOPERM"));
 }
 
+#[live]
 fn a_server_listens_on_a_unix_socket() {
     let server = Options::new().unix_socket().start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -167,6 +129,7 @@ fn a_server_listens_on_a_unix_socket() {
     assert_eq!(get(&mut connection, "key").expect("an answer").as_deref(), Some("value"));
 }
 
+#[live]
 fn a_server_talks_tls() {
     let server = Options::new().tls().start();
     server.ask::<()>(&["SET", "key", "value"]);
@@ -178,6 +141,7 @@ fn a_server_talks_tls() {
     assert!(untrusting.is_err(), "a stranger's authority was trusted");
 }
 
+#[live]
 fn configuration_and_statistics_can_be_read() {
     let server = Options::new().append_fsync("everysec").maxmemory_policy("allkeys-lru").start();
     let policy: (String, String) = server.ask(&["CONFIG", "GET", "maxmemory-policy"]);
@@ -194,6 +158,7 @@ fn configuration_and_statistics_can_be_read() {
     assert!(server.log().contains("Ready to accept connections"));
 }
 
+#[live(needs = require_own_clock)]
 fn a_server_has_its_own_clock() {
     let server = Options::new().own_clock().start();
     let seconds = |server: &RedisServer| server.ask::<(i64, i64)>(&["TIME"]).0;
@@ -213,12 +178,14 @@ fn a_server_has_its_own_clock() {
     assert!((-3_660..-3_500).contains(&(seconds(&server) - before)));
 }
 
+#[live]
 fn reserved_ports_differ() {
     let ports: Vec<_> = (0..100).map(|_| Port::reserve()).collect();
     let numbers: std::collections::BTreeSet<_> = ports.iter().map(Port::number).collect();
     assert_eq!(numbers.len(), ports.len());
 }
 
+#[live]
 fn a_stopped_server_dies_when_dropped() {
     let server = RedisServer::start();
     let pid = server.pid().expect("it runs");
@@ -228,6 +195,7 @@ fn a_stopped_server_dies_when_dropped() {
 }
 
 /// Runs this binary again as the test process that is killed.
+#[live]
 fn servers_die_with_a_killed_test_process() {
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
@@ -258,6 +226,7 @@ fn servers_die_with_a_killed_test_process() {
     wait_until(DEADLINE, || !process_exists(pid) && !std::path::Path::new(folder).exists());
 }
 
+#[live]
 fn a_test_without_its_server_is_listed_as_ignored_unless_required() {
     for (required, ignored) in [("0", true), ("1", false)] {
         let listing = std::process::Command::new(std::env::current_exe().expect("a path"))
@@ -272,6 +241,7 @@ fn a_test_without_its_server_is_listed_as_ignored_unless_required() {
     }
 }
 
+#[live]
 fn a_cluster_query_returns_one_entry_per_node() {
     let nodes = Cluster::start(3);
     assert_eq!(nodes.urls().len(), nodes.len());
@@ -289,6 +259,7 @@ fn a_cluster_query_returns_one_entry_per_node() {
     assert!(remaining_ms[1].is_some_and(|ms| 0 < ms && ms <= 60_000), "{remaining_ms:?}");
 }
 
+#[live]
 fn shards_of_a_redis_cluster_send_clients_elsewhere() {
     let shards = Cluster::shards(3);
     let replies = shards.each(|node| node.try_ask::<Option<String>>(&["GET", "key"]));
@@ -296,6 +267,7 @@ fn shards_of_a_redis_cluster_send_clients_elsewhere() {
     assert_eq!(moved, ["MOVED", "MOVED"]);
 }
 
+#[live]
 fn a_proxy_forwards_and_records_requests() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -309,6 +281,7 @@ fn a_proxy_forwards_and_records_requests() {
     assert_eq!((proxy.requests(), proxy.requests_of("get"), proxy.requests_of("DEL")), (2, 1, 0));
 }
 
+#[live]
 fn a_proxy_delays_each_direction() {
     let server = Options::new().append_only(false).start();
     let proxy = Proxy::before(&server);
@@ -336,6 +309,7 @@ fn a_proxy_delays_each_direction() {
     set(&mut connection, "key", "value").expect("the delay is lifted");
 }
 
+#[live]
 fn a_black_hole_accepts_and_never_answers() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -354,6 +328,7 @@ fn a_black_hole_accepts_and_never_answers() {
     assert_eq!(server.get("key"), None);
 }
 
+#[live]
 fn a_request_is_executed_when_its_reply_is_dropped() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -364,6 +339,7 @@ fn a_request_is_executed_when_its_reply_is_dropped() {
     wait_until(DEADLINE, || server.get("key").as_deref() == Some("value"));
 }
 
+#[live]
 fn dropped_requests_never_arrive() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -389,6 +365,7 @@ fn dropped_requests_never_arrive() {
 }
 
 /// Otherwise the client would take the answer to a later request for the one that was lost.
+#[live]
 fn a_gap_in_a_stream_closes_the_connection() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -407,6 +384,7 @@ fn a_gap_in_a_stream_closes_the_connection() {
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer").as_deref(), Some("value"));
 }
 
+#[live]
 fn held_requests_are_delivered_in_order() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -426,6 +404,7 @@ fn held_requests_are_delivered_in_order() {
     assert_eq!(server.get("key"), Some("0123456789".repeat(10)));
 }
 
+#[live]
 fn held_requests_arrive_although_the_client_has_left() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -439,6 +418,7 @@ fn held_requests_arrive_although_the_client_has_left() {
     wait_until(DEADLINE, || server.get("key").as_deref() == Some("value"));
 }
 
+#[live]
 fn held_replies_come_later() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -452,6 +432,7 @@ fn held_replies_come_later() {
     reply.join().expect("no panic").expect("the answer");
 }
 
+#[live]
 fn a_partition_closes_and_refuses_connections_until_it_heals() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -468,6 +449,7 @@ fn a_partition_closes_and_refuses_connections_until_it_heals() {
     }
 }
 
+#[live]
 fn a_reset_closes_open_connections_and_accepts_new_ones() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -477,6 +459,7 @@ fn a_reset_closes_open_connections_and_accepts_new_ones() {
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer"), None);
 }
 
+#[live]
 fn a_proxy_survives_its_node() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
@@ -486,6 +469,7 @@ fn a_proxy_survives_its_node() {
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer"), None);
 }
 
+#[live]
 fn a_reconnecting_proxy_keeps_connections_across_a_restart() {
     let server = RedisServer::start();
     let proxy = Proxy::keeper(&server);
@@ -511,6 +495,7 @@ fn a_reconnecting_proxy_keeps_connections_across_a_restart() {
     assert!(error.contains("has ended"), "{error}");
 }
 
+#[live]
 fn a_proxy_can_be_redirected_to_another_server() {
     let (first, second) = (RedisServer::start(), RedisServer::start());
     second.ask::<()>(&["SET", "key", "of the second"]);
@@ -522,6 +507,7 @@ fn a_proxy_can_be_redirected_to_another_server() {
     assert_eq!(get(&mut connect(&proxy.url()), "key").expect("an answer").as_deref(), Some("of the second"));
 }
 
+#[live]
 fn a_server_comes_back_from_an_older_snapshot() {
     let server = Options::new().append_only(false).start();
     server.ask::<()>(&["SET", "key", "old"]);
@@ -531,6 +517,7 @@ fn a_server_comes_back_from_an_older_snapshot() {
     assert_eq!(server.get("key").as_deref(), Some("old"));
 }
 
+#[live]
 fn a_server_votes_only_in_its_recorded_incarnation() {
     let server = RedisServer::start();
     assert!(!server.votes());
@@ -542,10 +529,12 @@ fn a_server_votes_only_in_its_recorded_incarnation() {
     assert!(server.votes());
 }
 
+#[live]
 async fn a_proxy_serves_a_current_thread_runtime() -> redis::RedisResult<()> {
     an_async_client_waits_for_a_held_reply().await
 }
 
+#[live(multi_thread)]
 async fn a_proxy_serves_a_multi_thread_runtime() -> redis::RedisResult<()> {
     an_async_client_waits_for_a_held_reply().await
 }

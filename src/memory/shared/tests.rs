@@ -5,8 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_trait::async_trait;
+use redfence_testing::store_wrapper;
 
-use super::super::{BackendId, Change, Fence, InProcessStore, Written};
+use super::super::{Change, InProcessStore, Written};
 use super::*;
 
 fn parse_count(value: Option<Vec<u8>>) -> u64 {
@@ -26,12 +27,9 @@ struct LossyStore {
     rng: Mutex<fastrand::Rng>,
 }
 
+#[store_wrapper(inner = self.store)]
 #[async_trait]
 impl Store for LossyStore {
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.store.read(key, fence).await
-    }
-
     async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
         self.writes.fetch_add(1, Ordering::Relaxed);
         let lost = self.rng.lock().unwrap().u8(..3);
@@ -40,22 +38,6 @@ impl Store for LossyStore {
             (0, Some(reply)) => Ok(reply),
             _ => Err(StoreError::Unknown { store: "lossy".to_owned(), source: "lost".into() }),
         }
-    }
-
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.store.keys(prefix, after, limit).await
-    }
-
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.store.forget(key).await
-    }
-
-    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.store.backend().await
-    }
-
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.store.change_backend(from, to).await
     }
 }
 
@@ -84,25 +66,11 @@ async fn lost_replies_neither_lose_nor_duplicate_an_update() {
 async fn a_write_that_never_gets_a_reply_has_an_unknown_outcome() {
     #[derive(Debug)]
     struct UnresponsiveStore(InProcessStore);
+    #[store_wrapper(inner = self.0)]
     #[async_trait]
     impl Store for UnresponsiveStore {
-        async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-            self.0.read(key, fence).await
-        }
         async fn write(&self, _: &str, _: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
             Err(StoreError::Unknown { store: "silent".to_owned(), source: "nothing".into() })
-        }
-        async fn keys(&self, _: &str, _: Option<&str>, _: usize) -> Result<Vec<String>, StoreError> {
-            Ok(Vec::new())
-        }
-        async fn forget(&self, _: &str) -> Result<(), StoreError> {
-            Ok(())
-        }
-        async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-            Ok(None)
-        }
-        async fn change_backend(&self, _: &BackendId, _: &BackendId) -> Result<(), StoreError> {
-            Ok(())
         }
     }
     let memory = SharedMemory::new(UnresponsiveStore(InProcessStore::default()));

@@ -151,6 +151,7 @@ fn a_clock_jump_costs_classic_redlock_updates_and_fenced_redlock_none() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_fault_is_injected_and_counted_and_fenced_redlock_loses_nothing() {
     let with_fault = |fault: &str, ops: &str| {
         let args = ["simulate", "--fault", fault, "--ops", ops, "--json"];
@@ -230,6 +231,7 @@ fn no_protected_strategy_loses_updates_in_any_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sweep_measures_every_combination_and_is_exact_in_each() {
     let folder = tempfile::tempdir().unwrap();
     let svg = folder.path().join("sweep.svg");

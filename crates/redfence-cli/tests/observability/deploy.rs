@@ -6,22 +6,11 @@ use std::process::Command;
 use redfence::metrics::ALL;
 use serde_json::Value;
 
-use crate::support::Live;
+use crate::support::{live, require_nothing};
 use crate::{read, repository};
 
 pub(crate) const RULES: &str = "deploy/prometheus/redfence.rules.yml";
 pub(crate) const DASHBOARD: &str = "deploy/grafana/dashboards/redfence.json";
-
-pub(crate) fn tests() -> Vec<Live> {
-    let always = || Ok(());
-    vec![
-        Live::sync("deploy::every_expression_names_metrics_that_exist", every_expression_names_metrics)
-            .needing(always),
-        Live::sync("deploy::every_alert_says_what_to_do", every_alert_says_what_to_do).needing(always),
-        Live::sync("deploy::promtool_accepts_the_rules_and_their_tests", promtool_accepts_the_rules)
-            .needing(require_prometheus),
-    ]
-}
 
 /// Fails unless `prometheus` and `promtool` are installed.
 pub(crate) fn require_prometheus() -> Result<(), String> {
@@ -45,7 +34,8 @@ fn promtool(arguments: &[&str]) {
     assert!(output.status.success() && !messages.contains("FAILED"), "promtool {arguments:?}: {messages}");
 }
 
-fn promtool_accepts_the_rules() {
+#[live(needs = require_prometheus)]
+fn promtool_accepts_the_rules_and_their_tests() {
     promtool(&["check", "rules", "redfence.rules.yml"]);
     promtool(&["test", "rules", "redfence.test.yml"]);
     promtool(&["check", "config", "prometheus.yml"]);
@@ -79,7 +69,8 @@ pub(crate) fn expressions_of_dashboard() -> Vec<String> {
     found.iter().map(|text| text.replace("$__rate_interval", "1m").replace("$instance", ".*")).collect()
 }
 
-fn every_expression_names_metrics() {
+#[live(needs = require_nothing)]
+fn every_expression_names_metrics_that_exist() {
     let mut used = BTreeSet::new();
     let (rules, dashboard) = (expressions_of_rules(), expressions_of_dashboard());
     assert!(rules.len() >= 7 && dashboard.len() >= 20, "{} and {}", rules.len(), dashboard.len());
@@ -106,6 +97,7 @@ fn every_expression_names_metrics() {
     assert!(unused.is_empty(), "nobody looks at these: {unused:?}");
 }
 
+#[live(needs = require_nothing)]
 fn every_alert_says_what_to_do() {
     let rules: Value = serde_saphyr::from_str(&read(RULES)).expect("YAML");
     let help = read("docs/operations.md");

@@ -9,8 +9,7 @@ mod prometheus;
 #[cfg(feature = "otel")]
 mod traces;
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -20,11 +19,7 @@ use support::{DEADLINE, Port, wait_until};
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/patient.toml");
 
 fn main() {
-    let mut tests = deploy::tests();
-    tests.extend(prometheus::tests());
-    #[cfg(feature = "otel")]
-    tests.extend(traces::tests());
-    support::run_live(tests);
+    support::run_live();
 }
 
 /// A file of the repository.
@@ -51,13 +46,10 @@ fn redfence(arguments: &[&str]) -> Command {
 
 /// The body of an HTTP response; `None` if the request fails or the status is not 200.
 fn get(address: SocketAddr, path: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(DEADLINE)).ok()?;
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    head.contains(" 200 ").then(|| body.to_owned())
+    let request = ureq::get(format!("http://{address}{path}")).config();
+    let mut response = request.proxy(None).timeout_global(Some(DEADLINE)).build().call().ok()?;
+    let body = response.body_mut().read_to_string().ok()?;
+    (response.status() == 200).then_some(body)
 }
 
 /// Waits until the metrics at this port contain `part`, and returns them.

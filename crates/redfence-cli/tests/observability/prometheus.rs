@@ -7,19 +7,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::deploy::{expressions_of_dashboard, expressions_of_rules, require_prometheus};
-use crate::support::{DEADLINE, KillOnDrop, Live, Port, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, Port, live, require_nothing, wait_until};
 use crate::{get, metrics_with, redfence};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let live = |name, test: fn()| Live::sync(name, test).needing(require_prometheus);
-    let always = |name, test: fn()| Live::sync(name, test).needing(|| Ok(()));
-    vec![
-        live("prometheus::promtool_accepts_what_is_served", promtool_accepts_what_is_served),
-        live("prometheus::a_server_scrapes_commands_and_answers", a_server_scrapes_commands),
-        always("prometheus::every_agent_has_a_port_of_its_own", every_agent_has_a_port_of_its_own),
-        always("prometheus::an_address_that_is_taken_is_reported_at_once", an_address_that_is_taken),
-    ]
-}
 
 /// A command that serves its metrics at this port.
 fn spawn_with_metrics(port: &Port, arguments: &[&str]) -> KillOnDrop {
@@ -30,6 +19,7 @@ fn spawn_with_metrics(port: &Port, arguments: &[&str]) -> KillOnDrop {
 
 const ENDLESS_SIMULATION: [&str; 5] = ["simulate", "--ops", "100000000", "--workers", "2"];
 
+#[live(needs = require_prometheus)]
 fn promtool_accepts_what_is_served() {
     let port = Port::reserve();
     let _simulation =
@@ -86,7 +76,8 @@ impl Prometheus {
     }
 }
 
-fn a_server_scrapes_commands() {
+#[live(needs = require_prometheus)]
+fn a_server_scrapes_commands_and_answers() {
     let [node, job, simulation] = [(); 3].map(|()| Port::reserve());
     let redis_port = Port::reserve();
     let _node = spawn_with_metrics(&node, &["node", "--port", &redis_port.number().to_string()]);
@@ -115,6 +106,7 @@ fn a_server_scrapes_commands() {
     }
 }
 
+#[live(needs = require_nothing)]
 fn every_agent_has_a_port_of_its_own() {
     // The agents use the next three ports. Those are not reserved, so the metrics of any one agent suffice.
     let port = Port::reserve();
@@ -127,7 +119,8 @@ fn every_agent_has_a_port_of_its_own() {
     });
 }
 
-fn an_address_that_is_taken() {
+#[live(needs = require_nothing)]
+fn an_address_that_is_taken_is_reported_at_once() {
     let port = Port::reserve();
     let _taken = std::net::TcpListener::bind(port.addr()).expect("it is free");
     let output = redfence(&["tour", "--metrics", &port.number().to_string()]).output().expect("it runs");

@@ -11,30 +11,7 @@ use redfence::node::EmbeddedCluster;
 
 use crate::collector::{Collector, text};
 use crate::redfence;
-use crate::support::{Live, Port, Stopwatch};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let no_requirement = || Ok(());
-    vec![
-        #[cfg(feature = "serve")]
-        Live::sync("traces::a_request_continues_the_callers_trace", a_request_continues_the_callers_trace)
-            .needing(no_requirement),
-        Live::multi_thread("traces::an_acquisition_is_a_tree_of_spans", an_acquisition_is_a_tree_of_spans)
-            .needing(no_requirement),
-        Live::multi_thread(
-            "traces::a_command_under_a_lock_shows_its_extensions",
-            a_command_shows_its_extensions,
-        )
-        .needing(no_requirement),
-        Live::sync("traces::updates_and_joins_have_spans", updates_and_joins_have_spans)
-            .needing(no_requirement),
-        Live::multi_thread(
-            "traces::an_unreachable_collector_causes_little_delay",
-            an_unreachable_collector_causes_little_delay,
-        )
-        .needing(no_requirement),
-    ]
-}
+use crate::support::{Port, Stopwatch, live, require_nothing};
 
 /// A `redfence` command that exports traces to this endpoint.
 fn traced(endpoint: &str, arguments: &[&str]) -> Command {
@@ -63,6 +40,7 @@ fn names(spans: &[(String, Span)]) -> BTreeMap<&str, usize> {
     names
 }
 
+#[live(multi_thread, needs = require_nothing)]
 async fn an_acquisition_is_a_tree_of_spans() {
     let ((_cluster, urls), collector) = (cluster().await, Collector::start());
     // The first acquisition bootstraps the nodes, which would add spans.
@@ -90,7 +68,8 @@ async fn an_acquisition_is_a_tree_of_spans() {
     }
 }
 
-async fn a_command_shows_its_extensions() {
+#[live(multi_thread, needs = require_nothing)]
+async fn a_command_under_a_lock_shows_its_extensions() {
     let ((_cluster, urls), collector) = (cluster().await, Collector::start());
     let mut command =
         traced(&collector.url(), &["run", "job", "--ttl", "6s", "--grace", "0s", "--nodes", &urls]);
@@ -110,6 +89,7 @@ async fn a_command_shows_its_extensions() {
     assert!(!owners[0].is_empty() && owners.iter().all(|owner| *owner == owners[0]), "{owners:?}");
 }
 
+#[live(needs = require_nothing)]
 fn updates_and_joins_have_spans() {
     let collector = Collector::start();
     let simulate = ["simulate", "--strategy", "optimistic", "--ops", "5", "--workers", "2"];
@@ -121,6 +101,7 @@ fn updates_and_joins_have_spans() {
     assert!(names(&collector.spans()).contains_key("lock.join"));
 }
 
+#[live(multi_thread, needs = require_nothing)]
 async fn an_unreachable_collector_causes_little_delay() {
     let (_cluster, urls) = cluster().await;
     let refusing = Port::reserve();
@@ -150,6 +131,7 @@ async fn an_unreachable_collector_causes_little_delay() {
 }
 
 #[cfg(feature = "serve")]
+#[live(needs = require_nothing)]
 fn a_request_continues_the_callers_trace() {
     use crate::support::{DEADLINE, KillOnDrop, wait_until};
     let (collector, port) = (Collector::start(), Port::reserve());

@@ -2,22 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::{Live, Options, Proxy, RedisServer, Restart, live_tests};
+use crate::support::{Options, Proxy, RedisServer, Restart, live};
 use crate::{CommandOutput, command, finish};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            too_few_nodes,
-            a_node_lost_its_data_while_another_is_down,
-            a_majority_lost_its_data,
-            a_node_of_another_cluster,
-            a_password_that_is_missing,
-            a_ttl_that_is_too_short_for_the_network,
-            a_key_that_is_not_a_lock,
-            three_nodes_become_five
-    ]
-}
 
 /// Three nodes, and the list that the user has given.
 struct Deployment {
@@ -51,6 +37,7 @@ impl Deployment {
 const TRY_ACQUIRE: &str = "acquire r --ttl 4s --nowait";
 const ACQUIRE_WITH_WAIT: &str = "acquire r --ttl 4s --timeout 60s";
 
+#[live]
 fn too_few_nodes() {
     let deployment = Deployment::start();
     deployment.redfence("acquire first --ttl 1s").expect(0);
@@ -62,6 +49,7 @@ fn too_few_nodes() {
     deployment.redfence(ACQUIRE_WITH_WAIT).expect(0);
 }
 
+#[live]
 fn a_node_lost_its_data_while_another_is_down() {
     let deployment = Deployment::start();
     deployment.redfence("acquire first --ttl 1s").expect(0);
@@ -73,6 +61,7 @@ fn a_node_lost_its_data_while_another_is_down() {
     deployment.redfence(ACQUIRE_WITH_WAIT).expect(0);
 }
 
+#[live]
 fn a_majority_lost_its_data() {
     let deployment = Deployment::start();
     deployment.redfence("acquire first --ttl 1s").expect(0);
@@ -102,6 +91,7 @@ fn a_majority_lost_its_data() {
     assert!(handle["token"].as_u64() > Some(5_000), "{handle}");
 }
 
+#[live]
 fn a_node_of_another_cluster() {
     let (mut deployment, other) = (Deployment::start(), Deployment::start());
     deployment.redfence("acquire r --ttl 1s").expect(0);
@@ -114,6 +104,7 @@ fn a_node_of_another_cluster() {
     deployment.redfence("acquire r --timeout 30s").expect(0);
 }
 
+#[live]
 fn a_password_that_is_missing() {
     let mut deployment = Deployment::start();
     for node in &deployment.nodes {
@@ -134,6 +125,7 @@ fn a_password_that_is_missing() {
     deployment.redfence("acquire r --timeout 30s").expect(0);
 }
 
+#[live]
 fn a_ttl_that_is_too_short_for_the_network() {
     let mut deployment = Deployment::start();
     deployment.redfence("acquire r --ttl 1s").expect(0);
@@ -144,6 +136,7 @@ fn a_ttl_that_is_too_short_for_the_network() {
     deployment.redfence("acquire s --ttl 10s --timeout 30s").expect(0);
 }
 
+#[live]
 fn a_key_that_is_not_a_lock() {
     let deployment = Deployment::start();
     for node in &deployment.nodes {
@@ -154,6 +147,7 @@ fn a_key_that_is_not_a_lock() {
 }
 
 /// `docs/operations.md`: change the number of nodes.
+#[live]
 fn three_nodes_become_five() {
     let (mut deployment, more) = (Deployment::start(), Deployment::start());
     let before = deployment.redfence("acquire r --ttl 1s").expect(0).json();

@@ -2,66 +2,51 @@
 //! it.
 
 use std::io::{BufRead, BufReader};
+use std::ops::Deref;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use redfence_testing::{DEADLINE, EtcdCluster, KillOnDrop, Live, Members, ZooKeeperEnsemble, wait_until};
+use redfence_testing::{
+    DEADLINE, EtcdCluster, KillOnDrop, Members, Variant, ZooKeeperEnsemble, live, wait_until,
+};
 
 use crate::common::CONFIG;
 use crate::{require_etcd_backend, require_zookeeper_backend};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let on_etcd = |name, body: fn(&str, &Members)| {
-        Live::sync(name, move || {
-            let service = EtcdCluster::start(1);
-            let backend_url = service.urls().join(",").replace("http://", "");
-            body(&format!("etcd://{backend_url}"), &service);
-        })
-        .needing(require_etcd_backend)
-    };
-    let on_zookeeper = |name, body: fn(&str, &Members)| {
-        Live::sync(name, move || {
-            let service = ZooKeeperEnsemble::start(1);
-            body(&format!("zookeeper://{}", service.connect_string()), &service);
-        })
-        .needing(require_zookeeper_backend)
-    };
-    vec![
-        on_etcd("etcd::a_lock_is_handed_from_command_to_command", |backend_url, _| {
-            a_lock_is_handed_between_commands(backend_url, 0)
-        }),
-        on_zookeeper("zookeeper::a_lock_is_handed_from_command_to_command", |backend_url, _| {
-            a_lock_is_handed_between_commands(backend_url, 2)
-        }),
-        on_etcd("etcd::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
-        on_zookeeper("zookeeper::a_command_runs_under_a_lock_and_no_longer", a_command_runs_under_a_lock),
-        #[cfg(feature = "etcd")]
-        on_etcd("etcd::break_names_a_foreign_key_and_fails", |backend_url, _| etcd::foreign_key(backend_url)),
-        #[cfg(feature = "etcd")]
-        Live::sync("etcd::doctor_checks_the_version_also_over_tls", etcd::doctor)
-            .needing(require_etcd_backend),
-        #[cfg(all(feature = "etcd", feature = "serve"))]
-        on_etcd("etcd::a_store_is_reset_for_a_rebuilt_cluster", |backend_url, _| {
-            serve::a_store_is_reset_for_a_rebuilt_cluster(backend_url)
-        }),
-        #[cfg(feature = "serve")]
-        on_etcd("etcd::another_server_continues_a_lease", |backend_url, _| {
-            serve::another_server_continues_a_lease(backend_url)
-        }),
-        #[cfg(feature = "serve")]
-        Live::sync("postgres::another_server_continues_a_lease", || {
-            let server = redfence_testing::PostgresServer::start();
-            serve::another_server_continues_a_lease(&format!("postgres://tester@{}/postgres", server.addr()));
-        })
-        .needing(redfence_testing::require_postgres),
-        #[cfg(feature = "serve")]
-        on_zookeeper("zookeeper::a_server_uses_the_ttl_that_was_granted", |backend_url, _| {
-            serve::a_server_uses_the_granted_ttl(backend_url)
-        }),
-        #[cfg(feature = "serve")]
-        Live::sync("redis::a_server_is_not_ready_while_its_store_refuses_writes", serve::readiness),
-    ]
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Backend {
+    Etcd,
+    ZooKeeper,
+}
+
+impl Variant for Backend {
+    fn test_name(self, _: &str, function: &str) -> String {
+        format!("{self:?}::{function}").to_lowercase()
+    }
+
+    fn require(self) -> Result<(), String> {
+        match self {
+            Self::Etcd => require_etcd_backend(),
+            Self::ZooKeeper => require_zookeeper_backend(),
+        }
+    }
+}
+
+impl Backend {
+    /// Starts one member, and returns it after its URL.
+    fn start(self) -> (String, Box<dyn Deref<Target = Members>>) {
+        match self {
+            Self::Etcd => {
+                let service = EtcdCluster::start(1);
+                (service.urls()[0].replace("http:", "etcd:"), Box::new(service))
+            }
+            Self::ZooKeeper => {
+                let service = ZooKeeperEnsemble::start(1);
+                (format!("zookeeper://{}", service.connect_string()), Box::new(service))
+            }
+        }
+    }
 }
 
 const NAME: &str = "invoices";
@@ -80,7 +65,9 @@ fn redfence(backend_url: &str, arguments: &[&str]) -> (Option<i32>, Value) {
     (output.status.code(), printed)
 }
 
-fn a_lock_is_handed_between_commands(backend_url: &str, extend_exit_code: i32) {
+#[live(on = [Backend::Etcd, Backend::ZooKeeper])]
+fn a_lock_is_handed_from_command_to_command(backend: Backend) {
+    let (backend_url, _service) = &backend.start();
     let redfence = |arguments: &[&str]| redfence(backend_url, arguments);
     let (code, handle) = redfence(&["acquire", NAME, "--ttl", "60s", "--nowait"]);
     assert_eq!(code, Some(0), "{handle}");
@@ -95,14 +82,16 @@ fn a_lock_is_handed_between_commands(backend_url: &str, extend_exit_code: i32) {
         (Some(0), Some("held"), Some(&*owner))
     );
     let extended = redfence(&["extend", NAME, "--owner", &owner, "--ttl", "60s"]).0;
-    assert_eq!(extended, Some(extend_exit_code));
+    assert_eq!(extended, Some(if backend == Backend::Etcd { 0 } else { 2 }));
     assert_eq!(redfence(&["release", NAME, "--owner", &owner]).0, Some(0));
     assert_eq!(redfence(&["release", NAME, "--owner", &owner]).0, Some(79));
     assert_eq!(redfence(&["status", NAME]).1["state"].as_str(), Some("free"));
     assert_eq!(redfence(&["--nodes", "redis://a:1", "status", NAME]).0, Some(78));
 }
 
-fn a_command_runs_under_a_lock(backend_url: &str, service: &Members) {
+#[live(on = [Backend::Etcd, Backend::ZooKeeper])]
+fn a_command_runs_under_a_lock_and_no_longer(backend: Backend) {
+    let (backend_url, service) = &backend.start();
     let run = |script: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_redfence"));
         command.env_remove("REDFENCE_NODES").env("REDFENCE_BACKEND", backend_url);
@@ -141,7 +130,9 @@ mod etcd {
             .expect("done");
     }
 
-    pub(super) fn foreign_key(backend_url: &str) {
+    #[live(on = [Backend::Etcd])]
+    fn break_names_a_foreign_key_and_fails(backend: Backend) {
+        let (backend_url, _service) = &backend.start();
         let key = format!("redfence/{NAME}/note");
         administer(&backend_url.replace("etcd:", "http:"), async |mut etcd| {
             etcd.put(&*key, "x", None).await.map(drop)
@@ -156,7 +147,8 @@ mod etcd {
         assert_eq!(redfence(backend_url, &["status", NAME]).1["owner"], key);
     }
 
-    pub(super) fn doctor() {
+    #[live(name = "etcd::doctor_checks_the_version_also_over_tls", needs = require_etcd_backend)]
+    fn doctor() {
         let folder = tempfile::tempdir().expect("a folder");
         let files = redfence_testing::Certificates::create(folder.path());
         let encrypted = EtcdCluster::encrypted(&files);
@@ -217,7 +209,8 @@ mod serve {
         ureq::post(format!("{leases}/{id}/heartbeat")).send_empty().map(drop)
     }
 
-    pub(super) fn readiness() {
+    #[live(name = "redis::a_server_is_not_ready_while_its_store_refuses_writes")]
+    fn readiness() {
         let store = redfence_testing::RedisServer::start();
         let (_server, leases) = start(&["--embedded", "3", "--store", &store.url()]);
         let probe = || ureq::get(leases.replace("v1/leases", "readyz")).call();
@@ -228,7 +221,19 @@ mod serve {
         wait_until(DEADLINE, || probe().is_ok());
     }
 
-    pub(super) fn another_server_continues_a_lease(backend_url: &str) {
+    #[live(on = [Backend::Etcd])]
+    fn another_server_continues_a_lease(backend: Backend) {
+        let (backend_url, _service) = &backend.start();
+        check_lease_on_two_servers(backend_url);
+    }
+
+    #[live(name = "postgres::another_server_continues_a_lease", needs = redfence_testing::require_postgres)]
+    fn another_server_continues_a_lease_on_postgres() {
+        let server = redfence_testing::PostgresServer::start();
+        check_lease_on_two_servers(&format!("postgres://tester@{}/postgres", server.addr()));
+    }
+
+    fn check_lease_on_two_servers(backend_url: &str) {
         let ((_first, first), (_second, second)) =
             (start(&["--backend", backend_url]), start(&["--backend", backend_url]));
         let (id, _) = acquire(&first);
@@ -252,7 +257,9 @@ mod serve {
     }
 
     #[cfg(feature = "etcd")]
-    pub(super) fn a_store_is_reset_for_a_rebuilt_cluster(backend_url: &str) {
+    #[live(on = [Backend::Etcd])]
+    fn a_store_is_reset_for_a_rebuilt_cluster(backend: Backend) {
+        let (backend_url, _service) = &backend.start();
         let folder = tempfile::tempdir().expect("a folder");
         let store = format!("sqlite:{}", folder.path().join("store").display());
         let write = |leases: &str, id: &str| {
@@ -278,7 +285,9 @@ mod serve {
         assert_eq!(write(&leases, &id)["version"], 2);
     }
 
-    pub(super) fn a_server_uses_the_granted_ttl(backend_url: &str) {
+    #[live(on = [Backend::ZooKeeper])]
+    fn a_server_uses_the_ttl_that_was_granted(backend: Backend) {
+        let (backend_url, _service) = &backend.start();
         let (_server, leases) = start(&["--backend", backend_url]);
         let (id, ttl_ms) = acquire(&leases);
         assert!(ttl_ms < 300_000, "ZooKeeper's longest session is shorter");

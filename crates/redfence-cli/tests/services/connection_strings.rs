@@ -7,14 +7,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::{
-    Certificates, DEADLINE, Issued, Live, PostgresServer, live_tests, require_postgres, wait_until,
-};
-use crate::{CommandOutput, command, finish, needing};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing(require_postgres, live_tests![sync: connection_strings_mean_what_they_mean_to_psql])
-}
+use crate::support::{Certificates, DEADLINE, Issued, PostgresServer, live, require_postgres, wait_until};
+use crate::{CommandOutput, command, finish};
 
 const PASSWORD: &str = r"hunter2 :'\@";
 
@@ -184,6 +178,7 @@ fn write(file: &Path, text: &str, mode: u32) {
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).expect("the mode is set");
 }
 
+#[live(needs = require_postgres)]
 fn connection_strings_mean_what_they_mean_to_psql() {
     let setup = Setup::start();
     let both = |case: Case| {

@@ -3,21 +3,9 @@
 use redfence::lock::DEFAULT_TTL;
 
 use crate::support::{
-    Certificates, Issued, Live, Options, RedisCluster, RedisServer, Restart, SentinelGroup, live_tests,
+    Certificates, Issued, Options, RedisCluster, RedisServer, Restart, SentinelGroup, live,
 };
 use crate::{CommandOutput, SHORT_NODE_TIMEOUT, redfence};
-
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![
-        sync:
-            one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment,
-            the_certificates_of_the_nodes_reach_a_store_and_the_doctor,
-            doctor_distinguishes_deployments_with_a_single_address,
-            a_group_that_cannot_grant_is_not_ready_and_keeps_no_key,
-            doctor_checks_sentinel_against_the_default_ttl_and_its_advice_works,
-            doctor_checks_a_cluster_against_the_default_ttl_and_its_advice_works
-    ]
-}
 
 fn doctor(url: &str, more: &[&str]) -> CommandOutput {
     redfence(&[&["doctor", "--json", "--watch", "1ms", "--ttl", "10m", "--nodes", url], more].concat())
@@ -32,6 +20,7 @@ fn checks(report: &serde_json::Value) -> Vec<&str> {
         .collect()
 }
 
+#[live]
 fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deployment() {
     let (group, cluster) = (SentinelGroup::start(1, 1), RedisCluster::start(&Options::new()));
     let deployments = [
@@ -77,6 +66,7 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
     }
 }
 
+#[live]
 fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
     let (server, own) = (Options::new().tls().start(), Issued::authority("server", &["127.0.0.1"]));
     let files = Certificates::write(server.certificates().authority.parent().unwrap(), &own, &own);
@@ -109,6 +99,7 @@ fn the_certificates_of_the_nodes_reach_a_store_and_the_doctor() {
     crate::finish(put).expect(0);
 }
 
+#[live]
 fn doctor_distinguishes_deployments_with_a_single_address() {
     let server = Options::new()
         .user("blind on >secret ~* &* +@all -info")
@@ -130,6 +121,7 @@ fn doctor_distinguishes_deployments_with_a_single_address() {
     }
 }
 
+#[live]
 fn a_group_that_cannot_grant_is_not_ready_and_keeps_no_key() {
     let group = SentinelGroup::with(1, 3, &Options::new().append_only(false), |sentinel| sentinel);
     let (url, primary) = (group.url(), group.primary());
@@ -178,6 +170,7 @@ fn failover_advice_is_followed(url: &str, configure: impl Fn(&[&str])) {
     assert!(!short.contains(" SET "), "no setting is short enough: {short}");
 }
 
+#[live]
 fn doctor_checks_sentinel_against_the_default_ttl_and_its_advice_works() {
     let group = SentinelGroup::start(1, 1);
     let configure = |command: &[&str]| group.sentinels[0].ask::<()>(command);
@@ -185,6 +178,7 @@ fn doctor_checks_sentinel_against_the_default_ttl_and_its_advice_works() {
     failover_advice_is_followed(&group.url(), configure);
 }
 
+#[live]
 fn doctor_checks_a_cluster_against_the_default_ttl_and_its_advice_works() {
     let cluster = RedisCluster::start(&Options::new());
     failover_advice_is_followed(&cluster.url(), |command| {

@@ -6,41 +6,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::support::{
-    Cluster, EtcdCluster, Live, Options, RedisServer, Restart, SHORT_DEADLINE, ZooKeeperEnsemble, live_tests,
-    require_own_clock, wait_until,
+    Cluster, EtcdCluster, Options, RedisServer, Restart, SHORT_DEADLINE, ZooKeeperEnsemble, live,
+    require_own_clock, require_redis_7, wait_until,
 };
-use crate::{CommandOutput, command, finish, needing, require_etcd_backend, require_zookeeper_backend};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        live_tests![
-            sync:
-                sane_nodes_give_no_finding_whatever_they_keep_on_disk,
-                a_node_that_cannot_serve_is_found_with_the_reason,
-                an_unreachable_node_is_distinguished_from_one_that_lost_its_data,
-                nodes_that_do_not_belong_together_are_found,
-                a_replaced_node_is_found_with_the_old_list,
-                an_acl_without_sorted_sets_is_found,
-        an_index_that_is_shared_between_prefixes_is_found,
-                new_nodes_are_no_problem,
-                a_new_store_is_no_problem_unless_it_cannot_be_created,
-                one_server_under_two_addresses_is_found,
-                settings_that_lose_locks_are_found,
-                trusted_restarts_without_fsync_are_found,
-                unreadable_settings_are_reported_as_unknown,
-                snapshots_that_fail_are_found_before_somebody_needs_a_lock,
-                an_even_number_of_nodes_is_found
-        ],
-        live_tests![sync: a_user_who_cannot_create_the_store_is_found]
-            .into_iter()
-            .map(|test| test.where_possible(require_redis_7))
-            .collect(),
-        needing(require_own_clock, live_tests![sync: a_clock_that_is_wrong_is_found]),
-        needing(require_etcd_backend, live_tests![sync: each_etcd_member_is_checked]),
-        needing(require_zookeeper_backend, live_tests![sync: each_zookeeper_member_is_checked]),
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::{CommandOutput, command, finish, require_etcd_backend, require_zookeeper_backend};
 
 fn healthy() -> Options {
     Options::new().in_memory()
@@ -88,6 +57,7 @@ fn assert_findings(urls: &[String], more: &[&str], code: i32, expected: &[(&str,
     found
 }
 
+#[live]
 fn sane_nodes_give_no_finding_whatever_they_keep_on_disk() {
     let nodes = start_with_first_node(healthy().append_only(false));
     let urls = urls(&nodes);
@@ -99,6 +69,7 @@ fn sane_nodes_give_no_finding_whatever_they_keep_on_disk() {
     assert!(first["round_trip_ms"].as_f64().is_some() && found["trial_ms"].as_f64().is_some(), "{found}");
 }
 
+#[live]
 fn a_node_that_cannot_serve_is_found_with_the_reason() {
     let nodes = start_with_first_node(healthy().cluster());
     assert_findings(&urls(&nodes), &[], 2, &[("unusable", &[0])]);
@@ -120,6 +91,7 @@ fn a_node_that_cannot_serve_is_found_with_the_reason() {
     );
 }
 
+#[live]
 fn an_unreachable_node_is_distinguished_from_one_that_lost_its_data() {
     let nodes = start_with_first_node(healthy());
     let urls = urls(&nodes);
@@ -131,6 +103,7 @@ fn an_unreachable_node_is_distinguished_from_one_that_lost_its_data() {
 }
 
 /// Each of these mistakes would allow two holders, or keep a node from voting.
+#[live]
 fn nodes_that_do_not_belong_together_are_found() {
     let nodes = start_with_first_node(healthy());
     let others = start_with_first_node(healthy());
@@ -153,6 +126,7 @@ fn nodes_that_do_not_belong_together_are_found() {
     assert_findings(&urls, &[], 1, &[("epochs", &[])]);
 }
 
+#[live]
 fn a_replaced_node_is_found_with_the_old_list() {
     let nodes = start_with_first_node(healthy());
     let (old, successor) = (urls(&nodes), healthy().start());
@@ -172,6 +146,7 @@ fn a_replaced_node_is_found_with_the_old_list() {
     }
 }
 
+#[live]
 fn an_acl_without_sorted_sets_is_found() {
     let nodes = start_with_first_node(healthy().user("agent on >secret ~app:* &* +@all -@sortedset"));
     let (mut list, namespace) = (urls(&nodes), ["--namespace", "app:"]);
@@ -184,6 +159,7 @@ fn an_acl_without_sorted_sets_is_found() {
     assert!(nodes.iter().all(|node| !node.exists("app:redfence:index:{redfence:node}")));
 }
 
+#[live]
 fn an_index_that_is_shared_between_prefixes_is_found() {
     let nodes = start_with_first_node(healthy().user("shop on >secret ~shop:* ~redfence:* &* +@all"));
     let (mut list, all) = (urls(&nodes), urls(&nodes).join(","));
@@ -194,6 +170,7 @@ fn an_index_that_is_shared_between_prefixes_is_found() {
     assert_findings(&list, &["--prefix", "shop:"], 1, &[("shared-index", &[0])]);
 }
 
+#[live]
 fn new_nodes_are_no_problem() {
     let nodes = start_with_first_node(healthy());
     let found = assert_findings(&urls(&nodes), &[], 0, &[]);
@@ -208,16 +185,13 @@ fn store_checks(node: &RedisServer, store: &str, code: i32) -> String {
     found["findings"].as_array().unwrap().iter().map(|found| found["check"].to_string()).collect()
 }
 
-fn require_redis_7() -> Result<(), String> {
-    let is_old = healthy().start().ask::<String>(&["INFO", "server"]).contains("redis_version:6");
-    if is_old { Err("this check needs Redis 7".to_owned()) } else { Ok(()) }
-}
-
+#[live(where_possible = require_redis_7)]
 fn a_user_who_cannot_create_the_store_is_found() {
     let server = healthy().user("app on >secret ~* &* +@all -hsetnx").start();
     assert_eq!(store_checks(&server, &server.url_as("app", "secret"), 2), r#""store-schema""#);
 }
 
+#[live]
 fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
     let (server, other) = (healthy().start(), healthy().start());
     let (url, folder) = (server.url(), tempfile::tempdir().unwrap());
@@ -233,6 +207,7 @@ fn a_new_store_is_no_problem_unless_it_cannot_be_created() {
     checks_of(&other.url(), 2);
 }
 
+#[live]
 fn one_server_under_two_addresses_is_found() {
     let nodes = start_with_first_node(healthy());
     let mut list = urls(&nodes);
@@ -246,6 +221,7 @@ fn one_server_under_two_addresses_is_found() {
     assert!(findings.iter().all(|finding| finding["check"] == "unusable"), "{found:#}");
 }
 
+#[live]
 fn settings_that_lose_locks_are_found() {
     let evicting = healthy().maxmemory_policy("allkeys-lru").config("maxmemory", "100mb");
     let nodes = start_with_first_node(evicting);
@@ -270,6 +246,7 @@ fn settings_that_lose_locks_are_found() {
     assert_findings(&urls, &[], 1, &[("memory", &[0])]);
 }
 
+#[live]
 fn trusted_restarts_without_fsync_are_found() {
     let nodes = start_with_first_node(healthy().append_fsync("everysec"));
     let urls = urls(&nodes);
@@ -281,6 +258,7 @@ fn trusted_restarts_without_fsync_are_found() {
     assert_findings(&urls, &[], 0, &[]);
 }
 
+#[live]
 fn unreadable_settings_are_reported_as_unknown() {
     let user = "agent on >secret ~* &* +@all -config";
     let nodes = start_with_first_node(healthy().user(user));
@@ -295,6 +273,7 @@ fn unreadable_settings_are_reported_as_unknown() {
     assert_findings(&list, &[], 1, &[("restarts", &[0])]);
 }
 
+#[live]
 fn snapshots_that_fail_are_found_before_somebody_needs_a_lock() {
     let nodes = start_with_first_node(healthy().config("save", "3600 1"));
     let urls = urls(&nodes);
@@ -307,6 +286,7 @@ fn snapshots_that_fail_are_found_before_somebody_needs_a_lock() {
     assert_findings(&urls, &[], 2, &[("disk", &[0])]);
 }
 
+#[live(needs = require_own_clock)]
 fn a_clock_that_is_wrong_is_found() {
     let nodes = start_with_first_node(healthy().own_clock());
     let urls = urls(&nodes);
@@ -316,6 +296,7 @@ fn a_clock_that_is_wrong_is_found() {
     assert!(found["findings"][0]["what"].as_str().is_some_and(|what| what.contains("300.0 s")), "{found}");
 }
 
+#[live]
 fn an_even_number_of_nodes_is_found() {
     let nodes = Cluster::with(2, &healthy());
     bootstrap_weak_quorum(&nodes.urls());
@@ -349,6 +330,7 @@ fn found(check: &str, at: usize) -> (String, usize) {
     (check.to_owned(), at)
 }
 
+#[live(needs = require_etcd_backend)]
 fn each_etcd_member_is_checked() {
     let backend = |urls: &[String]| format!("etcd://{}", urls.join(",").replace("http://", ""));
     let (etcd, other) = (EtcdCluster::start(3), EtcdCluster::start(1));
@@ -361,6 +343,7 @@ fn each_etcd_member_is_checked() {
     assert_eq!(members(&backend(&other.urls()), 1), (1, vec![found("size", 0)]));
 }
 
+#[live(needs = require_zookeeper_backend)]
 fn each_zookeeper_member_is_checked() {
     let (alone, other) = (ZooKeeperEnsemble::start(1), ZooKeeperEnsemble::start(1));
     let checks_of = format!("zookeeper://{}", alone.connect_string());

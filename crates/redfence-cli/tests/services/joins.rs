@@ -6,24 +6,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{
-    Cluster, DEADLINE, KillOnDrop, Live, Options, Proxy, RedisServer, Restart, live_tests, wait_until,
-};
+use crate::support::{Cluster, DEADLINE, KillOnDrop, Options, Proxy, RedisServer, Restart, live, wait_until};
 use crate::{CommandOutput, LONG_TEST_TIMEOUT, command, finish};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let long = live_tests![sync: a_join_with_an_outdated_list_ends_before_its_timeout];
-    let tests = live_tests![
-        sync:
-            a_quarantine_is_shown_and_outlasts_an_interrupted_join,
-            a_join_with_a_timeout_waits_for_a_replaced_node,
-            three_joins_may_run_at_once,
-            status_names_nodes_that_do_not_belong_together_and_the_next_step,
-            status_says_that_restarts_cannot_be_seen,
-            replicas_and_unreachable_nodes_are_named_with_the_next_step
-    ];
-    tests.into_iter().chain(long.into_iter().map(|test| test.long().within(LONG_TEST_TIMEOUT))).collect()
-}
 
 fn command_on(urls: &[String], args: &[&str]) -> Command {
     let mut command = command(args);
@@ -41,6 +25,7 @@ fn status(urls: &[String]) -> Vec<Value> {
     output.json()["nodes"].as_array().expect("nodes").clone()
 }
 
+#[live]
 fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     let nodes = Cluster::with(3, &Options::new());
     let urls = nodes.urls();
@@ -71,6 +56,7 @@ fn a_quarantine_is_shown_and_outlasts_an_interrupted_join() {
     redfence(&urls, &["extend", "r", "--owner", handle["owner"].as_str().unwrap()]).expect(0);
 }
 
+#[live]
 fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     let nodes = Cluster::with(4, &Options::new());
     let urls = nodes.urls();
@@ -89,6 +75,8 @@ fn a_join_with_a_timeout_waits_for_a_replaced_node() {
     assert!(join.child().wait().expect("a status").success(), "{:?}", messages.collect::<Vec<_>>());
 }
 
+#[live(within = LONG_TEST_TIMEOUT)]
+#[ignore = "long"]
 fn a_join_with_an_outdated_list_ends_before_its_timeout() {
     let nodes = Cluster::with(4, &Options::new());
     let urls = nodes.urls();
@@ -101,6 +89,7 @@ fn a_join_with_an_outdated_list_ends_before_its_timeout() {
     assert_eq!(join.child().wait().expect("a status").code(), Some(69));
 }
 
+#[live]
 fn three_joins_may_run_at_once() {
     let nodes = Cluster::with(3, &Options::new());
     let urls = nodes.urls();
@@ -125,6 +114,7 @@ fn three_joins_may_run_at_once() {
     redfence(&urls, &["acquire", "another"]).expect(0);
 }
 
+#[live]
 fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
     let ours = Cluster::with(3, &Options::new());
     let theirs = Cluster::with(3, &Options::new());
@@ -149,6 +139,7 @@ fn status_names_nodes_that_do_not_belong_together_and_the_next_step() {
     assert!(output.stdout.contains("give every server once"), "{}", output.stdout);
 }
 
+#[live]
 fn status_says_that_restarts_cannot_be_seen() {
     let options = Options::new().user("app on >secret ~* &* +@all -info");
     let nodes = Cluster::with(3, &options);
@@ -166,6 +157,7 @@ fn status_says_that_restarts_cannot_be_seen() {
     assert!(status(&seen).iter().all(|node| node["empty"] == false));
 }
 
+#[live]
 fn replicas_and_unreachable_nodes_are_named_with_the_next_step() {
     let nodes = Cluster::with(4, &Options::new());
     let (host, port) = (nodes[3].addr().ip().to_string(), nodes[3].addr().port().to_string());

@@ -6,33 +6,8 @@ use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{SharedMemory, StoreUrl};
 use serde_json::json;
 
-use crate::support::{Live, Options, live_tests};
-use crate::{CommandOutput, command, finish, needing, no_requirement, redfence};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(
-            no_requirement,
-            live_tests![
-                sync:
-                    values_are_written_read_listed_searched_and_repaired,
-                    a_bad_record_is_named_and_nothing_is_imported,
-                    a_large_import_is_checked_first_and_then_written_in_batches,
-                    purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index,
-                    an_old_store_is_upgraded_only_on_request,
-                    the_doctor_checks_an_sqlite_store_without_nodes
-            ],
-        ),
-        live_tests![
-            current_thread:
-                a_queue_survives_a_restore_and_an_evicted_task,
-                work_continues_after_an_export_through_redis;
-            sync:
-                the_doctor_checks_a_redis_store_without_nodes
-        ],
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::support::{Options, live, require_nothing};
+use crate::{CommandOutput, command, finish, redfence};
 
 struct Folder(tempfile::TempDir);
 
@@ -62,6 +37,7 @@ impl Folder {
     }
 }
 
+#[live(needs = require_nothing)]
 fn values_are_written_read_listed_searched_and_repaired() {
     let folder = Folder::new();
     folder.run("list").expect(78);
@@ -95,6 +71,7 @@ fn values_are_written_read_listed_searched_and_repaired() {
     folder.run("change-backend redlock zookeeper").expect(78).expect_stderr("tokens from etcd");
 }
 
+#[live(needs = require_nothing)]
 fn a_bad_record_is_named_and_nothing_is_imported() {
     let folder = Folder::new();
     folder.write("bad", b"{\"key\":\"a\",\"text\":\"x\"}\n{\"text\":\"y\"}\n");
@@ -107,6 +84,7 @@ fn a_bad_record_is_named_and_nothing_is_imported() {
     assert_eq!(folder.run("get a").expect(0).stdout, "x");
 }
 
+#[live(needs = require_nothing)]
 fn a_large_import_is_checked_first_and_then_written_in_batches() {
     let folder = Folder::new();
     let records: String = (0..5001).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{n}}}\n")).collect();
@@ -122,6 +100,7 @@ fn a_large_import_is_checked_first_and_then_written_in_batches() {
     assert!(!folder.run_on("sqlite:n", "import --atomic good").expect(0).stderr.contains("batches"));
 }
 
+#[live(needs = require_nothing)]
 fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
     let folder = Folder::new();
     folder.write("dump", br#"{"key":"k","value":1,"expires_at_ms":1,"embedding":[1]}"#);
@@ -132,6 +111,7 @@ fn purge_reports_what_it_reclaimed_and_only_postgres_has_a_vector_index() {
     assert_eq!(folder.run("vector-index --drop --json").expect(0).json()["indexed"], false);
 }
 
+#[live(needs = require_nothing)]
 fn an_old_store_is_upgraded_only_on_request() {
     let folder = Folder::new();
     folder.write("m", include_bytes!("../../../../tests/upgrade/fixtures/efecec4/store.sqlite"));
@@ -142,6 +122,7 @@ fn an_old_store_is_upgraded_only_on_request() {
     assert_eq!(folder.run("get east").expect(0).stdout, "E");
 }
 
+#[live]
 async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn std::error::Error>> {
     let (folder, redis) = (Folder::new(), Options::new().in_memory().start());
     let (url, hour) = (redis.url(), Duration::from_secs(3600));
@@ -162,6 +143,7 @@ async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn 
     Ok(())
 }
 
+#[live]
 async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn std::error::Error>> {
     let (folder, redis, hour) =
         (Folder::new(), Options::new().in_memory().start(), Duration::from_secs(3600));
@@ -190,6 +172,7 @@ fn doctor(store: &str) -> CommandOutput {
     redfence(&["doctor", "--json", "--store", store])
 }
 
+#[live(needs = require_nothing)]
 fn the_doctor_checks_an_sqlite_store_without_nodes() {
     let folder = Folder::new();
     doctor(&folder.url("m")).expect(0);
@@ -197,6 +180,7 @@ fn the_doctor_checks_an_sqlite_store_without_nodes() {
     assert_eq!(doctor(&folder.url("m")).expect(0).json()["findings"], json!([]));
 }
 
+#[live]
 fn the_doctor_checks_a_redis_store_without_nodes() {
     let (folder, redis) = (Folder::new(), Options::new().append_only(false).start());
     folder.run_on(&redis.url(), "put k v").expect(0);

@@ -9,36 +9,10 @@ use redfence::memory::recipes::TaskQueue;
 use redfence::memory::{Change, Expiry, Put, SharedMemory, StoreUrl, new_operation};
 use tempfile::TempDir;
 
-use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
-use crate::{CommandOutput, needing, no_requirement, redfence, require_redis_cli};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(
-            no_requirement,
-            live_tests![
-                current_thread:
-                    an_sqlite_store_and_its_queues_migrate;
-                sync:
-                    creating_an_sqlite_store_logs_no_migration
-            ],
-        ),
-        needing(
-            require_postgres,
-            live_tests![
-                current_thread:
-                    a_postgres_store_and_its_queues_migrate;
-                sync:
-                    creating_a_postgres_store_logs_no_migration
-            ],
-        ),
-        needing(require_redis_cli, live_tests![current_thread: a_redis_store_and_its_queues_migrate]),
-        #[cfg(all(feature = "serve", feature = "mcp"))]
-        needing(no_requirement, live_tests![sync: servers_log_a_migration_by_default]),
-        live_tests![sync: creating_a_redis_store_logs_no_migration],
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::support::{
+    PostgresServer, RedisServer, live, require_nothing, require_postgres, require_redis_cli,
+};
+use crate::{CommandOutput, redfence};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -163,10 +137,12 @@ async fn is_recorded_after_0_3_0(old: &OldStore, erase: impl FnOnce(&str)) -> Re
     Ok(())
 }
 
+#[live(needs = require_nothing)]
 async fn an_sqlite_store_and_its_queues_migrate() -> Result {
     check_migration(&OldStore::sqlite()?).await
 }
 
+#[live(needs = require_postgres)]
 async fn a_postgres_store_and_its_queues_migrate() -> Result {
     let old = OldStore::postgres()?;
     check_migration(&old).await?;
@@ -179,6 +155,7 @@ async fn a_postgres_store_and_its_queues_migrate() -> Result {
     .await
 }
 
+#[live(needs = require_redis_cli)]
 async fn a_redis_store_and_its_queues_migrate() -> Result {
     let old = OldStore::redis()?;
     check_migration(&old).await?;
@@ -192,6 +169,7 @@ async fn a_redis_store_and_its_queues_migrate() -> Result {
 }
 
 #[cfg(all(feature = "serve", feature = "mcp"))]
+#[live(needs = require_nothing)]
 fn servers_log_a_migration_by_default() -> Result {
     // Both stop at the end of their input, which is empty.
     for server in [&["serve", "--listen", "127.0.0.1:0", "--stop-with-stdin"][..], &["mcp"]] {
@@ -208,16 +186,19 @@ fn is_created_silently(url: &str) {
     assert!(!log.contains("migrated") && !log.contains("record"), "{log}");
 }
 
+#[live(needs = require_nothing)]
 fn creating_an_sqlite_store_logs_no_migration() {
     let folder = tempfile::tempdir().unwrap();
     is_created_silently(&format!("sqlite:{}", folder.path().join("m").display()));
 }
 
+#[live]
 fn creating_a_redis_store_logs_no_migration() {
     let server = RedisServer::start();
     is_created_silently(&server.url());
 }
 
+#[live(needs = require_postgres)]
 fn creating_a_postgres_store_logs_no_migration() {
     let server = PostgresServer::start();
     is_created_silently(&PostgresServer::url_at(server.addr(), "postgres"));

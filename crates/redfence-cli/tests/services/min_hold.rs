@@ -1,34 +1,50 @@
 //! `redfence run --min-hold` on a back end that extends by any TTL, and on one whose TTL is fixed.
 
+use std::any::Any;
+
 use rustix::process::Signal;
 
 use crate::common::job::{Job, is_running};
 use crate::servers::Servers;
-use crate::support::{Live, PostgresServer, SHORT_DEADLINE, require_postgres, wait_until};
-use crate::{command, no_requirement, redfence};
+use crate::support::{PostgresServer, SHORT_DEADLINE, Variant, live, require_postgres, wait_until};
+use crate::{command, redfence};
 
-pub(crate) fn tests() -> Vec<Live> {
-    let cases = [
-        on_each_backend("the_minimum_hold_outlives_the_process", the_minimum_hold_outlives_the_process),
-        on_each_backend(
-            "the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish",
-            the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish,
-        ),
-    ];
-    cases.into_iter().flatten().collect()
+#[derive(Clone, Copy, PartialEq)]
+enum Backend {
+    Embedded,
+    Postgres,
 }
 
-/// One test for each back end. `case` gets the option that names it.
-fn on_each_backend(name: &str, case: fn(&str)) -> [Live; 2] {
-    let embedded = Live::sync(&format!("min_hold::embedded::{name}"), move || {
-        let nodes = Servers::initialized(3);
-        case(&format!("--nodes={}", nodes.urls()));
-    });
-    let postgres = Live::sync(&format!("min_hold::postgres::{name}"), move || {
-        let server = PostgresServer::start();
-        case(&format!("--backend={}", PostgresServer::url_at(server.addr(), "postgres")));
-    });
-    [embedded.needing(no_requirement), postgres.needing(require_postgres)]
+impl Variant for Backend {
+    fn test_name(self, module: &str, function: &str) -> String {
+        match self {
+            Self::Embedded => format!("{module}::embedded::{function}"),
+            Self::Postgres => format!("{module}::postgres::{function}"),
+        }
+    }
+
+    fn require(self) -> Result<(), String> {
+        match self {
+            Self::Embedded => Ok(()),
+            Self::Postgres => require_postgres(),
+        }
+    }
+}
+
+impl Backend {
+    /// Returns the option that names the back end, and its servers, which run until they are dropped.
+    fn start(self) -> (String, Box<dyn Any>) {
+        match self {
+            Self::Embedded => {
+                let nodes = Servers::initialized(3);
+                (format!("--nodes={}", nodes.urls()), Box::new(nodes))
+            }
+            Self::Postgres => {
+                let server = PostgresServer::start();
+                (format!("--backend={}", PostgresServer::url_at(server.addr(), "postgres")), Box::new(server))
+            }
+        }
+    }
 }
 
 /// Seconds until the lock expires, or `None` if it is free.
@@ -37,7 +53,10 @@ fn remaining(service: &str, name: &str) -> Option<u64> {
     status["remaining_ms"].as_u64().map(|millis| millis / 1_000)
 }
 
-fn the_minimum_hold_outlives_the_process(service: &str) {
+#[live(on = [Backend::Embedded, Backend::Postgres])]
+fn the_minimum_hold_outlives_the_process(backend: Backend) {
+    let (service, _servers) = backend.start();
+    let service = service.as_str();
     let cases = [
         ("stopped", Signal::TERM, &["--min-hold=10m"][..]),
         ("killed", Signal::KILL, &["--min-hold=10m"]),
@@ -54,7 +73,10 @@ fn the_minimum_hold_outlives_the_process(service: &str) {
     }
 }
 
-fn the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish(service: &str) {
+#[live(on = [Backend::Embedded, Backend::Postgres])]
+fn the_lock_is_released_after_the_hold_or_if_the_command_did_not_finish(backend: Backend) {
+    let (service, _servers) = backend.start();
+    let service = service.as_str();
     for options in [&["--min-hold=1s"][..], &["--min-hold=3s", "--ttl=3s"]] {
         redfence(&[&["run", "r", service, "-c", "true"], options].concat()).expect(0);
         assert_eq!(remaining(service, "r"), None, "{options:?} on {service}");

@@ -7,29 +7,8 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 
 use crate::stalls::{repeat_until_conclusive, with_stall_detection};
-use crate::support::{Cluster, DEADLINE, Live, Options, RedisServer, Restart, live_tests};
-use crate::{CommandOutput, finish, needing, require_redis_cli};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(
-            require_redis_cli,
-            live_tests![sync: every_procedure_of_the_operations_page_works_as_written],
-        ),
-        live_tests![
-            sync:
-                cron_jobs_alone_bring_the_nodes_back,
-                a_leftover_beside_a_holder_is_listed_and_can_be_removed,
-                nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor,
-                a_short_job_stays_for_the_rejoin_of_a_distant_node,
-                break_can_wait_for_the_old_lease,
-                doctor_does_not_lengthen_a_recovery
-        ],
-        #[cfg(feature = "serve")]
-        live_tests![sync: an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum],
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::support::{Cluster, DEADLINE, Options, RedisServer, Restart, live, require_redis_cli};
+use crate::{CommandOutput, finish};
 
 const PAGE: &str = include_str!("../../../../docs/operations.md");
 
@@ -99,6 +78,7 @@ impl Deployment {
     }
 }
 
+#[live(needs = require_redis_cli)]
 fn every_procedure_of_the_operations_page_works_as_written() {
     let mut deployment = Deployment::start(&Options::new().in_memory());
     deployment.run_procedure("Set up nodes", 0, "").expect(0);
@@ -171,6 +151,7 @@ fn every_procedure_of_the_operations_page_works_as_written() {
     assert_eq!(skipped, [""; 0]);
 }
 
+#[live]
 fn cron_jobs_alone_bring_the_nodes_back() {
     let mut deployment = Deployment::start(&Options::new().in_memory());
     deployment.run_cron_job("");
@@ -187,6 +168,7 @@ fn cron_jobs_alone_bring_the_nodes_back() {
     });
 }
 
+#[live]
 fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
     let deployment = Deployment::start(&Options::new().in_memory());
     let leftover = "b".repeat(32);
@@ -204,6 +186,7 @@ fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
     assert_eq!(deployment.sh("redfence list --stale").expect(0).stdout, "no stale locks\n");
 }
 
+#[live]
 fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
     let mut deployment = Deployment::start(&Options::new().in_memory());
     deployment.run_cron_job("");
@@ -219,6 +202,7 @@ fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
     deployment.sh("redfence ready").expect(69).expect_stderr("maxmemory");
 }
 
+#[live]
 fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
     let scenario = || {
         let deployment = Deployment::start(&Options::new().in_memory());
@@ -238,6 +222,7 @@ fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
     assert!(deployment.nodes[0].votes() && deployment.nodes[0].exists("held"));
 }
 
+#[live]
 fn break_can_wait_for_the_old_lease() {
     let deployment = Deployment::start(&Options::new().in_memory());
     let stopwatch = crate::support::Stopwatch::start();
@@ -247,6 +232,7 @@ fn break_can_wait_for_the_old_lease() {
     assert!(stopwatch.elapsed().as_secs() >= 5, "the old holder may still be running");
 }
 
+#[live]
 fn doctor_does_not_lengthen_a_recovery() {
     let deployment = Deployment::start(&Options::new().in_memory());
     deployment.sh("redfence init; redfence doctor --ttl 6h --node-timeout 5s --watch 100ms").expect(0);
@@ -254,6 +240,7 @@ fn doctor_does_not_lengthen_a_recovery() {
 }
 
 #[cfg(feature = "serve")]
+#[live]
 fn an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum() {
     use crate::support::{KillOnDrop, wait_until};
     use std::io::{Read, Write};

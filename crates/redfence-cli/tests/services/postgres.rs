@@ -3,35 +3,10 @@
 use serde_json::Value;
 
 use crate::support::{
-    DEADLINE, LOCKED_USER, Live, PgBouncer, Port, PostgresServer, live_tests, require_pgbouncer,
-    require_pgvector, require_postgres, wait_until,
+    DEADLINE, LOCKED_USER, PgBouncer, Port, PostgresServer, live, require_pgbouncer, require_pgvector,
+    require_postgres, wait_until,
 };
-use crate::{CommandOutput, command, finish, needing};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(
-            require_postgres,
-            live_tests![
-                sync:
-                    the_lock_commands_work_on_a_url_with_several_hosts,
-                    a_password_comes_from_the_url_or_a_file_and_is_never_shown,
-                    the_doctor_checks_the_default_store_and_names_an_old_transaction,
-                    a_missing_synchronous_standby_is_named_and_leaves_no_holder
-            ],
-        ),
-        needing(
-            require_pgbouncer,
-            live_tests![
-                sync:
-                    the_doctor_reports_durability_replication_and_notifications,
-                    a_waiter_behind_a_pooler_reports_an_outage_once
-            ],
-        ),
-        needing(require_pgvector, live_tests![sync: advice_about_a_store_names_the_flag_to_change]),
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::{CommandOutput, command, finish};
 
 fn run_on(backend: &str, args: &str) -> CommandOutput {
     let mut command = command(&args.split(' ').collect::<Vec<_>>());
@@ -39,6 +14,7 @@ fn run_on(backend: &str, args: &str) -> CommandOutput {
     finish(command)
 }
 
+#[live(needs = require_postgres)]
 fn the_lock_commands_work_on_a_url_with_several_hosts() {
     let (server, down) = (PostgresServer::start(), Port::reserve());
     let url = format!("postgresql://tester@{},{}/postgres", down.addr(), server.addr());
@@ -62,6 +38,7 @@ fn the_lock_commands_work_on_a_url_with_several_hosts() {
     assert_eq!(run("status a --json").expect(0).json()["state"], "free");
 }
 
+#[live(needs = require_postgres)]
 fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
     let server = PostgresServer::start();
     server.sql("ALTER ROLE tester SET password_encryption = 'scram-sha-256'");
@@ -84,6 +61,7 @@ fn a_password_comes_from_the_url_or_a_file_and_is_never_shown() {
     }
 }
 
+#[live(needs = require_pgbouncer)]
 fn the_doctor_reports_durability_replication_and_notifications() {
     let server = PostgresServer::start();
     server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
@@ -117,6 +95,7 @@ fn the_doctor_reports_durability_replication_and_notifications() {
     assert_eq!(doctor(standby.addr(), 2).0, "unreachable");
 }
 
+#[live(needs = require_postgres)]
 fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     let server = PostgresServer::durable();
     // The default since PostgreSQL 15.
@@ -160,6 +139,7 @@ fn the_doctor_checks_the_default_store_and_names_an_old_transaction() {
     assert!(named.contains(&format!("note: the transaction of process {pid} ")), "{named}");
 }
 
+#[live(needs = require_postgres)]
 fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     let primary = PostgresServer::start();
     let standby = primary.synchronous_standby();
@@ -179,6 +159,7 @@ fn a_missing_synchronous_standby_is_named_and_leaves_no_holder() {
     assert_eq!(run("list").expect(69).stdout, "");
 }
 
+#[live(needs = require_pgbouncer)]
 fn a_waiter_behind_a_pooler_reports_an_outage_once() {
     let server = PostgresServer::start();
     let pooler = PgBouncer::start_with(server.addr(), "transaction", 4, "server_login_retry=15");
@@ -196,6 +177,7 @@ fn a_waiter_behind_a_pooler_reports_an_outage_once() {
     assert!(count("server login has been failing") > 0, "{waited:?}");
 }
 
+#[live(needs = require_pgvector)]
 fn advice_about_a_store_names_the_flag_to_change() {
     let server = PostgresServer::start_with_pgvector();
     let url = PostgresServer::url_at(server.addr(), "postgres");

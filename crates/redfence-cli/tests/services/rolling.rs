@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use crate::support::{Cluster, DEADLINE, Live, Options, Restart, live_tests, wait_until};
+use crate::support::{Cluster, DEADLINE, Options, Restart, live, wait_until};
 use crate::{LONG_TEST_TIMEOUT, command, finish};
 
 const RESTARTS: usize = 200;
@@ -11,11 +11,8 @@ const RESTARTS: usize = 200;
 /// The lock of each looping job.
 const LOCKS: [&str; 6] = ["a", "a", "a", "b", "b", "c"];
 
-pub(crate) fn tests() -> Vec<Live> {
-    let tests = live_tests![sync: rolling_restarts_lose_no_lease_and_leave_no_lock];
-    tests.into_iter().map(|test| test.long().within(LONG_TEST_TIMEOUT)).collect()
-}
-
+#[live(within = LONG_TEST_TIMEOUT)]
+#[ignore = "long"]
 fn rolling_restarts_lose_no_lease_and_leave_no_lock() {
     let (nodes, runs) = (Cluster::with(3, &Options::new()), AtomicUsize::new(0));
     let list = nodes.urls().join(",");

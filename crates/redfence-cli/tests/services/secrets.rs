@@ -3,12 +3,9 @@
 use std::fs;
 
 use crate::common::secrets::{MARKER, command_from_line, run_checking_for_leaks};
-use crate::support::{Live, Options, live_tests};
+use crate::support::{Options, live};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: every_command_uses_the_credentials_and_certificates_and_reveals_none]
-}
-
+#[live]
 fn every_command_uses_the_credentials_and_certificates_and_reveals_none() {
     let node = Options::new()
         .tls()

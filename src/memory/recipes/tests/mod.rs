@@ -13,12 +13,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use redfence_testing::store_wrapper;
 
 use super::{Budget, BudgetError, Claim, Reservation, TaskError, TaskQueue};
 use crate::lock::clock::Clock;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Fence, InProcessStore, Operation, Put, REMEMBERED, RESERVED,
-    Read, SharedMemory, Store, StoreError, UpdateError, Written,
+    Read, SharedMemory, Store, StoreError, UpdateError,
 };
 use crate::proto::Timestamp;
 
@@ -93,6 +94,7 @@ impl Clock for FaultyStore {
     }
 }
 
+#[store_wrapper(inner = self.inner, hook = self.request)]
 #[async_trait]
 impl Store for FaultyStore {
     fn capabilities(&self) -> Capabilities {
@@ -110,48 +112,12 @@ impl Store for FaultyStore {
         }
         Err(lost_reply_error())
     }
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.request(self.inner.read(key, fence)).await
-    }
-    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
-        self.request(self.inner.write(key, change)).await
-    }
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.request(self.inner.keys(prefix, after, limit)).await
-    }
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.request(self.inner.forget(key)).await
-    }
-    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.request(self.inner.backend()).await
-    }
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.request(self.inner.change_backend(from, to)).await
-    }
 }
 
 /// A store that implements only the required methods, and so has no transactions.
 #[derive(Debug)]
 struct MinimalStore(Arc<FaultyStore>);
 
+#[store_wrapper(inner = self.0)]
 #[async_trait]
-impl Store for MinimalStore {
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.0.read(key, fence).await
-    }
-    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
-        self.0.write(key, change).await
-    }
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.0.keys(prefix, after, limit).await
-    }
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.0.forget(key).await
-    }
-    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.0.backend().await
-    }
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.0.change_backend(from, to).await
-    }
-}
+impl Store for MinimalStore {}

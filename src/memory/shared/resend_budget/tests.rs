@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use redfence_testing::store_wrapper;
 use tokio::time::{Instant, sleep};
 
 use crate::lock::clock::Clock;
 use crate::memory::recipes::Budget;
 use crate::memory::{
-    BackendId, Change, Fence, InProcessStore, Read, SharedMemory, Store, StoreError, Strategy, UpdateError,
-    Written,
+    Change, Fence, InProcessStore, Read, SharedMemory, Store, StoreError, Strategy, UpdateError, Written,
 };
 use crate::proto::Timestamp;
 
@@ -60,6 +60,7 @@ impl Clock for TimingOutStore {
     }
 }
 
+#[store_wrapper(inner = self.store)]
 #[async_trait]
 impl Store for TimingOutStore {
     fn request_timeout(&self) -> Duration {
@@ -77,18 +78,6 @@ impl Store for TimingOutStore {
             true => Err(StoreError::Unknown { store: "away".to_owned(), source: "timed out".into() }),
             false => written,
         }
-    }
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.store.keys(prefix, after, limit).await
-    }
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.store.forget(key).await
-    }
-    async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
-        self.store.backend().await
-    }
-    async fn change_backend(&self, from: &BackendId, to: &BackendId) -> Result<(), StoreError> {
-        self.store.change_backend(from, to).await
     }
 }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::clock::SystemClock;
-use redfence::memory::{BackendId, Change, Fence, InProcessStore, Read, Store, StoreError, Written};
+use redfence::memory::{BackendId, InProcessStore, Store, StoreError};
 use redfence::node::EmbeddedCluster;
 use redfence_server::serve::{Options, Server};
 use serde_json::json;
 
 use super::daemon::Api;
-use crate::support::{DEADLINE, wait_until};
+use crate::support::{DEADLINE, store_wrapper, wait_until};
 
 /// Blocks the thread of a request while the gate is locked, as the encoding of a large value does.
 #[derive(Debug, Default)]
@@ -30,24 +30,9 @@ impl BlockingStore {
     }
 }
 
+#[store_wrapper(inner = self.wait_at_gate())]
 #[async_trait::async_trait]
 impl Store for BlockingStore {
-    async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
-        self.wait_at_gate().read(key, fence).await
-    }
-
-    async fn write(&self, key: &str, change: Change<'_>) -> Result<Written<Vec<u8>>, StoreError> {
-        self.wait_at_gate().write(key, change).await
-    }
-
-    async fn keys(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
-        self.wait_at_gate().keys(prefix, after, limit).await
-    }
-
-    async fn forget(&self, key: &str) -> Result<(), StoreError> {
-        self.wait_at_gate().forget(key).await
-    }
-
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         self.store.backend().await
     }

@@ -1,6 +1,6 @@
 //! The documented cron job and the shell blocks of the CLI's README, run as written.
 
-pub(crate) mod ticks;
+mod ticks;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -12,16 +12,8 @@ use tempfile::TempDir;
 use crate::common::blocks;
 use crate::common::job::Job;
 use crate::servers::Servers;
-use crate::support::{DEADLINE, Live, live_tests, wait_until};
-use crate::{finish, needing, no_requirement, program, require_shell_tools};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(no_requirement, live_tests![sync: the_cron_line_runs_its_job_on_one_machine_of_three]),
-        needing(require_shell_tools, live_tests![sync: the_shell_blocks_of_the_cli_readme_work_as_written]),
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::support::{DEADLINE, live, require_nothing, wait_until};
+use crate::{finish, program, require_shell_tools};
 
 const CLI_README: &str = include_str!("../../../README.md");
 const WAITING: &str = include_str!("../../../../../docs/waiting.md");
@@ -85,6 +77,7 @@ impl Deployment {
     }
 }
 
+#[live(needs = require_nothing)]
 fn the_cron_line_runs_its_job_on_one_machine_of_three() {
     let (deployment, job) = (Deployment::start(), cron_job());
     let mut machines: Vec<_> = (0..3).map(|_| Job::spawn(deployment.cron(job))).collect();
@@ -105,6 +98,7 @@ fn the_cron_line_runs_its_job_on_one_machine_of_three() {
     assert_eq!(deployment.backups().len(), 1);
 }
 
+#[live(needs = require_shell_tools)]
 fn the_shell_blocks_of_the_cli_readme_work_as_written() {
     let [install, run, primitives, script] = blocks(CLI_README, "sh")[..] else {
         panic!("a block is not tested")

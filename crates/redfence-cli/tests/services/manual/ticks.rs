@@ -5,23 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Deployment, cron_job};
+use crate::LONG_TEST_TIMEOUT;
 use crate::support::{
-    DEADLINE, KillOnDrop, Live, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live_tests,
+    DEADLINE, KillOnDrop, Options, PostgresServer, RedisCluster, SentinelGroup, Stopwatch, live,
     require_postgres, wait_until,
 };
-use crate::{LONG_TEST_TIMEOUT, needing};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        live_tests![
-            sync:
-                the_job_runs_once_in_each_tick_on_sentinel,
-                the_job_runs_once_in_each_tick_on_a_cluster
-        ],
-        needing(require_postgres, live_tests![sync: the_job_runs_once_in_each_tick_on_postgres]),
-    ];
-    groups.into_iter().flatten().map(|test| test.long().within(LONG_TEST_TIMEOUT)).collect()
-}
 
 const MACHINES: usize = 3;
 
@@ -113,6 +101,8 @@ impl Fleet {
     }
 }
 
+#[live(within = LONG_TEST_TIMEOUT, name = "ticks::the_job_runs_once_in_each_tick_on_sentinel")]
+#[ignore = "long"]
 fn the_job_runs_once_in_each_tick_on_sentinel() {
     let group = SentinelGroup::start(2, 3);
     let mut fleet = Fleet::new("REDFENCE_NODES", group.url());
@@ -123,6 +113,8 @@ fn the_job_runs_once_in_each_tick_on_sentinel() {
     assert_eq!(fleet.ticks, 60);
 }
 
+#[live(within = LONG_TEST_TIMEOUT, name = "ticks::the_job_runs_once_in_each_tick_on_a_cluster")]
+#[ignore = "long"]
 fn the_job_runs_once_in_each_tick_on_a_cluster() {
     let cluster = RedisCluster::start(&Options::new());
     let mut fleet = Fleet::new("REDFENCE_NODES", cluster.url());
@@ -133,6 +125,12 @@ fn the_job_runs_once_in_each_tick_on_a_cluster() {
     assert_eq!(fleet.ticks, 60);
 }
 
+#[live(
+    needs = require_postgres,
+    within = LONG_TEST_TIMEOUT,
+    name = "ticks::the_job_runs_once_in_each_tick_on_postgres"
+)]
+#[ignore = "long"]
 fn the_job_runs_once_in_each_tick_on_postgres() {
     let server = PostgresServer::start();
     let mut fleet = Fleet::new("REDFENCE_BACKEND", PostgresServer::url_at(server.addr(), "postgres"));

@@ -3,27 +3,8 @@
 use serde_json::{Value, json};
 
 use super::daemon::{Daemon, Response};
-use crate::support::{Live, PostgresServer, RedisServer, live_tests, require_postgres};
-use crate::{command, needing, no_requirement};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let groups = [
-        needing(
-            no_requirement,
-            live_tests![
-                sync:
-                    a_claim_fences_sqlite,
-                    any_server_renews_and_releases_a_claim,
-                    a_claims_lease_needs_the_right_to_write_its_queue,
-                    a_task_is_added_and_given_back_with_a_delay,
-                    an_overrun_is_recorded_only_on_request
-            ],
-        ),
-        live_tests![sync: a_claim_fences_redis],
-        needing(require_postgres, live_tests![sync: a_claim_fences_postgres]),
-    ];
-    groups.into_iter().flatten().collect()
-}
+use crate::command;
+use crate::support::{PostgresServer, RedisServer, live, require_nothing, require_postgres};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -80,23 +61,27 @@ fn a_successor_fences_the_earlier_claim(daemon: &Daemon) {
     put(daemon, &current, "completed").expect_problem(410, "lost");
 }
 
+#[live(needs = require_nothing)]
 fn a_claim_fences_sqlite() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("m").display());
     a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &store]));
 }
 
+#[live]
 fn a_claim_fences_redis() {
     let server = RedisServer::start();
     a_successor_fences_the_earlier_claim(&Daemon::start(&["--store", &server.url()]));
 }
 
+#[live(needs = require_postgres)]
 fn a_claim_fences_postgres() {
     let server = PostgresServer::start();
     let url = PostgresServer::url_at(server.addr(), "postgres");
     a_successor_fences_the_earlier_claim(&Daemon::start_as(command(&["serve", "--backend", &url]), &[]));
 }
 
+#[live(needs = require_nothing)]
 fn any_server_renews_and_releases_a_claim() {
     let folder = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", folder.path().join("m").display());
@@ -113,6 +98,7 @@ fn any_server_renews_and_releases_a_claim() {
     assert_eq!(claim(&second, 0).expect(200).json()["number"], 2);
 }
 
+#[live(needs = require_nothing)]
 fn a_claims_lease_needs_the_right_to_write_its_queue() {
     let tokens = r#"[{"name": "worker", "token": "worker-secret-33", "rights": ["read", "write"]},
                      {"name": "other", "token": "other-secret-444", "prefix": "d", "rights": ["lock", "read", "write"]}]"#;
@@ -133,6 +119,7 @@ fn a_claims_lease_needs_the_right_to_write_its_queue() {
     call(worker, "POST", &heartbeat, None, "").expect(200);
 }
 
+#[live(needs = require_nothing)]
 fn a_task_is_added_and_given_back_with_a_delay() {
     let daemon = Daemon::start(&[]);
     daemon.post("/v1/tasks/q", &json!({ "task": "later", "payload": "", "delay_ms": HOUR_MS })).expect(200);
@@ -147,6 +134,7 @@ fn a_task_is_added_and_given_back_with_a_delay() {
     assert!(later.is_some() && later < now, "{open}");
 }
 
+#[live(needs = require_nothing)]
 fn an_overrun_is_recorded_only_on_request() {
     let daemon = Daemon::start(&[]);
     daemon

@@ -1,12 +1,9 @@
 //! Reservations in a Redis store.
 
 use super::Daemon;
-use crate::support::{Cluster, DEADLINE, Live, Options, live_tests, wait_until};
+use crate::support::{Cluster, DEADLINE, Options, live, wait_until};
 
-pub(crate) fn tests() -> Vec<Live> {
-    live_tests![sync: renewing_a_reservation_does_not_hide_the_write_of_another_lock]
-}
-
+#[live]
 fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
     let store = Cluster::with(1, &Options::new().in_memory());
     let daemon = Daemon::start(&["--store", &store[0].url()]);

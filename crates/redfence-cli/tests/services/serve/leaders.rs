@@ -7,22 +7,9 @@ use serde_json::{Value, json};
 
 use super::Daemon;
 use crate::support::{
-    EtcdCluster, Live, PostgresServer, RedisServer, SHORT_DEADLINE, live_tests, require_postgres,
-    require_redis, wait_until,
+    EtcdCluster, PostgresServer, RedisServer, SHORT_DEADLINE, live, require_postgres, wait_until,
 };
-use crate::{command, needing, require_etcd_backend};
-
-pub(crate) fn tests() -> Vec<Live> {
-    let suites = [
-        needing(
-            require_redis,
-            live_tests![sync: any_server_restores_the_value_of_a_leader, observers_share_a_poll],
-        ),
-        needing(require_postgres, live_tests![sync: no_leader_is_elected_without_its_value]),
-        needing(require_etcd_backend, live_tests![sync: a_leader_on_etcd_is_visible_from_its_grant]),
-    ];
-    suites.into_iter().flatten().collect()
-}
+use crate::{command, require_etcd_backend};
 
 fn serve(options: &[&str]) -> Daemon {
     Daemon::start_as(command(&["serve"]), options)
@@ -40,6 +27,7 @@ fn assert_leads(server: &Daemon, term: &Value) {
     assert!(leader["token"] == term["token"] && leader["value"] == "a:1", "{leader}");
 }
 
+#[live]
 fn any_server_restores_the_value_of_a_leader() {
     let nodes = [(); 3].map(|()| RedisServer::start());
     let urls = nodes.each_ref().map(RedisServer::url).join(",");
@@ -62,6 +50,7 @@ fn any_server_restores_the_value_of_a_leader() {
     }
 }
 
+#[live(needs = require_postgres)]
 fn no_leader_is_elected_without_its_value() {
     let database = PostgresServer::start();
     let server =
@@ -79,6 +68,7 @@ fn no_leader_is_elected_without_its_value() {
     assert_eq!(database.sql("SELECT last_value > 1 FROM public.writes").trim(), "t");
 }
 
+#[live(needs = require_etcd_backend)]
 fn a_leader_on_etcd_is_visible_from_its_grant() {
     let cluster = EtcdCluster::start(1);
     let server = serve(&["--backend", &cluster.urls()[0].replace("http:", "etcd:")]);
@@ -86,6 +76,7 @@ fn a_leader_on_etcd_is_visible_from_its_grant() {
 }
 
 /// Compares the reads of 30 observers with those of a single one on another server.
+#[live]
 fn observers_share_a_poll() {
     let reads = |node: &RedisServer| {
         let stats = node.ask::<String>(&["INFO", "commandstats"]);

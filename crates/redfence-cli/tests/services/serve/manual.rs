@@ -2,19 +2,8 @@
 
 use super::Daemon;
 use crate::common::blocks;
-use crate::support::{Live, live_tests};
-use crate::{finish, needing, program, require_shell_tools};
-
-pub(crate) fn tests() -> Vec<Live> {
-    needing(
-        require_shell_tools,
-        live_tests![
-            sync:
-                the_documented_session_stores_a_value_and_releases_its_lock,
-                the_documented_writes_are_refused_when_they_are_late
-        ],
-    )
-}
+use crate::support::live;
+use crate::{finish, program, require_shell_tools};
 
 const PAGE: &str = include_str!("../../../../../docs/serve.md");
 const MEMORY_PAGE: &str = include_str!("../../../../../docs/memory-api.md");
@@ -31,6 +20,7 @@ fn run(session: &str) -> (Daemon, String) {
     (server, printed)
 }
 
+#[live(needs = require_shell_tools)]
 fn the_documented_session_stores_a_value_and_releases_its_lock() {
     let (server, printed) = run(&blocks(PAGE, "sh").concat());
 
@@ -41,6 +31,7 @@ fn the_documented_session_stores_a_value_and_releases_its_lock() {
     assert!(printed.contains("accounts/2") && printed.contains("catalog/reader-"), "{printed}");
 }
 
+#[live(needs = require_shell_tools)]
 fn the_documented_writes_are_refused_when_they_are_late() {
     let (server, printed) = run(&blocks(MEMORY_PAGE, "sh").concat());
 

@@ -3,13 +3,10 @@
 use serde_json::json;
 
 use super::Daemon;
-use crate::support::{Live, PostgresServer, live_tests, require_pgvector};
-use crate::{command, needing};
+use crate::command;
+use crate::support::{PostgresServer, live, require_pgvector};
 
-pub(crate) fn tests() -> Vec<Live> {
-    needing(require_pgvector, live_tests![sync: one_url_gives_locks_memory_and_vector_search])
-}
-
+#[live(needs = require_pgvector)]
 fn one_url_gives_locks_memory_and_vector_search() {
     let server = PostgresServer::start_with_pgvector();
     let url = PostgresServer::url_at(server.addr(), "postgres");

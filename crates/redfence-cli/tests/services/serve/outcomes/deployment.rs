@@ -15,7 +15,7 @@ use crate::support::{DEADLINE, Options, PostgresServer, Proxy, RedisServer, Rest
 /// Replies wait in the proxy, so a fault usually strikes between a write and its acknowledgement.
 const REPLY_DELAY: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum StoreKind {
     Sqlite,
     Redis,

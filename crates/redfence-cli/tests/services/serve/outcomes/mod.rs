@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use fastrand::Rng;
 
-use crate::support::{DEADLINE, Live, require_postgres, require_redis, wait_until};
-use crate::{LONG_TEST_TIMEOUT, Requirement, no_requirement};
+use crate::LONG_TEST_TIMEOUT;
+use crate::support::{DEADLINE, Variant, live, require_postgres, require_redis, wait_until};
 use clients::Client;
 use deployment::{Deployment, StoreKind};
 
@@ -56,19 +56,31 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-pub(crate) fn tests() -> Vec<Live> {
-    let stores: [(_, _, Requirement); 3] = [
-        ("sqlite", StoreKind::Sqlite, no_requirement),
-        ("redis", StoreKind::Redis, require_redis),
-        ("postgres", StoreKind::Postgres, require_postgres),
-    ];
-    let tests = stores.into_iter().flat_map(|(name, kind, needs)| {
-        let once = Live::sync(&format!("outcomes::{name}"), move || run(kind, 0));
-        let soak =
-            Live::sync(&format!("outcomes::soak::{name}"), move || (1..=10).for_each(|seed| run(kind, seed)));
-        [once.needing(needs), soak.needing(needs).long().within(LONG_TEST_TIMEOUT)]
-    });
-    tests.collect()
+const STORES: [StoreKind; 3] = [StoreKind::Sqlite, StoreKind::Redis, StoreKind::Postgres];
+
+impl Variant for StoreKind {
+    fn test_name(self, module: &str, function: &str) -> String {
+        format!("{module}::{function}::{self:?}").to_lowercase()
+    }
+
+    fn require(self) -> Result<(), String> {
+        match self {
+            Self::Sqlite => Ok(()),
+            Self::Redis => require_redis(),
+            Self::Postgres => require_postgres(),
+        }
+    }
+}
+
+#[live(name = "serve::outcomes", on = STORES)]
+fn one_seed(kind: StoreKind) {
+    run(kind, 0);
+}
+
+#[live(on = STORES, within = LONG_TEST_TIMEOUT)]
+#[ignore = "long"]
+fn soak(kind: StoreKind) {
+    (1..=10).for_each(|seed| run(kind, seed));
 }
 
 fn run(kind: StoreKind, seed: u64) {
