@@ -1,14 +1,15 @@
 """The Rust API is compatible with the releases.
 
-This reads rustdoc's unstable JSON, so it runs in `scripts/test long api`. Its name keeps it out of `pytest compat`.
+This reads rustdoc's unstable JSON, so it belongs to the release tier.
 """
 
-from pathlib import Path
-
 import pytest
+from harness.programs import CHECKOUT
 from interfaces import cargo, rust_api
 from interfaces.facts import baseline, breaks, check
 from tests.crates import MANIFEST, crate
+
+pytestmark = pytest.mark.long
 
 # Name: (released source, current source). Each case is a module of one small crate.
 BREAKS = {
@@ -48,7 +49,7 @@ ADDITIONS = {
 
 
 def test_the_rust_api_is_compatible():
-    check("rust", rust_api.facts(cargo.rustdoc(Path(__file__).parents[1]), baseline("rust")))
+    check("rust", rust_api.facts(cargo.rustdoc(CHECKOUT), baseline("rust")))
 
 
 def test_another_rustdoc_format_is_refused():

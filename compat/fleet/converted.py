@@ -6,22 +6,15 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from harness.programs import BINARY
 from interfaces.program import PATIENT, Program, next_document
+from released.marks import only
 
-from .processes import (
-    CONFIGURATION,
-    CURRENT_BINARY,
-    HELD,
-    LOST,
-    NO_QUORUM,
-    Client,
-    Node,
-    lease,
-    python_client,
-    wait_until,
-)
+from .processes import CONFIGURATION, HELD, LOST, NO_QUORUM, Client, Node, lease, python_client, wait_until
 
-OLD_VERSION, NODE_RECORD = "0.3.0", "2"
+pytestmark = [pytest.mark.long, only("0.3.0")]
+
+NODE_RECORD = "2"
 
 UPGRADE = "upgrade this client"
 CONVERTED = "converted the node record to version 3"
@@ -209,7 +202,7 @@ def test_python_clients_of_a_shared_directory_outlast_the_upgrade(
     old_binary: Path, old_checkout: Path, tmp_path: Path, name: str
 ) -> None:
     directory = tmp_path / name
-    new = Client(Program(CURRENT_BINARY, tmp_path, {"REDFENCE_SHARED": str(directory)}))
+    new = Client(Program(BINARY, tmp_path, {"REDFENCE_SHARED": str(directory)}))
 
     def old_client(resource: str) -> subprocess.Popen[str]:
         client = python_client(old_checkout, old_binary, SHARED_CLIENT, str(directory), resource)

@@ -1,19 +1,24 @@
-"""Running clients of release 0.4.0 keep working beside those of this build, on the same nodes and stores."""
+"""Running clients of 0.4.0 and later keep working beside those of this build, on the same nodes and stores."""
 
 import json
 import subprocess
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
 import pytest
+from harness.programs import BINARY, CHECKOUT
 from interfaces.program import Program
+from released.marks import since
 
-from .processes import CHECKOUT, CURRENT_BINARY, HELD, LOST, Client, Node, lease, python_client, wait_until
+from .processes import HELD, LOST, Client, Node, lease, python_client, wait_until
 
-OLD_VERSION, NODE_RECORD = "0.4.0", "3"
+pytestmark = pytest.mark.long
+
+NODE_RECORD = "3"
 
 
 @pytest.fixture(params=["old-first", "new-first"])
@@ -28,6 +33,7 @@ def restart_each(nodes: list[Node], joiners: tuple[Client, Client]) -> None:
         joiners[number % 2].run("join")
 
 
+@since("0.4.0")
 def test_jobs_of_both_releases_exclude_each_other_through_restarts(
     clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
 ) -> None:
@@ -64,6 +70,7 @@ def test_jobs_of_both_releases_exclude_each_other_through_restarts(
     assert int(counter.read_text()) == len(tokens) == sum(runs)
 
 
+@since("0.4.0")
 def test_a_running_job_keeps_its_lock_while_the_other_release_rejoins_every_node(
     clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
 ) -> None:
@@ -86,6 +93,7 @@ def test_a_running_job_keeps_its_lock_while_the_other_release_rejoins_every_node
     assert other.acquire("job", "--nowait")["token"] > int(token.read_text())
 
 
+@since("0.4.0")
 def test_a_handle_is_extended_released_and_broken_by_the_other_release(
     clients: tuple[Client, Client], nodes: list[Node]
 ) -> None:
@@ -100,6 +108,7 @@ def test_a_handle_is_extended_released_and_broken_by_the_other_release(
         assert holder.acquire(resource, "--nowait")["token"] > handle["token"]
 
 
+@since("0.4.0")
 def test_servers_of_both_releases_share_leases_and_fence_one_store(
     clients: tuple[Client, Client], tmp_path: Path
 ) -> None:
@@ -120,6 +129,7 @@ def test_servers_of_both_releases_share_leases_and_fence_one_store(
         assert one.get("/v1/memory/plan").raise_for_status().text == "second"
 
 
+@since("0.4.0")
 def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
     clients: tuple[Client, Client], tmp_path: Path
 ) -> None:
@@ -143,12 +153,67 @@ def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
 
         for task, delay in (("later", 3_600_000), ("now", 0)):
             one.post("/v1/tasks/jobs", json={"task": task, "payload": "", "delay_ms": delay}).raise_for_status()
-        claim = {"holder": "worker", "claim_ms": 300_000}
-        assert other.post("/v1/tasks/jobs/claim", json=claim).raise_for_status().json()["task"] == "now"
-        assert other.post("/v1/tasks/jobs/claim", json=claim).status_code == 204
+        assert claim_task(other).json()["task"] == "now"
+        assert claim_task(other).status_code == 204
 
 
-# Holds every kind of lease while the other client starts, and then competes with it for one counter.
+@pytest.fixture(params=["sqlite", "redis"])
+def servers(
+    request: pytest.FixtureRequest, clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
+) -> Iterator[tuple[httpx.Client, httpx.Client]]:
+    """A server of each release on one store, whose queue `jobs` has the task `report`."""
+    store = nodes[0].url if request.param == "redis" else f"sqlite:{tmp_path / 'memory.sqlite'}"
+    with clients[0].serve(f"--store={store}") as one, clients[1].serve(f"--store={store}") as other:
+        one.post("/v1/tasks/jobs", json={"task": "report", "payload": ""}).raise_for_status()
+        yield one, other
+
+
+def claim_task(http: httpx.Client, **fields: object) -> httpx.Response:
+    claim = {"holder": "worker", "claim_ms": 300_000, **fields}
+    return http.post("/v1/tasks/jobs/claim", json=claim).raise_for_status()
+
+
+@since("0.5.0")
+def test_results_that_are_resent_to_the_other_release_are_written_once(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    one, other = servers
+    number = claim_task(other).json()["number"]
+    other.put("/v1/memory/total", content="1").raise_for_status()
+
+    def complete(http: httpx.Client, idempotency_key: str, text: str, version: int) -> int:
+        results = [{"key": "report", "value": text}, {"key": "total", "value": "2", "expected_version": version}]
+        body = {"task": "report", "number": number, "results": results}
+        return http.post("/v1/tasks/jobs/results", json=body, headers={"idempotency-key": idempotency_key}).status_code
+
+    assert complete(one, "conflicting", "early", version=0) == 412
+    assert complete(one, "resent", "first", version=1) == 204
+    assert complete(other, "resent", "first", version=1) == 204
+    assert complete(other, "resent", "changed", version=1) == 422
+    assert complete(other, "stale", "late", version=2) == 409
+    for http in servers:
+        stored = [(item["key"], item["value"], item["version"]) for item in http.get("/v1/memory").json()["items"]]
+        assert stored == [("report", "first", 1), ("total", "2", 2)]
+        assert http.get("/v1/tasks/jobs").json() == {"open": 0, "dead": 0}
+
+
+@since("0.5.0")
+def test_a_backoff_is_respected_by_the_other_release(servers: tuple[httpx.Client, httpx.Client]) -> None:
+    def fail(http: httpx.Client, claim: httpx.Response) -> None:
+        body = {"task": "report", "number": claim.json()["number"], "back_off": True}
+        http.post("/v1/tasks/jobs/give-back", json=body).raise_for_status()
+
+    one, other = servers
+    fail(one, claim_task(one))
+    fail(other, claim_task(other, wait_ms=30_000))
+    # Claims that do not wait ignore the backoff, which reaches a minute with the seventh failure.
+    for _ in range(5):
+        fail(one, claim_task(other))
+    assert claim_task(other, wait_ms=2000).status_code == 204
+    assert claim_task(other, respect_backoff=True).status_code == 204
+    assert claim_task(other).json()["number"] == 8
+
+
 UPDATING_CLIENT = """
 import sys, redfence
 from concurrent.futures import ThreadPoolExecutor
@@ -157,13 +222,14 @@ with redfence.Client(sys.argv[1]) as rf, ThreadPoolExecutor(3) as pool:
 """
 
 
+@since("0.4.0")
 def test_updates_of_both_releases_count_to_3000_in_one_redis_store(
     old: Client, new: Client, old_binary: Path, old_checkout: Path, nodes: list[Node]
 ) -> None:
-    store = f"--store=redis://127.0.0.1:{nodes[0].port}"
+    store = f"--store={nodes[0].url}"
     with old.serve(store) as one, new.serve(store) as other, ExitStack() as stack:
         running = []
-        for build in ((old_checkout, old_binary), (CHECKOUT, CURRENT_BINARY)):
+        for build in ((old_checkout, old_binary), (CHECKOUT, BINARY)):
             for server in (one, other):
                 running.append(stack.enter_context(python_client(*build, UPDATING_CLIENT, str(server.base_url))))
                 stack.callback(running[-1].kill)
@@ -171,6 +237,7 @@ def test_updates_of_both_releases_count_to_3000_in_one_redis_store(
         assert [server.get("/v1/memory/count").json() for server in (one, other)] == [3000] * 2
 
 
+# Holds every kind of lease while the other client starts, and then competes with it for one counter.
 SHARED_CLIENT = """
 import sys, time, redfence
 directory, name = sys.argv[1:]
@@ -196,11 +263,12 @@ with (
 
 
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids=["old-first", "new-first"])
+@since("0.4.0")
 def test_clients_of_a_shared_directory_keep_every_kind_of_lease(
     old_binary: Path, old_checkout: Path, tmp_path: Path, order: tuple[str, str]
 ) -> None:
     directory = str(tmp_path / "data")
-    builds = {"old": (old_checkout, old_binary), "new": (CHECKOUT, CURRENT_BINARY)}
+    builds = {"old": (old_checkout, old_binary), "new": (CHECKOUT, BINARY)}
     commands = [Client(Program(binary, tmp_path, {"REDFENCE_SHARED": directory})) for _, binary in builds.values()]
     running: list[subprocess.Popen[str]] = []
     with ExitStack() as stack:

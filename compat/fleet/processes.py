@@ -1,8 +1,6 @@
 """The servers and clients of a fleet."""
 
 import json
-import os
-import socket
 import subprocess
 import sys
 import time
@@ -13,10 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+from harness import servers
+from harness.programs import require
 from interfaces.program import PATIENT, TIMEOUT, Program, next_document
-
-CHECKOUT = Path(__file__).resolve().parents[2]
-CURRENT_BINARY = Path(os.environ.get("REDFENCE_BIN") or CHECKOUT / "target/debug/redfence").resolve()
 
 # Exit codes of the CLI.
 NO_QUORUM, HELD, CONFIGURATION, LOST = 69, 75, 78, 79
@@ -29,31 +26,18 @@ def wait_until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-class Node:
+class Node(servers.Node):
     """A Redis server that keeps only the dumps that a test asks for."""
 
-    def __init__(self, folder: Path) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port = str(probe.getsockname()[1])
-        self.folder = folder
-        folder.mkdir()
-        self.start()
-
-    def start(self) -> None:
-        command = ["redis-server", "--bind", "127.0.0.1", "--port", self.port, "--save", ""]
-        self.process = subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL)
-        wait_until(lambda: self.ask("PING") == "PONG")
-
-    def stop(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
     def crash(self) -> None:
-        self.stop()
-        self.start()
+        """Restarts the server without saving."""
+        run_id = self._info("run_id")
+        self.ask("DEBUG", "CRASH-AND-RECOVER")
+        wait_until(lambda: self.ask("PING") == "PONG")
+        assert self._info("run_id") != run_id
 
     def ask(self, *words: str) -> str:
-        command = ["redis-cli", "-p", self.port, *words]
+        command = [require("redis-cli"), "-p", str(self.port), *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
     def field(self, name: str) -> str:
@@ -61,7 +45,10 @@ class Node:
 
     def writes(self) -> str:
         """Changes whenever the data does."""
-        return next(line for line in self.ask("INFO", "persistence").split() if line.startswith("rdb_changes_since"))
+        return self._info("rdb_changes_since_last_save")
+
+    def _info(self, name: str) -> str:
+        return next(line for line in self.ask("INFO").split() if line.startswith(f"{name}:"))
 
 
 @dataclass

@@ -21,6 +21,9 @@ class PythonSuite:
         (self.folder / "src").symlink_to(checkout / "python/src")
         # A test compares the package's blocking client with the output of its generator.
         shutil.copy(checkout / "python/make_sync.py", self.folder)
+        # The tests of the Node.js example look for their npm packages here.
+        (release / "target").mkdir()
+        (release / "target/interop").symlink_to(checkout / "target/interop")
 
     def run_all(self) -> dict[str, Result]:
         return self._pytest(f"--numprocesses={WORKERS}", "--dist=worksteal")

@@ -1,16 +1,19 @@
-import os
-from pathlib import Path
-
 import pytest
+from harness.programs import BINARY, CHECKOUT
 from interfaces.program import Program
 
 
 @pytest.fixture(scope="session")
 def checkout():
-    return Path(__file__).parents[2]
+    return CHECKOUT
 
 
 @pytest.fixture(scope="session")
-def program(checkout, tmp_path_factory):
-    binary = Path(os.environ.get("REDFENCE_BIN", checkout / "target/debug/redfence"))
-    return Program(binary.resolve(), tmp_path_factory.mktemp("home"))
+def program(tmp_path_factory):
+    return Program(BINARY, tmp_path_factory.mktemp("home"))
+
+
+@pytest.fixture
+def recorded(release):
+    """The folder with the data that a release wrote."""
+    return CHECKOUT / "tests/upgrade/fixtures" / release.commit

@@ -8,28 +8,14 @@ import sys
 import time
 from contextlib import contextmanager
 from dataclasses import replace
-from pathlib import Path
 
 import httpx
 import pytest
+from harness.programs import CHECKOUT, require
 from interfaces.program import PATIENT, TIMEOUT, next_document
-from released.history import releases
-
-CHECKOUT = Path(__file__).parents[2]
+from released.marks import since
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="setting the server's clock needs LD_PRELOAD")
-
-
-def since(version):
-    """Runs a test for this release and all later ones."""
-    known = releases(CHECKOUT)
-    first = [release.version for release in known].index(version)
-    return pytest.mark.parametrize("release", known[first:], ids=lambda release: release.version)
-
-
-@pytest.fixture
-def recorded(release):
-    return CHECKOUT / "tests/upgrade/fixtures" / release.commit
 
 
 @pytest.fixture
@@ -41,7 +27,7 @@ def lease(recorded):
 def serve(program, recorded, tmp_path):
     """Starts a server on a copy of the directory, with its clock at some seconds after the recording."""
     source, library = CHECKOUT / "crates/redfence-testing/src/servers/shifted_clock.c", tmp_path / "clock.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    subprocess.run([require("cc"), "-shared", "-fPIC", "-o", library, source], check=True)
     shutil.copytree(recorded / "data-dir", tmp_path / "data")
     shifted = replace(program, environment={"LD_PRELOAD": str(library), "REDFENCE_CLOCK": str(tmp_path / "clock")})
 

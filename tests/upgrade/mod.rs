@@ -6,6 +6,7 @@ mod fixture;
 mod nodes;
 mod old_client;
 mod schema_2;
+mod since_0_5_0;
 mod stores;
 
 use fixture::Fixture;

@@ -18,7 +18,7 @@ use redfence_testing::{
 use serde_json::{Value, json};
 
 use crate::upgrade::stores::{self, LONG_TTL};
-use crate::upgrade::{Fixture, Result};
+use crate::upgrade::{Fixture, Result, since_0_5_0};
 
 #[live(on = Fixture::with_schema(2), needs = require_nothing)]
 async fn sqlite(fixture: Fixture) -> Result {
@@ -76,6 +76,10 @@ async fn export(fixture: Fixture) -> Result {
     if fixture.is_since_0_4_0() {
         check_delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
     }
+    if fixture.is_since_0_5_0() {
+        since_0_5_0::check_results(&memory).await?;
+        since_0_5_0::check_backoff(&memory).await?;
+    }
     check_repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
     stores::check_budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
@@ -99,7 +103,16 @@ async fn open(url: StoreUrl) -> Result<Arc<dyn Store>> {
 }
 
 async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> Result {
-    let keys = ["budget", "dated", "east", "metered", "north", "once", "renewable", "shared", "value"];
+    let mut keys =
+        vec!["budget", "dated", "east", "metered", "north", "once", "renewable", "shared", "value"];
+    if fixture.is_since_0_5_0() {
+        keys.extend(since_0_5_0::RESULTS);
+        if matches!(name, "sqlite" | "pgvector") {
+            keys.extend(since_0_5_0::NOTES);
+            since_0_5_0::check_digests(fixture, store.as_ref()).await?;
+        }
+        keys.sort_unstable();
+    }
     assert_eq!(store.keys("", None, 100).await?, keys);
     assert_eq!(store.read("lapsed", None).await?, Read::Missing { version: 2 });
     assert_eq!(store.purge_expired(10).await?, 1);
@@ -110,6 +123,11 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
     check_dead_tasks(&TaskQueue::new(memory.clone(), "limited")).await?;
     if fixture.is_since_0_4_0() {
         check_delayed_tasks(&TaskQueue::new(memory.clone(), "delayed")).await?;
+    }
+    if fixture.is_since_0_5_0() {
+        since_0_5_0::check_results(&memory).await?;
+        since_0_5_0::check_backoff(&memory).await?;
+        since_0_5_0::check_import_mark(memory.store().as_ref()).await?;
     }
     check_repeated_calls(&memory).await?;
     stores::continue_work(fixture, name, memory).await
@@ -125,7 +143,9 @@ async fn entry(store: &dyn Store, key: &str) -> Result<Entry> {
 async fn check_vector_search(store: &dyn Store) -> Result {
     for (near, expected) in [([1.0, 0.1], ["east", "north"]), ([-1.0, -0.1], ["north", "east"])] {
         let page = store.search(&Query::prefix("").near(near.to_vec())).await?;
-        assert_eq!(page.entries.iter().take(2).map(|entry| &entry.key).collect::<Vec<_>>(), expected);
+        let keys = page.entries.iter().map(|entry| entry.key.as_str());
+        let nearest: Vec<_> = keys.filter(|key| !since_0_5_0::NOTES.contains(key)).take(2).collect();
+        assert_eq!(nearest, expected);
     }
     Ok(())
 }

@@ -1,0 +1,63 @@
+"""A server understands what only a release's server writes to a store: embedding digests and HTTP receipts."""
+
+import shutil
+from urllib.parse import quote
+
+import httpx
+import pytest
+from interfaces.program import PATIENT, TIMEOUT, next_document
+from released.marks import since
+from tests.embeddings_service import embeddings_service
+
+pytestmark = since("0.5.0")
+
+
+@pytest.fixture
+def http(program, recorded, tmp_path):
+    store = shutil.copy(recorded / "store.sqlite", tmp_path)
+    options = ["--embedded=3", f"--store=sqlite:{store}", "--listen=127.0.0.1:0", "--json", PATIENT]
+    with (
+        embeddings_service() as url,
+        program.start("serve", *options, f"--embeddings-url={url}", "--embeddings-model=length") as server,
+        httpx.Client(base_url=next_document(server)["url"], timeout=TIMEOUT, trust_env=False) as client,
+    ):
+        yield client
+
+
+def search(http, prefix, **criteria):
+    return http.post("/v1/search", json={"prefix": prefix, **criteria}).raise_for_status().json()
+
+
+def test_a_value_is_not_ranked_by_its_former_text(http):
+    found = search(http, "notes/", query="former")
+    ranked = [(item["key"], item.get("score") is not None) for item in found["items"]]
+    assert ranked == [("notes/current", True), ("notes/result", True), ("notes/outdated", False)]
+    assert found["unembedded"] == 1
+
+
+def test_a_conditional_write_replaces_only_computed_embeddings(http):
+    for key, embedding in {"notes/current": [3, 1], "notes/result": [3, 1], "east": [1, 0]}.items():
+        path = "/v1/memory/" + quote(key, safe="")
+        http.put(path, content="new", headers={"if-match": '"1"'}).raise_for_status()
+        assert search(http, key, embeddings=True)["items"][0]["embeddings"] == [embedding], key
+
+
+def test_a_repeated_write_is_confirmed_and_not_applied(http):
+    headers = {"idempotency-key": "put-1"}
+    http.put("/v1/memory/notes%2Fcurrent", content="current", headers=headers).raise_for_status()
+    assert http.put("/v1/memory/notes%2Fcurrent", content="other", headers=headers).status_code == 422
+    [stored] = search(http, "notes/current")["items"]
+    assert (stored["value"], stored["version"]) == ("current", 1)
+
+
+def test_a_repeated_completion_is_confirmed_and_not_applied(http):
+    def complete(value, idempotency_key):
+        results = [{"key": "notes/result", "value": value, "expected_version": 0}]
+        body = {"task": "note", "number": 1, "results": results}
+        return http.post("/v1/tasks/notes/results", json=body, headers={"idempotency-key": idempotency_key})
+
+    assert complete("a result", "results-1").status_code == 204
+    assert complete("another result", "results-1").status_code == 422
+    assert complete("a result", "results-2").json()["code"] == "stale"
+    [stored] = search(http, "notes/result")["items"]
+    assert (stored["value"], stored["version"]) == ("a result", 1)
