@@ -5,6 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
+use redfence_model::trace::Trace;
+
 use crate::shortest::shortest;
 
 /// The scenario and property of each file.
@@ -23,13 +25,35 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/counterexamples")
 }
 
+/// Formats a trace as JSON that is indented by two levels at most, so that each step and message is one line.
+fn one_step_per_line(trace: &Trace) -> String {
+    let pretty = serde_json::to_string_pretty(trace).expect("JSON");
+    let mut text = String::new();
+    for line in pretty.lines() {
+        let content = line.trim_start();
+        let depth = (line.len() - content.len()) / 2;
+        if depth > 2 || (depth == 2 && content.starts_with(['}', ']'])) {
+            text.pop();
+            if text.ends_with(',') {
+                text.push(' ');
+            }
+            text += content;
+        } else {
+            text += line;
+        }
+        text.push('\n');
+    }
+    text
+}
+
 #[test]
 fn every_file_is_what_the_model_finds() {
     let mut stale = Vec::new();
     for &(name, property) in FILES {
         let trace = shortest(name, property);
         assert!(trace.steps.iter().all(|step| step.does.is_some()), "{name}: steps without their actions");
-        let fresh = serde_json::to_string_pretty(&trace).expect("JSON") + "\n";
+        let fresh = one_step_per_line(&trace);
+        assert_eq!(serde_json::from_str::<Trace>(&fresh).expect("JSON"), trace);
         let file = folder().join(format!("{name}-{property}.json"));
         if std::env::var_os("REDFENCE_UPDATE").is_some_and(|value| value == "1") {
             std::fs::create_dir_all(folder()).expect("the folder can be made");
