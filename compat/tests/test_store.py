@@ -1,6 +1,9 @@
 """A server understands what only a release's server writes to a store: embedding digests and HTTP receipts."""
 
 import shutil
+import sqlite3
+import time
+from contextlib import closing
 from urllib.parse import quote
 
 import httpx
@@ -15,6 +18,9 @@ pytestmark = since("0.5.0")
 @pytest.fixture
 def http(program, recorded, tmp_path):
     store = shutil.copy(recorded / "store.sqlite", tmp_path)
+    # A store drops its operations after an hour.
+    with closing(sqlite3.connect(store)) as database, database:
+        database.execute("UPDATE applied SET recorded = ?", [time.time_ns() // 1000])
     options = ["--embedded=3", f"--store=sqlite:{store}", "--listen=127.0.0.1:0", "--json", PATIENT]
     with (
         embeddings_service() as url,
