@@ -42,6 +42,7 @@ MEMORY = {
     "export": "export dump.jsonl",
     "import": "import dump.jsonl",
     "import, invalid": "import invalid.jsonl",
+    "abandon-import": "abandon-import",
     "upgrade": "upgrade",
     "repair-queues": "repair-queues",
     "forget": "forget a",
@@ -168,6 +169,7 @@ def _failures(results: Results, nodes: str) -> None:
 def _agents(results: Results, nodes: str) -> None:
     store = "--memory sqlite:agents.sqlite"
     results.run("agents fill", nodes, f"agents fill --documents 2 {store}")
+    results.run("overview", nodes, "overview --store sqlite:agents.sqlite")
     results.run("agents check, unfinished", nodes, f"agents check {store}")
     results.run("agents work", nodes, f"agents work --name a --think 0s --ttl 1m {store}")
     results.run("agents check", nodes, f"agents check {store}")

@@ -76,6 +76,8 @@ def _add_task_and_budget(program: Program) -> None:
 def _call_every_tool(client: _Client) -> None:
     lock = client.call("lock_acquire", resource="r", purpose="check", wait_s=30)
     client.call("lock_status", resource="r")
+    client.call("lock_list")
+    client.call("lock_extend", lock_id=lock["lock_id"])
     client.call("lock_release", lock_id=lock["lock_id"])
     client.call("memory_update", key="k", value="text", expected_version=0)
     client.call("memory_update", key="k", value="conflict", expected_version=0)
@@ -87,6 +89,22 @@ def _call_every_tool(client: _Client) -> None:
     claim = client.call("task_claim", queue="q", claim_s=300)
     client.call("task_complete", queue="q", task="t", number=claim["number"] + 1)
     client.call("task_complete", queue="q", task="t", number=claim["number"])
+    _retry_a_task(client)
     client.call("budget_reserve", budget="b", amount=11)
     reserved = client.call("budget_reserve", budget="b", amount=5)
     client.call("budget_settle", budget="b", reservation=reserved["reservation"], amount=5, spent=1)
+
+
+def _retry_a_task(client: _Client) -> None:
+    client.call("task_add", queue="q", task="once", payload="p", max_attempts=1)
+    claim_id = client.call("task_claim", " last attempt", queue="q", claim_s=300)["claim_id"]
+    client.call("task_list", queue="q")
+    client.call("task_read", claim_id=claim_id)
+    client.call("task_extend", claim_id=claim_id)
+    client.call("task_give_back", claim_id=claim_id)
+    client.call("task_list", " dead", queue="q", dead=True)
+    client.call("task_retry", queue="q", task="once")
+    claim_id = client.call("task_claim", " last attempt", queue="q", claim_s=300)["claim_id"]
+    for version in (0, 1):
+        results = [{"key": "k", "value": "result", "expected_version": version}]
+        client.call("task_complete", " with results", claim_id=claim_id, results=results)
