@@ -16,7 +16,7 @@
 //! assert_eq!(checker.unique_state_count(), 558);
 //! ```
 //!
-//! stateright decides the headline claims in `tests/model/claims.rs`, and any scenario with
+//! stateright decides the headline claims in `tests/claims/main.rs`, and any scenario with
 //! `explore check --checker stateright NAME`. The remaining tests and the web page use a faster
 //! search over the same transitions, [`check`], which is tested against stateright.
 //!

@@ -19,7 +19,8 @@ pub const MAX_PROPERTIES: usize = 16;
 /// A lock protocol and the named `always` and `sometimes` properties that stateright checks on it.
 ///
 /// `Y` is [`World`] for Redlock, or [`Contenders`](crate::queue::Contenders) for etcd and ZooKeeper.
-/// Both run the state machines that the library ships.
+/// Both run the state machines that the library ships. [`Checker`](crate::check::Checker) wraps them in an
+/// [`AnyModel`](crate::check::AnyModel), so that stateright's searches are compiled once.
 ///
 /// To get a shortest counterexample, check one property breadth first on one thread. While another
 /// property is undecided, stateright 0.31 overwrites a discovery with later, longer ones.

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
+use super::erased::{DynState, StateList};
 use super::expand::{Expander, SearchContext};
-use super::system::System;
 
 /// States that a thread takes at a time.
-const CHUNK_SIZE: usize = 256;
+const CHUNK_SIZE: u32 = 256;
 
 /// Identifies a visited state by a thread's search tree and an index in that tree.
 #[derive(Clone, Copy)]
@@ -19,19 +19,40 @@ struct StateId {
 /// The initial state, which is in no tree.
 const ROOT: StateId = StateId { tree: u32::MAX, index: 0 };
 
-/// The states that one thread has discovered, each as its parent and the action that led to it.
-type SearchTree<Y> = Vec<(StateId, <Y as System>::Action)>;
+/// The states that one thread has discovered, each as its parent and the index of the action that led to it.
+type SearchTree = Vec<(StateId, u32)>;
 
-type Chunk<Y> = Vec<(StateId, <Y as System>::State)>;
+/// Up to [`CHUNK_SIZE`] states of one level, which are consecutive in one tree.
+struct Chunk {
+    first: StateId,
+    len: u32,
+    states: Box<dyn StateList>,
+}
+
+/// Appends a state to a thread's part of a level.
+fn append(context: &SearchContext<'_>, level: &mut Vec<Chunk>, id: StateId, state: &dyn DynState) {
+    match level.last_mut().filter(|last| last.len < CHUNK_SIZE) {
+        Some(last) => {
+            last.states.add(state);
+            last.len += 1;
+        }
+        None => {
+            let mut states = context.system.state_list(CHUNK_SIZE as usize);
+            states.add(state);
+            level.push(Chunk { first: id, len: 1, states });
+        }
+    }
+}
 
 /// Returns a shortest path to a target state, if one is found. On one thread, the path is deterministic.
-pub(super) fn search<Y: System>(
-    context: &SearchContext<'_, Y>,
+pub(super) fn search(
+    context: &SearchContext<'_>,
     threads: usize,
-    start: Y::State,
-) -> Option<Vec<Y::Action>> {
-    let mut trees: Vec<SearchTree<Y>> = (0..threads).map(|_| Vec::new()).collect();
-    let mut level: Vec<Chunk<Y>> = vec![vec![(ROOT, start)]];
+    start: &dyn DynState,
+) -> Option<Vec<usize>> {
+    let mut trees: Vec<SearchTree> = (0..threads).map(|_| Vec::new()).collect();
+    let mut level = Vec::new();
+    append(context, &mut level, ROOT, start);
     let found = Mutex::new(None);
     let mut depth = 0;
     while !level.is_empty() && !context.is_over() {
@@ -52,7 +73,7 @@ pub(super) fn search<Y: System>(
     let mut steps = Vec::new();
     while let Some(tree) = trees.get(current.tree as usize) {
         let (parent, action) = &tree[current.index as usize];
-        steps.push(action.clone());
+        steps.push(*action as usize);
         current = *parent;
     }
     steps.reverse();
@@ -60,40 +81,36 @@ pub(super) fn search<Y: System>(
 }
 
 /// Expands chunks of the current level on one thread, and returns the new states.
-fn expand_level<Y: System>(
-    context: &SearchContext<'_, Y>,
-    chunks: &Mutex<std::vec::IntoIter<Chunk<Y>>>,
-    (tree, id): (&mut SearchTree<Y>, u32),
+fn expand_level(
+    context: &SearchContext<'_>,
+    chunks: &Mutex<std::vec::IntoIter<Chunk>>,
+    (tree, id): (&mut SearchTree, u32),
     depth: usize,
     found: &Mutex<Option<StateId>>,
-) -> Vec<Chunk<Y>> {
+) -> Vec<Chunk> {
     let mut expander = Expander::new(context);
-    let mut next: Vec<Chunk<Y>> = Vec::new();
+    let mut next: Vec<Chunk> = Vec::new();
     let take = || chunks.lock().unwrap_or_else(PoisonError::into_inner).next();
     while !context.is_over()
         && let Some(chunk) = take()
     {
-        let mut chunk = chunk.into_iter();
-        while chunk.len() > 0 {
+        let mut offsets = 0..chunk.len;
+        while !offsets.is_empty() {
             let slots = context.visited.lock_for_inserts();
             while !expander.is_block_done()
-                && let Some((parent, state)) = chunk.next()
+                && let Some(offset) = offsets.next()
             {
-                let emit = |action, state| {
+                let parent = StateId { index: chunk.first.index + offset, ..chunk.first };
+                let mut last = None;
+                let emit = |action: usize, state: &dyn DynState| {
                     let index = u32::try_from(tree.len()).expect("a thread meets fewer than 2^32 states");
+                    let action = u32::try_from(action).expect("a state enables fewer than 2^32 actions");
                     tree.push((parent, action));
                     let state_id = StateId { tree: id, index };
-                    match next.last_mut().filter(|last| last.len() < CHUNK_SIZE) {
-                        Some(last) => last.push((state_id, state)),
-                        None => {
-                            let mut last = Vec::with_capacity(CHUNK_SIZE);
-                            last.push((state_id, state));
-                            next.push(last);
-                        }
-                    }
+                    append(context, &mut next, state_id, state);
+                    last = Some(state_id);
                 };
-                if expander.expand(&slots, &state, emit) {
-                    let last = next.last().and_then(|last| last.last()).map(|(state_id, _)| *state_id);
+                if expander.expand(&slots, chunk.states.state(offset as usize), emit) {
                     *found.lock().unwrap_or_else(PoisonError::into_inner) = last;
                     context.over.store(true, Ordering::Relaxed);
                     expander.publish_counts(&slots, depth);

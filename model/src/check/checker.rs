@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use stateright::{HasDiscoveries, Model};
 
+use super::any_model::{AnyModel, AnyProperty};
 use super::control::Control;
 use super::native::{Search, SearchOutcome, search_dyn};
-use super::system::{Specification, Trace};
 use crate::LockModel;
 
 /// The model checker that runs a search.
@@ -28,65 +28,68 @@ impl Checker {
     ///
     /// stateright's breadth-first path is a shortest one only for a single target with nothing
     /// observed; see [`LockModel`].
-    #[inline(never)]
-    pub fn find<Y: Specification>(
+    ///
+    /// # Panics
+    /// If a name is not that of a property of the model.
+    pub fn find(
         self,
-        system: &Arc<Y>,
+        model: &Arc<AnyModel>,
         strategy: Search,
         control: &Control,
-        targets: &[Y::Property],
-        observed: &[Y::Property],
-    ) -> (SearchOutcome<Y>, Vec<Y::Property>) {
+        targets: &[&str],
+        observed: &[&str],
+    ) -> (SearchOutcome, Vec<&'static str>) {
+        let targets = &model.named(targets)[..];
+        let observed = &model.named(observed)[..];
         if self == Self::Native {
-            return native(&**system, strategy, control, targets, observed);
+            return native(model, strategy, control, targets, observed);
         }
-        let builder = LockModel::new(system.clone(), [targets, observed].concat())
+        let builder = LockModel::new(model.clone(), [targets, observed].concat())
             .stopped_by(control.stop.clone())
             .checker()
-            .finish_when(HasDiscoveries::AnyOf(targets.iter().map(|&target| Y::name(target)).collect()));
+            .finish_when(HasDiscoveries::AnyOf(targets.iter().map(|target| target.name).collect()));
         match strategy {
             // Use one thread, because with several, stateright's breadth-first search does not go level by
             // level.
             Search::Shortest | Search::Length(_) => {
-                finish(&mut builder.spawn_bfs(), &**system, control, targets, observed)
+                finish(&mut builder.spawn_bfs(), control, targets, observed)
             }
             Search::Verdict(threads) => {
-                finish(&mut builder.threads(threads).spawn_dfs(), &**system, control, targets, observed)
+                finish(&mut builder.threads(threads).spawn_dfs(), control, targets, observed)
             }
         }
     }
 }
 
-fn native<Y: Specification>(
-    system: &Y,
+fn native(
+    model: &AnyModel,
     strategy: Search,
     control: &Control,
-    targets: &[Y::Property],
-    observed: &[Y::Property],
-) -> (SearchOutcome<Y>, Vec<Y::Property>) {
+    targets: &[AnyProperty],
+    observed: &[AnyProperty],
+) -> (SearchOutcome, Vec<&'static str>) {
     let flags: Vec<_> = observed.iter().map(|&property| (property, AtomicBool::new(false))).collect();
-    let outcome = search_dyn(system, strategy, control, &|system, state| {
+    let outcome = search_dyn(&*model.system, strategy, control, &|state| {
         for (property, seen) in &flags {
-            if !seen.load(Ordering::Relaxed) && system.is_discovery(*property, state) {
+            if !seen.load(Ordering::Relaxed) && model.discovers(*property, state) {
                 seen.store(true, Ordering::Relaxed);
             }
         }
-        targets.iter().any(|&target| system.is_discovery(target, state))
+        targets.iter().any(|&target| model.discovers(target, state))
     });
     (
         outcome,
-        flags.into_iter().filter_map(|(property, seen)| seen.into_inner().then_some(property)).collect(),
+        flags.into_iter().filter_map(|(property, seen)| seen.into_inner().then_some(property.name)).collect(),
     )
 }
 
 /// Waits for a running stateright checker and converts its result.
-fn finish<Y: Specification>(
-    checker: &mut impl stateright::Checker<LockModel<Y>>,
-    system: &Y,
+fn finish(
+    checker: &mut impl stateright::Checker<LockModel<AnyModel>>,
     control: &Control,
-    targets: &[Y::Property],
-    observed: &[Y::Property],
-) -> (SearchOutcome<Y>, Vec<Y::Property>) {
+    targets: &[AnyProperty],
+    observed: &[AnyProperty],
+) -> (SearchOutcome, Vec<&'static str>) {
     let threads = checker.handles();
     // Subtract 1, because stateright measures depth in states, not in steps.
     let counts = || (checker.unique_state_count() as u64, checker.max_depth().saturating_sub(1) as u64);
@@ -94,9 +97,9 @@ fn finish<Y: Specification>(
     let (states, depth) = counts();
     let mut discoveries = checker.discoveries();
     let seen =
-        observed.iter().copied().filter(|&property| discoveries.contains_key(Y::name(property))).collect();
-    let path = targets.iter().find_map(|&target| discoveries.remove(Y::name(target)));
-    let path = path.map(|path| Trace::replay(system, path.into_actions()));
+        observed.iter().map(|property| property.name).filter(|name| discoveries.contains_key(name)).collect();
+    let path = targets.iter().find_map(|&target| discoveries.remove(target.name));
+    let path = path.map(|path| path.into_actions().into_iter().map(|(index, _)| index).collect());
     let cut = path.is_none() && control.stop.load(Ordering::Relaxed);
     (SearchOutcome { path, states, generated: checker.state_count() as u64, depth, cut }, seen)
 }

@@ -3,44 +3,44 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
+use super::erased::DynState;
 use super::expand::{Expander, SearchContext};
-use super::system::System;
 
 /// A discovered state that has not been expanded.
-struct PendingState<Y: System> {
+struct PendingState {
     /// Steps from the start.
     depth: usize,
     /// The action that led to the state; `None` for the initial state.
-    action: Option<Y::Action>,
-    state: Y::State,
+    action: Option<usize>,
+    state: Box<dyn DynState>,
 }
 
 /// Pending states for one thread. The path to each is a prefix of `trail`, followed by its own action.
-struct Batch<Y: System> {
-    trail: Vec<Y::Action>,
-    pending: Vec<PendingState<Y>>,
+struct Batch {
+    trail: Vec<usize>,
+    pending: Vec<PendingState>,
 }
 
 /// The queue through which busy threads hand pending states to idle ones.
-struct WorkQueue<Y: System> {
-    inner: Mutex<QueueState<Y>>,
+struct WorkQueue {
+    inner: Mutex<QueueState>,
     changed: Condvar,
     threads: usize,
     /// The number of idle threads for which no batch is queued.
     demand: AtomicUsize,
 }
 
-struct QueueState<Y: System> {
-    batches: Vec<Batch<Y>>,
+struct QueueState {
+    batches: Vec<Batch>,
     waiting: usize,
 }
 
 /// Returns a path to a target state, if one is found.
-pub(super) fn search<Y: System>(
-    context: &SearchContext<'_, Y>,
+pub(super) fn search(
+    context: &SearchContext<'_>,
     threads: usize,
-    start: Y::State,
-) -> Option<Vec<Y::Action>> {
+    start: Box<dyn DynState>,
+) -> Option<Vec<usize>> {
     let first =
         Batch { trail: Vec::new(), pending: vec![PendingState { depth: 0, action: None, state: start }] };
     let queue = WorkQueue {
@@ -58,7 +58,7 @@ pub(super) fn search<Y: System>(
     })
 }
 
-fn explore<Y: System>(context: &SearchContext<'_, Y>, queue: &WorkQueue<Y>) -> Option<Vec<Y::Action>> {
+fn explore(context: &SearchContext<'_>, queue: &WorkQueue) -> Option<Vec<usize>> {
     // Wakes the other threads when this one returns or panics.
     let _stop = StopOnExit { context, queue };
     let mut expander = Expander::new(context);
@@ -72,10 +72,14 @@ fn explore<Y: System>(context: &SearchContext<'_, Y>, queue: &WorkQueue<Y>) -> O
                 trail.truncate(depth.saturating_sub(1));
                 trail.extend(action);
                 deepest = deepest.max(depth);
-                let emit = |action, state| {
-                    pending.push(PendingState { depth: depth + 1, action: Some(action), state })
+                let emit = |action, state: &dyn DynState| {
+                    pending.push(PendingState {
+                        depth: depth + 1,
+                        action: Some(action),
+                        state: state.boxed(),
+                    })
                 };
-                if expander.expand(&slots, &state, emit) {
+                if expander.expand(&slots, &*state, emit) {
                     expander.publish_counts(&slots, depth + 1);
                     trail.extend(pending.pop().and_then(|found| found.action));
                     return Some(trail);
@@ -94,12 +98,12 @@ fn explore<Y: System>(context: &SearchContext<'_, Y>, queue: &WorkQueue<Y>) -> O
 }
 
 /// Ends the search when a thread exits, because it found a target, ran out of work or panicked.
-struct StopOnExit<'a, Y: System> {
-    context: &'a SearchContext<'a, Y>,
-    queue: &'a WorkQueue<Y>,
+struct StopOnExit<'a> {
+    context: &'a SearchContext<'a>,
+    queue: &'a WorkQueue,
 }
 
-impl<Y: System> Drop for StopOnExit<'_, Y> {
+impl Drop for StopOnExit<'_> {
     fn drop(&mut self) {
         // Hold the lock, so that no thread is between its check of `over` and its wait.
         let _guard = self.queue.lock();
@@ -108,8 +112,8 @@ impl<Y: System> Drop for StopOnExit<'_, Y> {
     }
 }
 
-impl<Y: System> WorkQueue<Y> {
-    fn lock(&self) -> MutexGuard<'_, QueueState<Y>> {
+impl WorkQueue {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -117,7 +121,7 @@ impl<Y: System> WorkQueue<Y> {
         self.demand.load(Ordering::Relaxed) > 0
     }
 
-    fn push(&self, batch: Batch<Y>) {
+    fn push(&self, batch: Batch) {
         let mut inner = self.lock();
         inner.batches.push(batch);
         self.update_demand(&inner);
@@ -125,7 +129,7 @@ impl<Y: System> WorkQueue<Y> {
     }
 
     /// Waits for a batch; `None` when the search is over.
-    fn take(&self, context: &SearchContext<'_, Y>) -> Option<Batch<Y>> {
+    fn take(&self, context: &SearchContext<'_>) -> Option<Batch> {
         let mut inner = self.lock();
         inner.waiting += 1;
         while !context.is_over() && inner.waiting < self.threads + inner.batches.len() {
@@ -140,7 +144,7 @@ impl<Y: System> WorkQueue<Y> {
         None
     }
 
-    fn update_demand(&self, inner: &QueueState<Y>) {
+    fn update_demand(&self, inner: &QueueState) {
         self.demand.store(inner.waiting.saturating_sub(inner.batches.len()), Ordering::Relaxed);
     }
 }

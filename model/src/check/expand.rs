@@ -6,14 +6,17 @@ use std::sync::{Mutex, PoisonError};
 use ahash::RandomState;
 
 use super::control::Control;
-use super::system::System;
+use super::erased::{DynState, DynSystem, Successors};
 use super::visited::{BLOCK_SIZE, Table, Visited};
 
+/// The keys of the fingerprints.
+const KEYS: RandomState = RandomState::with_seeds(0x243F_6A88, 0x85A3_08D3, 0x1319_8A2E, 0x0370_7344);
+
 /// The state of a search that all its threads share.
-pub(super) struct SearchContext<'a, Y: System> {
-    pub(super) system: &'a Y,
+pub(super) struct SearchContext<'a> {
+    pub(super) system: &'a dyn DynSystem,
     /// Recognizes the states that end the search.
-    pub(super) target: &'a (dyn Fn(&Y, &Y::State) -> bool + Sync),
+    pub(super) target: &'a (dyn Fn(&dyn DynState) -> bool + Sync),
     pub(super) control: &'a Control,
     pub(super) visited: Visited,
     /// Set when a target is found or no work remains.
@@ -34,16 +37,16 @@ pub(super) struct Counts {
     pub(super) depth: u64,
 }
 
-impl<Y: System> SearchContext<'_, Y> {
+impl SearchContext<'_> {
     /// Whether the search has finished or was cancelled.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed) || self.control.stop.load(Ordering::Relaxed)
     }
 
     /// Records the initial state as visited.
-    pub(super) fn begin(&self, start: &Y::State) {
+    pub(super) fn begin(&self, start: &dyn DynState) {
         let slots = self.visited.lock_for_inserts();
-        slots.insert(fingerprint(start));
+        slots.insert(start.fingerprint(&KEYS));
         slots.record_inserts(1);
         self.add_counts(Counts { states: 1, generated: 1, ..Counts::default() });
     }
@@ -63,25 +66,22 @@ impl<Y: System> SearchContext<'_, Y> {
     }
 }
 
-fn fingerprint(state: &impl std::hash::Hash) -> u64 {
-    const KEYS: RandomState = RandomState::with_seeds(0x243F_6A88, 0x85A3_08D3, 0x1319_8A2E, 0x0370_7344);
-    KEYS.hash_one(state)
-}
-
 /// One thread's reusable buffers and unpublished counts.
-pub(super) struct Expander<'a, Y: System> {
-    context: &'a SearchContext<'a, Y>,
-    actions: Vec<Y::Action>,
-    /// The successor for each action. Further elements are stale, and kept for reuse.
-    next: Vec<Y::State>,
+pub(super) struct Expander<'a> {
+    context: &'a SearchContext<'a>,
+    successors: Box<dyn Successors + 'a>,
     fingerprints: Vec<u64>,
     counts: Counts,
 }
 
-impl<'a, Y: System> Expander<'a, Y> {
-    pub(super) fn new(context: &'a SearchContext<'a, Y>) -> Self {
-        let (actions, next, fingerprints) = (Vec::new(), Vec::new(), Vec::new());
-        Self { context, actions, next, fingerprints, counts: Counts::default() }
+impl<'a> Expander<'a> {
+    pub(super) fn new(context: &'a SearchContext<'a>) -> Self {
+        Self {
+            context,
+            successors: context.system.successors(),
+            fingerprints: Vec::new(),
+            counts: Counts::default(),
+        }
     }
 
     /// Calls `emit` for each unvisited successor of `state`. Returns `true` as soon as it has emitted a
@@ -89,29 +89,20 @@ impl<'a, Y: System> Expander<'a, Y> {
     pub(super) fn expand(
         &mut self,
         slots: &Table,
-        state: &Y::State,
-        mut emit: impl FnMut(Y::Action, Y::State),
+        state: &dyn DynState,
+        mut emit: impl FnMut(usize, &dyn DynState),
     ) -> bool {
-        let SearchContext { system, target, .. } = *self.context;
-        self.actions.clear();
         self.fingerprints.clear();
-        system.enabled(state, &mut self.actions);
-        for (index, action) in self.actions.iter().enumerate() {
-            match self.next.get_mut(index) {
-                Some(next) => system.step_into(state, action.clone(), next),
-                None => self.next.push(system.step(state, action.clone())),
-            }
-            self.fingerprints.push(fingerprint(&self.next[index]));
-        }
+        self.successors.generate(state, &KEYS, &mut self.fingerprints);
         self.counts.expanded += 1;
-        self.counts.generated += self.actions.len() as u64;
+        self.counts.generated += self.fingerprints.len() as u64;
         slots.prefetch(&self.fingerprints);
-        let next = self.next.iter().zip(&self.fingerprints);
-        for (action, (next, &fingerprint)) in self.actions.drain(..).zip(next) {
+        for (action, &fingerprint) in self.fingerprints.iter().enumerate() {
             if slots.insert(fingerprint) {
                 self.counts.states += 1;
-                emit(action, next.clone());
-                if target(system, next) {
+                let next = self.successors.after(action);
+                emit(action, next);
+                if (self.context.target)(next) {
                     return true;
                 }
             }

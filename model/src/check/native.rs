@@ -4,16 +4,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::control::Control;
+use super::erased::{DynState, DynSystem, typed};
 use super::expand::{Counts, SearchContext};
-use super::system::{System, Trace};
+use super::system::System;
 use super::visited::Visited;
 use super::{breadth, depth};
 
 /// The outcome of a search.
 #[derive(Clone, Debug)]
-pub struct SearchOutcome<Y: System> {
-    /// A path to a target state, if one was found.
-    pub path: Option<Trace<Y>>,
+pub struct SearchOutcome {
+    /// A path to a target state, if one was found: the index of each step among the enabled actions.
+    pub path: Option<Vec<usize>>,
     /// Different states found, up to symmetry.
     pub states: u64,
     /// States generated, including duplicates.
@@ -44,18 +45,17 @@ pub fn search<Y: System>(
     strategy: Search,
     control: &Control,
     target: impl Fn(&Y, &Y::State) -> bool + Send + Sync + 'static,
-) -> SearchOutcome<Y> {
-    search_dyn(&**system, strategy, control, &target)
+) -> SearchOutcome {
+    search_dyn(&**system, strategy, control, &|state| target(system, typed(state)))
 }
 
-/// The body of [`search`], compiled once per system instead of once per closure and crate.
-#[inline(never)]
-pub(super) fn search_dyn<Y: System>(
-    system: &Y,
+/// The body of [`search`], for any system.
+pub(super) fn search_dyn(
+    system: &dyn DynSystem,
     strategy: Search,
     control: &Control,
-    target: &(dyn Fn(&Y, &Y::State) -> bool + Sync),
-) -> SearchOutcome<Y> {
+    target: &(dyn Fn(&dyn DynState) -> bool + Sync),
+) -> SearchOutcome {
     let threads = match strategy {
         Search::Shortest => 1,
         Search::Length(threads) | Search::Verdict(threads) => threads,
@@ -63,16 +63,15 @@ pub(super) fn search_dyn<Y: System>(
     let (over, counts) = (AtomicBool::new(false), Mutex::new(Counts::default()));
     let visited = Visited::new(threads);
     let context = SearchContext { system, target, control, visited, over, counts };
-    let start = system.start();
-    context.begin(&start);
-    let steps = match strategy {
-        _ if target(system, &start) => Some(Vec::new()),
-        Search::Shortest | Search::Length(_) => breadth::search(&context, threads, start),
+    let start = system.initial_state();
+    context.begin(&*start);
+    let path = match strategy {
+        _ if target(&*start) => Some(Vec::new()),
+        Search::Shortest | Search::Length(_) => breadth::search(&context, threads, &*start),
         Search::Verdict(_) => depth::search(&context, threads, start),
     };
     let Counts { states, expanded, generated, depth } =
         context.counts.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let path = steps.map(|steps| Trace::replay(system, steps));
     let cut = path.is_none() && expanded < states;
     assert!(!cut || control.stop.load(Ordering::Relaxed), "{expanded} of {states} states were expanded");
     SearchOutcome { path, states, generated, depth, cut }

@@ -33,27 +33,30 @@ pub struct Trace<Y: System> {
 }
 
 impl<Y: System> Trace<Y> {
-    /// Replays `actions` from the initial state.
-    pub(super) fn replay(system: &Y, actions: Vec<Y::Action>) -> Self {
-        let start = system.start();
-        let mut steps: Vec<(Y::Action, Y::State)> = Vec::new();
-        for action in actions {
-            let before = steps.last().map_or(&start, |(_, state)| state);
-            let after = system.step(before, action.clone());
-            steps.push((action, after));
+    /// Replays the path that a search has found.
+    ///
+    /// # Panics
+    /// If an index is not that of an enabled action.
+    pub fn replay(system: &Y, path: &[usize]) -> Self {
+        let mut trace = Self { start: system.start(), steps: Vec::new() };
+        for &index in path {
+            let mut enabled = Vec::new();
+            system.enabled(trace.last_state(), &mut enabled);
+            let action = enabled.swap_remove(index);
+            let after = system.step(trace.last_state(), action.clone());
+            trace.steps.push((action, after));
         }
-        Self { start, steps }
+        trace
     }
 
-    /// The position of each step among the actions that were enabled.
-    pub(crate) fn indices(&self, system: &Y) -> Vec<usize> {
-        let states = std::iter::once(&self.start).chain(self.steps.iter().map(|(_, state)| state));
-        let index = |(before, (action, _)): (&Y::State, &(Y::Action, Y::State))| {
-            let mut enabled = Vec::new();
-            system.enabled(before, &mut enabled);
-            enabled.iter().position(|possible| possible == action)
-        };
-        states.zip(&self.steps).filter_map(index).collect()
+    /// The state at the end of the path.
+    pub fn last_state(&self) -> &Y::State {
+        self.steps.last().map_or(&self.start, |(_, state)| state)
+    }
+
+    /// The actions, in order.
+    pub fn into_actions(self) -> Vec<Y::Action> {
+        self.steps.into_iter().map(|(action, _)| action).collect()
     }
 }
 

@@ -17,7 +17,6 @@
 
 mod client;
 mod property;
-mod scenario;
 mod settings;
 mod state;
 
@@ -26,7 +25,6 @@ use redfence_proto::queue::{Config, Fault, Input, Liveness};
 use crate::check::System;
 pub use client::{Client, Renewal, Request, Told, Turn};
 pub use property::Property;
-pub use scenario::{Expect, Scenario, assumptions, everything};
 pub use settings::{Faults, Settings};
 pub use state::State;
 

@@ -1,12 +1,11 @@
 //! Deciding an entry's properties, and comparing the result with its expectations.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::entry::{Entry, ModelInstance};
 use super::finding::Finding;
-use super::search::Searchable;
 use crate::check::{Checker, Control, Search};
-use crate::scenario::{self, Verdict, now};
+use crate::scenario::Verdict;
 use crate::world::Kind;
 
 /// The result of checking an entry. The counts are those of the complete search, or else of the largest.
@@ -31,20 +30,13 @@ pub struct Outcome {
 }
 
 impl Entry {
-    /// Decides every property.
+    /// Decides every property, on `threads` threads.
+    ///
+    /// The properties that are expected to hold in every state, or in none, share one exhaustive search. If a
+    /// state contradicts one of them, that search ends, and each is searched separately. Any other property
+    /// gets its own search, unless the shared search decided it and its trace length is not pinned.
     pub fn check(&self, checker: Checker, threads: usize, control: &Control) -> Outcome {
-        match &self.instance {
-            ModelInstance::Lock(scenario) => {
-                (&scenario::check_with(checker, scenario, threads, control)).into()
-            }
-            ModelInstance::Other(model) => self.decide(&**model, checker, threads, control),
-        }
-    }
-
-    /// Decides the properties of a smaller model. Those that need every state share one exhaustive search.
-    /// Any other property gets its own search, unless the shared search decided it and its trace length is
-    /// not pinned.
-    fn decide(&self, model: &dyn Searchable, checker: Checker, threads: usize, control: &Control) -> Outcome {
+        let system = self.system();
         let mut outcome = Outcome {
             entry: self.clone(),
             found: Vec::new(),
@@ -57,13 +49,13 @@ impl Entry {
         };
         let find = |outcome: &mut Outcome, strategy, targets: &[&'static str], observed: &[&'static str]| {
             let began = now();
-            let found = model.find(checker, strategy, control, targets, observed);
+            let (found, discovered) = checker.find(&system, strategy, control, targets, observed);
             outcome.took += began.elapsed();
             if found.states > outcome.states && !outcome.complete {
                 (outcome.states, outcome.generated) = (found.states, found.generated);
                 (outcome.depth, outcome.search) = (found.depth, began.elapsed());
             }
-            found
+            (found, discovered)
         };
         let names = |matches: fn(&&Finding) -> bool| -> Vec<&'static str> {
             self.expect.iter().filter(matches).map(|expect| expect.property).collect()
@@ -72,43 +64,61 @@ impl Entry {
         let observed = names(|expect| !expect.verdict.needs_all_states() && expect.steps.is_none());
         let mut discovered = Vec::new();
         if !exhaustive.is_empty() {
-            let found = find(&mut outcome, model.exhaustive(threads), &exhaustive, &observed);
-            (outcome.complete, discovered) = (found.path.is_none() && !found.cut, found.discovered);
+            let (found, seen) = find(&mut outcome, self.shared_strategy(threads), &exhaustive, &observed);
+            outcome.complete = found.path.is_none() && !found.cut;
+            discovered = seen;
         }
         for &expect in &self.expect {
-            if discovered.contains(&expect.property)
-                || (outcome.complete && expect.verdict.needs_all_states())
-            {
-                outcome.found.push(expect);
-                continue;
-            }
-            let found = find(&mut outcome, Search::Shortest, &[expect.property], &[]);
-            let steps = found.path.map(|path| path.len());
-            let verdict = match (expect.kind, steps) {
-                _ if found.cut => Verdict::Unknown,
-                (Kind::Always, None) => Verdict::Holds,
-                (Kind::Always, Some(_)) => Verdict::Violated,
-                (Kind::Sometimes, None) => Verdict::Unreached,
-                (Kind::Sometimes, Some(_)) => Verdict::Reached,
+            let finding = if outcome.complete && expect.verdict.needs_all_states() {
+                expect
+            } else if discovered.contains(&expect.property) {
+                Finding { verdict: verdict(expect.kind, true), steps: None, ..expect }
+            } else {
+                let strategy = self.separate_strategy(expect, threads);
+                let (found, _) = find(&mut outcome, strategy, &[expect.property], &[]);
+                let verdict =
+                    if found.cut { Verdict::Unknown } else { verdict(expect.kind, found.path.is_some()) };
+                let shortest = found.path.filter(|_| !matches!(strategy, Search::Verdict(_)));
+                Finding { verdict, steps: shortest.map(|path| path.len()), ..expect }
             };
-            outcome.found.push(Finding { verdict, steps, ..expect });
+            outcome.found.push(finding);
         }
         outcome
     }
+
+    /// The strategy of the exhaustive search.
+    fn shared_strategy(&self, threads: usize) -> Search {
+        match &self.instance {
+            ModelInstance::Lock(_) => Search::Verdict(threads),
+            ModelInstance::Other(system) => (system.exhaustive)(threads),
+        }
+    }
+
+    /// The strategy of the search for one property.
+    fn separate_strategy(&self, expect: Finding, threads: usize) -> Search {
+        let expects_trace = matches!(expect.verdict, Verdict::Violated | Verdict::Reached);
+        match self.instance {
+            // An expected trace without a pinned length may be too deep for a breadth-first search.
+            ModelInstance::Lock(_) if expects_trace && expect.steps.is_none() => Search::Verdict(threads),
+            ModelInstance::Lock(_) => Search::Length(threads),
+            ModelInstance::Other(_) => Search::Shortest,
+        }
+    }
 }
 
-impl From<&scenario::Outcome> for Outcome {
-    fn from(outcome: &scenario::Outcome) -> Self {
-        let scenario::Outcome { states, complete, depth, generated, search, took, .. } = *outcome;
-        let found = |property: &scenario::PropertyOutcome| Finding {
-            verdict: property.found,
-            steps: property.steps,
-            ..Finding::from(property.expect)
-        };
-        let (entry, found) =
-            (outcome.scenario.clone().into(), outcome.properties.iter().map(found).collect());
-        Self { entry, found, complete, states, generated, depth, search, took }
+/// The verdict of a search that was not cancelled.
+const fn verdict(kind: Kind, has_discovery: bool) -> Verdict {
+    match (kind, has_discovery) {
+        (Kind::Always, false) => Verdict::Holds,
+        (Kind::Always, true) => Verdict::Violated,
+        (Kind::Sometimes, false) => Verdict::Unreached,
+        (Kind::Sometimes, true) => Verdict::Reached,
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "how long a search takes is no part of any state")]
+fn now() -> Instant {
+    Instant::now()
 }
 
 impl Outcome {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::finding::Finding;
-use super::search::Searchable;
-use crate::check::{Checker, Control, Search};
+use super::search::DescribedSystem;
+use crate::check::{AnyModel, Checker, Control, Search};
 use crate::scenario::{self, Scenario, Size, Verdict};
 use crate::trace::{self, Clock, Error, Moment, SCHEMA, Step, Trace, Unit};
-use crate::world::Kind;
+use crate::world::{self, Kind};
 
 /// One of the models in this crate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,7 @@ pub struct Entry {
 #[derive(Clone)]
 pub(super) enum ModelInstance {
     Lock(Box<Scenario>),
-    Other(Arc<dyn Searchable>),
+    Other(Arc<DescribedSystem>),
 }
 
 impl Entry {
@@ -68,6 +68,17 @@ impl Entry {
         match &self.instance {
             ModelInstance::Lock(scenario) => Some(scenario),
             ModelInstance::Other(_) => None,
+        }
+    }
+
+    /// The configured model, for the checkers.
+    pub fn system(&self) -> Arc<AnyModel> {
+        match &self.instance {
+            ModelInstance::Lock(scenario) => {
+                let properties = scenario.expect.iter().map(|expect| expect.property).collect();
+                Arc::new(world::start(&scenario.settings).model(properties))
+            }
+            ModelInstance::Other(system) => system.model.clone(),
         }
     }
 
@@ -84,18 +95,11 @@ impl Entry {
 
     /// A shortest path to a violation or an instance of a property, as indices of enabled actions.
     /// `None` if there is no such path, or no such property.
-    pub fn shortest(&self, property: &'static str, control: &Control) -> Result<Option<Vec<usize>>, Error> {
-        match &self.instance {
-            ModelInstance::Lock(scenario) => {
-                let expect = scenario.expect.iter().find(|expect| expect.property.as_str() == property);
-                expect.map_or(Ok(None), |expect| trace::shortest(scenario, expect.property, control))
-            }
-            ModelInstance::Other(_) if self.property(property).is_none() => Ok(None),
-            ModelInstance::Other(model) => {
-                let found = model.find(Checker::Native, Search::Shortest, control, &[property], &[]);
-                if found.cut { Err(Error::Ended) } else { Ok(found.path) }
-            }
-        }
+    pub fn shortest(&self, property: &str, control: &Control) -> Result<Option<Vec<usize>>, Error> {
+        let Some(expect) = self.property(property) else { return Ok(None) };
+        let (found, _) =
+            Checker::Native.find(&self.system(), Search::Shortest, control, &[expect.property], &[]);
+        if found.cut { Err(Error::Ended) } else { Ok(found.path) }
     }
 
     /// The trace of a path. Outside the main model it has sentences and verdicts, but no lanes or messages.
@@ -148,7 +152,7 @@ impl Entry {
         model: Model,
         (name, shows): (&'static str, &'static str),
         assumptions_text: String,
-        system: impl Searchable + 'static,
+        system: DescribedSystem,
         expect: Vec<Finding>,
     ) -> Self {
         Self {

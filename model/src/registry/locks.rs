@@ -1,11 +1,10 @@
-//! Scenarios of the queue, of arbitrary clients and of the semaphore.
+//! Scenarios of arbitrary clients and of the semaphore.
 
-use super::entry::{Entry, Model, QUEUE};
+use super::entry::{Entry, Model};
 use super::finding::Finding;
 use super::search::{DescribedSystem, adapt};
 use crate::check::Specification;
 use crate::general::{self, Clock, General, Rejoin, Rule, Settings, Twice};
-use crate::queue::{self, Contenders, Slot};
 use crate::semaphore::{AT_MOST_K, Design};
 use crate::world::{JoinTask, JoinerAction, Kind, name};
 
@@ -17,66 +16,6 @@ const ANY_CLIENT: Model = Model {
 
 const SEMAPHORE: Model =
     Model { name: "semaphore", title: "Semaphore", about: "Three clients share two permits on three nodes." };
-
-pub(super) fn queues() -> Vec<Entry> {
-    fn entry<const C: usize>(scenario: &queue::Scenario) -> Entry {
-        let queue::Scenario { name, shows, settings, states, .. } = *scenario;
-        let properties = queue::Property::ALL.to_vec();
-        let system =
-            DescribedSystem::new(Contenders::<C>::new(settings), properties, |_, step, _| queue_step(*step));
-        let finding = |&queue::Expect { property, verdict, steps }: &queue::Expect| Finding {
-            property: property.name(),
-            kind: property.kind(),
-            verdict,
-            steps,
-        };
-        let expect = scenario.expect.iter().map(finding).collect();
-        Entry {
-            mutant: settings.mutants.name(),
-            bounds: vec![("clients", settings.clients.to_string()), ("ticks", settings.horizon.to_string())],
-            states,
-            ..Entry::new(QUEUE, (name, shows), queue::assumptions(&settings), system, expect)
-        }
-    }
-    let sized = |scenario: &queue::Scenario| match scenario.settings.clients {
-        2 => entry::<2>(scenario),
-        _ => entry::<3>(scenario),
-    };
-    queue::everything().iter().map(sized).collect()
-}
-
-fn queue_step(action: queue::Action) -> String {
-    use queue::Action;
-    let request = |slot| match slot {
-        Slot::Enter => "request to enter the queue",
-        Slot::Turn => "query of the queue",
-        Slot::Renewal => "renewal",
-        Slot::Leave => "request to leave",
-    };
-    match action {
-        Action::Tick { missed_by: None } => "one tick passes".into(),
-        Action::Tick { missed_by: Some(who) } => {
-            format!("one tick passes, which {}'s clock misses", name(who))
-        }
-        Action::Gain(who) => format!("{}'s clock gains a tick", name(who)),
-        Action::Begin(who) => format!("{} begins to acquire the lock", name(who)),
-        Action::Serve(who, slot) => format!("the service executes {}'s {}", name(who), request(slot)),
-        Action::Hear(who, slot) => format!("{} receives the reply to its {}", name(who), request(slot)),
-        Action::GiveUpOn(who, slot) => format!("{} gives up on its {}", name(who), request(slot)),
-        Action::LeaveUnheard(who) => format!("the service removes {}'s entry; the reply is lost", name(who)),
-        Action::ArriveLate(who) => format!("{}'s abandoned request to enter the queue arrives", name(who)),
-        Action::WatchFires(who) => format!("{}'s watch on the preceding entry fires", name(who)),
-        Action::WatchMissed(who) => format!("{}'s watch on the preceding entry fails", name(who)),
-        Action::Poll(who) => format!("{} polls the queue", name(who)),
-        Action::SeeGone(who) => format!("{} learns that its entry is gone", name(who)),
-        Action::Wake(who) => format!("{}'s timer fires", name(who)),
-        Action::Release(who) => format!("{} releases or gives up", name(who)),
-        Action::Expire(who) => format!("{}'s entry expires", name(who)),
-        Action::Remove(who) => format!("another process removes {}'s entry", name(who)),
-        Action::Ping(who) => format!("{}'s library keeps its session alive", name(who)),
-        Action::Die(who) => format!("{} crashes", name(who)),
-    }
-}
 
 /// The smallest searches on three nodes. `tests/model/general.rs` has larger ones, and the mutants.
 pub(super) fn any_client() -> Vec<Entry> {

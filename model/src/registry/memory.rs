@@ -4,8 +4,8 @@ use redfence_proto::memory::update::Bounds;
 
 use super::entry::{Entry, Model, mutant_assumption};
 use super::finding::{Finding, expect_violations};
-use super::search::{DescribedSystem, NamedProperty, adapt};
-use crate::check::Specification;
+use super::search::{DescribedSystem, adapt};
+use crate::check::{NamedProperty, Specification};
 use crate::two_locks::{self, TwoLocksModel};
 use crate::update_queue::{self, UpdateQueueModel};
 use crate::updates::{self, UpdateModel};

@@ -11,6 +11,7 @@ mod locks;
 mod meaning;
 mod memory;
 mod primitives;
+mod queue;
 mod recovery;
 mod search;
 mod servers;
@@ -28,7 +29,7 @@ pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
     let models: [Vec<Entry>; 15] = [
         main,
-        locks::queues(),
+        queue::entries(),
         locks::any_client(),
         recovery::entries(),
         waitlist::entries(),

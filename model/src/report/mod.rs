@@ -7,18 +7,12 @@ pub use reference::{rewrite, stale};
 use std::fmt::Write;
 use std::time::Duration;
 
-use crate::registry::{self, Finding};
-use crate::scenario::Outcome;
+use crate::registry::{Finding, Outcome};
 use crate::trace::Trace;
 use crate::world::Kind;
 
 /// Formats a scenario's outcome on one line, followed by a line for each unmet expectation.
 pub fn line(outcome: &Outcome) -> String {
-    entry_line(&outcome.into())
-}
-
-/// Like [`line()`], for a scenario of any model.
-pub fn entry_line(outcome: &registry::Outcome) -> String {
     let verdicts: Vec<String> = outcome.found.iter().map(format_finding).collect();
     let size = size(outcome.states, outcome.complete, outcome.depth, outcome.took);
     let mut text = headline(outcome.is_ok(), outcome.entry.name, &size, &verdicts);
@@ -50,20 +44,8 @@ fn format_finding(&Finding { property, verdict, steps, .. }: &Finding) -> String
 
 /// The search rate, in states per second.
 pub fn rate(outcome: &Outcome) -> u64 {
-    per_second(outcome.states, outcome.search)
-}
-
-/// The rate of a search that visited `states` in `time`.
-pub fn per_second(states: u64, time: Duration) -> u64 {
-    u64::try_from(u128::from(states) * 1_000_000 / time.as_micros().max(1)).unwrap_or(u64::MAX)
-}
-
-/// Formats the totals of several outcomes.
-pub fn summary(outcomes: &[Outcome]) -> String {
-    let failures = outcomes.iter().filter(|outcome| !outcome.is_ok()).count();
-    let states: u64 = outcomes.iter().map(|outcome| outcome.states).sum();
-    let seconds: f64 = outcomes.iter().map(|outcome| outcome.took.as_secs_f64()).sum();
-    totals(outcomes.len(), failures, states, seconds)
+    let rate = u128::from(outcome.states) * 1_000_000 / outcome.search.as_micros().max(1);
+    u64::try_from(rate).unwrap_or(u64::MAX)
 }
 
 /// The last line of a run over several scenarios.

@@ -30,7 +30,7 @@ impl Scenario {
 /// How long the scenario's search takes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Size {
-    /// Seconds: part of `cargo test`.
+    /// Seconds: part of `scripts/test`.
     Quick,
     /// Longer: part of `explore check --all` only.
     Full,

@@ -2,19 +2,16 @@
 //!
 //! A scenario names its assumptions, its bounds, its expected verdict for each property, the exact
 //! number of states where the search is complete, and the exact length of the shortest trace where
-//! there is one. Anything else found is an error.
+//! there is one. Anything else found is an error. [`Entry::check`](crate::registry::Entry::check) decides it.
 
 mod definition;
 mod describe;
 pub mod marks;
 mod registry;
-mod run;
 
 pub use definition::{Expect, Scenario, Size, Verdict};
 pub use describe::{assumptions, bounds, replayed};
 pub use registry::everything;
-pub use run::{Outcome, PropertyOutcome, check, check_with};
-pub(crate) use run::{now, with_world};
 
 /// All scenarios except the [`Size::Open`] ones, in the manual's order.
 pub fn all() -> Vec<Scenario> {

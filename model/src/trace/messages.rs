@@ -5,18 +5,18 @@ use std::collections::VecDeque;
 use super::Message;
 use super::RESOURCE;
 use super::moment::{client_lane, node_lane};
-use crate::world::{Action, JoinerAction, Link, Slot, State, asked, commanded, heard, joiner_name};
+use crate::world::{Action, JoinerAction, Link, Slot, Snapshot, asked, commanded, heard, joiner_name};
 
 /// The messages so far. The other fields track those in flight, as indices into `messages`.
-pub(super) struct MessageLog<const N: usize, const C: usize> {
+pub(super) struct MessageLog {
     messages: Vec<Message>,
-    connections: [[InFlight; N]; C],
+    connections: Vec<Vec<InFlight>>,
     /// A delayed write of each client.
-    writes: [Option<usize>; C],
+    writes: Vec<Option<usize>>,
     /// The pending request of each joiner to each node.
-    joiner_requests: Vec<[Option<usize>; N]>,
+    joiner_requests: Vec<Vec<Option<usize>>>,
     /// Requests of joiners that they gave up, or sent twice.
-    late_joiner_requests: Vec<[VecDeque<usize>; N]>,
+    late_joiner_requests: Vec<Vec<VecDeque<usize>>>,
 }
 
 /// The indices of the messages in flight on one connection.
@@ -28,24 +28,25 @@ struct InFlight {
 }
 
 /// An action, with the states before and after it.
-pub(super) struct Transition<'a, const N: usize, const C: usize> {
+pub(super) struct Transition<'a> {
     /// The number of the step, counted from 1.
     pub(super) number: usize,
-    pub(super) before: &'a State<N, C>,
+    pub(super) before: &'a Snapshot,
     pub(super) action: Action,
-    pub(super) after: &'a State<N, C>,
+    pub(super) after: &'a Snapshot,
     /// The value that the step reads from the resource, or sends to it.
     pub(super) value: Option<u64>,
 }
 
-impl<const N: usize, const C: usize> MessageLog<N, C> {
-    pub(super) fn new(start: &State<N, C>) -> Self {
+impl MessageLog {
+    pub(super) fn new(start: &Snapshot) -> Self {
+        let nodes = start.nodes.len();
         Self {
             messages: Vec::new(),
-            connections: std::array::from_fn(|_| std::array::from_fn(|_| InFlight::default())),
-            writes: [None; C],
-            joiner_requests: vec![[None; N]; start.joiners.len()],
-            late_joiner_requests: vec![std::array::from_fn(|_| VecDeque::new()); start.joiners.len()],
+            connections: vec![vec![InFlight::default(); nodes]; start.clients.len()],
+            writes: vec![None; start.clients.len()],
+            joiner_requests: vec![vec![None; nodes]; start.joiners.len()],
+            late_joiner_requests: vec![vec![VecDeque::new(); nodes]; start.joiners.len()],
         }
     }
 
@@ -54,9 +55,9 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
     }
 
     /// Records the messages that a step sends, delivers or loses.
-    pub(super) fn record(&mut self, transition: &Transition<'_, N, C>) {
-        for (index, client) in (0..C).zip(0u8..) {
-            for (at, node) in (0..N).zip(0u8..) {
+    pub(super) fn record(&mut self, transition: &Transition<'_>) {
+        for (index, client) in (0..transition.after.clients.len()).zip(0u8..) {
+            for (at, node) in (0..transition.after.nodes.len()).zip(0u8..) {
                 self.record_connection(transition, (index, client), (at, node));
             }
         }
@@ -98,15 +99,15 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
 
     fn record_connection(
         &mut self,
-        transition: &Transition<'_, N, C>,
+        transition: &Transition<'_>,
         (index, client): (usize, u8),
         (at, node): (usize, u8),
     ) {
         let Transition { number, before, action, after, .. } = *transition;
-        let (old, new): (&Link, &Link) = (&before.links[index][at], &after.links[index][at]);
+        let (old, new): (&Link, &Link) = (&before.clients[index].links[at], &after.clients[index].links[at]);
         let mut connection = std::mem::take(&mut self.connections[index][at]);
         let current = connection.current;
-        let (from, to) = (client_lane(client), node_lane(before.meant(index, at)));
+        let (from, to) = (client_lane(client), node_lane(before.clients[index].meant[at]));
         let is_this_link = |who: u8, at: u8| (who, at) == (client, node);
         // Find the index for a new late request. The log must use the link's sorted order, because
         // `Action::Late` selects a request by that index.
@@ -175,7 +176,7 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
         self.connections[index][at] = connection;
     }
 
-    fn record_resource(&mut self, transition: &Transition<'_, N, C>) {
+    fn record_resource(&mut self, transition: &Transition<'_>) {
         let Transition { number, before, action, value, .. } = *transition;
         let (Action::Read(id) | Action::Write(id) | Action::Delay(id) | Action::Arrive(id)) = action else {
             return;
@@ -204,10 +205,10 @@ impl<const N: usize, const C: usize> MessageLog<N, C> {
         }
     }
 
-    fn record_joiners(&mut self, transition: &Transition<'_, N, C>) {
+    fn record_joiners(&mut self, transition: &Transition<'_>) {
         let Transition { number, before, action, after, .. } = *transition;
         for (index, joiner) in (0..after.joiners.len()).zip(0u8..) {
-            for at in 0..N {
+            for at in 0..after.nodes.len() {
                 let is_this_link = |who: u8, node: u8| (who, usize::from(node)) == (joiner, at);
                 let (old, new) = (before.joiners[index].call(at), after.joiners[index].call(at));
                 let call = self.joiner_requests[index][at];
@@ -263,11 +264,11 @@ mod tests {
     #[test]
     fn the_late_request_that_the_node_executes_is_the_one_that_arrives() {
         for counters in [[1, 2], [2, 1]] {
-            let mut state = World::<3, 2>::new(Settings::BASIC).start();
+            let mut state = Snapshot::of(&World::<3, 2>::new(Settings::BASIC).start());
             let mut log = MessageLog::new(&state);
             let mut step = |action, change: &dyn Fn(&mut Link)| {
                 let before = state.clone();
-                change(&mut state.links[0][0]);
+                change(&mut state.clients[0].links[0]);
                 log.record(&Transition { number: 1, before: &before, action, after: &state, value: None });
             };
             let confirm = |number| Packet { attempt: 1, ask: Ask::Confirm, number, ttl: 0 };

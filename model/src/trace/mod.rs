@@ -7,6 +7,6 @@ mod path;
 mod record;
 mod value;
 
-pub use path::{Choice, Error, choices, follow, perform, record, shortest};
+pub use path::{Choice, Error, choices, follow, perform, record};
 pub use redfence_trace::trace::*;
 pub use value::{STORED_VALUE, stored_value};

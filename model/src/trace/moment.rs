@@ -1,11 +1,9 @@
 //! Converts a state of the model to the trace format.
 
-use redfence_proto::Session;
-
 use super::{Client, Key, Moment, Node, Operator, Resource};
 use crate::scenario::Scenario;
 use crate::world::{
-    Client as ModelClient, Kind, Node as ModelNode, Pace, State, Time, Workload, client_words, doing,
+    ClientSnapshot, Kind, Node as ModelNode, Pace, Position, Time, Workload, client_words, doing,
     joiner_name, name, node_words,
 };
 
@@ -19,17 +17,14 @@ pub(super) fn node_lane(node: usize) -> String {
     format!("node {node}")
 }
 
-/// Converts `state`, which was reached at time `at`.
-pub(super) fn moment<const N: usize, const C: usize>(
-    scenario: &Scenario,
-    state: &State<N, C>,
-    at: u64,
-) -> Moment {
+/// Converts the state that was reached at time `at`.
+pub(super) fn moment(scenario: &Scenario, position: &dyn Position, at: u64) -> Moment {
+    let state = position.snapshot();
     let settings = &scenario.settings;
     let timed = matches!(settings.time, Time::Timed { .. });
     let expected = scenario.expect.iter().map(|expect| expect.property);
     let violated = expected
-        .filter(|expected| expected.kind() == Kind::Always && !expected.is_true(settings, state))
+        .filter(|expected| expected.kind() == Kind::Always && !position.satisfies(*expected))
         .map(|p| p.name());
     let mut clients: Vec<_> =
         (0u8..).zip(&state.clients).map(|(id, model_client)| client(id, model_client, timed)).collect();
@@ -45,7 +40,7 @@ pub(super) fn moment<const N: usize, const C: usize>(
             .zip(&state.joiners)
             .map(|(id, joiner)| Operator {
                 lane: joiner_name(id),
-                does: match (joiner.has_begun(), joiner.has_ended()) {
+                does: match (joiner.has_begun, joiner.has_ended) {
                     (false, _) => "waiting",
                     (true, false) => "running",
                     (true, true) => "done",
@@ -59,9 +54,9 @@ pub(super) fn moment<const N: usize, const C: usize>(
     }
 }
 
-fn client<const N: usize>(id: u8, model_client: &ModelClient<N>, timed: bool) -> Client {
-    let until = model_client.session.as_ref().and_then(Session::held).map(|(_, until)| until);
-    let in_validity = model_client.in_validity();
+fn client(id: u8, model_client: &ClientSnapshot, timed: bool) -> Client {
+    let until = model_client.held.map(|(_, until)| until);
+    let in_validity = model_client.in_validity;
     Client {
         lane: client_lane(id),
         words: client_words(model_client),
@@ -75,11 +70,11 @@ fn client<const N: usize>(id: u8, model_client: &ModelClient<N>, timed: bool) ->
             Pace::Stopped => "stopped",
         }
         .into(),
-        holds: model_client.holds(),
+        holds: model_client.held.is_some(),
         in_validity,
         validity_left: until
             .filter(|_| in_validity && timed)
-            .map(|until| u64::try_from(until.since(model_client.now()).as_millis()).unwrap_or(u64::MAX)),
+            .map(|until| u64::try_from(until.since(model_client.now).as_millis()).unwrap_or(u64::MAX)),
         outdated: model_client.outdated,
     }
 }

@@ -1,7 +1,5 @@
 //! Executes actions of the model, and records them as a trace.
 
-use redfence_proto::Session;
-
 use super::RESOURCE;
 use super::messages::{MessageLog, Transition};
 use super::moment::{client_lane, moment, node_lane};
@@ -9,25 +7,25 @@ use super::value::Values;
 use super::{Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, SCHEMA, Step, Trace, Unit};
 use crate::scenario::{Scenario, assumptions, replayed};
 use crate::world::{
-    Action, App, Client, Fault, JoinerAction, Kind, State, Stateless, Time, Workload, World, joiner_name,
+    self, Action, App, Fault, JoinerAction, Kind, Position, Snapshot, Stateless, Time, Workload, joiner_name,
     sentence,
 };
 
 /// A run that is being recorded.
-pub(super) struct Recorder<'a, const N: usize, const C: usize> {
+pub(super) struct Recorder<'a> {
     scenario: &'a Scenario,
-    world: &'a World<N, C>,
     /// The current state.
-    pub(super) state: State<N, C>,
-    messages: MessageLog<N, C>,
-    values: Values<C>,
+    pub(super) position: Box<dyn Position>,
+    messages: MessageLog,
+    values: Values,
     trace: Trace,
     reached: Vec<String>,
 }
 
-impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
-    pub(super) fn new(scenario: &'a Scenario, world: &'a World<N, C>) -> Self {
-        let state = world.start();
+impl<'a> Recorder<'a> {
+    pub(super) fn new(scenario: &'a Scenario) -> Self {
+        let position = world::start(&scenario.settings);
+        let state = position.snapshot();
         let (unit, ttl, margin) = match scenario.settings.time {
             Time::Untimed => (Unit::None, None, None),
             Time::Timed { ttl, margin, .. } => (Unit::Tick, Some(u64::from(ttl)), Some(u64::from(margin))),
@@ -45,16 +43,15 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
             settings: Some(replayed(&scenario.settings)),
             clock: Clock { unit, ttl, margin },
             lanes: lanes(scenario, &state),
-            start: moment(scenario, &state, 0),
+            start: moment(scenario, &*position, 0),
             steps: Vec::new(),
             messages: Vec::new(),
         };
         Self {
             scenario,
-            world,
             messages: MessageLog::new(&state),
-            values: Values::new(),
-            state,
+            values: Values::new(state.clients.len()),
+            position,
             trace,
             reached: Vec::new(),
         }
@@ -64,34 +61,30 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
         self.trace.steps.len()
     }
 
-    /// The actions that are enabled in the current state.
-    pub(super) fn enabled(&self) -> Vec<Action> {
-        let mut actions = Vec::new();
-        self.world.enabled(&self.state, &mut actions);
-        actions
-    }
-
     /// Returns an action's description and resulting state, without taking it.
-    pub(super) fn preview(&self, action: Action) -> (String, State<N, C>) {
-        let after = self.world.step(&self.state, action);
-        (self.values.describe(sentence(&self.state, action, &after), action, &after), after)
+    pub(super) fn preview(&self, action: Action) -> (String, Box<dyn Position>) {
+        let next = self.position.after(action);
+        let after = next.snapshot();
+        let sentence = sentence(&self.position.snapshot(), action, &after);
+        (self.values.describe(sentence, action, &after), next)
     }
 
     /// Executes and records `action`, whose position among the enabled actions is `index`.
     pub(super) fn take(&mut self, index: usize, action: Action) {
         let number = self.trace.steps.len() + 1;
-        let (sentence, after) = self.preview(action);
+        let (sentence, next) = self.preview(action);
+        let after = next.snapshot();
         let value = self.values.value_of(action, &after);
         let written = self.values.apply(action, &after);
-        let transition = Transition { number, before: &self.state, action, after: &after, value };
+        let transition =
+            Transition { number, before: &self.position.snapshot(), action, after: &after, value };
         self.messages.record(&transition);
         let before = self.trace.moment(number - 1);
         let at = before.at + u64::from(action == Action::Tick);
-        let now = moment(self.scenario, &after, at);
-        let settings = &self.scenario.settings;
+        let now = moment(self.scenario, &*next, at);
         let properties = self.scenario.expect.iter().map(|expect| expect.property);
         let reached: Vec<String> = properties
-            .filter(|property| property.kind() == Kind::Sometimes && property.is_true(settings, &after))
+            .filter(|property| property.kind() == Kind::Sometimes && next.satisfies(*property))
             .map(|property| property.name())
             .filter(|name| !self.reached.contains(name))
             .collect();
@@ -107,7 +100,7 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
             reached,
             after: now,
         });
-        self.state = after;
+        self.position = next;
     }
 
     /// Returns the recorded trace.
@@ -116,9 +109,10 @@ impl<'a, const N: usize, const C: usize> Recorder<'a, N, C> {
     }
 }
 
-fn lanes<const N: usize, const C: usize>(scenario: &Scenario, state: &State<N, C>) -> Vec<Lane> {
-    let clients = (0u8..).take(C).map(client_lane).map(|id| Lane { id, kind: LaneKind::Client });
-    let nodes = (0..N).map(node_lane).map(|id| Lane { id, kind: LaneKind::Node });
+fn lanes(scenario: &Scenario, state: &Snapshot) -> Vec<Lane> {
+    let clients =
+        (0u8..).take(state.clients.len()).map(client_lane).map(|id| Lane { id, kind: LaneKind::Client });
+    let nodes = (0..state.nodes.len()).map(node_lane).map(|id| Lane { id, kind: LaneKind::Node });
     let joiners = (0u8..).take(state.joiners.len()).map(joiner_name);
     let joiners = joiners.map(|id| Lane { id, kind: LaneKind::Operator });
     let resource = (scenario.settings.workload != Workload::Nothing)
@@ -178,11 +172,7 @@ fn fault_lane(action: Action) -> String {
     }
 }
 
-fn marks<const N: usize, const C: usize>(
-    transition: &Transition<'_, N, C>,
-    before: &Moment,
-    after: &Moment,
-) -> Vec<Mark> {
+fn marks(transition: &Transition<'_>, before: &Moment, after: &Moment) -> Vec<Mark> {
     let mut marks = Vec::new();
     let mut add = |lane: &str, kind, text: String| marks.push(Mark { lane: lane.into(), kind, text });
     if let Some(fault) = fault(transition.action) {
@@ -190,7 +180,7 @@ fn marks<const N: usize, const C: usize>(
     }
     for (index, (old, new)) in before.clients.iter().zip(&after.clients).enumerate() {
         let (old_client, new_client) = (&transition.before.clients[index], &transition.after.clients[index]);
-        match (held(old_client), held(new_client)) {
+        match (old.holds, new.holds) {
             (false, true) => {
                 let token = new.token.map_or("has the lock".into(), |token| format!("token {token}"));
                 add(&new.lane, MarkKind::Wins, token);
@@ -216,10 +206,6 @@ fn marks<const N: usize, const C: usize>(
         add(violation_lane(name, transition.action), MarkKind::Violation, violation_label(name).into());
     }
     marks
-}
-
-fn held<const N: usize>(client: &Client<N>) -> bool {
-    client.session.as_ref().is_some_and(|session| Session::held(session).is_some())
 }
 
 /// The lane on which a violation is drawn; empty if it spans all lanes.

@@ -4,7 +4,7 @@
 //! no states.
 
 use super::{Change, RESOURCE, Trace};
-use crate::world::{Action, App, State};
+use crate::world::{Action, App, Snapshot};
 
 /// The field of the [`Change`] that each accepted write records, even if the value stays the same.
 pub const STORED_VALUE: &str = "stored value";
@@ -16,18 +16,18 @@ pub fn stored_value(trace: &Trace, steps: usize) -> &str {
 }
 
 /// The stored value, and the value that each client last read.
-pub(super) struct Values<const C: usize> {
+pub(super) struct Values {
     stored: u64,
-    read: [u64; C],
+    read: Vec<u64>,
 }
 
-impl<const C: usize> Values<C> {
-    pub(super) fn new() -> Self {
-        Self { stored: 0, read: [0; C] }
+impl Values {
+    pub(super) fn new(clients: usize) -> Self {
+        Self { stored: 0, read: vec![0; clients] }
     }
 
     /// The value that this step reads or sends. A rejected read has none.
-    pub(super) fn value_of<const N: usize>(&self, action: Action, after: &State<N, C>) -> Option<u64> {
+    pub(super) fn value_of(&self, action: Action, after: &Snapshot) -> Option<u64> {
         match action {
             Action::Read(client) => is_accepted(client, after).then_some(self.stored),
             Action::Write(client) | Action::Delay(client) | Action::Arrive(client) => {
@@ -38,12 +38,7 @@ impl<const C: usize> Values<C> {
     }
 
     /// Adds the value that the step reads or sends to its sentence.
-    pub(super) fn describe<const N: usize>(
-        &self,
-        sentence: String,
-        action: Action,
-        after: &State<N, C>,
-    ) -> String {
+    pub(super) fn describe(&self, sentence: String, action: Action, after: &Snapshot) -> String {
         match (action, self.value_of(action, after)) {
             (_, None) => sentence,
             (Action::Read(_), Some(value)) => sentence.replacen("value", &format!("value: {value}"), 1),
@@ -52,7 +47,7 @@ impl<const C: usize> Values<C> {
     }
 
     /// Applies a step. Returns the change if it is an accepted write.
-    pub(super) fn apply<const N: usize>(&mut self, action: Action, after: &State<N, C>) -> Option<Change> {
+    pub(super) fn apply(&mut self, action: Action, after: &Snapshot) -> Option<Change> {
         let value = self.value_of(action, after)?;
         match action {
             Action::Read(client) => self.read[usize::from(client)] = value,
@@ -67,6 +62,6 @@ impl<const C: usize> Values<C> {
     }
 }
 
-fn is_accepted<const N: usize, const C: usize>(client: u8, after: &State<N, C>) -> bool {
+fn is_accepted(client: u8, after: &Snapshot) -> bool {
     after.clients[usize::from(client)].app != App::Fenced
 }

@@ -1,13 +1,14 @@
 //! Describes steps, messages and states for traces.
 
+use redfence_proto::Request;
 use redfence_proto::rejoin::{self, Command, Entry};
-use redfence_proto::{Request, Session};
 
 use super::action::{Action, JoinerAction};
 use super::link::{Answer, Ask, Link, Packet, Slot};
 use super::node::Node;
 use super::owner::Signer;
-use super::state::{App, Client, Pace, State};
+use super::snapshot::{ClientSnapshot, Snapshot};
+use super::state::{App, Pace};
 use super::stateless::{Stage, Stateless};
 
 /// The client's name.
@@ -30,12 +31,8 @@ fn owner_name(signer: Signer) -> String {
 }
 
 /// Describes a step for a trace.
-pub fn sentence<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    action: Action,
-    after: &State<N, C>,
-) -> String {
-    let link = |client: u8, node: u8| &before.links[usize::from(client)][usize::from(node)];
+pub(crate) fn sentence(before: &Snapshot, action: Action, after: &Snapshot) -> String {
+    let link = |client: u8, node: u8| &before.clients[usize::from(client)].links[usize::from(node)];
     let client_sentence =
         |client: u8, does: &str| format!("{} {does}{}", name(client), outcome(before, after, client));
     match action {
@@ -173,19 +170,14 @@ pub fn joiner_name(joiner: u8) -> String {
     format!("joiner {joiner}")
 }
 
-fn join<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    after: &State<N, C>,
-    id: u8,
-    action: JoinerAction,
-) -> String {
+fn join(before: &Snapshot, after: &Snapshot, id: u8, action: JoinerAction) -> String {
     let (who, joiner) = (joiner_name(id), &before.joiners[usize::from(id)]);
     let next_requests = describe_next_requests(before, after, id);
     let done = |node: u8, request| describe_joiner_request(before, after, (&who, node), request);
     match action {
         JoinerAction::Begin => format!("{who} probes every node"),
         JoinerAction::Ask(node) => done(node, joiner.call(usize::from(node))) + &next_requests,
-        JoinerAction::Look if joiner.is_reading() => {
+        JoinerAction::Look if joiner.is_reading => {
             format!("{who} reads all nodes atomically{next_requests}")
         }
         JoinerAction::Look => format!("{who} probes all nodes atomically{next_requests}"),
@@ -203,9 +195,9 @@ fn join<const N: usize, const C: usize>(
     }
 }
 
-fn describe_joiner_request<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    after: &State<N, C>,
+fn describe_joiner_request(
+    before: &Snapshot,
+    after: &Snapshot,
     (who, node): (&str, u8),
     call: Option<&Command>,
 ) -> String {
@@ -287,34 +279,27 @@ pub fn commanded(command: &Command) -> String {
 }
 
 /// Describes the requests that a joiner sends after a reply, if any.
-fn describe_next_requests<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    after: &State<N, C>,
-    joiner: u8,
-) -> String {
+fn describe_next_requests(before: &Snapshot, after: &Snapshot, joiner: u8) -> String {
     let (old, new) = (&before.joiners[usize::from(joiner)], &after.joiners[usize::from(joiner)]);
     // A joiner sends new requests only after the last reply of a round.
-    if old.calls().count() > 1 && (0..N).all(|at| new.call(at).is_none() || new.call(at) == old.call(at)) {
+    if old.calls().count() > 1
+        && (0..after.nodes.len()).all(|at| new.call(at).is_none() || new.call(at) == old.call(at))
+    {
         return String::new();
     }
     let Some(request) = new.calls().next().map(commanded) else { return String::new() };
-    let nodes = (0..N).filter(|&at| new.call(at).is_some_and(|call| commanded(call) == request));
+    let nodes =
+        (0..after.nodes.len()).filter(|&at| new.call(at).is_some_and(|call| commanded(call) == request));
     let nodes = nodes.map(|at| at.to_string()).collect::<Vec<_>>().join(", ");
     format!("; asks node {nodes}: {request}")
 }
 
-fn describe_execution<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    after: &State<N, C>,
-    client: u8,
-    node: u8,
-    packet: Packet,
-) -> String {
-    let at = before.meant(usize::from(client), usize::from(node));
+fn describe_execution(before: &Snapshot, after: &Snapshot, client: u8, node: u8, packet: Packet) -> String {
+    let at = before.clients[usize::from(client)].meant[usize::from(node)];
     let (old, new) = (&before.nodes[at], &after.nodes[at]);
     let node = at;
     // An agent acts for client A.
-    let client = if before.is_agent(client.into()) { 0 } else { client };
+    let client = if before.clients[usize::from(client)].is_agent { 0 } else { client };
     let who = name(client);
     let is_owner = new.signer.client() == Some(client);
     let is_ended = |node: &Node| node.entries.ended().any(|owner| owner.client() == Some(client));
@@ -389,14 +374,13 @@ pub fn heard(packet: Packet, answer: Answer) -> String {
 }
 
 /// Describes how a step has changed a client's attempt or lease.
-fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N, C>, client: u8) -> String {
+fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
     let index = usize::from(client);
     let (old, new) = (&before.clients[index], &after.clients[index]);
     let who = name(client);
-    let held = |client: &Client<N>| client.session.as_ref().and_then(Session::held);
-    let confirms = |links: &[Link; N]| links.iter().map(max_pending_confirm).max().unwrap_or(0);
-    let (old_counter, new_counter) = (confirms(&before.links[index]), confirms(&after.links[index]));
-    match (held(old), held(new)) {
+    let confirms = |links: &[Link]| links.iter().map(max_pending_confirm).max().unwrap_or(0);
+    let (old_counter, new_counter) = (confirms(&old.links), confirms(&new.links));
+    match (old.held, new.held) {
         _ if (old.app, new.app) == (App::Acting, App::Failed) => format!("; {who}'s round fails"),
         _ if (old.app, new.app) == (App::Acting, App::Over) => match after.lease {
             lease if lease.promised > 0 => format!("; {who} reports A's lease valid for {}", lease.promised),
@@ -408,7 +392,7 @@ fn outcome<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N
         (None, Some((Some(token), _))) => format!("; {who} has the lock with token {token}"),
         (None, Some((None, _))) => format!("; {who} has the lock"),
         (Some((_, until)), Some((_, later))) if later > until => format!("; {who}'s lease is extended"),
-        (Some(_), None) if new.now() >= held(old).map_or(new.now(), |(_, until)| until) => {
+        (Some((_, until)), None) if new.now >= until => {
             format!("; {who}'s lease has expired")
         }
         _ if new.app == App::Failed && old.app == App::Waiting => {
@@ -429,12 +413,7 @@ fn max_pending_confirm(link: &Link) -> u8 {
     packets.filter(|packet| packet.ask == Ask::Confirm).map(|packet| packet.number).max().unwrap_or(0)
 }
 
-fn write<const N: usize, const C: usize>(
-    before: &State<N, C>,
-    action: Action,
-    after: &State<N, C>,
-    client: u8,
-) -> String {
+fn write(before: &Snapshot, action: Action, after: &Snapshot, client: u8) -> String {
     let who = name(client);
     let delayed = if matches!(action, Action::Arrive(_)) { "delayed " } else { "" };
     let (old, new) = (&before.clients[usize::from(client)], &after.clients[usize::from(client)]);
@@ -442,17 +421,18 @@ fn write<const N: usize, const C: usize>(
         return format!("the resource rejects {who}'s {delayed}write: token {} is stale", old.token);
     }
     let lost = if old.outdated { ", based on a stale read: AN UPDATE IS LOST" } else { "" };
-    let late = if old.in_validity() { "" } else { ", although its lease is no longer valid" };
+    let late = if old.in_validity { "" } else { ", although its lease is no longer valid" };
     format!("{who}'s {delayed}write is accepted{late}{lost}")
 }
 
-fn describe_tick<const N: usize, const C: usize>(before: &State<N, C>, after: &State<N, C>) -> String {
+fn describe_tick(before: &Snapshot, after: &Snapshot) -> String {
     let ended = |index: &usize| {
         before.nodes[*index].signer.is_somebody() && !after.nodes[*index].signer.is_somebody()
     };
     let nodes: Vec<String> =
-        (0..N).filter(ended).map(|index| format!("; key expires at node {index}")).collect();
-    let clients: Vec<String> = (0u8..).take(C).map(|client| outcome(before, after, client)).collect();
+        (0..after.nodes.len()).filter(ended).map(|index| format!("; key expires at node {index}")).collect();
+    let clients: Vec<String> =
+        (0u8..).take(after.clients.len()).map(|client| outcome(before, after, client)).collect();
     nodes.concat() + &clients.concat()
 }
 
@@ -519,7 +499,7 @@ pub fn doing(app: App) -> &'static str {
 }
 
 /// A client, in words.
-pub fn client_words<const N: usize>(client: &Client<N>) -> String {
+pub(crate) fn client_words(client: &ClientSnapshot) -> String {
     let doing = doing(client.app);
     let token = if client.token > 0 { format!(", token {}", client.token) } else { String::new() };
     let pace = match client.pace {
@@ -527,9 +507,9 @@ pub fn client_words<const N: usize>(client: &Client<N>) -> String {
         Pace::Paused => ", paused",
         Pace::Stopped => ", paused, clock stopped",
     };
-    let validity = match client.session.as_ref().and_then(Session::held) {
-        Some((_, until)) if client.in_validity() => {
-            format!(", valid for {}ms", until.since(client.now()).as_millis())
+    let validity = match client.held {
+        Some((_, until)) if client.in_validity => {
+            format!(", valid for {}ms", until.since(client.now).as_millis())
         }
         _ => String::new(),
     };

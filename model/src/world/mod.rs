@@ -18,6 +18,8 @@ mod owner;
 mod prefix;
 mod property;
 mod settings;
+mod sizes;
+mod snapshot;
 mod state;
 mod stateless;
 mod step;
@@ -27,7 +29,8 @@ mod takeover;
 use redfence_proto::session::Config;
 
 pub use action::{Action, JoinerAction, Move};
-pub use describe::{asked, client_words, commanded, doing, heard, joiner_name, name, node_words, sentence};
+pub use describe::{asked, commanded, doing, heard, joiner_name, name, node_words};
+pub(crate) use describe::{client_words, sentence};
 pub use digests::Digests;
 pub(crate) use digests::hash_with;
 pub use entries::Entries;
@@ -41,6 +44,8 @@ pub use settings::{
     Automatic, Guard, Hint, JoinTask, MAX_NODES, Owners, Reduction, Rejoin, Settings, Time, Topology,
     Workload,
 };
+pub(crate) use sizes::{Position, start};
+pub(crate) use snapshot::{ClientSnapshot, Snapshot};
 pub use state::{App, Breaches, Client, Pace, Resource, State};
 pub use stateless::{LEASE, Lease, Stage, Stateless};
 pub(crate) use symmetry::for_each_tied_order;
@@ -86,6 +91,7 @@ impl<const N: usize, const C: usize> World<N, C> {
     }
 
     /// Returns the state after `action`.
+    #[inline(never)]
     pub fn step(&self, state: &State<N, C>, action: Action) -> State<N, C> {
         let mut next = state.clone();
         self.apply(state, action, &mut next);

@@ -4,23 +4,24 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use redfence_model::check::{Checker, Control, Search, Specification, System, search};
-use redfence_model::queue::{self, Contenders};
+use redfence_model::check::{Checker, Control, Search, Specification, System, Trace, search};
+use redfence_model::registry::{self, Entry, Finding, QUEUE};
 use redfence_model::scenario::{self, Expect, Scenario, Verdict};
-use redfence_model::world::{Property, World};
+use redfence_model::world::Property;
 
 /// Worlds with more states than this are not searched by both checkers.
 const MAX_STATES: u64 = 30_000;
 
 /// Searches for a discovery of `targets` with both checkers, and compares the results. Returns the
 /// state count if there is no discovery.
-fn compare<Y: Specification>(name: &str, system: &Arc<Y>, targets: &[Y::Property]) -> Option<u64> {
+fn compare(entry: &Entry, targets: &[&str]) -> Option<u64> {
+    let name = entry.name;
+    let system = entry.system();
     let find =
-        |checker: Checker, strategy| checker.find(system, strategy, &Control::default(), targets, &[]).0;
+        |checker: Checker, strategy| checker.find(&system, strategy, &Control::default(), targets, &[]).0;
     let by_stateright = find(Checker::Stateright, Search::Shortest);
     let states = by_stateright.states;
-    let path: Option<Vec<_>> =
-        by_stateright.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect());
+    let path = by_stateright.path;
     let mut strategies = vec![Search::Shortest, Search::Length(2)];
     if path.is_none() {
         // Compare depth-first searches only when exhaustive: they can take very long to find a shallow
@@ -33,12 +34,13 @@ fn compare<Y: Specification>(name: &str, system: &Arc<Y>, targets: &[Y::Property
         assert_eq!(found.path.is_some(), path.is_some(), "{name}, {strategy:?}");
         match (&path, found.path) {
             (Some(by_stateright), Some(by_native)) => {
-                let last = by_native.steps.last().map_or(&by_native.start, |(_, state)| state);
-                let arrives = targets.iter().any(|&target| system.is_discovery(target, last));
+                let trace = Trace::replay(&*system, &by_native);
+                let arrives = system.properties().iter().any(|&property| {
+                    targets.contains(&property.name) && system.is_discovery(property, trace.last_state())
+                });
                 assert!(arrives, "{name}, {strategy:?}: the path leads to what was looked for");
-                let actions: Vec<_> = by_native.steps.into_iter().map(|(action, _)| action).collect();
-                assert_eq!(actions.len(), by_stateright.len(), "{name}, {strategy:?}");
-                assert!(strategy != Search::Shortest || actions == *by_stateright, "{name}: another path");
+                assert_eq!(by_native.len(), by_stateright.len(), "{name}, {strategy:?}");
+                assert!(strategy != Search::Shortest || by_native == *by_stateright, "{name}: another path");
             }
             _ => assert_eq!(found.states, states, "{name}, {strategy:?}"),
         }
@@ -55,9 +57,8 @@ fn is_small(scenario: &Scenario) -> bool {
 
 #[test]
 fn the_checkers_agree_on_every_small_scenario() {
-    fn compare_scenario<const N: usize, const C: usize>(scenario: &Scenario) -> usize {
-        let world = Arc::new(World::<N, C>::new(scenario.settings));
-        let (exhaustive, others): (Vec<Expect>, Vec<Expect>) =
+    fn compare_scenario(scenario: &Entry) -> usize {
+        let (exhaustive, others): (Vec<Finding>, Vec<Finding>) =
             scenario.expect.iter().partition(|expect| expect.verdict.needs_all_states());
         // The properties that need an exhaustive search share one.
         let searches = others.into_iter().map(|expect| vec![expect]).chain([exhaustive]);
@@ -65,7 +66,7 @@ fn the_checkers_agree_on_every_small_scenario() {
         for expectations in &searches {
             let needs_all = expectations[0].verdict.needs_all_states();
             let targets: Vec<_> = expectations.iter().map(|expect| expect.property).collect();
-            let states = compare(scenario.name, &world, &targets);
+            let states = compare(scenario, &targets);
             assert_eq!(states.is_some(), needs_all, "{}", scenario.name);
             assert!(states.is_none_or(|states| Some(states) == scenario.states), "{}", scenario.name);
         }
@@ -74,10 +75,7 @@ fn the_checkers_agree_on_every_small_scenario() {
     let (mut worlds, mut searches) = (0, 0);
     for scenario in scenario::all().iter().filter(|scenario| is_small(scenario)) {
         searches += match (scenario.settings.nodes, scenario.settings.clients) {
-            (1, 2) => compare_scenario::<1, 2>(scenario),
-            (2, 2) => compare_scenario::<2, 2>(scenario),
-            (3, 1) => compare_scenario::<3, 1>(scenario),
-            (3, 2) => compare_scenario::<3, 2>(scenario),
+            (1..=3, 1..=2) => compare_scenario(&scenario.clone().into()),
             _ => continue,
         };
         worlds += 1;
@@ -89,12 +87,11 @@ fn the_checkers_agree_on_every_small_scenario() {
 #[test]
 fn the_checkers_agree_on_small_queue_scenarios() {
     let mut worlds = 0;
-    for scenario in queue::everything().iter().filter(|scenario| scenario.settings.clients == 2) {
+    for scenario in registry::everything().iter().filter(|entry| entry.model == QUEUE) {
         if scenario.states.is_some_and(|states| states <= MAX_STATES) {
-            let world = Arc::new(Contenders::<2>::new(scenario.settings));
             let exhaustive = scenario.expect.iter().filter(|expect| expect.verdict.needs_all_states());
             let targets: Vec<_> = exhaustive.map(|expect| expect.property).collect();
-            assert_eq!(compare(scenario.name, &world, &targets), scenario.states, "{}", scenario.name);
+            assert_eq!(compare(scenario, &targets), scenario.states, "{}", scenario.name);
             worlds += 1;
         }
     }
@@ -107,9 +104,9 @@ fn both_checkers_contradict_a_wrong_expectation() {
     for checker in [Checker::Native, Checker::Stateright] {
         let check = |name, expect| {
             let scenario = Scenario { expect, ..scenario::find(name).expect("a scenario") };
-            let outcome = scenario::check_with(checker, &scenario, 2, &Control::default());
+            let outcome = Entry::from(scenario).check(checker, 2, &Control::default());
             assert!(!outcome.is_ok(), "{checker:?}, {name}");
-            outcome.properties.iter().map(|property| (property.found, property.steps)).collect::<Vec<_>>()
+            outcome.found.iter().map(|found| (found.verdict, found.steps)).collect::<Vec<_>>()
         };
         let safe = [Property::ReleaseSafety, Property::MutualExclusion].map(|p| expect(p, Verdict::Holds));
         assert_eq!(
@@ -127,16 +124,11 @@ fn a_stopped_checker_gives_no_verdict() {
     let control = Control::default();
     control.stop.store(true, Ordering::Relaxed);
     for checker in [Checker::Native, Checker::Stateright] {
-        let scenario = scenario::find("fact7-classic").expect("a scenario");
-        let lock = scenario::check_with(checker, &scenario, 2, &control);
-        assert!(!lock.complete && lock.properties.iter().all(|p| p.found == Verdict::Unknown), "{lock:?}");
-        let queue = redfence_model::registry::find(queue::everything()[0].name).expect("a scenario");
-        let queue = queue.check(checker, 2, &control);
-        assert!(
-            !queue.complete && queue.found.iter().all(|p| p.verdict == Verdict::Unknown),
-            "{:?}",
-            queue.found
-        );
+        for name in ["fact7-classic", "q1-leases"] {
+            let outcome = registry::find(name).expect("a scenario").check(checker, 2, &control);
+            let is_undecided = outcome.found.iter().all(|found| found.verdict == Verdict::Unknown);
+            assert!(!outcome.complete && is_undecided, "{name}: {:?}", outcome.found);
+        }
     }
 }
 
@@ -220,9 +212,9 @@ fn every_vertex_is_visited_once_by_any_number_of_threads() {
                 assert_eq!(all.states, distances.len() as u64, "{graph:?}, {strategy:?}");
                 let path =
                     run(Some(farthest)).path.unwrap_or_else(|| panic!("{graph:?}, {strategy:?}: not found"));
-                assert_eq!(path.steps.last().map_or(path.start, |(_, vertex)| *vertex), farthest);
+                assert_eq!(*Trace::replay(&graph, &path).last_state(), farthest);
                 if matches!(strategy, Search::Length(_)) {
-                    assert_eq!(path.steps.len(), steps, "{graph:?}, {strategy:?}");
+                    assert_eq!(path.len(), steps, "{graph:?}, {strategy:?}");
                 }
                 searches += 2;
             }

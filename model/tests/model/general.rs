@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use redfence_model::check::{Control, Search, System, search};
+use redfence_model::check::{Control, Search, System, Trace, search};
 use redfence_model::general::{Action, Clock, General, Property, Rejoin, Rule, Settings, Twice};
 use redfence_model::world::JoinTask;
 use redfence_proto::mutant::Mutants;
@@ -49,7 +49,7 @@ fn assert_token_order<const N: usize, const A: usize>(settings: Settings, states
     };
     let found = search(&system, Search::Verdict(1), &Control::default(), is_violation);
     println!("{N} nodes, {A} attempts, {settings:?}: {} states, {} steps", found.states, found.depth);
-    assert!(found.path.is_none(), "{:?}", found.path);
+    assert_eq!(found.path.map(|path| Trace::replay(&*system, &path).into_actions()), None);
     assert!(!found.cut);
     assert_eq!(found.states, states, "{settings:?}");
     assert!(
@@ -65,7 +65,7 @@ fn shortest<const N: usize, const A: usize>(settings: Settings, property: Proper
     let seen = move |system: &General<N, A>, state: &_| system.is_true(property, state) != always;
     let system = Arc::new(General::<N, A>::new(settings));
     let found = search(&system, Search::Shortest, &Control::default(), seen);
-    found.path.map(|path| path.steps.into_iter().map(|(action, _)| action).collect())
+    found.path.map(|path| Trace::replay(&*system, &path).into_actions())
 }
 
 /// The length of the shortest such path with a mutant, for three nodes and two attempts.

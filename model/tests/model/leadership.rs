@@ -1,15 +1,16 @@
 //! Leader election (R25), decided by stateright: every property holds, and each wrong host is caught.
 
+use redfence_model::check::Search;
 use redfence_model::leadership::{LeadershipModel, Mutant};
-use stateright::{Checker, HasDiscoveries, Model};
+
+use crate::by_stateright::{assert_properties, counterexample};
 
 const MODEL: LeadershipModel = LeadershipModel { grants: 3, mutant: None };
 
 #[test]
 fn terms_start_valid_do_not_overlap_and_are_reported_in_order() {
-    let checker = MODEL.checker().spawn_dfs().join();
-    checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 25_455);
+    let states = assert_properties(MODEL, Search::Verdict(1));
+    assert_eq!(states, 25_455);
 }
 
 #[test]
@@ -21,8 +22,7 @@ fn each_faulty_driver_is_caught() {
         (Mutant::GivesUp, "keeps-campaigning"),
         (Mutant::ForgetsTerms, "terms-reported-in-order"),
     ] {
-        let checker = LeadershipModel { mutant: Some(mutant), ..MODEL }.checker();
-        let checker = checker.finish_when(HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
-        assert!(checker.discovery(property).is_some(), "{mutant:?} does not violate {property}");
+        let mutated = LeadershipModel { mutant: Some(mutant), ..MODEL };
+        assert!(counterexample(mutated, property).is_some(), "{mutant:?} does not violate {property}");
     }
 }

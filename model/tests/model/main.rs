@@ -1,14 +1,13 @@
-//! Integration tests of the model and of `explore`.
+//! Integration tests of the model and of `explore`, other than the headline claims in `../claims`.
 //!
 //! They share one binary so that generic code is compiled and linked once. To run one module:
 //! `cargo test -p redfence-model --test model queue::`.
 
-#[path = "../support/server.rs"]
+mod by_stateright;
 mod server;
 mod shortest;
 
 mod checker;
-mod claims;
 mod cli;
 mod counterexamples;
 mod docs;

@@ -1,14 +1,17 @@
 //! Contenders in a queue: verdicts, exact numbers of states, exact lengths of shortest traces.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use redfence_model::check::{Checker, Control, Search, search};
-use redfence_model::queue::{Contenders, Faults, Property, Scenario, everything};
-use redfence_model::registry::{Entry, QUEUE};
+use redfence_model::check::{AnyState, Checker, Control, Search, System, search};
+use redfence_model::queue::{Faults, Property, State};
+use redfence_model::registry::{self, Entry, QUEUE};
 use redfence_model::scenario::Verdict;
 use redfence_model::world::Kind;
 use redfence_proto::mutant::Mutant;
+
+fn everything() -> Vec<Entry> {
+    registry::everything().into_iter().filter(|entry| entry.model == QUEUE).collect()
+}
 
 fn assert_expected_results(is_selected: impl Fn(&Entry) -> bool) {
     crate::registry::assert_expected_results(Checker::Native, |entry| {
@@ -24,8 +27,7 @@ fn the_shipped_machine_has_the_expected_results() {
 #[test]
 fn every_mutant_is_caught() {
     assert_expected_results(|scenario| scenario.name.starts_with("qm-"));
-    let caught: BTreeSet<&str> =
-        everything().iter().filter_map(|scenario| scenario.settings.mutants.name()).collect();
+    let caught: BTreeSet<&str> = everything().iter().filter_map(|scenario| scenario.mutant).collect();
     let all: BTreeSet<&str> = Mutant::QUEUE.iter().map(|mutant| mutant.name()).collect();
     assert_eq!(caught, all);
 }
@@ -39,8 +41,9 @@ fn every_property_is_checked_by_a_scenario() {
             Kind::Always => Verdict::Holds,
             Kind::Sometimes => Verdict::Reached,
         };
-        let expects_it =
-            |s: &Scenario| s.expect.iter().any(|e| (e.property, e.verdict) == (*property, required_verdict));
+        let expects_it = |s: &Entry| {
+            s.expect.iter().any(|e| (e.property, e.verdict) == (property.name(), required_verdict))
+        };
         assert!(all.iter().any(expects_it), "{}", property.name());
     }
 }
@@ -48,24 +51,23 @@ fn every_property_is_checked_by_a_scenario() {
 /// A verdict is vacuous if the fault never occurs.
 #[test]
 fn every_fault_that_a_scenario_allows_happens() {
-    fn check_faults<const C: usize>(scenario: &Scenario) {
-        let counts = |faults: &Faults| {
-            let Faults { unanswered, removals, deaths, watches, slow, fast } = *faults;
-            [unanswered, removals, deaths, watches, slow, fast]
-        };
-        let world = Arc::new(Contenders::<C>::new(scenario.settings));
-        let allowed = counts(&scenario.settings.faults);
+    for scenario in everything() {
+        let system = scenario.system();
+        let allowed = faults_left(&system.start());
         for (index, _) in allowed.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let spent = search(&world, Search::Shortest, &Control::default(), move |_, state| {
-                counts(&state.faults)[index] == 0
+            let spent = search(&system, Search::Shortest, &Control::default(), move |_, state| {
+                faults_left(state)[index] == 0
             });
             assert!(spent.path.is_some(), "{}: fault {index} of {allowed:?}", scenario.name);
         }
     }
-    for scenario in everything() {
-        match scenario.settings.clients {
-            2 => check_faults::<2>(&scenario),
-            _ => check_faults::<3>(&scenario),
-        }
-    }
+}
+
+fn faults_left(state: &AnyState) -> [u8; 6] {
+    let Faults { unanswered, removals, deaths, watches, slow, fast } = match state.downcast_ref::<State<2>>()
+    {
+        Some(state) => state.faults,
+        None => state.downcast_ref::<State<3>>().expect("two or three contenders").faults,
+    };
+    [unanswered, removals, deaths, watches, slow, fast]
 }

@@ -13,8 +13,8 @@ pub(crate) fn assert_expected_results(checker: Checker, is_selected: impl Fn(&En
     let mut failures = Vec::new();
     for entry in entries {
         let outcome = entry.check(checker, 2, &Control::default());
-        println!("{}", report::entry_line(&outcome));
-        failures.extend((!outcome.is_ok()).then(|| report::entry_line(&outcome)));
+        println!("{}", report::line(&outcome));
+        failures.extend((!outcome.is_ok()).then(|| report::line(&outcome)));
     }
     assert!(failures.is_empty(), "not as expected:\n{}", failures.join("\n"));
 }

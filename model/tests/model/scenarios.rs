@@ -3,35 +3,37 @@
 
 use std::collections::BTreeSet;
 
-use redfence_model::check::Control;
+use redfence_model::check::Checker;
+use redfence_model::registry::{self, Entry, LOCK};
 use redfence_model::scenario::{self, Scenario, Size, Verdict};
-use redfence_model::{registry, report};
 use redfence_proto::mutant::Mutant;
 
-fn check_quick_scenarios(is_selected: impl Fn(&Scenario) -> bool) {
-    let is_selected = |s: &Scenario| is_selected(s) && !crate::claims::SCENARIOS.contains(&s.name);
-    let chosen: Vec<Scenario> =
-        scenario::all().into_iter().filter(|s| s.size == Size::Quick && is_selected(s)).collect();
-    assert!(!chosen.is_empty(), "there are such scenarios");
-    let mut failures = Vec::new();
-    for scenario in &chosen {
-        let outcome = scenario::check(scenario, 2, &Control::default());
-        println!("{}", report::line(&outcome));
-        if !outcome.is_ok() {
-            failures.push(report::line(&outcome));
-        }
-    }
-    assert!(failures.is_empty(), "not as expected:\n{}", failures.join("\n"));
+macro_rules! claims {
+    ($($test:ident: $scenario:literal, $property:ident $verdict:ident;)+) => {
+        pub(super) const SCENARIOS: &[&str] = &[$($scenario),+];
+    };
+}
+
+#[path = "../claims/claims.rs"]
+mod claims;
+
+fn check_quick_scenarios(is_selected: impl Fn(&Entry) -> bool) {
+    crate::registry::assert_expected_results(Checker::Native, |entry| {
+        entry.model == LOCK
+            && entry.size == Size::Quick
+            && !claims::SCENARIOS.contains(&entry.name)
+            && is_selected(entry)
+    });
 }
 
 #[test]
 fn scenarios_of_the_shipped_protocol_have_the_expected_results() {
-    check_quick_scenarios(|scenario| scenario.mutant().is_none());
+    check_quick_scenarios(|scenario| scenario.mutant.is_none());
 }
 
 #[test]
 fn every_mutant_is_caught() {
-    check_quick_scenarios(|scenario| scenario.mutant().is_some());
+    check_quick_scenarios(|scenario| scenario.mutant.is_some());
 }
 
 #[test]

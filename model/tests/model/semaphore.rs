@@ -1,8 +1,9 @@
 //! The two designs of a semaphore, decided by stateright.
 
+use redfence_model::check::Search;
 use redfence_model::semaphore::{Design, PERMITS, Verdict};
-use stateright::{Checker, Model};
 
+use crate::by_stateright::assert_properties;
 use crate::cli::{explore, text};
 
 #[test]
@@ -16,9 +17,8 @@ fn counting_admits_three_clients_that_each_miss_another_node() {
 
 #[test]
 fn one_lock_for_each_permit_admits_at_most_k() {
-    let checker = Design::Locks.checker().spawn_dfs().join();
-    checker.assert_properties();
-    assert_eq!(checker.unique_state_count(), 7_887);
+    let states = assert_properties(Design::Locks, Search::Verdict(1));
+    assert_eq!(states, 7_887);
 }
 
 #[test]

@@ -4,12 +4,13 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use redfence_model::check::Control;
-use redfence_model::scenario::{self, Outcome, Scenario};
+use redfence_model::check::{Checker, Control};
+use redfence_model::registry::{self, Outcome};
+use redfence_model::scenario::{self, Scenario};
 use redfence_model::world::{Action, Property, Reduction, Settings, State, World};
 
 fn check(scenario: &Scenario) -> Outcome {
-    scenario::check(scenario, 2, &Control::default())
+    registry::Entry::from(scenario.clone()).check(Checker::Native, 2, &Control::default())
 }
 
 /// Scenarios small enough to be searched without symmetry, and of every kind: time, faults, tokens,
@@ -22,10 +23,7 @@ fn symmetric_and_plain_searches_agree() {
         let symmetric = scenario::find(name).expect("a scenario of that name");
         let plain = Scenario { settings: symmetric.settings.plain(), states: None, ..symmetric.clone() };
         let (one, other) = (check(&symmetric), check(&plain));
-        let verdicts = |outcome: &Outcome| -> Vec<_> {
-            outcome.properties.iter().map(|p| (p.expect.property, p.found, p.steps)).collect()
-        };
-        assert_eq!(verdicts(&one), verdicts(&other), "{name}");
+        assert_eq!(one.found, other.found, "{name}");
         let (nodes, clients) = (symmetric.settings.nodes as u64, symmetric.settings.clients as u64);
         let max = (1..=nodes).product::<u64>() * (1..=clients).product::<u64>();
         println!("{name}: {} states, {} without symmetry", one.states, other.states);
@@ -40,9 +38,8 @@ fn omitting_session_cleanup_changes_no_verdict() {
         let mut full = Scenario { states: None, ..short.clone() };
         full.settings.reduction = Reduction::None;
         full.expect.retain(|expect| expect.property == Property::MutualExclusion);
-        for property in check(&full).properties {
-            assert!(property.is_ok(), "{name}: {property:?}");
-        }
+        let outcome = check(&full);
+        assert!(outcome.is_ok(), "{name}: {:?}", outcome.found);
     }
 }
 
@@ -57,8 +54,8 @@ fn partial_order_reduction_changes_no_verdict() {
         long.settings.nodes = 2;
         let mut reduced = Scenario { states: None, ..reduced };
         reduced.settings.nodes = 2;
-        let verdicts = |found: Outcome| {
-            found.properties.iter().map(|p| (p.expect.property, p.found)).collect::<Vec<_>>()
+        let verdicts = |outcome: Outcome| {
+            outcome.found.iter().map(|found| (found.property, found.verdict)).collect::<Vec<_>>()
         };
         let (one, other) = (check(&reduced), check(&long));
         println!("{name} on two nodes: {} states, {} with every step", one.states, other.states);
@@ -80,8 +77,7 @@ fn partial_order_reduction_changes_no_verdict() {
         let mut reduced = mutant.clone();
         reduced.settings.reduction = Reduction::PartialOrder;
         reduced.expect.retain(|expect| expect.property == Property::TokenOrder);
-        let found = check(&reduced);
-        let steps = found.properties[0].steps.expect(mutant.name);
+        let steps = check(&reduced).found[0].steps.expect(mutant.name);
         assert!(Some(steps) <= mutant.expect[0].steps, "{}: {steps} steps", mutant.name);
         compared += 1;
     }

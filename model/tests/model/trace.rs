@@ -1,6 +1,7 @@
 //! Tests the recording of traces: paths, messages, leases and keys.
 
 use redfence_model::check::Control;
+use redfence_model::registry::Entry;
 use redfence_model::scenario::{self, Scenario};
 use redfence_model::trace::{self, Error, MarkKind, SCHEMA, Trace};
 use redfence_model::world::Property;
@@ -11,7 +12,10 @@ fn find_scenario(name: &str) -> Scenario {
 
 fn shortest(name: &str, property: Property) -> (Vec<usize>, Trace) {
     let scenario = find_scenario(name);
-    let path = trace::shortest(&scenario, property, &Control::default()).expect("not ended").expect("a path");
+    let path = Entry::from(scenario.clone())
+        .shortest(property.as_str(), &Control::default())
+        .expect("not ended")
+        .expect("a path");
     let trace = trace::record(&scenario, &path).expect("every step of it is possible");
     (path, trace)
 }
@@ -45,8 +49,7 @@ fn the_shortest_path_is_as_long_as_expected_and_ends_with_the_violation() {
 
 #[test]
 fn an_invariant_that_holds_has_no_path() {
-    let none =
-        trace::shortest(&find_scenario("fact7-classic"), Property::MutualExclusion, &Control::default());
+    let none = Entry::from(find_scenario("fact7-classic")).shortest("mutual-exclusion", &Control::default());
     assert_eq!(none, Ok(None));
 }
 
@@ -54,7 +57,7 @@ fn an_invariant_that_holds_has_no_path() {
 fn a_stopped_search_returns_an_error() {
     let control = Control::default();
     control.stop.store(true, std::sync::atomic::Ordering::Relaxed);
-    let ended = trace::shortest(&find_scenario("fact7-classic"), Property::MutualExclusion, &control);
+    let ended = Entry::from(find_scenario("fact7-classic")).shortest("mutual-exclusion", &control);
     assert_eq!(ended, Err(Error::Ended));
 }
 

@@ -1,21 +1,21 @@
 //! The update machine, decided by stateright: every outcome is true, and each wrong rule is caught.
 
+use redfence_model::check::Search;
 use redfence_model::updates::{Mutant, UpdateModel};
 use redfence_proto::memory::update::Bounds;
-use stateright::{Checker, HasDiscoveries, Model};
+
+use crate::by_stateright::{assert_properties, counterexample};
 
 #[track_caller]
-fn check(lock_after: Option<u32>, states: usize, mutants: &[(Mutant, &'static str)]) {
+fn check(lock_after: Option<u32>, expected_states: u64, mutants: &[(Mutant, &'static str)]) {
     let bounds = Bounds { attempts: 2, resends: 1, lock_after, window: 2 };
     let model = UpdateModel { bounds, writes: 3, faults: 2, mutant: None };
-    let checker = model.checker().spawn_dfs().join();
-    checker.assert_properties();
+    let states = assert_properties(model, Search::Verdict(1));
     for &(mutant, property) in mutants {
-        let mutated = UpdateModel { mutant: Some(mutant), ..model }.checker();
-        let mutated = mutated.finish_when(HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
-        assert!(mutated.discovery(property).is_some(), "{mutant:?} does not violate {property}");
+        let mutated = UpdateModel { mutant: Some(mutant), ..model };
+        assert!(counterexample(mutated, property).is_some(), "{mutant:?} does not violate {property}");
     }
-    assert_eq!(checker.unique_state_count(), states);
+    assert_eq!(states, expected_states);
 }
 
 #[test]

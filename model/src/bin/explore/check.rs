@@ -148,7 +148,7 @@ impl Check {
 
     fn search(&self, job: &Entry, control: &Control) -> (String, CheckedScenario) {
         let outcome = job.check(self.checker, self.threads.max(1), control);
-        (report::entry_line(&outcome), json::outcome(&outcome))
+        (report::line(&outcome), json::outcome(&outcome))
     }
 }
 

@@ -109,7 +109,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
         generated: outcome.generated,
         depth: outcome.depth,
         seconds: outcome.took.as_secs_f64(),
-        states_per_second: redfence_model::report::per_second(outcome.states, outcome.search),
+        states_per_second: redfence_model::report::rate(outcome),
         properties: properties.collect(),
         ok: outcome.is_ok(),
     }

@@ -57,7 +57,7 @@ pub(super) fn breaks_token_order(name: &'static str, shows: &'static str, settin
     scenario(name, shows, settings, 0, &[expect(Property::TokenOrder, Verdict::Violated, None)])
 }
 
-/// Marks a scenario as too long for `cargo test`.
+/// Marks a scenario as too long for `scripts/test`.
 pub(super) fn long(scenario: Scenario) -> Scenario {
     Scenario { size: Size::Full, ..scenario }
 }

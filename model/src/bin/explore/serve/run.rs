@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use redfence_model::check::Control;
+use redfence_model::check::{Checker, Control};
+use redfence_model::registry::{Entry, Outcome};
 use redfence_model::report::memory_kib;
-use redfence_model::scenario::{self, Outcome, Scenario};
 use serde::Serialize;
 
 use super::error::PageError;
@@ -111,7 +111,7 @@ impl Runs {
             }
         });
         let shared = self.state.clone();
-        std::thread::spawn(move || search(&shared, &scenario, &control));
+        std::thread::spawn(move || search(&shared, &scenario.into(), &control));
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl Runs {
             most_states: run.max_states,
             most_seconds: run.max_duration.as_secs(),
             ended: run.ended,
-            outcome: found.map(|found| outcome(&found.into())),
+            outcome: found.map(outcome),
             ..RunStatus::idle()
         }
     }
@@ -199,9 +199,9 @@ fn parse_limit(what: &str, requested: Option<&String>, (default, max): (u64, u64
     }
 }
 
-fn search(state: &Mutex<RunsState>, scenario: &Scenario, control: &Control) {
+fn search(state: &Mutex<RunsState>, scenario: &Entry, control: &Control) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let checked = || scenario::check(scenario, threads, control);
+    let checked = || scenario.check(Checker::Native, threads, control);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(checked));
     let mut state = lock(state);
     let RunsState { run, outcomes } = &mut *state;

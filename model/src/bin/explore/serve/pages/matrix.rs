@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use redfence_model::scenario::{self, Expect, Outcome, Scenario, Size, Verdict};
+use redfence_model::registry::{Finding, Outcome};
+use redfence_model::scenario::{self, Expect, Scenario, Size, Verdict};
 use redfence_model::world::Property;
 
 use super::served_page;
@@ -149,9 +150,8 @@ fn cell(scenario: &Scenario, expect: &Expect, found: Option<&Outcome>) -> Markup
         Some(steps) => format!("{} in {steps}", verdict.name()),
         None => verdict.name().to_owned(),
     };
-    let checked =
-        found.and_then(|outcome| outcome.properties.iter().find(|checked| checked.expect == *expect));
-    let checked = html! { @match checked.map(|checked| checked.is_ok()) {
+    let is_met = found.map(|outcome| outcome.unmet().all(|unmet| *unmet != Finding::from(*expect)));
+    let checked = html! { @match is_met {
         Some(true) => span title="found as expected in this session" { " \u{2713}" },
         Some(false) => span title="not found as expected in this session" { " !" },
         None => {}

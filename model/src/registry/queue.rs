@@ -1,45 +1,24 @@
 //! The queue model's scenarios, with their expected verdicts, state counts and shortest trace lengths.
+//!
+//! A name begins with `q` and a number, or with `qm` if the scenario is about a mutant.
 
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Liveness, WaitMode};
 
-use super::Property;
-use super::Property::{
+use super::entry::{Entry, QUEUE};
+use super::finding::Finding;
+use super::search::DescribedSystem;
+use crate::queue::Property::{
     AllWin, Confirms, Contended, Expired, Extended, GivenUp, LateRenewal, LossFinal, LossTold,
     MutualExclusion, NothingLeft, PlaceLost, ProvenLoss, ServedAfterDeath, TakenOver, TurnSeen, Unavailable,
     UnknownRelease, ValidityExhausted, WatchFailed, Win,
 };
-use super::settings::{Faults, Settings};
+use crate::queue::{Action, Contenders, Faults, Property, Settings, Slot};
 use crate::scenario::Verdict;
-
-/// A named configuration of the model, with its expected results.
-#[derive(Clone, Debug)]
-pub struct Scenario {
-    /// Begins with `q` and a number; with `qm` if it is about a mutant.
-    pub name: &'static str,
-    /// What the scenario demonstrates, in one sentence.
-    pub shows: &'static str,
-    /// The model's configuration.
-    pub settings: Settings,
-    /// The expected verdicts.
-    pub expect: Vec<Expect>,
-    /// The exact state count of an exhaustive search; `None` if no verdict needs one.
-    pub states: Option<u64>,
-}
-
-/// What is expected of one property.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Expect {
-    /// The property.
-    pub property: Property,
-    /// The verdict.
-    pub verdict: Verdict,
-    /// Length of the shortest trace, for `Violated` and `Reached`.
-    pub steps: Option<usize>,
-}
+use crate::world::name;
 
 /// Describes the assumptions of a configuration.
-pub fn assumptions(settings: &Settings) -> String {
+fn assumptions(settings: &Settings) -> String {
     let Settings { clients, ttl, margin, early, faults, .. } = *settings;
     let liveness = match settings.liveness {
         Liveness::Lease => "leases",
@@ -68,27 +47,37 @@ pub fn assumptions(settings: &Settings) -> String {
     words.join("; ")
 }
 
-const fn holds(property: Property) -> Expect {
-    Expect { property, verdict: Verdict::Holds, steps: None }
+const fn holds(property: Property) -> Finding {
+    Finding { property: property.name(), kind: property.kind(), verdict: Verdict::Holds, steps: None }
 }
 
-const fn violated(property: Property, steps: usize) -> Expect {
-    Expect { property, verdict: Verdict::Violated, steps: Some(steps) }
+const fn violated(property: Property, steps: usize) -> Finding {
+    Finding {
+        property: property.name(),
+        kind: property.kind(),
+        verdict: Verdict::Violated,
+        steps: Some(steps),
+    }
 }
 
-const fn reached(property: Property, steps: usize) -> Expect {
-    Expect { property, verdict: Verdict::Reached, steps: Some(steps) }
+const fn reached(property: Property, steps: usize) -> Finding {
+    Finding {
+        property: property.name(),
+        kind: property.kind(),
+        verdict: Verdict::Reached,
+        steps: Some(steps),
+    }
 }
 
 /// Expects all of [`Property::SAFETY`] to hold, in addition to `also`.
-fn safe(also: &[Expect]) -> Vec<Expect> {
+fn safe(also: &[Finding]) -> Vec<Finding> {
     Property::SAFETY.map(holds).into_iter().chain(also.iter().copied()).collect()
 }
 
 /// Like `safe`, but `broken` overrides the expectations of its properties.
-fn safe_except(broken: &[Expect], also: &[Expect]) -> Vec<Expect> {
+fn safe_except(broken: &[Finding], also: &[Finding]) -> Vec<Finding> {
     let holds = |property: Property| {
-        broken.iter().copied().find(|expect| expect.property == property).unwrap_or(holds(property))
+        broken.iter().copied().find(|expect| expect.property == property.name()).unwrap_or(holds(property))
     };
     Property::SAFETY.map(holds).into_iter().chain(also.iter().copied()).collect()
 }
@@ -98,9 +87,22 @@ fn scenario(
     shows: &'static str,
     settings: Settings,
     states: u64,
-    expect: Vec<Expect>,
-) -> Scenario {
-    Scenario { name, shows, settings, expect, states: (states > 0).then_some(states) }
+    expect: Vec<Finding>,
+) -> Entry {
+    let system = match settings.clients {
+        2 => system::<2>(settings),
+        _ => system::<3>(settings),
+    };
+    Entry {
+        mutant: settings.mutants.name(),
+        bounds: vec![("clients", settings.clients.to_string()), ("ticks", settings.horizon.to_string())],
+        states: (states > 0).then_some(states),
+        ..Entry::new(QUEUE, (name, shows), assumptions(&settings), system, expect)
+    }
+}
+
+fn system<const C: usize>(settings: Settings) -> DescribedSystem {
+    DescribedSystem::new(Contenders::<C>::new(settings), Property::ALL.to_vec(), |_, action, _| step(*action))
 }
 
 /// A scenario with an active mutant, which must cause `violation`.
@@ -109,8 +111,8 @@ fn mutant(
     shows: &'static str,
     mutant: &'static str,
     settings: Settings,
-    violation: Expect,
-) -> Scenario {
+    violation: Finding,
+) -> Entry {
     let mutants = Mutants::named(mutant).expect("a mutant that exists");
     scenario(name, shows, Settings { mutants, ..settings }, 0, vec![violation])
 }
@@ -128,14 +130,14 @@ const fn faults(settings: Settings, faults: Faults) -> Settings {
 }
 
 /// Every scenario of the queue model, in the manual's order.
-pub fn everything() -> Vec<Scenario> {
+pub(super) fn entries() -> Vec<Entry> {
     let mut all = within_assumptions();
     all.extend(beyond_assumptions());
     all.extend(mutants());
     all
 }
 
-fn within_assumptions() -> Vec<Scenario> {
+fn within_assumptions() -> Vec<Entry> {
     vec![
         scenario(
             "q1-leases",
@@ -223,7 +225,7 @@ fn within_assumptions() -> Vec<Scenario> {
     ]
 }
 
-fn beyond_assumptions() -> Vec<Scenario> {
+fn beyond_assumptions() -> Vec<Entry> {
     vec![
         scenario(
             "q11-drift-beyond",
@@ -256,7 +258,7 @@ fn beyond_assumptions() -> Vec<Scenario> {
     ]
 }
 
-fn mutants() -> Vec<Scenario> {
+fn mutants() -> Vec<Entry> {
     let slow = faults(BASIC, Faults { slow: 1, ..NONE });
     let unanswered = faults(SESSIONS, Faults { unanswered: 2, ..NONE });
     vec![
@@ -324,4 +326,36 @@ fn mutants() -> Vec<Scenario> {
             vec![violated(MutualExclusion, 5)],
         ),
     ]
+}
+
+fn step(action: Action) -> String {
+    let request = |slot| match slot {
+        Slot::Enter => "request to enter the queue",
+        Slot::Turn => "query of the queue",
+        Slot::Renewal => "renewal",
+        Slot::Leave => "request to leave",
+    };
+    match action {
+        Action::Tick { missed_by: None } => "one tick passes".into(),
+        Action::Tick { missed_by: Some(who) } => {
+            format!("one tick passes, which {}'s clock misses", name(who))
+        }
+        Action::Gain(who) => format!("{}'s clock gains a tick", name(who)),
+        Action::Begin(who) => format!("{} begins to acquire the lock", name(who)),
+        Action::Serve(who, slot) => format!("the service executes {}'s {}", name(who), request(slot)),
+        Action::Hear(who, slot) => format!("{} receives the reply to its {}", name(who), request(slot)),
+        Action::GiveUpOn(who, slot) => format!("{} gives up on its {}", name(who), request(slot)),
+        Action::LeaveUnheard(who) => format!("the service removes {}'s entry; the reply is lost", name(who)),
+        Action::ArriveLate(who) => format!("{}'s abandoned request to enter the queue arrives", name(who)),
+        Action::WatchFires(who) => format!("{}'s watch on the preceding entry fires", name(who)),
+        Action::WatchMissed(who) => format!("{}'s watch on the preceding entry fails", name(who)),
+        Action::Poll(who) => format!("{} polls the queue", name(who)),
+        Action::SeeGone(who) => format!("{} learns that its entry is gone", name(who)),
+        Action::Wake(who) => format!("{}'s timer fires", name(who)),
+        Action::Release(who) => format!("{} releases or gives up", name(who)),
+        Action::Expire(who) => format!("{}'s entry expires", name(who)),
+        Action::Remove(who) => format!("another process removes {}'s entry", name(who)),
+        Action::Ping(who) => format!("{}'s library keeps its session alive", name(who)),
+        Action::Die(who) => format!("{} crashes", name(who)),
+    }
 }

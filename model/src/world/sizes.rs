@@ -1,0 +1,78 @@
+//! Chooses the size of a [`World`] at run time, so that only its transitions are compiled for every size.
+
+use std::sync::Arc;
+
+use super::{Action, Move, Property, Settings, Snapshot, State, World};
+use crate::check::AnyModel;
+
+/// A state of a world of any size.
+pub(crate) trait Position {
+    /// The world, for the checkers.
+    fn model(&self, properties: Vec<Property>) -> AnyModel;
+    /// The enabled actions, in a fixed order.
+    fn enabled(&self) -> Vec<Action>;
+    /// The position after `action`.
+    fn after(&self, action: Action) -> Box<dyn Position>;
+    /// Evaluates a property.
+    fn satisfies(&self, property: Property) -> bool;
+    /// The next action of a move; `None` if the move is complete.
+    fn next_action(&self, scripted: Move) -> Option<Action>;
+    /// What a trace shows of the state.
+    fn snapshot(&self) -> Snapshot;
+}
+
+/// The initial state of the world with these settings.
+///
+/// # Panics
+/// If no world is compiled for their numbers of nodes and clients.
+pub(crate) fn start(settings: &Settings) -> Box<dyn Position> {
+    match (settings.nodes, settings.clients) {
+        (1, 2) => start_sized::<1, 2>(settings),
+        (2, 2) => start_sized::<2, 2>(settings),
+        (3, 1) => start_sized::<3, 1>(settings),
+        (3, 2) => start_sized::<3, 2>(settings),
+        (3, 3) => start_sized::<3, 3>(settings),
+        (4, 2) => start_sized::<4, 2>(settings),
+        (5, 1) => start_sized::<5, 1>(settings),
+        (5, 2) => start_sized::<5, 2>(settings),
+        (nodes, clients) => panic!("no world of {nodes} nodes and {clients} clients"),
+    }
+}
+
+fn start_sized<const N: usize, const C: usize>(settings: &Settings) -> Box<dyn Position> {
+    let world = Arc::new(World::<N, C>::new(*settings));
+    Box::new(SizedPosition { state: world.start(), world })
+}
+
+struct SizedPosition<const N: usize, const C: usize> {
+    world: Arc<World<N, C>>,
+    state: State<N, C>,
+}
+
+impl<const N: usize, const C: usize> Position for SizedPosition<N, C> {
+    fn model(&self, properties: Vec<Property>) -> AnyModel {
+        AnyModel::new(self.world.clone(), properties)
+    }
+
+    fn enabled(&self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        self.world.enabled(&self.state, &mut actions);
+        actions
+    }
+
+    fn after(&self, action: Action) -> Box<dyn Position> {
+        Box::new(Self { state: self.world.step(&self.state, action), world: self.world.clone() })
+    }
+
+    fn satisfies(&self, property: Property) -> bool {
+        property.is_true(self.world.settings(), &self.state)
+    }
+
+    fn next_action(&self, scripted: Move) -> Option<Action> {
+        scripted.next(self.world.settings(), &self.state)
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot::of(&self.state)
+    }
+}
