@@ -61,7 +61,7 @@ fn copied_servers_take_only_proved_steps() {
 }
 
 #[test]
-#[ignore = "takes about a minute"]
+#[ignore = "long: takes about a minute"]
 fn many_more_executions_with_copied_servers_take_only_proved_steps() {
     println!("{:?}", check(&rules(), Mutants::NONE, 300..20_000).unwrap());
 }

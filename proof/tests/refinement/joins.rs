@@ -9,10 +9,11 @@ use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::NodeState;
-use redfence_proto::rejoin::{Command, DEFAULT_CAP, History, Lineage, Rejoin, Response, Server, Settings};
-use redfence_proto::{Drift, NodeId, NodeSet, Quorum, Request, Timestamp, Ttl};
+use redfence_proto::rejoin::{Command, History, Lineage, Response, Server, Settings};
+use redfence_proto::{Drift, NodeId, Quorum, Request, Timestamp};
 
 use crate::lists::HostList;
+use crate::pump::{self, Pump};
 use crate::system::{Message, Payload, System};
 use crate::token_rules::{TokenRules, ensure, to_i64};
 use crate::trace::{Exchange, ExecutedRequest, Sender, TraceEvent};
@@ -22,7 +23,8 @@ pub(crate) const MAX_JOINS: usize = 16;
 
 /// A production `Rejoin`, and the index of its run in the rules.
 pub(crate) struct Joiner {
-    rejoin: Rejoin<5>,
+    /// Its clock is independent of all others.
+    pub(crate) pump: Pump<5>,
     run: usize,
     epoch: u64,
     list: HostList,
@@ -31,69 +33,55 @@ pub(crate) struct Joiner {
     /// The join has claimed all nodes, so it is a bootstrap.
     claims_all: bool,
     is_closed: bool,
-    /// The join's clock, which is independent of all others.
-    now: Timestamp,
-    pub(crate) state: JoinerState,
-}
-
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum JoinerState {
-    AwaitingReplies,
-    Waiting(Timestamp),
-    Done(JoinOutcome),
-    Dead,
+    /// The join has crashed or was abandoned, and gets no more input.
+    is_stopped: bool,
 }
 
 impl Joiner {
-    fn new(run: usize, settings: Settings, list: HostList, rng: &mut Rng) -> (Self, Step) {
-        let (epoch, now) = (settings.plan.epoch, Timestamp::ORIGIN);
-        let (mut rejoin, step) = Rejoin::new(settings, now);
+    fn new(run: usize, settings: Settings, list: HostList, rng: &mut Rng) -> Self {
+        let epoch = settings.plan.epoch;
+        let mut pump = Pump::new(settings, Timestamp::ORIGIN);
         if rng.bool() {
-            rejoin.observe(rng.u64(1..9), rng.u64(..9));
+            pump.rejoin.observe(rng.u64(1..9), rng.u64(..9));
         }
-        (
-            Self {
-                rejoin,
-                run,
-                epoch,
-                list,
-                unreachable: None,
-                claims_all: false,
-                is_closed: false,
-                now,
-                state: JoinerState::AwaitingReplies,
-            },
-            step,
-        )
+        Self {
+            pump,
+            run,
+            epoch,
+            list,
+            unreachable: None,
+            claims_all: false,
+            is_closed: false,
+            is_stopped: false,
+        }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
-        matches!(self.state, JoinerState::AwaitingReplies | JoinerState::Waiting(_))
+        !self.is_stopped && !matches!(self.pump.step, Step::Done(_))
     }
 
-    fn receive(&mut self, node: NodeId, response: Response) -> Option<Step> {
-        let step = self.is_under_way().then(|| self.rejoin.handle(self.now, node, response));
-        step.flatten()
+    fn is_waiting(&self) -> bool {
+        !self.is_stopped && matches!(self.pump.step, Step::Wait(_))
     }
 
-    /// If the join waits for a timer, advances its clock and fires the timer.
-    fn wake(&mut self) -> Option<Step> {
-        let JoinerState::Waiting(until) = self.state else { return None };
-        self.now = until;
-        self.rejoin.wake(until)
+    /// Returns whether the join took a new step.
+    fn receive(&mut self, node: NodeId, response: Response) -> bool {
+        self.is_under_way() && self.pump.receive(node, response)
     }
 
-    /// Returns the step's requests, and the trace event if the run closes with this step.
-    fn apply_step(&mut self, step: Step) -> Result<(Vec<Message>, Option<TraceEvent>), String> {
-        let nodes;
-        (self.state, nodes) = match step {
-            Step::Ask(nodes) => (JoinerState::AwaitingReplies, nodes),
-            Step::Wait(until) => (JoinerState::Waiting(until), NodeSet::EMPTY),
-            Step::Done(outcome) => (JoinerState::Done(outcome), NodeSet::EMPTY),
-        };
+    /// Fires the join's timer, if it waits for one. Returns whether the join took a new step.
+    fn wake(&mut self) -> bool {
+        let is_waiting = self.is_waiting();
+        if is_waiting {
+            self.pump.wake();
+        }
+        is_waiting
+    }
+
+    /// Returns the latest step's requests, and the trace event if the run closes with this step.
+    fn apply_step(&mut self) -> Result<(Vec<Message>, Option<TraceEvent>), String> {
         let (mut requests, mut claims, mut raises) = (Vec::new(), 0, 0);
-        for node in nodes.iter() {
-            let command = self.rejoin.command(node);
+        for (node, command) in self.pump.commands() {
             if let Command::Join { request, .. } = command {
                 if let Request::Claim { epoch } | Request::Admit { epoch, .. } = request {
                     ensure(epoch == self.epoch, || format!("{request:?} is not of this run's epoch"))?;
@@ -107,7 +95,7 @@ impl Joiner {
                 from: Sender::Join(self.run),
                 node: self.list[node.index()],
                 payload: Payload::Command(command),
-                lineage: self.rejoin.lineage(),
+                lineage: self.pump.rejoin.lineage(),
             });
         }
         let closes = self.is_under_way() && !self.is_closed && (self.claims_all || raises > 0);
@@ -121,26 +109,16 @@ impl Joiner {
 
 fn settings(quorum: Quorum, epoch: u64, mutants: Mutants, rng: &mut Rng) -> Settings {
     let yields_to_others = rng.u8(..6) == 0;
+    let defaults = pump::settings(quorum.nodes(), epoch);
     let plan = Plan {
-        epoch,
-        longest: Ttl::from_millis(50).expect("a TTL"),
         drift: Drift::default(),
         floor: rng.u64(..9),
         courtesy: Duration::from_millis(if yields_to_others { 20 } else { 0 }),
         start: if rng.u8(..4) > 0 { Start::Always } else { Start::UnlessLost },
-        trust_restarts: false,
         mutants,
+        ..defaults.plan
     };
-    Settings {
-        quorum,
-        plan,
-        cap: DEFAULT_CAP,
-        remembered: 0,
-        exact_floor: rng.bool(),
-        places: Vec::new(),
-        previous: 0,
-        stragglers: NodeSet::EMPTY,
-    }
+    Settings { plan, exact_floor: rng.bool(), places: Vec::new(), ..defaults }
 }
 
 // Joins in whole executions.
@@ -177,16 +155,15 @@ impl System<'_> {
             (settings.cap, settings.remembered) = (self.random_ttl(), self.random_ttl().as_millis());
         }
         self.record(TraceEvent::JoinStarted(settings.clone()))?;
-        let (joiner, step) = Joiner::new(run, settings, list, &mut self.rng);
-        self.joiners.push(joiner);
-        self.advance_joiner(run, Some(step))?;
+        self.joiners.push(Joiner::new(run, settings, list, &mut self.rng));
+        self.advance_joiner(run)?;
         Ok(run)
     }
 
     pub(crate) fn crash_a_joiner(&mut self) {
         let running = self.joiners.iter_mut().find(|joiner| joiner.is_under_way());
         if let Some(joiner) = running {
-            joiner.state = JoinerState::Dead;
+            joiner.is_stopped = true;
         }
     }
 
@@ -201,28 +178,24 @@ impl System<'_> {
         let response = if joiner.unreachable == Some(node.index()) { Response::Failed } else { response };
         if matches!(response, Response::Probed(_)) {
             // Report `same_process` at random, to check that safety does not depend on it.
-            joiner
-                .rejoin
-                .learn(node, History { lineage, same_process: self.lists_differ && self.rng.bool() });
+            let same_process = self.lists_differ && self.rng.bool();
+            joiner.pump.rejoin.learn(node, History { lineage, same_process });
         }
-        let step = joiner.receive(node, response);
-        self.advance_joiner(run, step)
+        if joiner.receive(node, response) { self.advance_joiner(run) } else { Ok(()) }
     }
 
     /// Fires the timer of the first waiting join.
     pub(crate) fn wake_a_joiner(&mut self) -> Result<(), String> {
-        let waiting = self.joiners.iter().position(|joiner| matches!(joiner.state, JoinerState::Waiting(_)));
+        let waiting = self.joiners.iter().position(Joiner::is_waiting);
         waiting.map_or(Ok(()), |run| self.wake_joiner(run))
     }
 
     pub(crate) fn wake_joiner(&mut self, run: usize) -> Result<(), String> {
-        let step = self.joiners[run].wake();
-        self.advance_joiner(run, step)
+        if self.joiners[run].wake() { self.advance_joiner(run) } else { Ok(()) }
     }
 
-    fn advance_joiner(&mut self, run: usize, step: Option<Step>) -> Result<(), String> {
-        let Some(step) = step else { return Ok(()) };
-        let (requests, trace_event) = self.joiners[run].apply_step(step)?;
+    fn advance_joiner(&mut self, run: usize) -> Result<(), String> {
+        let (requests, trace_event) = self.joiners[run].apply_step()?;
         self.in_flight.extend(requests);
         trace_event.map_or(Ok(()), |trace_event| self.record(trace_event))
     }
@@ -235,19 +208,17 @@ impl System<'_> {
 
     fn finish(&mut self, run: usize) -> Result<JoinOutcome, String> {
         loop {
-            match self.joiners[run].state {
-                JoinerState::Done(outcome) => return Ok(outcome),
-                JoinerState::Dead => return Err("the run has died".into()),
-                JoinerState::Waiting(_) if self.joiners[run].rejoin.survey().needs_rejoin() => {
-                    self.wake_joiner(run)?
-                }
+            let joiner = &mut self.joiners[run];
+            ensure(!joiner.is_stopped, || "the run has died".into())?;
+            match joiner.pump.step {
+                Step::Done(outcome) => return Ok(outcome),
+                Step::Wait(_) if joiner.pump.rejoin.survey().needs_rejoin() => self.wake_joiner(run)?,
                 // The join only waits for the end of a quarantine.
-                JoinerState::Waiting(_) => {
-                    self.joiners[run].state = JoinerState::Done(JoinOutcome::NotNeeded)
+                Step::Wait(_) => {
+                    joiner.is_stopped = true;
+                    return Ok(JoinOutcome::NotNeeded);
                 }
-                JoinerState::AwaitingReplies => {
-                    self.deliver_all(|message| message.from == Sender::Join(run))?
-                }
+                Step::Ask(_) => self.deliver_all(|message| message.from == Sender::Join(run))?,
             }
         }
     }
@@ -280,31 +251,27 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
     for (node, state) in nodes.iter_mut().enumerate().filter(|_| !is_new) {
         token_rules.set_node_state(node, randomize(&mut state.state, rng));
     }
-    let (mut joiner, step) = Joiner::new(
-        OWN_EPOCH as usize,
-        settings(quorum, OWN_EPOCH, mutants, rng),
-        (0..nodes.len()).collect(),
-        rng,
-    );
+    let settings = settings(quorum, OWN_EPOCH, mutants, rng);
+    let mut joiner = Joiner::new(OWN_EPOCH as usize, settings, (0..nodes.len()).collect(), rng);
     let mut in_flight: Vec<Message> = Vec::new();
-    let mut next = Some(step);
+    let mut has_stepped = true;
     loop {
-        if let Some(step) = next.take() {
-            let (requests, trace_event) = joiner.apply_step(step)?;
+        if std::mem::take(&mut has_stepped) {
+            let (requests, trace_event) = joiner.apply_step()?;
             in_flight.extend(requests);
             trace_event.map_or(Ok(()), |trace_event| token_rules.observe(&trace_event))?;
         }
-        if in_flight.is_empty() && !matches!(joiner.state, JoinerState::Waiting(_)) {
+        if in_flight.is_empty() && !joiner.is_waiting() {
             return Ok(nodes.iter().any(|node| node.state.record.epoch == Some(OWN_EPOCH)));
         }
         if in_flight.is_empty() || rng.u8(..20) == 0 {
-            next = joiner.wake();
+            has_stepped = joiner.wake();
             continue;
         }
         let Message { from, node, payload, .. } = in_flight.swap_remove(rng.usize(..in_flight.len()));
         match payload {
             Payload::Response(response) if from != Sender::Nobody => {
-                next = joiner.receive(NodeId::new(node), response)
+                has_stepped = joiner.receive(NodeId::new(node), response)
             }
             // The command times out, but still arrives.
             Payload::Command(_) if rng.u8(..40) == 0 => {

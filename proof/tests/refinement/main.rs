@@ -10,6 +10,8 @@ mod copies;
 mod exclusion;
 mod joins;
 mod lists;
+#[path = "../../../crates/redfence-proto/src/rejoin/tests/pump.rs"]
+mod pump;
 mod repeated_tokens;
 mod rounds;
 mod schedules;
@@ -25,11 +27,11 @@ use std::ops::Range;
 
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
-use redfence_proto::join::JoinOutcome;
+use redfence_proto as proto;
+use redfence_proto::join::{JoinOutcome, Step};
 use redfence_proto::mutant::{Mutant, Mutants};
 
 use exclusion::StepCounts;
-use joins::JoinerState;
 use system::System;
 
 const STEPS_PER_EXECUTION: usize = 600;
@@ -109,9 +111,9 @@ fn every_execution_follows_the_token_rules() {
         }
         restored += system.trace.iter().filter(|trace_event| trace_event.is_restoration()).count();
         for joiner in system.joiners {
-            match joiner.state {
-                JoinerState::Done(JoinOutcome::Joined { .. }) => joined += 1,
-                JoinerState::Done(JoinOutcome::Started { .. }) => bootstrapped += 1,
+            match joiner.pump.step {
+                Step::Done(JoinOutcome::Joined { .. }) => joined += 1,
+                Step::Done(JoinOutcome::Started { .. }) => bootstrapped += 1,
                 _ => {}
             }
         }
@@ -144,7 +146,7 @@ fn every_lease_that_the_code_believes_valid_is_a_valid_round() {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "long: takes half a minute"]
 fn many_more_executions_keep_to_the_exclusion_rules() {
     let counts = check_exclusion(&exclusion_rules(), Mutants::NONE, 400..10_000).unwrap();
     assert!(counts["left conflict"] >= 10, "{counts:?}");
@@ -168,10 +170,13 @@ fn survives(mutant: Mutant, batches: u64) -> bool {
     found.is_ok()
 }
 
+fn can_break_a_theorem(mutant: &Mutant) -> bool {
+    Mutant::REDLOCK.contains(mutant) && SURVIVING_MUTANTS.iter().all(|(other, _)| other != mutant)
+}
+
 #[test]
 fn every_mutant_that_can_break_a_theorem_takes_a_step_that_is_not_proved() {
-    let harmful =
-        Mutant::REDLOCK.iter().filter(|mutant| SURVIVING_MUTANTS.iter().all(|(other, _)| other != *mutant));
+    let harmful = Mutant::ALL.iter().filter(|mutant| can_break_a_theorem(mutant));
     let missed: Vec<_> = harmful.filter(|mutant| survives(**mutant, 300)).collect();
     assert!(missed.is_empty(), "{missed:?}");
     let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/proof.md")).unwrap();
@@ -181,8 +186,19 @@ fn every_mutant_that_can_break_a_theorem_takes_a_step_that_is_not_proved() {
 }
 
 #[test]
-#[ignore = "takes a quarter of a minute"]
+#[ignore = "long: takes half a minute"]
 fn every_other_mutant_takes_only_proved_steps() {
-    let found: Vec<_> = SURVIVING_MUTANTS.iter().filter(|(mutant, _)| !survives(*mutant, 70)).collect();
+    let others = Mutant::ALL.iter().filter(|mutant| !can_break_a_theorem(mutant));
+    let found: Vec<_> = others.filter(|mutant| !survives(**mutant, 70)).collect();
     assert!(found.is_empty(), "{found:?}");
+}
+
+#[test]
+fn the_manual_lists_all_mutants() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/mutants.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let (table, _) = page.split_once("end of the generated part").unwrap();
+    for name in Mutant::ALL.iter().map(|mutant| mutant.name()) {
+        assert!(table.contains(&format!("| `{name}` |")), "{name} has no row; run scripts/mutants");
+    }
 }

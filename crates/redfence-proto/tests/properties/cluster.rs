@@ -12,14 +12,14 @@ use redfence_proto::join::{JoinOutcome, Step};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::{NodeState, perform};
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, Rejoin, Response};
+use redfence_proto::rejoin::{Command, Response};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Event, Mode};
 use redfence_proto::{
     Drift, Input, NodeId, NodeSet, Operation, Output, Owner, Quorum, Reply, Round, Timestamp, Ttl,
 };
 
-use super::join::settings;
+use super::pump::{Pump, settings};
 use super::rules::Monitor;
 
 const TTL: u64 = 40;
@@ -123,7 +123,7 @@ struct World {
     random: RandomBytes,
     now: u64,
     nodes: Vec<Node>,
-    rejoin: Option<Rejoin<5>>,
+    rejoin: Option<Pump<5>>,
     /// Nodes to which a rejoin has written entries.
     copied: NodeSet,
     sessions: Vec<HostedSession>,
@@ -264,16 +264,23 @@ impl World {
                 }
                 let response = self.nodes[node.index()].execute(&command, 2, Mutants::NONE);
                 let is_lost = self.now < WORKLOAD_END && self.random.percent(self.scenario.loss_percent / 5);
-                let (now, response) = (self.time(), if is_lost { Response::Failed } else { response });
-                let step = self.rejoin.as_mut().and_then(|rejoin| rejoin.handle(now, node, response));
-                self.apply_rejoin_step(step);
+                if self.pump().receive(node, if is_lost { Response::Failed } else { response }) {
+                    self.apply_rejoin_step();
+                }
             }
             Scheduled::WakeRejoin => {
-                let now = self.time();
-                let step = self.rejoin.as_mut().and_then(|rejoin| rejoin.wake(now));
-                self.apply_rejoin_step(step);
+                self.pump().wake();
+                self.apply_rejoin_step();
             }
         }
+    }
+
+    /// The latest rejoin, with its clock set to the current time.
+    fn pump(&mut self) -> &mut Pump<5> {
+        let now = self.time();
+        let pump = self.rejoin.as_mut().expect("a rejoin has begun");
+        pump.now = now;
+        pump
     }
 
     fn begin_rejoin(&mut self) {
@@ -281,18 +288,17 @@ impl World {
         let mut settings = settings(self.scenario.nodes, 1 + self.last_id);
         // A single node forgets its counters and the longest TTL, so the client's clock and memory stand in.
         (settings.plan.floor, settings.remembered) = (self.now * 1_000 + 1_000, 3 * TTL);
-        let (rejoin, step) = Rejoin::new(settings, self.time());
-        self.rejoin = Some(rejoin);
-        self.apply_rejoin_step(Some(step));
+        self.rejoin = Some(Pump::new(settings, self.time()));
+        self.apply_rejoin_step();
     }
 
-    fn apply_rejoin_step(&mut self, step: Option<Step>) {
-        let (Some(step), Some(rejoin)) = (step, &self.rejoin) else { return };
+    fn apply_rejoin_step(&mut self) {
+        let step = self.pump().step;
         match step {
-            Step::Ask(nodes) => {
-                for node in nodes.iter() {
+            Step::Ask(_) => {
+                for (node, command) in self.pump().commands() {
                     let at = self.now + self.random.below(3);
-                    self.due.push((at, Scheduled::Command { node, command: rejoin.command(node) }));
+                    self.due.push((at, Scheduled::Command { node, command }));
                 }
             }
             Step::Wait(until) => self.due.push((until.as_micros().div_ceil(1_000), Scheduled::WakeRejoin)),

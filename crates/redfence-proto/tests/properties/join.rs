@@ -7,61 +7,34 @@ use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::{NodeState, execute, perform};
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{Command, DEFAULT_CAP, Rejoin, Response, Settings};
-use redfence_proto::{Drift, NodeId, NodeSet, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
+use redfence_proto::rejoin::{Command, Response};
+use redfence_proto::{NodeId, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
 
-/// The settings of a rejoin that never waits for another.
-pub(crate) fn settings(nodes: usize, epoch: u64) -> Settings {
-    let plan = Plan {
-        epoch,
-        longest: Ttl::from_millis(50).expect("a TTL"),
-        drift: Drift::NONE,
-        floor: 3,
-        courtesy: Duration::ZERO,
-        start: Start::Always,
-        trust_restarts: false,
-        mutants: Mutants::NONE,
-    };
-    Settings {
-        quorum: Quorum::of(nodes),
-        plan,
-        cap: DEFAULT_CAP,
-        remembered: 0,
-        exact_floor: false,
-        places: (100..).take(nodes).collect(),
-        previous: 0,
-        stragglers: NodeSet::EMPTY,
-    }
-}
+use super::pump::{Pump, settings};
+
+/// The floor of every plan. It lies among the nodes' initial counters.
+const FLOOR: u64 = 3;
 
 /// One rejoin, and its messages in flight.
 struct Runner {
-    machine: Rejoin<5>,
+    pump: Pump<5>,
     requests: Vec<(NodeId, Command)>,
     responses: Vec<(NodeId, Response)>,
     raised: bool,
-    now: Timestamp,
-    /// The latest step.
-    step: Step,
 }
 
 impl Runner {
     fn new(nodes: usize, epoch: u64, courtesy: Duration, start: Start) -> Self {
         let mut settings = settings(nodes, epoch);
-        (settings.plan.courtesy, settings.plan.start) = (courtesy, start);
-        let now = Timestamp::ORIGIN;
-        let (machine, step) = Rejoin::new(settings, now);
-        let mut runner =
-            Self { machine, requests: Vec::new(), responses: Vec::new(), raised: false, now, step };
-        runner.apply_step(step);
+        settings.plan = Plan { floor: FLOOR, courtesy, start, ..settings.plan };
+        let pump = Pump::new(settings, Timestamp::ORIGIN);
+        let mut runner = Self { pump, requests: Vec::new(), responses: Vec::new(), raised: false };
+        runner.send_commands();
         runner
     }
 
-    fn apply_step(&mut self, step: Step) {
-        self.step = step;
-        let Step::Ask(nodes) = step else { return };
-        for node in nodes.iter() {
-            let command = self.machine.command(node);
+    fn send_commands(&mut self) {
+        for (node, command) in self.pump.commands() {
             let claims =
                 matches!(command, Command::Probe | Command::Join { request: Request::Claim { .. }, .. });
             assert!(!(claims && self.raised), "{command:?} after a raise");
@@ -78,14 +51,13 @@ impl Runner {
             self.responses.push((node, if lost { Response::Failed } else { response }));
         } else if !self.responses.is_empty() {
             let (node, response) = self.responses.remove(pick % self.responses.len());
-            let step = self.machine.handle(self.now, node, response);
-            step.into_iter().for_each(|step| self.apply_step(step));
-        } else if let Step::Wait(until) = self.step {
-            let millis = (until.as_micros() - self.now.as_micros()) / 1_000;
+            if self.pump.receive(node, response) {
+                self.send_commands();
+            }
+        } else if let Step::Wait(_) = self.pump.step {
+            let millis = self.pump.wake();
             nodes.iter_mut().for_each(|node| node.advance(millis));
-            self.now = until;
-            let step = self.machine.wake(until);
-            step.into_iter().for_each(|step| self.apply_step(step));
+            self.send_commands();
         }
     }
 }
@@ -148,12 +120,12 @@ fn choices() -> impl Strategy<Value = Vec<Choice>> {
 fn run_alone(nodes: &mut [Node], epoch: u64, start: Start) -> JoinOutcome {
     let mut runner = Runner::new(nodes.len(), epoch, Duration::from_millis(1), start);
     for pick in 0..10_000 {
-        if let Step::Done(outcome) = runner.step {
+        if let Step::Done(outcome) = runner.pump.step {
             return outcome;
         }
         runner.step(nodes, pick, false);
     }
-    panic!("a run that works alone does not end: {:?}", runner.machine)
+    panic!("a run that works alone does not end: {:?}", runner.pump.rejoin)
 }
 
 proptest! {
@@ -189,7 +161,7 @@ proptest! {
             runners[run].step(&mut nodes, pick, lost);
         }
         for runner in &runners {
-            prop_assert!(!matches!(runner.step, Step::Done(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
+            prop_assert!(!matches!(runner.pump.step, Step::Done(JoinOutcome::NumbersLost { .. })), "{:?}", nodes);
         }
         let outcome = run_alone(&mut nodes, 20, start);
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
@@ -207,7 +179,8 @@ proptest! {
         prop_assert!(matches!(handshake, Ok(Reply::Record(_))));
         nodes[lost % size].wipe();
         prop_assume!(offset % size > 0);
-        let (mut join, mut step) = redfence_proto::Join::<5>::new(Quorum::of(size), settings(size, 20).plan);
+        let plan = Plan { floor: FLOOR, ..settings(size, 20).plan };
+        let (mut join, mut step) = redfence_proto::Join::<5>::new(Quorum::of(size), plan);
         let mut now = Timestamp::ORIGIN;
         let outcome = loop {
             match step {

@@ -13,6 +13,10 @@ mod cluster;
 mod join;
 mod naive;
 mod node;
+#[path = "../../src/rejoin/tests/pump.rs"]
+mod pump;
 mod queue;
 mod rules;
 mod session;
+
+use redfence_proto as proto;

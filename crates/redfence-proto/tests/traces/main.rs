@@ -15,12 +15,16 @@
 //! difference before you commit it.
 
 mod older_host;
+#[path = "../../src/rejoin/tests/pump.rs"]
+mod pump;
 mod queue;
 mod world;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
+
+use redfence_proto as proto;
 
 use queue::QueueWorld;
 use world::{Lines, World};

@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-use redfence_proto::join::{Plan, Start, Step};
+use redfence_proto::join::Step;
 use redfence_proto::message::{Stand, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::{NodeState, execute, perform};
 use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::rejoin::Settings;
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::rejoin::{DEFAULT_CAP, Rejoin, Settings};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Mode};
+use redfence_proto::tally::MAX_NODES;
 use redfence_proto::{
-    Drift, Input, NodeId, NodeSet, Operation, Output, Owner, Quorum, Reply, Request, Round, Session,
-    Timestamp, Ttl,
+    Drift, Input, NodeId, Operation, Output, Owner, Quorum, Reply, Request, Round, Session, Timestamp, Ttl,
 };
+
+use crate::pump::{Pump, settings};
 
 /// The output of an input line, or why that line is invalid.
 pub(crate) type Lines = Result<Vec<String>, String>;
@@ -292,35 +294,15 @@ impl World {
 
     /// One whole run of a rejoin, which takes no time.
     fn rejoin(&mut self, epoch: u64) -> Lines {
-        let plan = Plan {
-            epoch,
-            longest: Ttl::MIN,
-            drift: Drift::default(),
-            floor: 0,
-            courtesy: Duration::ZERO,
-            start: Start::Always,
-            trust_restarts: false,
-            mutants: Mutants::NONE,
-        };
-        let settings = Settings {
-            quorum: Quorum::of(self.nodes.len()),
-            plan,
-            cap: DEFAULT_CAP,
-            remembered: 0,
-            exact_floor: true,
-            places: Vec::new(),
-            previous: 0,
-            stragglers: NodeSet::EMPTY,
-        };
-        let (mut rejoin, mut step): (Rejoin, _) = Rejoin::new(settings, self.now);
-        while let Step::Ask(nodes) = step {
-            let commands: Vec<_> = nodes.iter().map(|node| (node, rejoin.command(node))).collect();
-            for (node, command) in commands {
-                let response = self.nodes[node.index()].execute(&command, 100, Mutants::NONE);
-                step = rejoin.handle(self.now, node, response).unwrap_or(step);
-            }
+        let mut settings =
+            Settings { exact_floor: true, places: Vec::new(), ..settings(self.nodes.len(), epoch) };
+        settings.plan.longest = Ttl::MIN;
+        settings.plan.drift = Drift::default();
+        let mut pump = Pump::<MAX_NODES>::new(settings, self.now);
+        while let Step::Ask(_) = pump.step {
+            pump.exchange(|node, command| self.nodes[node].execute(command, 100, Mutants::NONE));
         }
-        Ok(vec![step.to_string()])
+        Ok(vec![pump.step.to_string()])
     }
 
     /// Claims and admits a non-voting node: `admit 0 epoch=1 floor=7`.

@@ -3,15 +3,18 @@
 mod concurrent;
 mod conflicts;
 mod copying;
+mod pump;
 mod quarantine;
 mod roster;
 
 use core::time::Duration;
 
-use super::{Command, DEFAULT_CAP, Rejoin, Response, Server, Settings, Survey};
-use crate::join::{JoinOutcome, Plan, Start, Step};
+use super::{Command, DEFAULT_CAP, Response, Server, Settings, Survey};
+use crate as proto;
+use crate::join::{JoinOutcome, Start, Step};
 use crate::mutant::Mutants;
-use crate::{Drift, NodeId, NodeSet, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
+use crate::{NodeId, NodeSet, Operation, Owner, Reply, Request, Timestamp, Ttl};
+use pump::Pump;
 
 const A: Owner = Owner::from_bits(0xA);
 const B: Owner = Owner::from_bits(0xB);
@@ -42,26 +45,7 @@ struct Cluster {
 
 impl Cluster {
     fn empty(size: usize) -> Self {
-        let plan = Plan {
-            epoch: 10,
-            longest: ttl(50),
-            drift: Drift::NONE,
-            floor: 0,
-            courtesy: Duration::ZERO,
-            start: Start::Always,
-            trust_restarts: false,
-            mutants: Mutants::NONE,
-        };
-        let settings = Settings {
-            quorum: Quorum::of(size),
-            plan,
-            cap: DEFAULT_CAP,
-            remembered: 0,
-            exact_floor: false,
-            places: (100..).take(size).collect(),
-            previous: 0,
-            stragglers: NodeSet::EMPTY,
-        };
+        let settings = pump::settings(size, 10);
         let (nodes, down, now) = (vec![Server::default(); size], NodeSet::EMPTY, Timestamp::ORIGIN);
         Self { nodes, settings, down, page: 100, progress: 0, time: 0, now, log: Vec::new() }
     }
@@ -149,30 +133,23 @@ impl Cluster {
     fn run_with(&mut self, mut before: impl FnMut(&mut Self, usize, &Command)) -> JoinOutcome {
         self.log.clear();
         self.settings.plan.epoch += 1;
-        let (mut machine, mut step) = Rejoin::<5>::new(self.settings.clone(), self.now);
+        let mut pump = Pump::<5>::new(self.settings.clone(), self.now);
         for _ in 0..10_000 {
-            step = match step {
+            match pump.step {
                 Step::Done(outcome) => return outcome,
-                Step::Wait(until) => {
-                    let millis = u64::try_from(until.since(self.now).as_millis()).unwrap();
+                Step::Wait(_) => {
+                    let millis = pump.wake();
                     self.nodes.iter_mut().for_each(|node| node.advance(millis));
-                    self.now = until;
-                    machine.wake(until).unwrap()
+                    self.now = pump.now;
                 }
-                Step::Ask(nodes) => {
-                    let commands: Vec<_> = nodes.iter().map(|node| (node, machine.command(node))).collect();
-                    let mut next = None;
-                    for (node, command) in commands {
-                        assert_eq!(next, None, "a step before the last response");
-                        self.log.push((node.index(), command.clone()));
-                        before(self, node.index(), &command);
-                        next = machine.handle(self.now, node, self.respond(node.index(), &command));
-                    }
-                    next.unwrap()
-                }
-            };
+                Step::Ask(_) => pump.exchange(|node, command| {
+                    self.log.push((node, command.clone()));
+                    before(self, node, command);
+                    self.respond(node, command)
+                }),
+            }
         }
-        panic!("the run does not end: {machine:?}")
+        panic!("the run does not end: {:?}", pump.rejoin)
     }
 
     /// Repeats runs as a host does.
