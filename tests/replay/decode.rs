@@ -1,61 +1,20 @@
-//! Decodes Redis commands and replies into the types of `redfence_proto`.
+//! Selects the commands that are steps of a trace, and decodes and labels their replies.
 
 use redfence_proto::lua::Script;
-use redfence_proto::operation::{Ending, Operation, Tombstone};
-use redfence_proto::{Owner, Reply, Request, Stand, Ttl};
-use redis_protocol::resp3::types::BytesFrame;
-
-/// The script of this digest.
-fn script(digest: &str) -> Option<Script> {
-    Script::ALL.into_iter().find(|script| redis::Script::new(script.text()).get_hash() == digest)
-}
-
-/// Whether this command is a step of a trace, unlike a handshake or a probe.
-pub(crate) fn is_lock_request(words: &[String]) -> bool {
-    decode_operation(words).is_some()
-}
+use redfence_proto::{Operation, Reply, Request, Stand};
+use redfence_testing::call::{self, NodeCall};
+use redfence_testing::resp::Frame;
 
 /// Whether this command carries several lock requests.
 pub(crate) fn is_batch(words: &[String]) -> bool {
-    matches!(words, [name, digest, ..] if name == "EVALSHA" && script(digest).and_then(Script::member).is_some())
+    call::parse(words).iter().flatten().any(|call| call.script.and_then(Script::member).is_some())
 }
 
-/// Decodes a command that operates on a lock.
+/// Decodes a command that operates on one lock. Unlike a handshake or a probe, it is a step of a trace.
 pub(crate) fn decode_operation(words: &[String]) -> Option<Operation> {
-    let owner = |at: usize| words.get(at)?.parse::<Owner>().ok();
-    let number = |at: usize| words.get(at)?.parse::<u64>().ok();
-    let ttl = |at: usize| Ttl::from_millis(number(at)?);
-    let request = match words.first()?.as_str() {
-        "SET" => Request::AcquireClassic { owner: owner(2)?, ttl: ttl(5)? },
-        "EVALSHA" => match script(words.get(1)?)? {
-            Script::Acquire if words.get(8)? == "-1" => {
-                return Some(Operation::Restore { owner: owner(5)?, ttl: ttl(6)? });
-            }
-            Script::Acquire => Request::Acquire { owner: owner(5)?, ttl: ttl(6)?, hint: number(8)? },
-            Script::Confirm => Request::Confirm { owner: owner(5)?, number: number(6)? },
-            Script::Extend => Request::Extend { owner: owner(4)?, ttl: ttl(5)? },
-            Script::Release => Request::Release { owner: owner(4)? },
-            Script::Renew => return Some(Operation::Renew { owner: owner(5)?, ttl: ttl(6)? }),
-            Script::End => {
-                let is_break = words.get(9)? == Ending::Broken.as_str();
-                let ending = if is_break { Ending::Broken } else { Ending::Released };
-                let tombstone = Tombstone { ending, ttl: ttl(8)?, unless: number(10) };
-                return Some(Operation::End { owner: owner(5)?, tombstone });
-            }
-            _ => return None,
-        },
-        _ => return None,
-    };
-    Some(Operation::Request(request))
-}
-
-/// The session's request that an operation carries out.
-pub(crate) const fn request_of(operation: Operation) -> Request {
-    match operation {
-        Operation::Request(request) => request,
-        Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
-        Operation::Renew { owner, ttl } => Request::Extend { owner, ttl },
-        Operation::End { owner, .. } => Request::Release { owner },
+    match call::parse(words)?.pop()?.call {
+        NodeCall::Operation(operation) if operation.owner().is_some() && !is_batch(words) => Some(operation),
+        _ => None,
     }
 }
 
@@ -70,43 +29,33 @@ pub(crate) fn without_remaining_ttl(request: Request, reply: Reply) -> Reply {
 }
 
 /// Decodes a node's reply to `request`.
-pub(crate) fn decode_reply(request: Request, frame: &BytesFrame) -> Result<Reply, String> {
+pub(crate) fn decode_reply(request: Request, frame: &Frame) -> Result<Reply, String> {
     let unexpected = || format!("{request:?} was answered with {frame:?}");
-    let numbers = || match frame {
-        BytesFrame::Array { data, .. } => {
-            let number = |frame: &BytesFrame| match frame {
-                BytesFrame::Number { data, .. } => Some(*data),
-                _ => None,
-            };
-            data.iter().map(number).collect::<Option<Vec<i64>>>().ok_or_else(unexpected)
-        }
-        _ => Err(unexpected()),
-    };
     let unsigned = |number: i64| u64::try_from(number).map_err(|_| unexpected());
     match (request, frame) {
-        (_, BytesFrame::BlobString { data, .. }) => {
+        (_, Frame::Bulk(data)) => {
             let text = std::str::from_utf8(data).ok().and_then(|text| text.split_once(' '));
             let vote = text.and_then(|(number, epoch)| {
                 Some(Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? })
             });
             vote.map(Reply::Mine).ok_or_else(unexpected)
         }
-        (Request::AcquireClassic { .. }, BytesFrame::Null) => Ok(Reply::Taken { number: 0 }),
-        (Request::AcquireClassic { .. }, BytesFrame::SimpleString { data, .. }) if data.as_ref() == b"OK" => {
+        (Request::AcquireClassic { .. }, Frame::Null) => Ok(Reply::Taken { number: 0 }),
+        (Request::AcquireClassic { .. }, Frame::Simple(text)) if text == "OK" => {
             Ok(Reply::Mine(Stand::CLASSIC))
         }
-        (_, BytesFrame::Array { .. }) => match numbers()?.as_slice() {
-            [0, number, _, _] => Ok(Reply::Taken { number: unsigned(*number)? }),
-            [0] => Ok(Reply::NotMine),
-            [-1] => Ok(Reply::Empty),
-            [-2] => Ok(Reply::Released),
+        (_, Frame::Array(items)) => match items[..] {
+            [Frame::Int(0), Frame::Int(number), Frame::Int(_), Frame::Int(_)] => {
+                Ok(Reply::Taken { number: unsigned(number)? })
+            }
+            [Frame::Int(0)] => Ok(Reply::NotMine),
+            [Frame::Int(-1)] => Ok(Reply::Empty),
+            [Frame::Int(-2)] => Ok(Reply::Released),
             _ => Err(unexpected()),
         },
-        (Request::Extend { .. }, BytesFrame::Number { data: 1, .. }) => Ok(Reply::Extended),
-        (Request::Release { .. }, BytesFrame::Number { data: 1, .. }) => Ok(Reply::Released),
-        (Request::Extend { .. } | Request::Release { .. }, BytesFrame::Number { data: 0, .. }) => {
-            Ok(Reply::NotMine)
-        }
+        (Request::Extend { .. }, Frame::Int(1)) => Ok(Reply::Extended),
+        (Request::Release { .. }, Frame::Int(1)) => Ok(Reply::Released),
+        (Request::Extend { .. } | Request::Release { .. }, Frame::Int(0)) => Ok(Reply::NotMine),
         _ => Err(unexpected()),
     }
 }

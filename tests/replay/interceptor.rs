@@ -14,12 +14,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use redfence_proto::batch::DECLINED;
-use redis_protocol::resp2::decode::decode_bytes_mut as decode_request;
-use redis_protocol::resp2::types::{BytesFrame, Resp2Frame};
-use redis_protocol::resp3::decode::complete::decode_bytes_mut as decode_reply;
-use redis_protocol::resp3::types::BytesFrame as ReplyFrame;
+use redfence_testing::resp::Frame;
 
-use crate::replay::decode::{is_batch, is_lock_request};
+use crate::replay::decode::{decode_operation, is_batch};
 use crate::replay::support::{Port, SHORT_DEADLINE};
 
 pub(crate) struct Interceptor {
@@ -70,7 +67,7 @@ struct Upstream {
 /// A request and the node's reply.
 pub(crate) struct Exchange {
     pub(crate) words: Vec<String>,
-    pub(crate) reply: ReplyFrame,
+    pub(crate) reply: Frame,
 }
 
 impl Interceptor {
@@ -199,8 +196,8 @@ impl Proxy {
         let mut unread = BytesMut::new();
         let mut buffer = [0; 16 * 1024];
         loop {
-            while let Some((frame, _, raw)) = decode_request(&mut unread).ok()? {
-                self.on_request(&connection, words(frame)?, raw)?;
+            while let Some((raw, frame)) = take_frame(&mut unread) {
+                self.on_request(&connection, frame.words(), raw)?;
             }
             match client.read(&mut buffer).ok()? {
                 0 => return None,
@@ -210,7 +207,7 @@ impl Proxy {
     }
 
     fn on_request(&self, connection: &Arc<Connection>, words: Vec<String>, frame: Bytes) -> Option<()> {
-        if is_lock_request(&words) {
+        if decode_operation(&words).is_some() {
             let mut state = self.state();
             state.arrived += 1;
             if !state.open {
@@ -236,7 +233,7 @@ impl Proxy {
 }
 
 impl Connection {
-    fn request(&self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
+    fn request(&self, frame: &[u8]) -> io::Result<(Bytes, Frame)> {
         lock(&self.node).request(frame)
     }
 
@@ -257,7 +254,7 @@ impl Connection {
 }
 
 impl Upstream {
-    fn request(&mut self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
+    fn request(&mut self, frame: &[u8]) -> io::Result<(Bytes, Frame)> {
         if self.stream.is_none() {
             let stream = TcpStream::connect(self.node)?;
             stream.set_nodelay(true)?;
@@ -270,13 +267,13 @@ impl Upstream {
         self.exchange(frame)
     }
 
-    fn exchange(&mut self, frame: &[u8]) -> io::Result<(Bytes, ReplyFrame)> {
+    fn exchange(&mut self, frame: &[u8]) -> io::Result<(Bytes, Frame)> {
         let stream = self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         stream.write_all(frame)?;
         let mut buffer = [0; 16 * 1024];
         loop {
-            if let Some((reply, _, raw)) = decode_reply(&mut self.unread).map_err(io::Error::other)? {
-                return Ok((raw, reply));
+            if let Some(reply) = take_frame(&mut self.unread) {
+                return Ok(reply);
             }
             match stream.read(&mut buffer)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -295,13 +292,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The command name in upper case, followed by the arguments.
-fn words(frame: BytesFrame) -> Option<Vec<String>> {
-    let BytesFrame::Array(parts) = frame else { return None };
-    let text = |part: &BytesFrame| part.as_bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-    let mut words: Vec<String> = parts.iter().map_while(text).collect();
-    words.first_mut()?.make_ascii_uppercase();
-    Some(words)
+/// Removes the first frame, if it is complete, and returns it with its bytes.
+fn take_frame(unread: &mut BytesMut) -> Option<(Bytes, Frame)> {
+    let (frame, length) = Frame::parse(unread)?;
+    Some((unread.split_to(length).freeze(), frame))
 }
 
 fn encode_command(words: &[&str]) -> Bytes {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::{FencingToken, Owner, Reply, Request};
+use redfence_testing::recording::{add_message, add_step};
 use redfence_testing::trace::{
-    Assumption, Client, Clock, Key, Mark, MarkKind, Message, Moment, Node, Resource, SCHEMA, Step, Trace,
-    Unit,
+    Assumption, Client, Clock, Key, Mark, MarkKind, Moment, Node, Resource, SCHEMA, Trace, Unit,
 };
 
 use crate::replay::client::{ClientStatus, LOCK_NAME};
@@ -70,7 +70,7 @@ impl StepReport {
     }
 
     pub(crate) fn access(client: usize, sentence: String, access: AccessOutcome) -> Self {
-        let lane = String::from(char::from(b'A' + u8::try_from(client).unwrap_or(25)));
+        let lane = lane(client);
         match access {
             AccessOutcome::Done => Self::new(sentence),
             AccessOutcome::LostUpdate(violation) => Self::new(format!("{sentence}: {violation}")).mark(
@@ -150,10 +150,8 @@ impl Recorder {
     }
 
     pub(crate) fn step(&mut self, report: StepReport, fault: bool, after: Moment, arrived: Vec<Vec<usize>>) {
-        let number = self.trace.steps.len() + 1;
-        let before = self.trace.moment(number - 1).clone();
-        self.messages(number, &report, arrived);
-        let mut marks = report.marks;
+        let before = self.trace.moment(self.trace.steps.len());
+        let mut marks = report.marks.clone();
         if let Some(client) = report.started_client {
             marks.push(Mark { lane: lane(client), kind: MarkKind::Begins, text: "begins".into() });
         }
@@ -170,51 +168,37 @@ impl Recorder {
             let text = format!("{}'s key gone", key.client);
             marks.push(Mark { lane: new.lane.clone(), kind: MarkKind::KeyEnds, text });
         }
-        let changes = before.changes(&after);
-        let sentence = report.sentence;
-        self.trace.steps.push(Step {
-            number,
-            action: None,
-            does: None,
-            sentence,
-            fault,
-            marks,
-            changes,
-            reached: Vec::new(),
-            after,
-        });
+        add_step(&mut self.trace, report.sentence.clone(), fault, marks, after);
+        self.messages(&report, arrived);
     }
 
-    fn messages(&mut self, number: usize, report: &StepReport, arrived: Vec<Vec<usize>>) {
-        let messages = &mut self.trace.messages;
+    /// Records the messages that the latest step sent or delivered.
+    fn messages(&mut self, report: &StepReport, arrived: Vec<Vec<usize>>) {
+        let trace = &mut self.trace;
+        let number = trace.steps.len();
         if let Some(link) = report.delivered
             && let Some(index) = pop(&mut self.replies, link)
         {
-            messages[index].arrives = Some(number);
+            trace.messages[index].arrives = Some(number);
         }
         for (client, now) in arrived.iter().enumerate() {
             for (node, now) in now.iter().enumerate() {
                 for _ in self.arrived[client][node]..*now {
                     let label = if report.started_client == Some(client) { "lock?" } else { "release" };
-                    self.requests.entry((client, node)).or_default().push(messages.len());
-                    messages.push(message(lane(client), format!("node {node}"), label.into(), false, number));
+                    let index = add_message(trace, lane(client), format!("node {node}"), label.into(), false);
+                    self.requests.entry((client, node)).or_default().push(index);
                 }
             }
         }
         self.arrived = arrived;
         if let Some((link, request, reply)) = report.executed {
             if let Some(index) = pop(&mut self.requests, link) {
-                messages[index].arrives = Some(number);
-                messages[index].label = request_label(request).into();
+                trace.messages[index].arrives = Some(number);
+                trace.messages[index].label = request_label(request).into();
             }
-            self.replies.entry(link).or_default().push(messages.len());
-            messages.push(message(
-                format!("node {}", link.1),
-                lane(link.0),
-                reply_label(reply),
-                true,
-                number,
-            ));
+            let index =
+                add_message(trace, format!("node {}", link.1), lane(link.0), reply_label(reply), true);
+            self.replies.entry(link).or_default().push(index);
         }
     }
 
@@ -301,10 +285,6 @@ fn client(id: usize, status: &ClientStatus, frozen: bool, outdated: bool, clock:
         validity_left: held.map(|lease| micros(lease.remaining())),
         outdated,
     }
-}
-
-fn message(from: String, to: String, label: String, is_reply: bool, sent: usize) -> Message {
-    Message { from, to, label, answer: is_reply, sent, arrives: None, lost: None, late: false }
 }
 
 fn pop(waiting: &mut HashMap<Link, Vec<usize>>, link: Link) -> Option<usize> {

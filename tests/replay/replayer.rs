@@ -14,13 +14,14 @@ use redfence_proto::node::{NodeState, perform};
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::scripts::NODE_RECORD;
 use redfence_proto::{Drift, FencingToken, Operation, Owner, Request};
+use redfence_testing::call::request_of;
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, Protocol, Trace, Unit};
 
 use crate::replay::client::{Client, ClientStatus, LOCK_NAME, StoppableClock};
 use crate::replay::counter::{AccessOutcome, FencedCounter};
 use crate::replay::decode::{
-    decode_operation, decode_reply, reply_label, request_label, request_of, without_remaining_ttl,
+    decode_operation, decode_reply, reply_label, request_label, without_remaining_ttl,
 };
 use crate::replay::interceptor::Interceptor;
 use crate::replay::record::{Recorder, StepReport};

@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 
 use redfence::credentials::{Credentials, CredentialsFuture, CredentialsProvider};
 use redfence_proto::waitlist::scripts::LIST_PREFIX;
+use redfence_testing::resp::Frame;
 
 use crate::harness::{Harness, SECOND};
-use crate::world::resp::Frame;
 use crate::world::{Host, World};
 
 const JOB: &str = "job";

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 
 use redfence_proto::invariants;
 use redfence_proto::{Event, Input, Output, Owner, Reply, Request};
+use redfence_testing::recording::{add_message, add_step};
+use redfence_testing::resp::Frame;
 use redfence_testing::trace::{
-    Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Message, Moment, RESOURCE, SCHEMA, Step, Trace, Unit,
+    Assumption, Clock, Lane, LaneKind, Mark, MarkKind, Moment, RESOURCE, SCHEMA, Step, Trace, Unit,
 };
 
 use crate::timeline::Timeline;
@@ -15,7 +17,6 @@ use crate::world::capture::ServedRequest;
 use crate::world::clock::micros;
 use crate::world::counter_store::{StoreAccess, StoreReply, StoreRequest};
 use crate::world::log::{LogEntry, LogEvent};
-use crate::world::resp::Frame;
 use crate::world::{Host, World, WorldConfig};
 
 pub(crate) struct ExportOptions<'a> {
@@ -40,23 +41,30 @@ pub(crate) fn trace(entries: &[LogEntry], world: &World, options: &ExportOptions
         timeline: Timeline::new(entries, world, options.lock_name),
         lock_name: options.lock_name,
         is_exporting: false,
-        start: Moment::default(),
-        steps: Vec::new(),
-        messages: Vec::new(),
+        trace: empty_trace(world, options),
         requests_in_flight: BTreeMap::new(),
         replies_in_flight: BTreeMap::new(),
         open_step: None,
         lost_update: false,
     };
-    exporter.start = exporter.timeline.at(0);
+    exporter.trace.start = exporter.timeline.at(0);
     for (index, entry) in in_order.into_iter().enumerate() {
         if index == from {
-            exporter.start = exporter.moment(entry.at);
+            exporter.trace.start = exporter.moment(entry.at);
             exporter.is_exporting = true;
         }
         exporter.timeline.observe(entry);
         exporter.export(entry);
     }
+    let mut trace = exporter.trace;
+    // Drop the messages that were sent before the exported part, unless they end within it.
+    trace
+        .messages
+        .retain(|message| message.sent > 0 || message.arrives.or(message.lost).is_some_and(|end| end > 0));
+    trace
+}
+
+fn empty_trace(world: &World, options: &ExportOptions<'_>) -> Trace {
     let lock = world.config.lock;
     let ttl = redfence_proto::Ttl::from_duration(lock.ttl);
     let lane = |id: String, kind| Lane { id, kind };
@@ -65,10 +73,6 @@ pub(crate) fn trace(entries: &[LogEntry], world: &World, options: &ExportOptions
     let rest = [lane(RESOURCE.into(), LaneKind::Resource)];
     let assumption =
         |(name, value): &(&str, String)| Assumption { name: (*name).into(), value: value.clone() };
-    // Drop the messages that were sent before the exported part, unless they end within it.
-    exporter
-        .messages
-        .retain(|message| message.sent > 0 || message.arrives.or(message.lost).is_some_and(|end| end > 0));
     Trace {
         schema: SCHEMA.into(),
         scenario: options.scenario.clone(),
@@ -82,9 +86,9 @@ pub(crate) fn trace(entries: &[LogEntry], world: &World, options: &ExportOptions
             margin: ttl.map(|ttl| micros(lock.drift.margin(ttl))),
         },
         lanes: workers.chain(nodes).chain(rest).collect(),
-        start: exporter.start,
-        steps: exporter.steps,
-        messages: exporter.messages,
+        start: Moment::default(),
+        steps: Vec::new(),
+        messages: Vec::new(),
     }
 }
 
@@ -103,12 +107,10 @@ struct Exporter<'a> {
     lock_name: &'a str,
     /// Whether the exported part of the log has been reached.
     is_exporting: bool,
-    start: Moment,
-    steps: Vec<Step>,
-    messages: Vec<Message>,
-    /// The index in `messages` of each request in flight.
+    trace: Trace,
+    /// The index in the trace of each request in flight.
     requests_in_flight: BTreeMap<(Owner, Host, Request), usize>,
-    /// The index in `messages` of each reply in flight.
+    /// The index in the trace of each reply in flight.
     replies_in_flight: BTreeMap<(Owner, Host), usize>,
     open_step: Option<OpenStep>,
     lost_update: bool,
@@ -181,7 +183,7 @@ impl Exporter<'_> {
     }
 
     fn step_number(&self) -> usize {
-        self.steps.len()
+        self.trace.steps.len()
     }
 
     fn step(&mut self, at: u64, sentence: String, marks: Vec<Mark>) {
@@ -189,18 +191,13 @@ impl Exporter<'_> {
             return;
         }
         let after = self.moment(at);
-        let last = self.steps.last().map_or(&self.start, |step| &step.after);
-        // Clocks advance at every step, so they are not listed as changes.
-        let changes = last.changes(&after).into_iter().filter(|change| change.field != "clock").collect();
         let fault = marks.iter().any(|mark| mark.kind == MarkKind::Fault);
-        let number = self.steps.len() + 1;
-        let (action, does, reached) = (None, None, Vec::new());
-        self.steps.push(Step { number, action, does, sentence, fault, marks, changes, reached, after });
+        add_step(&mut self.trace, sentence, fault, marks, after);
     }
 
     /// Appends text and marks to the last step.
     fn extend_step(&mut self, at: u64, text: &str, marks: Vec<Mark>) {
-        let Some(Step { sentence, marks: before, .. }) = self.steps.pop() else { return };
+        let Some(Step { sentence, marks: before, .. }) = self.trace.steps.pop() else { return };
         self.step(at, sentence + text, before.into_iter().chain(marks).collect());
     }
 
@@ -239,7 +236,7 @@ impl Exporter<'_> {
         } else {
             in_flight
         };
-        let Some(message) = message.and_then(|index| self.messages.get_mut(index)) else { return };
+        let Some(message) = message.and_then(|index| self.trace.messages.get_mut(index)) else { return };
         match reply {
             Reply::Unknown => message.lost = Some(number),
             _ => message.arrives = Some(number),
@@ -267,18 +264,7 @@ impl Exporter<'_> {
     }
 
     fn send(&mut self, from: Host, to: Host, label: String, is_reply: bool) -> usize {
-        let (from, to, sent) = (from.to_string(), to.to_string(), self.step_number());
-        self.messages.push(Message {
-            from,
-            to,
-            label,
-            answer: is_reply,
-            sent,
-            arrives: None,
-            lost: None,
-            late: false,
-        });
-        self.messages.len() - 1
+        add_message(&mut self.trace, from.to_string(), to.to_string(), label, is_reply)
     }
 
     fn served(&mut self, at: u64, node: Host, served: &ServedRequest, before: Option<OpenStep>) {
@@ -289,7 +275,7 @@ impl Exporter<'_> {
             self.step(at, format!("{node} reads from {worker}: {request}"), Vec::new());
             let number = self.step_number();
             if let Some(message) = self.requests_in_flight.remove(&(owner, node, request)) {
-                self.messages[message].arrives = Some(number);
+                self.trace.messages[message].arrives = Some(number);
             }
             self.open_step = Some(this_step);
             return;
@@ -333,18 +319,10 @@ impl Exporter<'_> {
         };
         let marks = kind.map(|(kind, text)| Mark { lane: RESOURCE.into(), kind, text: text.into() });
         self.step(at, format!("{from} {action}{token}: {outcome}"), marks.into_iter().collect());
-        let (number, to) = (self.step_number(), RESOURCE.to_owned());
         if access.from.is_some() && self.is_exporting {
-            self.messages.push(Message {
-                from,
-                to,
-                label: format!("{action}{token}"),
-                answer: false,
-                sent: number,
-                arrives: Some(number),
-                lost: None,
-                late: false,
-            });
+            let message =
+                add_message(&mut self.trace, from, RESOURCE.into(), format!("{action}{token}"), false);
+            self.trace.messages[message].arrives = Some(self.step_number());
         }
     }
 }

@@ -10,16 +10,20 @@
 pub use redfence_trace::{counterexample, marks, queue, trace};
 
 #[cfg(feature = "servers")]
+pub mod call;
+#[cfg(feature = "servers")]
 mod child;
 #[cfg(feature = "servers")]
 pub mod log;
 #[cfg(feature = "servers")]
 mod prerequisites;
+pub mod recording;
 #[cfg(feature = "servers")]
 #[doc(hidden)]
 pub mod registry;
 #[cfg(feature = "servers")]
 mod replay;
+pub mod resp;
 #[cfg(feature = "servers")]
 mod runner;
 #[cfg(feature = "servers")]

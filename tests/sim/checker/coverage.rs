@@ -6,13 +6,13 @@ use redfence_proto::invariants::Violation;
 use redfence_proto::session::{AcquireFailure, LostReason};
 use redfence_proto::{Event, Input, NodeSet, Output, Owner, Reply, Request, Round};
 use redfence_testing::marks::Mark;
+use redfence_testing::resp::Frame;
 
 use super::Findings;
 use crate::world::capture::{NotificationFault, ServedRequest};
 use crate::world::counter_store::{StoreReply, StoreRequest};
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::pause::PausePoint;
-use crate::world::resp::Frame;
 
 #[derive(Default)]
 struct AttemptState {

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use redfence_proto::invariants::{History, Violation};
 use redfence_proto::operation::{Ending, Operation};
 use redfence_proto::{Event, Output, Owner, Quorum, Round};
+use redfence_testing::call::NodeCall;
 
 use super::Findings;
-use crate::world::call::NodeCall;
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World};
 

@@ -15,15 +15,15 @@ use redfence_proto::operation::Operation;
 use redfence_proto::scripts::Slot;
 use redfence_proto::{Quorum, Reply, Request, Stand, Ttl};
 use redfence_testing::ReferenceNode;
+use redfence_testing::call::NodeCall;
 use redfence_testing::marks::Mark;
+use redfence_testing::resp::Frame;
 
 use super::Findings;
 use super::keyspace::{Key, Keyspace, LockView};
 use super::votes::{self, JoinChecker, NodeStep};
-use crate::world::call::NodeCall;
 use crate::world::capture::{ServedRequest, is_deferral};
 use crate::world::log::{LogEntry, LogEvent};
-use crate::world::resp::Frame;
 use crate::world::{Host, World};
 
 const HANDSHAKE: Operation = Operation::Request(Request::Greet { longest: Ttl::MIN });

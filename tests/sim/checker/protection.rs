@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
 use redfence_proto::{Event, Input, Output, Owner, Quorum, Request, Timestamp};
+use redfence_testing::call::NodeCall;
 
 use super::Findings;
 use super::keyspace::Keyspace;
 use super::leases::Revocations;
 use super::nodes::NodeChecker;
-use crate::world::call::NodeCall;
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World, node_millis_at};
 

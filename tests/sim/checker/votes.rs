@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use redfence_proto::node::NodeState;
 use redfence_proto::operation::Operation;
 use redfence_proto::{Quorum, Reply, Request};
+use redfence_testing::call::NodeCall;
 
 use crate::world::Host;
-use crate::world::call::NodeCall;
 use crate::world::capture::ServedRequest;
 
 /// The message of the first rule that is broken.

@@ -7,13 +7,13 @@ use redfence::lock::Mode;
 use redfence_proto::mutant::Mutants;
 use redfence_proto::{Drift, Input};
 use redfence_testing::counterexample::{Action, Counterexample};
+use redfence_testing::resp::Frame;
 use redfence_testing::trace::{Fence, Protocol, Trace, Unit};
 use tokio::sync::{Mutex, mpsc};
 
 use super::LOCK_NAME;
 use super::worker::{Command, run_commands};
 use crate::world::log::{LogEntry, LogEvent};
-use crate::world::resp::Frame;
 use crate::world::worker::{Job, LockSettings, MAX_REJOIN_WAIT};
 use crate::world::{Host, NodeLists, World, WorldConfig};
 

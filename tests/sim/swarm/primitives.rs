@@ -10,13 +10,13 @@ use redfence::{AcquireError, DistributedLock, Lease};
 use redfence_proto::Owner;
 use redfence_proto::operation::{Ending, Operation};
 use redfence_proto::rwlock::{MAX_READERS, reader_name};
+use redfence_testing::call::NodeCall;
 
 use super::config::{ExtensionMode, RunConfig, Strategy};
 use super::faults::FaultInjector;
 use super::{ACQUIRE_TIMEOUT, RECOVERY_LIMIT};
 use crate::checker::{self, history::histories};
 use crate::timeline::MUTUAL_EXCLUSION;
-use crate::world::call::NodeCall;
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::worker::{Job, Worker};
 use crate::world::{Host, World};

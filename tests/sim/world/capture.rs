@@ -11,12 +11,12 @@ use std::task::{Context, Poll};
 use redfence_proto::batch::{self, DECLINED};
 use redfence_proto::lua::Script;
 use redfence_proto::{Owner, Reply, Request};
+use redfence_testing::call::{self, NodeCall, ParsedCall};
+use redfence_testing::resp::{Frame, FrameDecoder};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::call::{self, NodeCall, ParsedCall};
 use super::clock::HostClock;
 use super::log::{Log, LogEvent};
-use super::resp::{Frame, FrameDecoder};
 use super::{Host, LastJoiner, NodeVotes, node_millis};
 
 /// A request that a node has read, and therefore executed. Each member of a batch is a separate request, with

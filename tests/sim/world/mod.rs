@@ -4,7 +4,6 @@
 //! derived from the seed. The caller decides what fails and when, through [`World`]. Every event goes to the
 //! [`Log`](log::Log).
 
-pub(crate) mod call;
 pub(crate) mod caller;
 pub(crate) mod capture;
 pub(crate) mod clock;
@@ -14,7 +13,6 @@ mod links;
 pub(crate) mod log;
 pub(crate) mod pause;
 pub(crate) mod remote_store;
-pub(crate) mod resp;
 pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +27,7 @@ use redfence::node::{EmbeddedNode, NodeOptions, Snapshot};
 use redfence_proto::lua::TOMBSTONE_PREFIX;
 use redfence_proto::scripts::NODE_RECORD;
 use redfence_proto::{NodeId, Owner};
+use redfence_testing::resp::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -38,7 +37,6 @@ use counter_store::CounterStore;
 use links::StalledConnection;
 use log::{Log, LogEvent};
 use pause::{PausableStream, PauseSwitch};
-use resp::Frame;
 use worker::{Job, LockSettings, Worker};
 
 /// The port of the nodes and of the counter store.

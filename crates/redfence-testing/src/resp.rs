@@ -2,7 +2,7 @@
 
 /// One frame of a request or a reply.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Frame {
+pub enum Frame {
     Bulk(Vec<u8>),
     Int(i64),
     Simple(String),
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Frame {
 
 impl Frame {
     /// Returns the first frame and its length, or `None` if it is incomplete.
-    pub(crate) fn parse(bytes: &[u8]) -> Option<(Self, usize)> {
+    pub fn parse(bytes: &[u8]) -> Option<(Self, usize)> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
         let line = std::str::from_utf8(&bytes[1..end]).ok()?;
         let rest = end + 2;
@@ -70,7 +70,7 @@ impl Frame {
     }
 
     /// The command name and the arguments of a request.
-    pub(crate) fn words(self) -> Vec<String> {
+    pub fn words(self) -> Vec<String> {
         let Self::Array(items) = self else { return Vec::new() };
         let word = |item| match item {
             Self::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -82,10 +82,10 @@ impl Frame {
 
 /// Splits a byte stream into frames.
 #[derive(Default)]
-pub(crate) struct FrameDecoder(Vec<u8>);
+pub struct FrameDecoder(Vec<u8>);
 
 impl FrameDecoder {
-    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Vec<Frame> {
+    pub fn feed(&mut self, bytes: &[u8]) -> Vec<Frame> {
         self.0.extend_from_slice(bytes);
         let (mut frames, mut used) = (Vec::new(), 0);
         while used < self.0.len()

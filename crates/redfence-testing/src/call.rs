@@ -12,7 +12,7 @@ use redfence_proto::{Owner, Request, Ttl};
 
 /// A command that reads or changes what the protocol keeps at a node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum NodeCall {
+pub enum NodeCall {
     /// An operation on a lock, the handshake, or a step of a join.
     Operation(Operation),
     /// A handshake that writes nothing.
@@ -31,12 +31,12 @@ pub(crate) enum NodeCall {
 }
 
 /// A recognized command.
-pub(super) struct ParsedCall {
+pub struct ParsedCall {
     /// The lock key; empty if the command is about the whole node.
-    pub(super) lock_name: String,
+    pub lock_name: String,
     /// `None` for a plain command.
-    pub(super) script: Option<Script>,
-    pub(super) call: NodeCall,
+    pub script: Option<Script>,
+    pub call: NodeCall,
 }
 
 static DIGESTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
@@ -46,14 +46,19 @@ static DIGESTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
 
 impl NodeCall {
     /// The session's or join's request that this call carries out.
-    pub(crate) const fn request(&self) -> Option<Request> {
+    pub const fn request(&self) -> Option<Request> {
         let Self::Operation(operation) = *self else { return None };
-        Some(match operation {
-            Operation::Request(request) => request,
-            Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
-            Operation::Renew { owner, ttl } => Request::Extend { owner, ttl },
-            Operation::End { owner, .. } => Request::Release { owner },
-        })
+        Some(request_of(operation))
+    }
+}
+
+/// The session's or join's request that an operation carries out.
+pub const fn request_of(operation: Operation) -> Request {
+    match operation {
+        Operation::Request(request) => request,
+        Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
+        Operation::Renew { owner, ttl } => Request::Extend { owner, ttl },
+        Operation::End { owner, .. } => Request::Release { owner },
     }
 }
 
@@ -71,7 +76,7 @@ fn parse_ending(word: &str) -> Option<Ending> {
 
 /// The one call that a command makes, or the members of a batch. `None` for a command that changes no lock,
 /// tombstone or record.
-pub(super) fn parse(words: &[String]) -> Option<Vec<ParsedCall>> {
+pub fn parse(words: &[String]) -> Option<Vec<ParsedCall>> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let (script, keys, rest) = match words[..] {
         ["SET", key, owner, "NX", "PX", ttl_millis] => {
@@ -99,7 +104,7 @@ pub(super) fn parse(words: &[String]) -> Option<Vec<ParsedCall>> {
         Script::Join | Script::Copy => ("", parse_node_call(argv)),
         _ => (*keys.first()?, parse_lock_operation(script, argv).map(NodeCall::Operation)),
     };
-    let call = call.unwrap_or_else(|| panic!("the checker cannot parse {script:?} {argv:?}"));
+    let call = call.unwrap_or_else(|| panic!("cannot parse {script:?} {argv:?}"));
     Some(vec![ParsedCall { lock_name: lock_name.to_owned(), script: Some(script), call }])
 }
 
