@@ -143,7 +143,7 @@ def test_backends_prints_a_token_on_each_back_end(backend, stack):
 
 
 def test_postgres_serves_locks_and_memory_from_one_url(stack):
-    postgres = Backend(stack, "postgres").url
+    postgres = Backend(stack, "durable-postgres").url
     with serving("docs/postgres.md", {"postgres://app@db/agents": postgres}) as rf, rf.lock("plan") as lease:
         rf.memory.write("plan", "draft", lease=lease)
         assert json.loads(shell(f"redfence status plan --json --backend {postgres}"))["state"] == "held"

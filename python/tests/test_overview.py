@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from unittest.mock import ANY
 
-import browser
 import httpx
 import pytest
 import redis
@@ -51,8 +50,30 @@ def ask(url, token, path="overview", method="GET", **request):
     return httpx.request(method, url, headers=headers, timeout=LIMIT, trust_env=False, **request)
 
 
+def texts(page, selector):
+    """The text of each element that matches and is displayed, even if it is empty."""
+    # A locator takes two calls, and the page could replace its rows between them.
+    script = "css => [...document.querySelectorAll(css)].filter(it => it.checkVisibility()).map(it => it.innerText)"
+    return page.evaluate(script, selector)
+
+
+def enter(page, selector, text):
+    page.fill(selector, text)
+    page.keyboard.press("Enter")
+
+
+def set_visibility(page, state):
+    """Tells the page what a browser would. Playwright keeps a page visible even in a minimized window."""
+    script = """state => {
+        Object.defineProperty(document, "visibilityState", { value: state, configurable: true });
+        Object.defineProperty(document, "hidden", { value: state === "hidden", configurable: true });
+        document.dispatchEvent(new Event("visibilitychange", { bubbles: true }));
+    }"""
+    page.evaluate(script, state)
+
+
 def rows(page, section):
-    return [row.split("\t") for row in page.texts(f"#{section} tbody tr")]
+    return [row.split("\t") for row in texts(page, f"#{section} tbody tr")]
 
 
 @contextmanager
@@ -76,20 +97,6 @@ def work(url, prefix="", token=None):
         pool.submit(lambda: other.acquire(lock, wait=None, note=f"{prefix}rename").release())
         eventually(lambda: waiters(rf, lock))
         yield
-
-
-@pytest.fixture(scope="module")
-def chromium():
-    if not browser.installed():
-        pytest.skip("Chromium is not installed")
-    with browser.chromium() as page:
-        yield page
-
-
-@pytest.fixture
-def page(chromium):
-    yield chromium
-    chromium.open("about:blank")
 
 
 @pytest.fixture
@@ -126,11 +133,11 @@ def guarded(tmp_path_factory):
 
 @pytest.mark.parametrize("p", ["", "<img src=x>&lt;\"'"], ids=["plain", "markup"])
 def test_the_page_shows_work_as_text_and_follows_it(page, shared, link, p):
-    page.open(link)
-    eventually(lambda: page.texts("h2 small") == ["none"] * 6)
-    assert "token" not in page.value("location.href")
+    page.goto(link)
+    eventually(lambda: texts(page, "h2 small") == ["none"] * 6)
+    assert "token" not in page.evaluate("location.href")
     with work(shared.url, p):
-        eventually(lambda: "none" not in page.texts("h2 small") and rows(page, "locks")[0][-1])
+        eventually(lambda: "none" not in texts(page, "h2 small") and rows(page, "locks")[0][-1])
         [[*lock, left, waiter]] = rows(page, "locks")
         assert lock == [f"{p}app.py", f"{p}backend", f"{p}fix login"] and re.fullmatch(r"\d+ (s|min)", left)
         assert f"{p}reviewer" in waiter and f"{p}rename" in waiter
@@ -139,58 +146,59 @@ def test_the_page_shows_work_as_text_and_follows_it(page, shared, link, p):
         assert rows(page, "claims") == [[f"{p}reviews", f"{p}begun", f"{p}tester", "1", ANY]]
         assert rows(page, "dead") == [[f"{p}reviews", f"{p}broken", "1"]]
         eventually(lambda: rows(page, "budgets") == [[f"{p}tokens", "900", "70", "200", "630"]])
-        assert page.texts("#health li") == ["locks", ANY, "store"]
-        assert not page.texts(".bad, #problem, td *")
+        assert texts(page, "#health li") == ["locks", ANY, "store"]
+        assert not texts(page, ".bad, #problem, td *")
     eventually(lambda: not rows(page, "locks") + rows(page, "leaders") + rows(page, "claims"))
 
 
 def test_the_filter_finds_the_lock_of_an_mcp_agent(page, shared, link, tmp_path):
     with shared.lock("other", ttl=300), agent(f"--shared={tmp_path}", "--ttl=5m") as one:
         one.call("lock_acquire", resource="app.py", purpose="fix: login", agent="R&D")
-        page.open(link)
+        page.goto(link)
         eventually(lambda: len(rows(page, "locks")) == 2)
-        page.enter("#filter", "R&D")
+        enter(page, "#filter", "R&D")
         eventually(lambda: rows(page, "locks") == [["app.py", "R&D", "fix: login", ANY, ""]])
 
 
 def test_a_hidden_page_sends_no_requests(page, link):
-    page.open(link)
-    page.value("var sent = 0, send = fetch; fetch = (...request) => (sent++, send(...request))")
-    with page.minimized():
-        assert page.value("sent = 0; new Promise(done => setTimeout(() => done(sent), 2 * INTERVAL_MS))") == 0
-    eventually(lambda: page.value("sent"))
+    page.goto(link)
+    page.evaluate("() => { const send = fetch; sent = 0; fetch = (...request) => (sent++, send(...request)); }")
+    set_visibility(page, "hidden")
+    assert page.evaluate("sent = 0; new Promise(done => setTimeout(() => done(sent), 2 * INTERVAL_MS))") == 0
+    set_visibility(page, "visible")
+    eventually(lambda: page.evaluate("sent"))
 
 
 def test_the_page_asks_for_a_token(page, guarded):
-    page.open(f"{guarded}/overview")
-    eventually(lambda: page.texts("#login"))
-    assert not page.texts("main, #problem")
+    page.goto(f"{guarded}/overview")
+    eventually(lambda: texts(page, "#login"))
+    assert not texts(page, "main, #problem")
     for token in ["wrong", token_of("spend")]:
-        page.enter("#token", token)
+        enter(page, "#token", token)
         refusal = ask(guarded, token).json()["detail"]
-        eventually(lambda refusal=refusal: page.texts("main, #problem") == [refusal])
-    page.enter("#token", token_of("lock"))
-    eventually(lambda: page.texts("#locks td:first-child") == ["a/app.py"])
-    assert not page.texts("#login, #problem")
-    assert page.texts("h2") == ["Locks 1", "Leaders 1"]
+        eventually(lambda refusal=refusal: texts(page, "main, #problem") == [refusal])
+    enter(page, "#token", token_of("lock"))
+    eventually(lambda: texts(page, "#locks td:first-child") == ["a/app.py"])
+    assert not texts(page, "#login, #problem")
+    assert texts(page, "h2") == ["Locks 1", "Leaders 1"]
 
 
 def test_without_a_quorum_the_page_does_not_say_that_no_lock_is_held(page, own_nodes):
     with opened(f"--nodes={','.join(own_nodes)}") as link:
-        page.open(link)
-        eventually(lambda: page.texts("#locks small") == ["none"])
+        page.goto(link)
+        eventually(lambda: texts(page, "#locks small") == ["none"])
         for node in own_nodes.values():
             node.cut()
-        eventually(lambda: page.texts("#locks small") == ["unknown"] and len(page.texts("#health .bad")) == 4)
+        eventually(lambda: texts(page, "#locks small") == ["unknown"] and len(texts(page, "#health .bad")) == 4)
 
 
 def test_a_stopped_server_is_shown_until_it_returns(page):
     with started("serve", "--embedded=3", "--listen=127.0.0.1:0") as url:
-        page.open(f"{url}/overview")
-        eventually(lambda: page.texts("main"))
-    assert "does not answer" in eventually(lambda: page.texts(".outdated #problem"))[0]
+        page.goto(f"{url}/overview")
+        eventually(lambda: texts(page, "main"))
+    assert "does not answer" in eventually(lambda: texts(page, ".outdated #problem"))[0]
     with started("serve", "--embedded=3", f"--listen={url.removeprefix('http://')}"):
-        eventually(lambda: not page.texts(".outdated, #problem"))
+        eventually(lambda: not texts(page, ".outdated, #problem"))
 
 
 def test_the_token_of_open_is_needed_and_allows_nothing_else(shared, link):

@@ -11,7 +11,7 @@ use crate::request::Request;
 /// Checks that the servers of this back end are installed, and that this build has their client.
 pub(crate) fn require(kind: &str) -> Result<(), String> {
     match kind {
-        "postgres" => require_postgres(),
+        "postgres" | "durable-postgres" => require_postgres(),
         "etcd" if !cfg!(feature = "etcd") => {
             Err("built without the Cargo feature etcd, which needs protoc".into())
         }
@@ -40,8 +40,9 @@ pub(crate) fn serve(kind: &str) {
             let cluster = RedisCluster::start(&Options::new());
             serve_without_proxies(&cluster.url(), &cluster.servers);
         }
-        "postgres" => {
-            let database = PostgresServer::start();
+        "postgres" | "durable-postgres" => {
+            let database =
+                if kind == "postgres" { PostgresServer::start() } else { PostgresServer::durable() };
             let proxy = Proxy::to(database.addr());
             let url = PostgresServer::url_at(proxy.addr(), "postgres");
             serve_with_proxies(&url, &url, &[proxy], |_| database.crash_and_restart());

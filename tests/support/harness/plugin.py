@@ -1,4 +1,4 @@
-"""The environment of every test, and the choice between the gate and the release tier."""
+"""The environment of every test, the choice between the gate and the release tier, and the common fixtures."""
 
 import os
 from collections.abc import Iterator
@@ -40,3 +40,20 @@ def stack() -> Iterator[ExitStack]:
     """Ends the servers of one test."""
     with ExitStack() as stack:
         yield stack
+
+
+@pytest.fixture(scope="module")
+def browser():
+    # The environment of python/examples/frameworks has no Playwright.
+    from harness.browser import chromium
+
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def page(browser):
+    from harness.browser import new_page
+
+    with new_page(browser) as page:
+        yield page

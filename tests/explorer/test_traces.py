@@ -1,0 +1,101 @@
+"""The pages of a trace and of a search, with mouse and keyboard input."""
+
+from screen import assert_step_visible, screenshot, wait_for
+
+DELAY_NEXT_ANSWER = """() => {
+    const real = fetch;
+    window.fetch = async (address) => {
+        window.fetch = real;
+        const text = await (await real(address)).text();
+        await new Promise((open) => { window.arrive = open; });
+        return { text: () => text };
+    };
+}"""
+
+
+def test_a_counterexample_can_be_stepped_through_and_forked(page, origin):
+    page.goto(f"{origin}/scenarios")
+    screenshot(page, "matrix")
+    page.click("#s3-empty-restart a.verdict.violated")
+    assert_step_visible(page, 11, of=11)
+    assert "B has the lock" in page.inner_text(".at .sentence")
+    assert page.locator("svg.rf .harm-line").count() == 1
+    screenshot(page, "violation")
+
+    # Step with the keys, the buttons and the slider. The URL follows the current step.
+    for key, step in [("ArrowLeft", 10), ("Home", 0), ("n", 1)]:
+        page.keyboard.press(key)
+        assert_step_visible(page, step, of=11)
+    page.keyboard.press("n")
+    wait_for(page, "document.querySelector('.at .sentence').innerText.includes('granted')")
+    position = page.inner_text(".position")
+    page.click("button[name=next]")
+    wait_for(page, f"document.querySelector('.position').innerText !== '{position}'")
+    page.keyboard.press("End")
+    assert_step_visible(page, 11, of=11)
+
+    # The first answer arrives last, and must not replace the state of a later step.
+    wait_for_state(page, 11)
+    page.evaluate(DELAY_NEXT_ANSWER)
+    page.keyboard.press("Home")
+    page.evaluate("() => { window.first = refreshed; }")
+    for key in ["ArrowRight", "ArrowRight", "End", "ArrowLeft", "ArrowLeft"]:
+        page.keyboard.press(key)
+    assert_step_visible(page, 9, of=11)
+    wait_for_state(page, 9)
+    wait_for(page, "window.arrive")
+    page.evaluate("arrive(); first")
+    assert page.inner_text("#state h2") == "Everything after step 9"
+    assert "WIPE 0" in page.inner_text(".at .sentence")
+    assert page.evaluate("location.search") == "?at=9"
+
+    page.click(".step[data-step='3'] a")
+    assert_step_visible(page, 3, of=11)
+    page.fill(".slider", "9")
+    assert_step_visible(page, 9, of=11)
+    wait_for(page, "location.search === '?at=9'")
+
+    # Fork with another action. The original trace stays visible.
+    page.click("button[name=previous]")
+    assert_step_visible(page, 8, of=11)
+    wait_for_state(page, 8)
+    choices = enumerate(page.locator(".choices a").all_inner_texts(), 1)
+    page.keyboard.press(next(str(number) for number, text in choices if "one tick passes" in text))
+    assert_step_visible(page, 9, of=9)
+    assert "what if?" in page.inner_text("h1")
+    assert "WIPE 0" in page.inner_text(".origin")
+    screenshot(page, "fork")
+
+    # The URL alone restores the fork, also after navigating back.
+    address = page.evaluate("location.href")
+    page.go_back()
+    assert_step_visible(page, 8, of=11)
+    page.goto(address)
+    assert_step_visible(page, 9, of=9)
+
+
+def test_a_counterexample_is_shown_beside_its_repair(page, origin):
+    page.goto(f"{origin}/compare?a=s3-empty-restart/mutual-exclusion&b=s3-empty-restart-repaired")
+    assert "cannot happen there" in page.inner_text(".lead")
+    assert page.locator(".pair svg.rf").count() == 2
+    screenshot(page, "compare")
+
+
+def test_a_search_can_be_cancelled_and_the_tour_opened(page, origin):
+    page.goto(f"{origin}/run?scenario=v2-five-nodes")
+    page.click("form.run button")
+    wait_for(page, "document.querySelector('#progress[data-running=true]')")
+    wait_for(page, "Number(document.querySelector('[data-field=states]')?.innerText) > 1000")
+    screenshot(page, "search")
+    page.click("#progress button")
+    wait_for(page, "document.querySelector('#progress')?.innerText.includes('ended early: cancelled')")
+
+    page.goto(f"{origin}/tour")
+    page.click(".lesson li a")
+    assert_step_visible(page, 0, of=23)
+    assert "B's is lost" in page.inner_text(".sides .violated")
+    screenshot(page, "tour")
+
+
+def wait_for_state(page, step):
+    wait_for(page, f"document.querySelector('#state h2')?.innerText.endsWith('step {step}')")
