@@ -74,8 +74,7 @@ impl Counterexample {
         let file = folder.join(format!("{name}.json"));
         let text =
             std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-        let trace: Trace =
-            serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        let trace = Trace::from_json(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         let settings = trace.settings.unwrap_or_else(|| panic!("{}: no settings", file.display()));
         let action = |step: &crate::trace::Step| {
             let json = step.does.clone().unwrap_or_else(|| panic!("{name}, step {}: no action", step.number));

@@ -6,7 +6,7 @@ use redfence_proto::rejoin::Command;
 use redfence_proto::{ByNode, NodeId, Quorum, Request, Stand};
 
 use super::settings::{MAX_NUMBER, Settings};
-use crate::world::{self, Joiner, JoinerAction, Node, for_each_tied_order, hash_with};
+use crate::world::{self, Joiner, JoinerAction, Node, for_each_tied_order, hash_with, sort_by_digest};
 
 /// The number of bits that one epoch occupies in a set of votes.
 const BITS_PER_EPOCH: u64 = MAX_NUMBER as u64 + 1;
@@ -160,7 +160,7 @@ impl<const N: usize, const A: usize> State<N, A> {
     pub fn canonical(&self) -> u64 {
         let sort_key: [u64; A] = std::array::from_fn(|index| self.sort_key(index));
         let mut order: [usize; A] = std::array::from_fn(|index| index);
-        order.sort_unstable_by_key(|&index| sort_key[index]);
+        sort_by_digest(&mut order, &sort_key);
         let mut min = u64::MAX;
         for_each_tied_order(&mut order, 0, &sort_key, &mut |order| {
             min = min.min(self.hash_permuted(order, true))

@@ -37,8 +37,10 @@ enum RejoinState<const N: usize> {
     Ended,
 }
 
+// `inline(never)` lets all worlds with `N` nodes, also those of the tests, share one copy of the rejoin.
 impl<const N: usize> Joiner<N> {
     /// Creates a joiner that has not started.
+    #[inline(never)]
     pub fn new(task: JoinTask) -> Self {
         let (calls, stale) = ([const { None }; N], [const { Vec::new() }; N]);
         let mut inner = JoinerState { task, run: RejoinState::Idle, calls, stale, digests: (0, [0; N]) };
@@ -107,6 +109,7 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Starts the rejoin, which probes every listed node.
+    #[inline(never)]
     pub(crate) fn begin(&mut self, settings: &Settings) {
         let (config, task) = (settings.config(), self.task());
         let plan = Plan {
@@ -137,6 +140,7 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Crashes the joiner. The requests that it has sent may still arrive.
+    #[inline(never)]
     pub(crate) fn die(&mut self) {
         self.change(|inner| {
             for node in 0..N {
@@ -149,6 +153,7 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Takes one node's response.
+    #[inline(never)]
     pub(crate) fn receive(&mut self, settings: &Settings, node: usize, response: Response) {
         self.change(|inner| {
             inner.receive(node, response);
@@ -159,6 +164,7 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Times out the request to a node, which may still arrive.
+    #[inline(never)]
     pub(super) fn give_up(&mut self, settings: &Settings, node: usize) {
         self.repeat(node);
         self.receive(settings, node, Response::Failed);
@@ -170,12 +176,14 @@ impl<const N: usize> Joiner<N> {
     }
 
     /// Removes and returns the oldest abandoned or duplicate request to a node.
+    #[inline(never)]
     pub(crate) fn take_stale(&mut self, node: usize) -> Option<Command> {
         self.stale(node)?;
         Some(self.change(|inner| inner.stale[node].remove(0)))
     }
 
     /// Drops all requests to a node whose server has stopped, and fails the pending one.
+    #[inline(never)]
     pub(super) fn disconnect(&mut self, settings: &Settings, node: usize) {
         while self.take_stale(node).is_some() {}
         if self.call(node).is_some() {
@@ -232,6 +240,7 @@ impl<const N: usize> JoinerState<N> {
         (self.run, self.calls) = (RejoinState::Ended, [const { None }; N]);
     }
 
+    #[inline(never)]
     fn digest(&mut self) {
         let shared = hash_with(|h| {
             (self.task, std::mem::discriminant(&self.run)).hash(h);

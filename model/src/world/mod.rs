@@ -48,7 +48,7 @@ pub(crate) use sizes::{Position, start};
 pub(crate) use snapshot::{ClientSnapshot, Snapshot};
 pub use state::{App, Breaches, Client, Pace, Resource, State};
 pub use stateless::{LEASE, Lease, Stage, Stateless};
-pub(crate) use symmetry::for_each_tied_order;
+pub(crate) use symmetry::{for_each_tied_order, sort_by_digest};
 pub use takeover::Takeovers;
 
 /// The main model with `N` nodes and `C` clients.

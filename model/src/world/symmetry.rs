@@ -45,7 +45,7 @@ impl<const N: usize, const C: usize> State<N, C> {
         }
         let sort_key: [u64; C] = std::array::from_fn(|index| self.digests.sort_key(index));
         let mut order = identity;
-        order.sort_unstable_by_key(|&index| sort_key[index]);
+        sort_by_digest(&mut order, &sort_key);
         let mut min = u64::MAX;
         for_each_tied_order(&mut order, 0, &sort_key, &mut |order| {
             min = min.min(self.hash_permuted(order, true));
@@ -190,6 +190,11 @@ impl Node {
             word << bits | part
         })
     }
+}
+
+/// Sorts clients by their digests. It takes slices, so that the sort is compiled once for all sizes.
+pub(crate) fn sort_by_digest(order: &mut [usize], digests: &[u64]) {
+    order.sort_unstable_by_key(|&index| digests[index]);
 }
 
 /// Calls `visit` with every permutation of the sorted `order` that only reorders clients with equal digests.

@@ -103,8 +103,8 @@ fn every_model_is_listed_checked_and_traced() {
     for (model, name) in models.into_iter().zip(failures) {
         let checked = &json(&["check", name, "--json"])["scenarios"][0];
         assert_eq!(checked["model"], model);
-        let trace: redfence_model::trace::Trace =
-            serde_json::from_value(json(&["trace", name, "--json"])).expect("a trace");
+        let trace = redfence_model::trace::Trace::from_json(&json(&["trace", name, "--json"]).to_string())
+            .expect("a trace");
         assert_eq!(checked["properties"][0]["steps"], trace.steps.len(), "{name}");
         assert!(!trace.moment(trace.steps.len()).violated.is_empty(), "{name}");
     }

@@ -27,7 +27,7 @@ fn folder() -> PathBuf {
 
 /// Formats a trace as JSON that is indented by two levels at most, so that each step and message is one line.
 fn one_step_per_line(trace: &Trace) -> String {
-    let pretty = serde_json::to_string_pretty(trace).expect("JSON");
+    let pretty = trace.to_json().expect("JSON");
     let mut text = String::new();
     for line in pretty.lines() {
         let content = line.trim_start();
@@ -53,7 +53,7 @@ fn every_file_is_what_the_model_finds() {
         let trace = shortest(name, property);
         assert!(trace.steps.iter().all(|step| step.does.is_some()), "{name}: steps without their actions");
         let fresh = one_step_per_line(&trace);
-        assert_eq!(serde_json::from_str::<Trace>(&fresh).expect("JSON"), trace);
+        assert_eq!(Trace::from_json(&fresh).expect("JSON"), trace);
         let file = folder().join(format!("{name}-{property}.json"));
         if std::env::var_os("REDFENCE_UPDATE").is_some_and(|value| value == "1") {
             std::fs::create_dir_all(folder()).expect("the folder can be made");

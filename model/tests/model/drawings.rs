@@ -91,7 +91,7 @@ fn the_command_line_draws_the_same_picture_and_reports_an_unwritable_path() {
     let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("drawn.svg");
     let output = draw(file.to_str().expect("a plain path"));
     assert!(output.status.success());
-    let trace: Trace = serde_json::from_slice(&output.stdout).expect("one trace");
+    let trace = Trace::from_json(str::from_utf8(&output.stdout).expect("UTF-8")).expect("one trace");
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), svg(&trace, Options::default()));
     let unwritable = draw("/nowhere/at/all.svg");
     assert_eq!(unwritable.status.code(), Some(1));

@@ -18,7 +18,7 @@ fn open(name: &str) -> Trace {
     let file = path(name);
     let output = explore(&["draw", &file]);
     assert!(text(&output.stdout).contains("violated from step"), "{}", text(&output.stderr));
-    serde_json::from_str(&std::fs::read_to_string(file).expect("a fixture")).expect("a trace")
+    Trace::from_json(&std::fs::read_to_string(file).expect("a fixture")).expect("a trace")
 }
 
 #[test]
@@ -56,7 +56,8 @@ fn a_trace_of_0_3_0_or_later_loses_no_field() {
             let name = format!("{release}/{trace}");
             let released =
                 serde_json::from_slice(&std::fs::read(path(&name)).expect("a fixture")).expect("JSON");
-            assert_kept(&released, &serde_json::to_value(open(&name)).expect("JSON"), &name);
+            let current = open(&name).to_json().expect("JSON");
+            assert_kept(&released, &serde_json::from_str(&current).expect("JSON"), &name);
         }
     }
 }

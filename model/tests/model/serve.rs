@@ -177,7 +177,7 @@ fn the_front_page_links_to_the_semaphore_counterexample() {
 fn a_trace_can_be_exported() {
     let server = Server::start();
     let json = server.get_after_search("/trace/s3-empty-restart/mutual-exclusion/json");
-    let trace: redfence_model::trace::Trace = serde_json::from_str(&json.body).expect("a trace");
+    let trace = redfence_model::trace::Trace::from_json(&json.body).expect("a trace");
     assert_eq!(trace.steps.len(), 11);
     let path: Vec<String> = trace.path().expect("a path").iter().map(usize::to_string).collect();
     let again = server.get(&format!("/path/s3-empty-restart/json?steps={}", path.join(".")));

@@ -165,8 +165,8 @@ fn a_counterexample_cannot_be_completed_in_its_repair() {
 fn a_trace_survives_being_written_and_read() {
     let (_, trace) = shortest("fact4-fence-on-writes", Property::NoLostUpdate);
     assert_eq!(trace.schema, SCHEMA);
-    let text = serde_json::to_string(&trace).expect("text");
-    let read: Trace = serde_json::from_str(&text).expect("a trace");
+    let text = trace.to_json().expect("text");
+    let read = Trace::from_json(&text).expect("a trace");
     assert_eq!(read, trace);
 }
 

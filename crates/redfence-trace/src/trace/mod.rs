@@ -296,6 +296,16 @@ pub struct Message {
 }
 
 impl Trace {
+    /// Parses a trace. Calling `serde_json` directly would compile the parser again in each program.
+    pub fn from_json(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(text)
+    }
+
+    /// The trace as indented JSON.
+    pub fn to_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string_pretty(self)
+    }
+
     /// The state after this many steps.
     pub fn moment(&self, steps: usize) -> &Moment {
         match steps.checked_sub(1).and_then(|index| self.steps.get(index)) {

@@ -33,7 +33,7 @@ fn parse(text: &str) -> Result<Trace, String> {
             ));
         }
     }
-    let trace: Trace = serde_json::from_str(text).map_err(|error| format!("not a trace: {error}"))?;
+    let trace = Trace::from_json(text).map_err(|error| format!("not a trace: {error}"))?;
     check(&trace).map(|()| trace)
 }
 

@@ -21,7 +21,9 @@ pub(in super::super) fn response(selected: &SelectedTrace, export: Export) -> Re
         Export::Svg => ("image/svg+xml", "svg", svg(&selected.trace, Options::default())),
         Export::Html => ("text/html; charset=utf-8", "html", standalone_html(selected)),
         Export::Json => {
-            let text = serde_json::to_string_pretty(&selected.trace)
+            let text = selected
+                .trace
+                .to_json()
                 .map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
             ("application/json", "json", text)
         }
