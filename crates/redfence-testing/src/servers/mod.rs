@@ -9,6 +9,7 @@
 mod clock;
 mod cluster;
 mod etcd_server;
+mod initdb;
 mod member;
 mod members;
 mod pgbouncer;

@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 
 use tempfile::NamedTempFile;
 
-use super::postgres_server::{USER, chown_to_server, server_account};
+use super::initdb::USER;
+use super::postgres_server::{chown_to_server, server_account};
 use super::{KillOnDrop, Port, memory_folder, require_postgres};
 use crate::waiting::{DEADLINE, wait_until};
 

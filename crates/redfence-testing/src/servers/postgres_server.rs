@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -11,11 +11,10 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use super::initdb::{self, USER, expect_success};
 use super::reaper::{self, KillOnDrop};
 use super::{Certificates, Port, memory_folder};
 use crate::waiting::{DEADLINE, Deadline, wait_until};
-
-pub(super) const USER: &str = "tester";
 
 /// The only role that must log in with a password. A test creates it if it needs it.
 pub const LOCKED_USER: &str = "locked";
@@ -54,7 +53,7 @@ fn pgvector_binaries() -> Result<PathBuf, String> {
         conda.symlink_metadata().is_ok_and(|folder| folder.uid() == user).then(|| conda.join("bin"));
     let found =
         binaries().into_iter().chain(conda_binaries).find(|bin| bin.join("../lib/vector.so").exists());
-    found.ok_or_else(|| "there is no PostgreSQL with pgvector: scripts/test installs it".to_owned())
+    found.ok_or_else(|| "there is no PostgreSQL with pgvector: run scripts/test --install-only".to_owned())
 }
 
 /// The user and group IDs for the server if this process is root, because PostgreSQL refuses to run as root.
@@ -64,10 +63,10 @@ pub(super) fn server_account() -> Result<Option<(u32, u32)>, String> {
     }
     let users = std::fs::read_to_string("/etc/passwd").map_err(|error| format!("/etc/passwd: {error}"))?;
     let ids = users.lines().find_map(|line| {
-        let mut fields = line.strip_prefix("postgres:")?.split(':').skip(1);
+        let mut fields = line.strip_prefix("nobody:")?.split(':').skip(1);
         Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
     });
-    ids.map(Some).ok_or_else(|| "PostgreSQL does not run as root, and there is no user postgres".to_owned())
+    ids.map(Some).ok_or_else(|| "PostgreSQL does not run as root, and there is no user nobody".to_owned())
 }
 
 /// A running server.
@@ -139,12 +138,7 @@ impl PostgresServer {
     }
 
     fn initialized(server: Self) -> Self {
-        let output = server
-            .command("initdb")
-            .args(["-U", USER, "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
-            .arg(server.data_folder())
-            .output();
-        expect_success("initdb", &output.expect("initdb runs"));
+        initdb::create(server.command("initdb"), &server.data_folder());
         let rules = server.data_folder().join("pg_hba.conf");
         let default_rules = std::fs::read_to_string(&rules).expect("what initdb wrote");
         let rule = format!("host all {LOCKED_USER} all scram-sha-256\n{default_rules}");
@@ -373,9 +367,4 @@ pub(super) fn chown_to_server(folder: &Path) {
     if let Some((user, group)) = server_account().expect("a checked prerequisite") {
         std::os::unix::fs::chown(folder, Some(user), Some(group)).expect("the folder can be given away");
     }
-}
-
-fn expect_success(command: &str, output: &Output) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command} ends with {}: {stderr}", output.status);
 }
