@@ -75,7 +75,6 @@ fn seconds() -> u64 {
     needs = require_own_clock,
     within = Duration::from_secs(seconds() + 600)
 )]
-#[ignore = "long"]
 fn a_random_mix() {
     let seed = env_number("REDFENCE_CHAOS_SEED").unwrap_or(7);
     let seconds = seconds();

@@ -3,5 +3,4 @@
 mod documents;
 mod imports;
 mod layers;
-mod long_checks;
 mod rules;
