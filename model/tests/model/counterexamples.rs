@@ -1,6 +1,6 @@
 //! The committed counterexamples, which other suites replay, match what the model finds.
 //!
-//! `REDFENCE_UPDATE=1 cargo test -p redfence-model --test model counterexamples::` writes them anew; look
+//! `REDFENCE_UPDATE=1 scripts/test --test model counterexamples::` writes them anew; look
 //! at each before committing it. `tests/replay` drives them on real nodes.
 
 use std::path::{Path, PathBuf};

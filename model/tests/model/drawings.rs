@@ -1,4 +1,4 @@
-//! Drawings are compared with committed files. `REDFENCE_UPDATE=1 cargo test -p redfence-model
+//! Drawings are compared with committed files. `REDFENCE_UPDATE=1 scripts/test
 //! --test model drawings::` writes them anew; look at each before committing it.
 
 use std::path::PathBuf;

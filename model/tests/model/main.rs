@@ -1,7 +1,7 @@
 //! Integration tests of the model and of `explore`, other than the headline claims in `../claims`.
 //!
 //! They share one binary so that generic code is compiled and linked once. To run one module:
-//! `cargo test -p redfence-model --test model queue::`.
+//! `scripts/test --test model queue::`.
 
 mod by_stateright;
 mod server;

@@ -2,7 +2,7 @@
 //!
 //! These tests need no installed server. Those that do are in `services`, whose runner can ignore them.
 //!
-//! `words/*.trycmd` are snapshots of the output. `TRYCMD=overwrite cargo test -p redfence-cli --test cli`
+//! `words/*.trycmd` are snapshots of the output. `TRYCMD=overwrite scripts/test --test cli`
 //! rewrites them.
 
 use redfence_testing as support;

@@ -341,7 +341,7 @@ fn b94_a_command_is_gone_before_its_lock_can_pass_to_somebody_else() {
 }
 
 /// Measures 100 lock losses, for the figure in the manual:
-/// `cargo test -p redfence-cli --test cli -- --ignored --nocapture hundred`.
+/// `scripts/test --test cli -- --ignored --nocapture hundred`.
 #[test]
 #[ignore = "long: a measurement of two minutes"]
 fn the_command_stops_in_time_in_a_hundred_lock_losses() {

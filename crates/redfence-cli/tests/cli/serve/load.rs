@@ -1,6 +1,6 @@
 //! Many clients of one server.
 //!
-//! `REDFENCE_LOAD=full REDFENCE_BIN=target/release/redfence cargo test -p redfence-cli --test cli load -- --nocapture`
+//! `REDFENCE_LOAD=full REDFENCE_BIN=target/release/redfence scripts/test --test cli load -- --nocapture`
 //! makes the figures of `docs/performance.md`.
 
 use std::process::Command;
