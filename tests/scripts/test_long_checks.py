@@ -22,7 +22,8 @@ long_part two-1 b check two-1
 long_part two-2 b check two-2
 long_check named check named
 long_check both long_all named one
-long_choose "$@"
+long_parse "$@"
+long_choose
 [ -z "$long_listing" ] || { long_list; exit; }
 long_check_environment
 logs=$(mktemp -d -p .)

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from harness.programs import CHECKOUT
 
-UTILITIES = "awk bash cat cut dirname env grep mkdir mktemp rm sed tee touch true".split()
+UTILITIES = "awk bash cat cut dirname env fold grep mkdir mktemp rm sed tee touch true".split()
 
 
 class Machine:
@@ -56,6 +56,21 @@ def test_a_failed_test_fails_the_run(machine):
     done = machine.test()
     assert done.returncode == 1
     assert "== rust: FAILED" in done.stdout
+
+
+def test_a_filter_that_matches_no_test_is_an_error(machine):
+    machine.add("cargo", "echo running 0 tests")
+    assert machine.test("qiuck").returncode == 1
+    machine.add("cargo", "echo running 0 tests; echo running 1 test")
+    assert machine.test("one_seed").returncode == 0
+
+
+@pytest.mark.parametrize("command", ["long", "protocol", "--only"])
+def test_a_wrong_argument_is_refused_before_the_set_up(machine, command):
+    machine.add("apt-get")
+    machine.add("dpkg-deb")
+    assert machine.test(command, "nope").returncode == 2
+    assert not machine.called("apt-get")
 
 
 def test_nothing_is_skipped_if_every_program_is_required(machine):
