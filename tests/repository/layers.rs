@@ -28,7 +28,7 @@ fn no_library_or_binary_of_the_workspace_has_an_import_cycle() {
     for package in workspace["packages"].as_array().expect("packages") {
         let targets = package["targets"].as_array().expect("targets").iter();
         let roots: Vec<_> = targets
-            .filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin")
+            .filter(|target| matches!(target["kind"][0].as_str(), Some("lib" | "bin" | "proc-macro")))
             .map(|target| Path::new(target["src_path"].as_str().expect("a path")))
             .collect();
         assert!(!roots.is_empty(), "{} is not checked", package["name"]);

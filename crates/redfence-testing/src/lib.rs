@@ -14,6 +14,8 @@ pub mod call;
 #[cfg(feature = "servers")]
 mod child;
 #[cfg(feature = "servers")]
+mod live_test;
+#[cfg(feature = "servers")]
 pub mod log;
 #[cfg(feature = "servers")]
 mod prerequisites;
@@ -35,6 +37,8 @@ mod waiting;
 #[cfg(feature = "servers")]
 pub use child::ChildProcess;
 #[cfg(feature = "servers")]
+pub use live_test::{Live, TestOutcome, live_required, soak};
+#[cfg(feature = "servers")]
 pub use prerequisites::{
     require_feature, require_nothing, require_program, require_redis_7, require_redis_cli,
 };
@@ -45,7 +49,7 @@ pub use registry::Variant;
 #[cfg(feature = "servers")]
 pub use replay::CampaignReplay;
 #[cfg(feature = "servers")]
-pub use runner::{Live, TestOutcome, conclude_live, live_required, run_live, run_live_at_once, soak};
+pub use runner::{conclude_live, run_live, run_live_at_once};
 #[cfg(feature = "servers")]
 pub use servers::*;
 #[cfg(feature = "servers")]
