@@ -42,10 +42,13 @@ use redfence_testing::marks::Mark;
 use swarm::config::{ClockAccuracy, ExtensionMode, RunConfig, Strategy};
 use sweep::{Sweep, report};
 
-/// The number of seeds in a sweep, unless `REDFENCE_SIM_SEEDS` is set.
-const DEFAULT_SEEDS: u64 = 150;
+/// Whether this is the gate's build. Without optimization, a seed takes three times as long.
+const IN_GATE: bool = option_env!("REDFENCE_GATE").is_some();
 
-/// Coverage marks that a default sweep may miss. `scripted` has a test for each.
+/// The number of seeds in a sweep, unless `REDFENCE_SIM_SEEDS` is set.
+const DEFAULT_SEEDS: u64 = if IN_GATE { 150 } else { 20 };
+
+/// Coverage marks that the gate's sweep may miss. `scripted` has a test for each.
 const RARE_MARKS: [Mark; 1] = [Mark::QuorumGone];
 
 /// Regression seeds, each with the bug that it found. A seed belongs here only if it fails without the fix.
@@ -128,6 +131,9 @@ fn a_sweep_finds_nothing_wrong_and_reaches_every_coverage_mark() {
     let summary = if requested.is_some() { sweep.with_status_lines() } else { sweep }.run();
     eprintln!("{summary}");
     summary.assert_clean();
+    if !IN_GATE && requested.is_none() {
+        return; // Too few seeds to reach every mark.
+    }
     let mechanism_counts = [
         summary.rounds_by_owner_won,
         summary.leases_revoked,

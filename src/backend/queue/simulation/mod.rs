@@ -387,9 +387,11 @@ const REQUIRED_COVERAGE: [&str; 14] = [
 
 fn sweep<const SESSIONS: bool>() {
     let only = env_number("REDFENCE_SIM_SEED");
+    let in_gate = option_env!("REDFENCE_GATE").is_some();
+    let full_count = env_number("REDFENCE_SIM_SEEDS").or(in_gate.then_some(150));
     let seeds = match only {
         Some(seed) => seed..seed + 1,
-        None => 0..env_number("REDFENCE_SIM_SEEDS").unwrap_or(150),
+        None => 0..full_count.unwrap_or(20),
     };
     let (mut coverage_marks, mut failed, mut replayed) = (BTreeMap::<&str, u64>::new(), Vec::new(), 0);
     for seed in seeds.clone() {
@@ -411,7 +413,8 @@ fn sweep<const SESSIONS: bool>() {
     assert!(failed.is_empty(), "{} runs failed:\n{}", failed.len(), failed.join("\n"));
     let missing: Vec<&str> =
         REQUIRED_COVERAGE.into_iter().filter(|mark| !coverage_marks.contains_key(mark)).collect();
-    assert!(only.is_some() || missing.is_empty(), "never met: {missing:?}");
+    let is_sample = only.is_some() || full_count.is_none();
+    assert!(is_sample || missing.is_empty(), "never met: {missing:?}");
 }
 
 #[test]
