@@ -161,7 +161,9 @@ async fn sentinels_and_primary_are_reached_over_tls() {
 
 #[live(multi_thread)]
 async fn a_primary_or_sentinel_with_two_addresses_counts_as_one_server() {
-    let group = SentinelGroup::with(0, 3, &Options::new(), |sentinel| sentinel);
+    // Sentinel tries only the first address of `localhost`, which is `::1` on many systems.
+    let options = Options::new().config("bind", "127.0.0.1 -::1");
+    let group = SentinelGroup::with(0, 3, &options, |sentinel| sentinel);
     let (by_hostname, port) = (&group.sentinels[2], group.primary().addr().port().to_string());
     for setting in ["resolve-hostnames", "announce-hostnames"] {
         by_hostname.ask::<()>(&["SENTINEL", "CONFIG", "SET", setting, "yes"]);
