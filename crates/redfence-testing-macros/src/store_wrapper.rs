@@ -44,7 +44,8 @@ pub(crate) fn complete(options: Options, mut block: ItemImpl) -> syn::Result<Tok
 
 fn required_methods() -> [Signature; 6] {
     let in_library = std::env::var("CARGO_CRATE_NAME").is_ok_and(|name| name == "redfence");
-    let memory = if in_library { quote!(crate::memory) } else { quote!(::redfence::memory) };
+    let library = if in_library { quote!(crate) } else { quote!(::redfence) };
+    let memory = quote!(#library::memory);
     let methods = [
         (quote!(read(&self, key: &str, fence: Option<&#memory::Fence>)), quote!(#memory::Read<Vec<u8>>)),
         (quote!(write(&self, key: &str, change: #memory::Change<'_>)), quote!(#memory::Written<Vec<u8>>)),
