@@ -51,6 +51,17 @@ def test_what_is_missing_is_skipped_by_name_with_its_command(machine, installer)
     assert machine.called("sudo") + machine.called(installer) == []
 
 
+def test_chromium_is_found_under_another_name(machine):
+    assert "Chromium" in machine.test().stdout
+    machine.add("chromium-browser")
+    assert "Chromium" not in machine.test().stdout
+
+
+def test_the_chaos_report_comes_from_one_process(machine):
+    assert machine.test("--only", "rust", REDFENCE_CHAOS_JSON="report.json").returncode == 0
+    assert machine.called("cargo test")[-1].endswith("--test chaos")
+
+
 def test_a_failed_test_fails_the_run(machine):
     machine.add("cargo", '[ "$2" != run ]')
     done = machine.test()
