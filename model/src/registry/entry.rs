@@ -53,6 +53,9 @@ pub struct Entry {
     pub expect: Vec<Finding>,
     /// The exact number of states, where it is pinned.
     pub states: Option<u64>,
+    /// The condition in `docs/guarantees.md` that excludes the scenario's violations, by its anchor. Every
+    /// scenario with a violation needs one, unless it runs a [wrong rule](Self::has_wrong_rule).
+    pub condition: Option<&'static str>,
     pub(super) instance: ModelInstance,
 }
 
@@ -69,6 +72,11 @@ impl Entry {
             ModelInstance::Lock(scenario) => Some(scenario),
             ModelInstance::Other(_) => None,
         }
+    }
+
+    /// Whether a mutant is active, of the protocol crate or of the model itself.
+    pub fn has_wrong_rule(&self) -> bool {
+        self.mutant.is_some() || self.assumptions.iter().any(|(_, value)| value.contains(WRONG_RULE))
     }
 
     /// The configured model, for the checkers.
@@ -165,12 +173,18 @@ impl Entry {
             bounds: Vec::new(),
             expect,
             states: None,
+            condition: None,
             instance: ModelInstance::Other(Arc::new(system)),
         }
     }
 
     pub(super) fn with_states(self, states: u64) -> Self {
         Self { states: Some(states), ..self }
+    }
+
+    /// Names the [condition](Self::condition) that this scenario breaks.
+    pub(super) fn excluded_by(self, condition: &'static str) -> Self {
+        Self { condition: Some(condition), ..self }
     }
 }
 
@@ -186,12 +200,15 @@ impl From<Scenario> for Entry {
             bounds: scenario::bounds(&scenario.settings),
             expect: scenario.expect.iter().copied().map(Finding::from).collect(),
             states: scenario.states,
+            condition: None,
             instance: ModelInstance::Lock(Box::new(scenario)),
         }
     }
 }
 
+const WRONG_RULE: &str = "; wrong rule ";
+
 /// The text to append to a scenario's assumptions if one of the model's own mutants is active.
 pub(super) fn mutant_assumption(mutant: Option<impl std::fmt::Debug>) -> String {
-    mutant.map_or(String::new(), |mutant| format!("; wrong rule `{mutant:?}`"))
+    mutant.map_or(String::new(), |mutant| format!("{WRONG_RULE}`{mutant:?}`"))
 }

@@ -83,23 +83,28 @@ pub(super) fn writers() -> Vec<Entry> {
             ("writers-tokens-on-writes", "reads carry no token"),
             Settings { shown: &[ON_WRITES; 3], ..BASIC },
             4,
-        ),
+        )
+        .excluded_by("protected-writes"),
         loses(
             ("writers-repeated-token", "a token is issued twice"),
             Settings { tokens: &[1, 1, 2], ..BASIC },
             4,
-        ),
+        )
+        .excluded_by("ordered-tokens"),
         loses(
             ("writers-without-token", "B has no token, and the others send no version"),
             Settings { shown: &[FENCED, OPTIMISTIC, FENCED], ..BASIC },
             4,
-        ),
+        )
+        .excluded_by("upgraded-store-access"),
         loses(
             ("writers-abandoned-write", "a holder without versions does not wait for its write"),
             Settings { given_up: 1, ..BASIC },
             5,
-        ),
-        loses(("writers-eviction", "the store evicts the value"), Settings { forgets: 1, ..BASIC }, 5),
+        )
+        .excluded_by("sequential-holders"),
+        loses(("writers-eviction", "the store evicts the value"), Settings { forgets: 1, ..BASIC }, 5)
+            .excluded_by("durable-store"),
     ]
 }
 
@@ -159,7 +164,8 @@ pub(super) fn two_locks() -> Vec<Entry> {
             ("two-locks-unnamed-equal", "a token without a lock name equals that of another holder"),
             TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED_LOCKS },
             &[NO_LOST_UPDATE],
-        ),
+        )
+        .excluded_by("ordered-tokens"),
         two_locks_entry(
             ("two-locks-unnamed-apart", "tokens without a lock name count as those of a third lock"),
             TwoLocksModel { mutant: Some(Mutant::UnnamedIsALock), ..WITH_UNNAMED_LOCK },
