@@ -1,12 +1,14 @@
-"""How the runner talks to the servers and to the Rust program."""
+"""How the runner talks to the servers and to its programs."""
 
 import asyncio
 import itertools
 import json
 import ssl
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from subprocess import PIPE
+
+HELLO = {"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": {"name": "contract", "version": "1"}}
 
 
 @dataclass
@@ -50,8 +52,39 @@ class Api:
         return Response(int(status.split()[1]), dict(line.split(": ", 1) for line in lines), text)
 
 
+class McpSession:
+    """One connection to the MCP tools at /mcp."""
+
+    def __init__(self, api):
+        self.api = api
+        self.headers = {"accept": "application/json, text/event-stream"}
+        self.requests = 0
+
+    async def open(self):
+        self.headers["mcp-session-id"] = (await self.send("initialize", HELLO, id=0)).headers["mcp-session-id"]
+        await self.send("notifications/initialized", {})
+        return self
+
+    async def close(self):
+        await self.api.call("DELETE /mcp", "", self.headers)
+
+    async def send(self, method, params, **fields):
+        message = {"jsonrpc": "2.0", "method": method, "params": params, **fields}
+        return await self.api.call("POST /mcp", message, self.headers)
+
+    async def tool(self, name, **arguments):
+        self.requests += 1
+        response = await self.send("tools/call", {"name": name, "arguments": arguments}, id=self.requests)
+        if response.status == 404:
+            return {"code": "no session"}
+        messages = [line.removeprefix("data: ") for line in response.text.splitlines() if '"jsonrpc"' in line]
+        if not messages:
+            raise ConnectionError(response)
+        return json.loads(json.loads(messages[-1])["result"]["content"][0]["text"])
+
+
 class Program:
-    """A process of program/main.rs."""
+    """A process that answers requests as program/main.rs describes."""
 
     def __init__(self, process):
         self.process, self.pending, self.ids = process, {}, itertools.count()
@@ -72,8 +105,12 @@ class Program:
         self.pending[number] = {"event": on_event, "result": result.set_result}
         self.process.stdin.write(json.dumps({"id": number, "op": op, **fields}).encode() + b"\n")
         await asyncio.wait([result, self.reading], return_when=asyncio.FIRST_COMPLETED)
-        assert result.done(), f"the Rust program has ended: {self.reading}"
+        assert result.done(), f"the program has ended: {self.reading}"
         return result.result()
+
+    def kill(self):
+        with suppress(ProcessLookupError):
+            self.process.kill()
 
     async def _read(self):
         async for line in self.process.stdout:

@@ -5,6 +5,7 @@ import json
 import signal
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from subprocess import PIPE
 
 from channels import Api, Program
 from harness.programs import BINARY, require
@@ -18,15 +19,18 @@ TOKEN = "the-token-of-the-witness"
 
 
 @asynccontextmanager
-async def deploy(backend, route=None):
+async def deploy(backend, route=None, store=None):
+    """Without `store`, PostgreSQL is its own store, and the other back ends have one on Redis."""
     program = require_backend(backend)
+    if store == "postgres":
+        require_backend(store)
     if route == "haproxy":
         require("haproxy")
         require("openssl")
     async with AsyncExitStack() as stack:
         deployment = Deployment(backend, stack)
         try:
-            await asyncio.wait_for(deployment.start(program, route), 3 * LIMIT)
+            await asyncio.wait_for(deployment.start(program, route, store), 3 * LIMIT)
             yield deployment
         finally:
             print(deployment.rig.read("log")[-4000:])
@@ -40,9 +44,15 @@ class Deployment:
         self.environment = {"HOME": str(self.rig.folder)}
         self.tls, self.servers, self.in_outage = None, {}, False
 
-    async def start(self, program, route):
+    async def start(self, program, route, store):
         self.nodes = await self.stack.enter_async_context(Program.start(program, "backend", self.backend))
-        locks, self.store = await self.nodes.call("connect")
+        self.store_host = self.nodes
+        if store == "postgres" and self.backend != "postgres":
+            self.store_host = await self.stack.enter_async_context(Program.start(program, "backend", store))
+        locks, _ = await self.nodes.call("connect")
+        _, self.store = await self.store_host.call("connect")
+        if store == "sqlite":
+            self.store = f"sqlite:{self.rig.folder / 'memory.sqlite'}"
         self.options = [f"--{'nodes' if self.backend == 'redis' else 'backend'}={locks}", "--node-timeout=10s"]
         if self.backend == "redis":
             await self.command("init")
@@ -58,6 +68,13 @@ class Deployment:
     async def command(self, verb):
         process = self.rig.spawn(BINARY, verb, *self.options, **self.environment)
         assert await asyncio.to_thread(process.wait) == 0, verb
+
+    async def memory(self, *arguments, store=None):
+        """The exit code of `redfence memory`, and its output or else its error."""
+        command = [BINARY, "memory", f"--store={store or self.store}", "--json", *arguments]
+        process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE, env=self.environment)
+        output, error = await process.communicate()
+        return process.returncode, error if process.returncode else output
 
     async def serve(self, api, *options, binary=BINARY):
         command = [binary, "serve", f"--listen=127.0.0.1:{api.port}", f"--store={self.store}", "--tools=tasks"]
@@ -111,7 +128,18 @@ class Deployment:
     async def end_outage(self):
         self.in_outage = False
         await self.nodes.call("connect")
+        await self.store_host.call("connect")
         await _ready(self.witness)
+
+    async def cut_nodes(self, *nodes):
+        for node in nodes:
+            await self.nodes.call("cut-node", node=node)
+
+    async def cut_store(self):
+        await self.store_host.call("cut-store")
+
+    async def drop_store_replies(self):
+        await self.store_host.call("drop-store-replies")
 
     async def drop_connections(self):
         await self.nodes.call("reset")

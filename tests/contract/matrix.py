@@ -1,8 +1,9 @@
-"""Prints contract.toml as the matrix of docs/contract.md."""
+"""Prints contract.toml as the matrices of docs/contract.md."""
 
 from table import TABLE, cells
 
 COLUMNS = {"Rust": ["rust"], "HTTP": ["http"], "Python": ["python", "python-async"], "MCP": ["mcp"], "`run`": ["run"]}
+WAY_COLUMNS = {name: column for name, column in COLUMNS.items() if name != "`run`"} | {"`memory`": ["cli"]}
 
 # These reasons precede the matrix, instead of marking whole rows and columns.
 GENERAL = ["mcp-kinds", "run-kinds", "only-terms"]
@@ -16,9 +17,21 @@ def matrix():
         entries = [entry([cell for cell in row if cell.interface in column], notes) for column in COLUMNS.values()]
         rows.append([case["when"], case["then"], *entries])
     lines = [" ".join(TABLE["reasons"][why] for why in GENERAL), ""]
-    lines += [f"| {' | '.join(row)} |" for row in rows] + [""]
+    lines += [*map(line, rows), ""]
     lines += [f"{number}. {TABLE['reasons'][why]}" for number, why in enumerate(notes, 1)]
     return "\n".join(lines)
+
+
+def matrix_of_ways():
+    rows = [["Way", *WAY_COLUMNS], ["---"] * (1 + len(WAY_COLUMNS))]
+    for way in TABLE["ways"].values():
+        entries = ["Yes" if set(column) <= set(way["interfaces"]) else "" for column in WAY_COLUMNS.values()]
+        rows.append([way["what"], *entries])
+    return "\n".join(map(line, rows))
+
+
+def line(row):
+    return f"| {' | '.join(row)} |"
 
 
 def entry(group, notes):
@@ -31,4 +44,4 @@ def entry(group, notes):
 
 
 if __name__ == "__main__":
-    print(matrix())
+    print(matrix(), matrix_of_ways(), sep="\n\n")

@@ -22,6 +22,31 @@ class Cell:
         return f"{self.interface}.{self.kind}"
 
 
+@dataclass(frozen=True)
+class Way:
+    """One interface's form of a protected way to change a value."""
+
+    interface: str
+    name: str
+    lock: str | None = None
+    task: bool = False
+    reserves: bool = False
+    yields: bool = False
+
+    def __str__(self):
+        return f"{self.interface}.{self.name}"
+
+
+def ways():
+    """Each way's forms, by its name."""
+    return {name: [_way(name, row, each) for each in row["interfaces"]] for name, row in TABLE["ways"].items()}
+
+
+def _way(name, row, interface):
+    yields = interface in row.get("yields", [])
+    return Way(interface, name, row.get("lock"), row.get("task", False), row.get("reserves", False), yields)
+
+
 def cells(case, backend):
     return [_cell(TABLE["cases"][case], backend, each, kind) for each in TABLE["interfaces"] for kind in TABLE["kinds"]]
 

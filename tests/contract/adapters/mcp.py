@@ -1,41 +1,28 @@
 """The MCP tools at /mcp, with one session for each holder. The server chooses the TTL of a lock."""
 
 import asyncio
-import json
 from contextlib import suppress
+
+from channels import McpSession
 
 from .holder import Grant, Holder
 
-HELLO = {"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": {"name": "contract", "version": "1"}}
 FAILURES = {"lock_lost": "lost", "stale": "lost"}
 
 
 class McpHolder(Holder):
-    requests = version = 0
+    version = 0
     lost = False
 
-    async def send(self, method, params, **fields):
-        message = {"jsonrpc": "2.0", "method": method, "params": params, **fields}
-        return await self.deployment.api.call("POST /mcp", message, self.headers)
-
     async def tool(self, name, **arguments):
-        self.requests += 1
-        response = await self.send("tools/call", {"name": name, "arguments": arguments}, id=self.requests)
-        if response.status == 404:
-            self.lost = True
-            return {"code": "no session"}
-        messages = [line.removeprefix("data: ") for line in response.text.splitlines() if '"jsonrpc"' in line]
-        if not messages:
-            raise ConnectionError(response)
-        result = json.loads(json.loads(messages[-1])["result"]["content"][0]["text"])
+        result = await self.session.tool(name, **arguments)
+        self.lost |= result.get("code") == "no session"
         # Any result can report a loss, and only one does.
         self.lost |= any("lost" in each for each in result.get("locks_held", []) + result.get("claims_lost", []))
         return result
 
     async def hold(self):
-        self.headers = {"accept": "application/json, text/event-stream"}
-        self.headers["mcp-session-id"] = (await self.send("initialize", HELLO, id=0)).headers["mcp-session-id"]
-        await self.send("notifications/initialized", {})
+        self.session = await McpSession(self.deployment.api).open()
         try:
             return await (self.claim() if self.wanted.kind == "claim" else self.lock())
         except asyncio.CancelledError:
@@ -76,9 +63,9 @@ class McpHolder(Holder):
         working = self.grant is not None
         self.outcome.cancel()
         if working:
-            await self.deployment.api.call("DELETE /mcp", "", self.headers)
+            await self.session.close()
         else:
-            await self.send("notifications/cancelled", {"requestId": self.requests})
+            await self.session.send("notifications/cancelled", {"requestId": self.session.requests})
 
     async def read(self, key):
         result = await self.tool("memory_read", key=key, **self.lease)

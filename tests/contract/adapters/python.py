@@ -28,6 +28,23 @@ async def outcome(call, success=lambda result: result):
         return next(word for kind, word in FAILURES.items() if isinstance(error, kind))
 
 
+async def in_thread(function, *args, **keywords):
+    """Uses a daemon thread, so that a call that hangs fails only its cell."""
+    result = Future()
+    result.set_running_or_notify_cancel()
+
+    def run():
+        try:
+            result.set_result(function(*args, **keywords))
+        except KeyboardInterrupt:
+            result.set_result("cancelled")
+        except Exception as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(result)
+
+
 @cache
 def connect(deployment, cell):
     """The holders of one cell share a client."""
@@ -124,20 +141,7 @@ class BlockingHolder(PythonHolder):
         return connect(self.deployment, self.wanted.name)
 
     async def call(self, function, *args, **keywords):
-        """Uses a daemon thread, so that a call that hangs fails only its cell."""
-        result = Future()
-        result.set_running_or_notify_cancel()
-
-        def run():
-            try:
-                result.set_result(function(*args, **keywords))
-            except KeyboardInterrupt:
-                result.set_result("cancelled")
-            except Exception as error:
-                result.set_exception(error)
-
-        threading.Thread(target=run, daemon=True).start()
-        return await asyncio.wrap_future(result)
+        return await in_thread(function, *args, **keywords)
 
     def block(self):
         with self.scope() as held:

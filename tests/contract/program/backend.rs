@@ -45,7 +45,8 @@ pub(crate) fn serve(kind: &str) {
                 if kind == "postgres" { PostgresServer::start() } else { PostgresServer::durable() };
             let proxy = Proxy::to(database.addr());
             let url = PostgresServer::url_at(proxy.addr(), "postgres");
-            serve_with_proxies(&url, &url, &[proxy], |_| database.crash_and_restart());
+            let direct_store = PostgresServer::url_at(database.addr(), "postgres");
+            serve_with_proxies(&url, &url, &direct_store, &[proxy], |_| database.crash_and_restart());
         }
         "etcd" => {
             let cluster = EtcdCluster::start(1);
@@ -112,14 +113,29 @@ fn serve_with_redis_store(locks: &str, mut proxies: Vec<Proxy>, restart: impl Fn
     let proxy = Proxy::unwatched(&server);
     let store = proxy.url();
     proxies.push(proxy);
-    serve_with_proxies(locks, &store, &proxies, restart);
+    serve_with_proxies(locks, &store, &server.url(), &proxies, restart);
 }
 
-fn serve_with_proxies(locks: &str, store: &str, proxies: &[Proxy], restart: impl Fn(usize)) {
+/// The last proxy is that of the store, and `direct_store` bypasses it.
+fn serve_with_proxies(
+    locks: &str,
+    store: &str,
+    direct_store: &str,
+    proxies: &[Proxy],
+    restart: impl Fn(usize),
+) {
+    let store_proxy = proxies.last().expect("a proxy");
     for request in Request::all() {
         match request.text("op") {
             "connect" => proxies.iter().for_each(Proxy::pass),
             "cut" => proxies.iter().for_each(Proxy::cut),
+            "cut-node" => proxies[request.number("node") as usize].cut(),
+            "cut-store" => store_proxy.cut(),
+            "drop-store-replies" => store_proxy.drop_replies(),
+            "direct-store" => {
+                request.reply(direct_store);
+                continue;
+            }
             "reset" => proxies.iter().for_each(Proxy::reset),
             "restart" => restart(request.number("node") as usize),
             op => panic!("unknown operation {op}"),

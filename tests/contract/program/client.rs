@@ -1,4 +1,4 @@
-//! Holds leases through the library, on behalf of `adapters/rust.py`.
+//! Holds leases through the library, on behalf of `adapters/rust.py`, and passes requests on to the writers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 
 use crate::request::Request;
+use crate::writer::Writer;
 
 pub(crate) fn serve(locks: &str, store: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -20,7 +21,14 @@ pub(crate) fn serve(locks: &str, store: &str) {
     let store: StoreUrl = store.parse().expect("the URL of a store");
     let store = runtime.block_on(store.open("memory:")).expect("a store");
     let mut holders = BTreeMap::new();
+    let mut writers = BTreeMap::new();
     for request in Request::all() {
+        if let Some(number) = request.0["writer"].as_u64() {
+            let new = || Arc::new(Writer::new(locks.clone(), Arc::clone(&store)));
+            let writer = Arc::clone(writers.entry(number).or_insert_with(new));
+            runtime.spawn(async move { request.reply(writer.handle(&request).await) });
+            continue;
+        }
         let holder = Arc::clone(holders.entry(request.number("holder")).or_insert_with(|| {
             let access = Mutex::new(StoreAccess { store: Arc::clone(&store), fence: None, barrier: None });
             Arc::new(Holder { locks: locks.clone(), access, finish: Notify::new(), cancel: Notify::new() })

@@ -6,6 +6,7 @@
 mod backend;
 mod client;
 mod request;
+mod writer;
 
 fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();

@@ -1,0 +1,22 @@
+"""`redfence memory`."""
+
+import json
+
+from .writer import Writer
+
+# The exit code for a missing value, and for another version.
+MISMATCH = 1
+
+
+class CliWriter(Writer):
+    async def prepare(self):
+        pass
+
+    async def attempt(self):
+        code, output = await self.deployment.memory("get", self.key)
+        assert code in (0, MISMATCH), output
+        entry = json.loads(output) if code == 0 else {"text": None, "version": 0}
+        value = str(await self.compute(entry["text"]))
+        code, output = await self.deployment.memory("put", self.key, value, f"--if-version={entry['version']}")
+        assert code in (0, MISMATCH), output
+        return code == 0
