@@ -11,8 +11,11 @@ from pathlib import Path
 import httpx
 import pytest
 from harness.programs import BINARY, CHECKOUT
+from harness.servers import Backend
 from interfaces.program import Program
 from released.marks import since
+
+import redfence
 
 from .processes import HELD, LOST, Client, Node, lease, python_client, wait_until
 
@@ -157,15 +160,35 @@ def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
         assert claim_task(other).status_code == 204
 
 
-@pytest.fixture(params=["sqlite", "redis"])
-def servers(
-    request: pytest.FixtureRequest, clients: tuple[Client, Client], nodes: list[Node], tmp_path: Path
-) -> Iterator[tuple[httpx.Client, httpx.Client]]:
+@pytest.fixture(params=["sqlite", "redis", "postgres"])
+def store(request: pytest.FixtureRequest, nodes: list[Node], stack: ExitStack, tmp_path: Path) -> str:
+    if request.param == "postgres":
+        return str(Backend(stack, "postgres").store)
+    return nodes[0].url if request.param == "redis" else f"sqlite:{tmp_path / 'memory.sqlite'}"
+
+
+@pytest.fixture
+def servers(clients: tuple[Client, Client], store: str) -> Iterator[tuple[httpx.Client, httpx.Client]]:
     """A server of each release on one store, whose queue `jobs` has the task `report`."""
-    store = nodes[0].url if request.param == "redis" else f"sqlite:{tmp_path / 'memory.sqlite'}"
     with clients[0].serve(f"--store={store}") as one, clients[1].serve(f"--store={store}") as other:
         one.post("/v1/tasks/jobs", json={"task": "report", "payload": ""}).raise_for_status()
         yield one, other
+
+
+@pytest.fixture
+def old_server(
+    servers: tuple[httpx.Client, httpx.Client], clients: tuple[Client, Client], old: Client
+) -> httpx.Client:
+    return servers[clients.index(old)]
+
+
+@pytest.fixture
+def new_server(servers: tuple[httpx.Client, httpx.Client], old_server: httpx.Client) -> httpx.Client:
+    return servers[1 - servers.index(old_server)]
+
+
+def under_new_lease(http: httpx.Client, resource: str) -> dict[str, str]:
+    return {"redfence-lease": lease(http, resource).raise_for_status().json()["lease_id"]}
 
 
 def claim_task(http: httpx.Client, **fields: object) -> httpx.Response:
@@ -212,6 +235,98 @@ def test_a_backoff_is_respected_by_the_other_release(servers: tuple[httpx.Client
     assert claim_task(other, wait_ms=2000).status_code == 204
     assert claim_task(other, respect_backoff=True).status_code == 204
     assert claim_task(other).json()["number"] == 8
+
+
+@since("0.4.0")
+def test_a_holder_is_refused_after_an_update_through_the_old_server(
+    old_server: httpx.Client, new_server: httpx.Client
+) -> None:
+    old_server.put("/v1/memory/plan", content="draft").raise_for_status()
+    held = under_new_lease(new_server, "plan")
+    version = new_server.get("/v1/memory/plan", headers=held).raise_for_status().headers["etag"]
+    old_server.put("/v1/memory/plan", content="updated", headers={"if-match": version}).raise_for_status()
+
+    refusal = new_server.put("/v1/memory/plan", content="outdated", headers=held)
+    assert refusal.status_code == 409
+    assert (refusal.json()["code"], refusal.json()["reason"]) == ("fenced", "changed")
+    assert old_server.put("/v1/memory/plan", content="outdated", headers=held).status_code == 409
+    assert [http.get("/v1/memory/plan").text for http in (old_server, new_server)] == ["updated"] * 2
+
+
+# On SQLite, an old server's write does not advance the version that its lease has read.
+@pytest.mark.parametrize("store", ["redis", "postgres"], indirect=True)
+@since("0.4.0")
+def test_a_holder_is_not_refused_for_its_own_write_through_the_other_release(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    one, other = servers
+    one.put("/v1/memory/plan", content="draft").raise_for_status()
+    held = under_new_lease(one, "plan")
+    one.get("/v1/memory/plan", headers=held).raise_for_status()
+    for http, text in ((other, "first"), (one, "second")):
+        assert http.put("/v1/memory/plan", content=text, headers=held).status_code == 200, text
+    assert other.get("/v1/memory/plan").text == "second"
+
+
+@since("0.5.0")
+def test_results_that_were_refused_as_reserved_are_not_applied_by_the_old_server(
+    old_server: httpx.Client, new_server: httpx.Client
+) -> None:
+    new_server.put("/v1/memory/total", content="1").raise_for_status()
+    results = [{"key": "total", "value": "2", "expected_version": 1}]
+    body = {"task": "report", "number": claim_task(new_server).json()["number"], "results": results}
+
+    def complete(http: httpx.Client, idempotency_key: str) -> httpx.Response:
+        return http.post("/v1/tasks/jobs/results", json=body, headers={"idempotency-key": idempotency_key})
+
+    held = under_new_lease(new_server, "total")
+    new_server.get("/v1/memory/total", headers={**held, "redfence-reserve": "true"}).raise_for_status()
+    refusal = complete(new_server, "refused")
+    assert (refusal.status_code, refusal.json()["reason"]) == (412, "reserved")
+    new_server.delete(f"/v1/leases/{held['redfence-lease']}").raise_for_status()
+
+    assert complete(old_server, "refused").is_error
+    assert new_server.get("/v1/memory/total").text == "1"
+    assert new_server.get("/v1/tasks/jobs").json() == {"open": 1, "dead": 0}
+    # Only the idempotency key stood in the way.
+    assert complete(old_server, "new").status_code == 204
+    assert new_server.get("/v1/memory/total").text == "2"
+
+
+@since("0.4.0")
+def test_a_purged_name_keeps_its_max_attempts_under_the_claims_of_the_old_server(
+    old_server: httpx.Client, new_server: httpx.Client
+) -> None:
+    # Larger than the purged task's numbers, which are therefore no multiple of it.
+    max_attempts = 7
+    purged = {"task": "report", "number": claim_task(new_server).json()["number"]}
+    new_server.post("/v1/tasks/jobs/complete", json=purged).raise_for_status()
+    assert new_server.post("/v1/tasks/jobs/purge", json={"age_ms": 0}).raise_for_status().json()["purged"] == 1
+    task = {"task": "report", "payload": "", "max_attempts": max_attempts}
+    assert new_server.post("/v1/tasks/jobs", json=task).raise_for_status().json()["added"]
+
+    for attempt in range(max_attempts):
+        claim = claim_task(old_server)
+        assert claim.status_code == 200, attempt
+        number = claim.json()["number"]
+        assert number > purged["number"]
+        old_server.post("/v1/tasks/jobs/give-back", json={"task": "report", "number": number}).raise_for_status()
+    for http in (old_server, new_server):
+        assert claim_task(http).status_code == 204
+        assert http.get("/v1/tasks/jobs").json() == {"open": 0, "dead": 1}
+
+
+@since("0.4.0")
+def test_results_under_a_lease_are_unsupported_by_the_old_server(old: Client) -> None:
+    with old.serve() as http, redfence.Client(str(http.base_url)) as rf:
+        tasks = rf.tasks("jobs")
+        tasks.add("report")
+        claim = tasks.claim("worker", 300)
+        assert claim is not None
+        with rf.lock("report", ttl=300) as held, pytest.raises(redfence.Unsupported):
+            claim.complete({"report": "done"}, lease=held)
+        assert not rf.memory.read("report").exists
+        assert tasks.open_tasks() == 1
 
 
 UPDATING_CLIENT = """
