@@ -44,6 +44,7 @@ fn a_sweep_finds_mutants() {
 fn progress_runs_find_mutants() {
     for (name, symptom) in [
         ("same-generation", "are holders at the same time"),
+        ("lost-vote-is-restart", "are holders at the same time"),
         ("server-counts-twice", "although it was revoked"),
         ("resend-ignored", "is not granted"),
         ("conflict-without-owners", "is not granted"),

@@ -139,6 +139,7 @@ impl Exporter<'_> {
             LogEvent::Wiped => self.fault(*at, *host, "has lost its data"),
             LogEvent::DumpLoaded => self.fault(*at, *host, "has older data"),
             LogEvent::CopyOf(_) => self.fault(*at, *host, "starts as a copy"),
+            LogEvent::ReplicationIdChanged => self.fault(*at, *host, "has a new replication ID"),
             LogEvent::Evicted { lock, record } => {
                 let text = match (lock, record) {
                     (Some(_), true) => "drops a lock and its record",

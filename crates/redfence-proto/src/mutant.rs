@@ -289,6 +289,8 @@ mod list {
             /// A failed attempt is not released where it was refused, although a rejoin may have copied its
             /// key.
             RefusalSettles "refusal-settles";
+            /// An original that lost its vote without a restart counts as an old dump, and can be bootstrapped.
+            LostVoteIsRestart "lost-vote-is-restart";
         }
         /// Mutants of what a client remembers and reports.
         CLIENT {

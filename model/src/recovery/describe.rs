@@ -15,6 +15,7 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
     let mut clauses = vec![match action {
         Action::Client(client, action) => client_step(before, client, action),
         Action::Restart(node) => format!("server {node} restarts"),
+        Action::LoseVote(server) => format!("server {server} gets a new replication ID"),
         Action::Copy => format!("server {} is copied, and B uses the copy", before.servers.len() - 1),
         Action::Late { server, index } => {
             format!("a late {} arrives at server {server}", request(before.servers[server].late[index]))

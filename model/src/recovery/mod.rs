@@ -31,6 +31,8 @@ pub enum Action {
     Client(usize, ClientAction),
     /// This node restarts.
     Restart(usize),
+    /// This server loses its vote without a restart.
+    LoseVote(usize),
     /// A new server starts with the data of the last node.
     Copy,
     /// A request on an abandoned connection is executed.
@@ -178,6 +180,9 @@ impl Model for RecoveryModel {
         }
         let restarting = self.restarting.iter().copied().filter(|&node| state.may_restart(self, node));
         actions.extend(restarting.map(Action::Restart));
+        if state.budget.lost_votes > 0 {
+            actions.extend(state.voting_originals(self).into_iter().map(Action::LoseVote));
+        }
         for (server, contents) in state.servers.iter().enumerate() {
             actions.extend((0..contents.late.len()).map(|index| Action::Late { server, index }));
         }
@@ -190,6 +195,10 @@ impl Model for RecoveryModel {
             Action::Restart(node) => {
                 state.budget.restarts -= 1;
                 state.restart(self, node);
+            }
+            Action::LoseVote(server) => {
+                state.budget.lost_votes -= 1;
+                state.lose_vote(self, server);
             }
             Action::Copy => state.copy(self),
             Action::Late { server, index } => state.arrive_late(self, server, index),

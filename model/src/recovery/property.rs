@@ -18,14 +18,19 @@ pub(super) fn all(model: &RecoveryModel) -> Vec<Property<RecoveryModel>> {
     let (always, sometimes) = (Property::<RecoveryModel>::always, Property::<RecoveryModel>::sometimes);
     let is_safety = model.checks == CheckedProperties::Safety;
     let is_copied = matches!(model.network, Network::Copied { .. });
+    let is_moved = model.network == Network::Moved;
     let has_stragglers = model.network == Network::Partial || model.budget.overlaps > 0;
     let properties = [
         (is_safety, always("mutual-exclusion", is_exclusive)),
         (is_safety, always("token-order", |_, state| !state.token_order_violated)),
         (!is_safety, always("released-lock-granted", is_granted)),
         (matches!(model.checks, CheckedProperties::Epochs(_)), always("epochs-settle", is_within_bound)),
-        (is_safety, sometimes("both-acquire", |_, state| state.tokens.iter().all(Option::is_some))),
+        (
+            is_safety && !is_moved,
+            sometimes("both-acquire", |_, state| state.tokens.iter().all(Option::is_some)),
+        ),
         (is_copied, sometimes("copy-and-original-vote", both_vote)),
+        (model.budget.lost_votes > 0, sometimes("join-after-lost-votes", joins_after_lost_votes)),
         (has_stragglers, sometimes("catches-up", is_catching_up)),
         (model.checks == CheckedProperties::Release, sometimes("released-with-tombstones", has_tombstones)),
         (model.budget.resends > 0, sometimes("grant-outlasts-session", has_late_grant)),
@@ -64,6 +69,12 @@ pub(super) fn is_within_bound(model: &RecoveryModel, state: &State) -> bool {
 
 fn both_vote(model: &RecoveryModel, state: &State) -> bool {
     state.servers[model.nodes - 1..].iter().filter(|server| server.epoch().is_some()).count() == 2
+}
+
+/// Whether A runs a join while as many originals as the budget allows have lost their votes.
+fn joins_after_lost_votes(model: &RecoveryModel, state: &State) -> bool {
+    let lost_votes = state.servers.iter().filter(|server| server.same_process).count();
+    state.joins[0].is_some() && lost_votes == usize::from(model.budget.lost_votes)
 }
 
 fn is_catching_up(_: &RecoveryModel, state: &State) -> bool {

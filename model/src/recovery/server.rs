@@ -9,6 +9,8 @@ use redfence_proto::rejoin::{self, Command, Lineage, Response};
 pub(super) struct Server {
     pub(super) node: rejoin::Server,
     pub(super) lineage: Option<Lineage>,
+    /// The server has lost its vote without a restart, and has not rejoined since.
+    pub(super) same_process: bool,
     /// Requests on abandoned connections. Each can be executed at any time, and nobody reads its reply.
     pub(super) late: Vec<Operation>,
 }
@@ -33,6 +35,7 @@ impl Server {
         let response = self.node.execute(command, usize::MAX, mutants);
         if self.epoch().is_some() && self.epoch() != before {
             self.lineage = lineage;
+            self.same_process = false;
         }
         // End any quarantine at once. That is the worst case for safety, since leases in this model outlast
         // any quarantine.
@@ -42,9 +45,14 @@ impl Server {
 
     /// A new incarnation with the same data, after its handshake.
     pub(super) fn restarted(&self, mutants: Mutants) -> Self {
-        let mut server = Self { late: Vec::new(), ..self.clone() };
+        let mut server = Self { same_process: false, late: Vec::new(), ..self.clone() };
         server.node.state.restarted = true;
         server.execute(&Command::Probe, None, mutants);
         server
+    }
+
+    /// The same process with a new replication ID, after its handshake.
+    pub(super) fn with_new_replication_id(&self, mutants: Mutants) -> Self {
+        Self { same_process: true, late: self.late.clone(), ..self.restarted(mutants) }
     }
 }

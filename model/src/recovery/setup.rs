@@ -32,7 +32,7 @@ pub struct RecoveryModel {
     pub checks: CheckedProperties,
     /// Where the search begins.
     pub initial_state: InitialState,
-    /// The nodes that can restart.
+    /// The servers that can restart.
     pub restarting: &'static [usize],
     /// Whether a restart loses the node's data.
     pub wipes: bool,
@@ -56,6 +56,9 @@ pub enum Network {
         /// Whether both clients know the node by one address, as after a change in DNS.
         same_address: bool,
     },
+    /// Every node has moved to a copy under its address, each after the last had rejoined. B uses the copies,
+    /// and A the originals.
+    Moved,
 }
 
 /// The initial state.
@@ -101,6 +104,8 @@ pub struct Budget {
     /// Node restarts. A node may restart only while each client reaches a quorum of other voters. A copied
     /// node counts if its original server votes.
     pub restarts: u8,
+    /// Votes that the originals of copies lose without a restart, because Redis changes their replication ID.
+    pub lost_votes: u8,
     /// Grants and restorations that are sent twice.
     pub resends: u8,
     /// Requests of a session that time out, and can still arrive.
@@ -108,11 +113,13 @@ pub struct Budget {
 }
 
 impl RecoveryModel {
-    /// The server that a client reaches as this node. A copy is numbered after the nodes.
+    /// The server that a client reaches as this node. The second servers of nodes are numbered after the
+    /// nodes: a single copy, or the originals of a moved cluster.
     pub(super) fn server(&self, client: usize, node: usize) -> Option<usize> {
         match self.network {
             Network::Partial if node + client + 1 == self.nodes => None,
             Network::Copied { .. } if client == 1 && node + 1 == self.nodes => Some(self.nodes),
+            Network::Moved if client == 0 => Some(self.nodes + node),
             _ => Some(node),
         }
     }

@@ -49,8 +49,12 @@ impl State {
             tokens: [None; CLIENTS],
             token_order_violated: false,
         };
+        let has_moved = model.network == Network::Moved;
         let model = &RecoveryModel { network: Network::Complete, ..*model };
         state.join_at_once(model, 0);
+        if has_moved {
+            state.move_all(model);
+        }
         let (all, last) = (model.config().quorum.all(), model.nodes - 1);
         match model.initial_state {
             InitialState::Free => {}
@@ -71,6 +75,16 @@ impl State {
             }
         }
         Self { epoch_changes: 0, ..state }
+    }
+
+    /// Moves each node in turn to a copy, which B rejoins. The originals keep running.
+    fn move_all(&mut self, model: &RecoveryModel) {
+        for node in 0..model.nodes {
+            self.servers.push(self.servers[node].clone());
+            self.servers[node] = Hashed::new(self.servers[node].restarted(model.mutants));
+            self.join_at_once(model, 1);
+            assert!(self.servers[node].epoch().is_some(), "the copy of node {node} has rejoined");
+        }
     }
 
     /// Restarts the last node, and runs B's join until it has raised the first `count` nodes.
@@ -105,6 +119,18 @@ impl State {
         let server =
             if model.wipes { Server::default() } else { self.servers[node].restarted(model.mutants) };
         self.servers[node] = Hashed::new(server);
+        self.reset_epoch_changes();
+    }
+
+    /// The voters that can lose their vote without a restart: the servers that have a copy, or will get one.
+    pub(super) fn voting_originals(&self, model: &RecoveryModel) -> Vec<usize> {
+        let is_copied = |node: &usize| model.server(0, *node) != model.server(1, *node);
+        let originals = (0..model.nodes).filter(is_copied).filter_map(|node| model.server(0, node));
+        originals.filter(|server| self.servers[*server].epoch().is_some()).collect()
+    }
+
+    pub(super) fn lose_vote(&mut self, model: &RecoveryModel, server: usize) {
+        self.servers[server] = Hashed::new(self.servers[server].with_new_replication_id(model.mutants));
         self.reset_epoch_changes();
     }
 
@@ -285,7 +311,8 @@ impl State {
             self.epoch_changes += u8::from(std::mem::take(&mut join.counts_epoch_change));
         }
         if command == Command::Probe {
-            join.rejoin.learn(node, History { lineage: server.lineage.clone(), same_process: false });
+            let history = History { lineage: server.lineage.clone(), same_process: server.same_process };
+            join.rejoin.learn(node, history);
         }
         join.handle(model, client, node, response);
     }

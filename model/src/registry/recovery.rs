@@ -20,6 +20,7 @@ const EMPTY_BUDGET: Budget = Budget {
     joins: [0; 2],
     overlaps: 0,
     restarts: 0,
+    lost_votes: 0,
     resends: 0,
     timeouts: 0,
 };
@@ -37,7 +38,7 @@ const BASE: RecoveryModel = RecoveryModel {
 };
 
 pub(super) fn entries() -> Vec<Entry> {
-    [copies(), catching_up(), releases(), copied_attempts(), epochs()].concat()
+    [copies(), moves(), catching_up(), releases(), copied_attempts(), epochs()].concat()
 }
 
 fn copies() -> Vec<Entry> {
@@ -64,10 +65,50 @@ fn copies() -> Vec<Entry> {
             RecoveryModel { restarting: &[0], budget: Budget { restarts: 1, ..budget }, ..same_address },
         )
         .with_states(93_354),
+        long(
+            (
+                "copied-server-lost-vote",
+                "the original loses its vote without a restart, as when a replica attaches",
+            ),
+            RecoveryModel { budget: Budget { lost_votes: 1, ..budget }, ..same_address },
+        )
+        .with_states(96_643),
         mutant(
             ("m-same-generation", "a copy keeps the generation of its seat, and votes beside the original"),
             (copy_first, Mutant::SameGeneration),
             &[("mutual-exclusion", 17), ("token-order", 17)],
+        ),
+    ]
+}
+
+/// Scenarios of a client that reaches only the originals of a cluster that has moved.
+fn moves() -> Vec<Entry> {
+    let budget = Budget { attempts: [false, true], rival: Some(0), joins: [2, 0], ..EMPTY_BUDGET };
+    let lost_votes =
+        RecoveryModel { network: Network::Moved, budget: Budget { lost_votes: 3, ..budget }, ..BASE };
+    let restarted =
+        RecoveryModel { restarting: &[3, 4], budget: Budget { restarts: 2, ..budget }, ..lost_votes };
+    vec![
+        entry(
+            ("moved-nodes", "originals that lose their votes without a restart form no second cluster"),
+            lost_votes,
+        )
+        .with_states(11_928),
+        Entry {
+            expect: violations(&[("mutual-exclusion", 22), ("token-order", 22)]),
+            ..entry(
+                (
+                    "moved-nodes-restart",
+                    "originals that restart look like old dumps, and form a second cluster",
+                ),
+                restarted,
+            )
+        }
+        .excluded_by("stopped-originals"),
+        mutant(
+            ("m-lost-vote-is-restart", "originals without a vote are bootstrapped beside their copies"),
+            (lost_votes, Mutant::LostVoteIsRestart),
+            &[("mutual-exclusion", 21), ("token-order", 21)],
         ),
     ]
 }
@@ -220,8 +261,12 @@ fn long(title: Title, model: RecoveryModel) -> Entry {
     Entry { size: Size::Full, ..entry(title, model) }
 }
 
-/// A mutant's scenario. `violated` lists each violated property with the length of its shortest
-/// counterexample.
+/// Expects each of these properties to be violated, by a shortest counterexample of this length.
+fn violations(violated: &[(&'static str, usize)]) -> Vec<Finding> {
+    violated.iter().map(|&(property, steps)| Finding::violated(property, Some(steps))).collect()
+}
+
+/// A mutant's scenario, with its [`violations`].
 fn mutant(
     title: Title,
     (model, mutant): (RecoveryModel, Mutant),
@@ -229,17 +274,18 @@ fn mutant(
 ) -> Entry {
     Entry {
         mutant: Some(mutant.name()),
-        expect: violated.iter().map(|&(property, steps)| Finding::violated(property, Some(steps))).collect(),
+        expect: violations(violated),
         ..entry(title, RecoveryModel { mutants: Mutants::only(mutant), ..model })
     }
 }
 
 fn assumptions(model: &RecoveryModel) -> String {
-    let Budget { attempts, rival, joins, overlaps, restarts, resends, timeouts } = model.budget;
+    let Budget { attempts, rival, joins, overlaps, restarts, lost_votes, resends, timeouts } = model.budget;
     let facts = [
         (model.network == Network::Partial, "each client cannot reach a different node"),
         (model.network == Network::Copied { same_address: false }, "B uses a copy at another address"),
         (model.network == Network::Copied { same_address: true }, "B uses a copy at the same address"),
+        (model.network == Network::Moved, "every node has moved to a copy, and A uses the originals"),
         (model.checks != CheckedProperties::Safety, "keys never expire"),
         (model.initial_state == InitialState::Held, "A begins as the holder"),
         (
@@ -263,6 +309,7 @@ fn assumptions(model: &RecoveryModel) -> String {
         (joins[1], "joins by B"),
         (overlaps, "overlaps of joins"),
         (restarts, if model.restarting == [0] { "restarts of node 0" } else { "restarts" }),
+        (lost_votes, "votes lost without a restart"),
         (resends, "grants sent twice"),
         (timeouts, "timeouts"),
     ];

@@ -50,6 +50,7 @@ const SURVIVING_MUTANTS: &[(Mutant, &str)] = &[
     (Mutant::ConflictWithoutOwners, "a key may stay as long as it likes"),
     (Mutant::RefusalSettles, "a key may stay as long as it likes"),
     (Mutant::ResendIgnored, "a key may stay as long as it likes"),
+    (Mutant::LostVoteIsRestart, "the rules assume that no bootstrap relies on a server with a successor"),
 ];
 
 fn rules() -> Rules {

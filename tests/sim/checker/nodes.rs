@@ -34,6 +34,8 @@ struct NodeModel {
     dump: Keyspace,
     /// The node record belongs to an earlier incarnation of the server.
     restarted: bool,
+    /// Like `restarted`, but the connections stay open, so the node votes until its next handshake.
+    has_new_replication_id: bool,
     /// For a copied server: the first server of the same node.
     origin: Option<Host>,
     scripts: HashSet<Script>,
@@ -137,6 +139,7 @@ impl NodeChecker {
                 let (data, origin) = (data.clone(), origin.or(Some(*original)));
                 self.nodes.insert(*host, NodeModel { data, origin, restarted: true, ..NodeModel::default() });
             }
+            LogEvent::ReplicationIdChanged => node.has_new_replication_id = true,
             LogEvent::Crashed => {
                 node.expected.clear();
                 node.scripts.clear();
@@ -172,7 +175,10 @@ impl NodeModel {
             return None;
         }
         let operation = if let NodeCall::Operation(operation) = served.call { operation } else { HANDSHAKE };
-        let unchanged = (self.data.record, self.restarted);
+        let unchanged = (self.data.record, self.restarted, self.has_new_replication_id);
+        if includes_handshake(operation) {
+            self.restarted |= std::mem::take(&mut self.has_new_replication_id);
+        }
         let Ok(step) = self.execute(operation, served, mutants, findings) else {
             self.expected.insert(served.id, ExpectedReply::Error);
             return None;
@@ -182,7 +188,7 @@ impl NodeModel {
         let expected = match served.call {
             NodeCall::Operation(_) => encode_reply(&step),
             NodeCall::ReadOnlyHandshake => {
-                (self.data.record, self.restarted) = unchanged;
+                (self.data.record, self.restarted, self.has_new_replication_id) = unchanged;
                 encode_reply(&step)
             }
             NodeCall::Read { epoch, claimed, ref after }
@@ -295,6 +301,17 @@ impl ExpectedReply {
             _ => false,
         }
     }
+}
+
+/// Whether the operation is a handshake, or a step of a join, which begins with one.
+fn includes_handshake(operation: Operation) -> bool {
+    use Request::{Admit, Begin, Claim, Forget, Greet, Raise};
+    matches!(
+        operation,
+        Operation::Request(
+            Greet { .. } | Claim { .. } | Begin { .. } | Raise { .. } | Forget { .. } | Admit { .. }
+        )
+    )
 }
 
 fn int(number: u64) -> Frame {

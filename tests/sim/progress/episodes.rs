@@ -26,10 +26,14 @@ pub(crate) enum Episode {
     DifferentNodes,
     /// For a while, one of a client's addresses leads to another node's server (R29).
     Misroute,
+    /// Some nodes lose their votes without a restart, as during a backup.
+    LostVotes,
+    /// Every node moves to a promoted replica, and one host then reaches only the originals.
+    StaleHost,
 }
 
 impl Episode {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::SlowRelease,
         Self::ResentGrant,
         Self::Partition,
@@ -39,6 +43,8 @@ impl Episode {
         Self::FullRestart,
         Self::DifferentNodes,
         Self::Misroute,
+        Self::LostVotes,
+        Self::StaleHost,
     ];
 
     /// Restarts come late, because they spread a leftover key until it blocks its lock.
@@ -58,8 +64,15 @@ impl Episode {
         });
         episodes.extend((rng.u8(..5) == 0).then_some(Self::DifferentNodes));
         // Chosen without a draw, which would change the runs of pinned seeds.
-        if seed % 8 == 4 {
-            episodes.insert(0, Self::Misroute);
+        match seed % 16 {
+            4 | 12 => episodes.insert(0, Self::Misroute),
+            1 => {
+                // A node may be moved only while the others vote.
+                episodes.retain(|episode| !matches!(episode, Self::MoveOne | Self::MoveAll));
+                episodes.insert(0, Self::LostVotes);
+            }
+            7 => episodes = vec![Self::StaleHost],
+            _ => {}
         }
         episodes
     }
@@ -86,6 +99,8 @@ impl Episode {
                 }
             }
             Self::Misroute => misroute(deployment, &name, client, &nodes),
+            Self::LostVotes => lost_votes(deployment, &name, &nodes),
+            Self::StaleHost => moves::stale_host(deployment, &name, client, &nodes),
             Self::FullRestart => full_restart(deployment, &name),
             Self::DifferentNodes => different_nodes(deployment, &name, &nodes),
         }
@@ -183,6 +198,20 @@ fn misroute(deployment: &mut Deployment, name: &str, client: usize, nodes: &[usi
     deployment.harness.world.reset_connections(other);
     deployment.harness.run_for(SECOND / 10);
     deployment.repair_links();
+}
+
+fn lost_votes(deployment: &mut Deployment, name: &str, nodes: &[usize]) {
+    deployment.contend(name);
+    for node in &nodes[..deployment.rng.usize(1..=nodes.len())] {
+        deployment.run_up_to(SECOND / 2);
+        let server = deployment.servers[*node];
+        deployment.harness.world.change_replication_id(server);
+    }
+    // A new client begins with a handshake, so it notices at once.
+    let client = deployment.any_client();
+    deployment.redeploy(client);
+    deployment.generate_traffic(client);
+    deployment.run_up_to(SECOND);
 }
 
 fn full_restart(deployment: &mut Deployment, name: &str) {

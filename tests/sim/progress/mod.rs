@@ -115,6 +115,13 @@ fn rare_progress_runs() {
 }
 
 #[test]
+fn the_originals_of_a_moved_cluster_grant_nothing_to_a_stale_host() {
+    let run = run(7, Mutants::NONE);
+    assert!(run.totals.episodes.contains_key(&Episode::StaleHost));
+    assert_eq!(run.errors, Vec::<String>::new(), "{}", replay_command(7));
+}
+
+#[test]
 fn a_seed_determines_its_progress_run() {
     for seed in 0..3 {
         assert_eq!(run(seed, Mutants::NONE).hash, run(seed, Mutants::NONE).hash, "seed {seed}");

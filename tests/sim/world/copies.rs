@@ -1,5 +1,8 @@
 //! Servers that start from a copy of another's data, and the addresses that lead to them.
 
+use redfence_proto::scripts::NODE_RECORD;
+use redfence_testing::resp::Frame;
+
 use super::log::LogEvent;
 use super::{Host, PORT, World, node_millis};
 
@@ -13,6 +16,18 @@ impl World {
         self.log.add(Host::Node(copy), LogEvent::CopyOf(original));
         self.nodes[usize::from(copy)].restart_from(&data).expect("a node in memory");
         copy
+    }
+
+    /// Has the effect of attaching a replica: the server keeps running, and loses its vote at its next
+    /// handshake. An embedded node keeps its replication ID, so this changes the one in its node record.
+    pub(crate) fn change_replication_id(&mut self, index: u8) {
+        let Frame::Bulk(recorded) = self.command(index, &["HGET", NODE_RECORD, "incarnation"]) else {
+            return;
+        };
+        let changed = format!("{}0", String::from_utf8_lossy(&recorded));
+        self.command(index, &["HSET", NODE_RECORD, "incarnation", &changed]);
+        self.log.add(Host::Node(index), LogEvent::ReplicationIdChanged);
+        self.votes.record_loss_of_vote(index, false);
     }
 
     /// A worker's new connections to this address reach that server. Open connections are unaffected.

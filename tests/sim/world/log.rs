@@ -47,6 +47,8 @@ pub(crate) enum LogEvent {
     DumpLoaded,
     /// A new server starts with the current data of this one.
     CopyOf(Host),
+    /// A running server has a new replication ID, which its next handshake notices.
+    ReplicationIdChanged,
     /// A node has read a member of a batch, and declined to execute it.
     Declined(Box<ServedRequest>),
     /// A node has read a protocol request, or has replied to it.
@@ -262,6 +264,7 @@ impl fmt::Display for LogEntry {
             LogEvent::DumpSaved(_) => f.write_str("its data are copied"),
             LogEvent::DumpLoaded => f.write_str("! has older data"),
             LogEvent::CopyOf(original) => write!(f, "! starts as a copy of {original}"),
+            LogEvent::ReplicationIdChanged => f.write_str("! has a new replication ID"),
             LogEvent::Served(served) => write!(f, "{served}"),
             LogEvent::Declined(served) => write!(f, "{served}, and declines it"),
             LogEvent::ClockRead(millis) => {

@@ -28,7 +28,7 @@ pub(super) struct Roster {
     pub(super) displaced: NodeSet,
     /// Servers that return to their seat with an older generation.
     pub(super) outdated: NodeSet,
-    /// The outdated servers that were still voting after a successor was admitted at the same address.
+    /// The outdated servers that were still running after a successor was admitted at the same address.
     pub(super) superseded: NodeSet,
     /// The outdated servers, other than superseded ones, whose seat is now recorded at another address.
     pub(super) moved: NodeSet,
@@ -49,7 +49,12 @@ struct ProbedServer<'a> {
 
 impl Roster {
     /// Assigns the seats. If `address_digests` is empty, membership is not tracked.
-    pub(super) fn of(probes: &[Option<Probe>], address_digests: &[u64], same_process: NodeSet) -> Self {
+    pub(super) fn of(
+        probes: &[Option<Probe>],
+        address_digests: &[u64],
+        same_process: NodeSet,
+        mutants: Mutants,
+    ) -> Self {
         let clusters = || probes.iter().flatten().filter_map(|probe| Some(probe.record.terms?.cluster));
         // Assign no seats if the nodes belong to different clusters, because the join refuses them anyway.
         if address_digests.len() != probes.len() || clusters().min() != clusters().max() {
@@ -88,7 +93,7 @@ impl Roster {
                 server.node,
             )
         });
-        servers.iter().for_each(|server| roster.assign_seat(server, &held));
+        servers.iter().for_each(|server| roster.assign_seat(server, &held, mutants));
         roster
     }
 
@@ -145,7 +150,7 @@ impl Roster {
 
     /// Finds a seat for a server without the latest generation, or marks it as replaced. `held` marks the
     /// seats whose latest servers have responded.
-    fn assign_seat(&mut self, server: &ProbedServer<'_>, held: &[bool]) {
+    fn assign_seat(&mut self, server: &ProbedServer<'_>, held: &[bool], mutants: Mutants) {
         let &ProbedServer { node, probe, address_digest, own, .. } = server;
         // The server joined the cluster before seats were recorded.
         let predates_seats = !is_new(probe)
@@ -179,7 +184,11 @@ impl Roster {
         if server.has_vacated() && latest.is_recent(probe.time) {
             self.deferred.insert(node);
         }
-        if server.votes() || server.has_vacated() {
+        // Attaching a replica costs an original its vote, so it rarely has one. A claimed server is exempt:
+        // the newer generation may be its own, from a join that has not admitted it yet.
+        let has_kept_running =
+            server.is_same_process && probe.record.joining.is_none() && !mutated!(mutants, LostVoteIsRestart);
+        if server.votes() || server.has_vacated() || has_kept_running {
             self.superseded.insert(node);
         } else if latest.place != address_digest && latest.place != own.place {
             self.moved.insert(node);

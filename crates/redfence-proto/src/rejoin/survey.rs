@@ -55,7 +55,7 @@ impl Survey {
     ) -> Self {
         let same_process =
             histories.iter().filter(|(_, history)| history.same_process).map(|(node, _)| *node).collect();
-        let mut roster = Roster::of(&probes, &settings.places, same_process);
+        let mut roster = Roster::of(&probes, &settings.places, same_process, settings.plan.mutants);
         if mutated!(settings.plan.mutants, ReplacedNodeRaised) {
             roster.replaced = NodeSet::EMPTY;
         }
@@ -129,7 +129,7 @@ impl Survey {
         self.roster.replaced
     }
 
-    /// The servers that have voted beside another server of their seat, under the same address.
+    /// The servers that have run beside a later server of their seat, under the same address.
     pub fn superseded(&self) -> NodeSet {
         self.roster.superseded
     }

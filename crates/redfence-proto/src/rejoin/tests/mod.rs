@@ -9,7 +9,7 @@ mod roster;
 
 use core::time::Duration;
 
-use super::{Command, DEFAULT_CAP, Response, Server, Settings, Survey};
+use super::{Command, DEFAULT_CAP, History, Response, Server, Settings, Survey};
 use crate as proto;
 use crate::join::{JoinOutcome, Start, Step};
 use crate::mutant::Mutants;
@@ -34,6 +34,8 @@ struct Cluster {
     settings: Settings,
     /// The nodes that fail every command.
     down: NodeSet,
+    /// The nodes that have lost their vote without a restart. Each run learns of them.
+    same_process: NodeSet,
     page: usize,
     /// The copy progress and the clock that every probe reports.
     progress: u64,
@@ -47,7 +49,8 @@ impl Cluster {
     fn empty(size: usize) -> Self {
         let settings = pump::settings(size, 10);
         let (nodes, down, now) = (vec![Server::default(); size], NodeSet::EMPTY, Timestamp::ORIGIN);
-        Self { nodes, settings, down, page: 100, progress: 0, time: 0, now, log: Vec::new() }
+        let same_process = NodeSet::EMPTY;
+        Self { nodes, settings, down, same_process, page: 100, progress: 0, time: 0, now, log: Vec::new() }
     }
 
     fn voting(size: usize) -> Self {
@@ -72,6 +75,12 @@ impl Cluster {
 
     fn restart_all(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.state.restarted = true);
+    }
+
+    /// Changes a node's replication ID, as attaching a replica does.
+    fn lose_vote(&mut self, node: usize) {
+        self.nodes[node].state.restarted = true;
+        self.same_process.insert(NodeId::new(node));
     }
 
     fn lock(&self, node: usize) -> Option<(Owner, u64)> {
@@ -135,6 +144,14 @@ impl Cluster {
         self.settings.plan.epoch += 1;
         let mut pump = Pump::<5>::new(self.settings.clone(), self.now);
         for _ in 0..10_000 {
+            // An admission ends the record of a lost vote.
+            let votes = |node: &Server| node.state.record.epoch.is_some() && !node.state.restarted;
+            self.same_process =
+                self.same_process.iter().filter(|node| !votes(&self.nodes[node.index()])).collect();
+            for (node, _) in pump.commands().into_iter().filter(|(_, command)| *command == Command::Probe) {
+                let same_process = self.same_process.contains(node);
+                pump.rejoin.learn(node, History { lineage: None, same_process });
+            }
             match pump.step {
                 Step::Done(outcome) => return outcome,
                 Step::Wait(_) => {

@@ -306,6 +306,27 @@ fn the_originals_of_a_majority_are_bootstrapped_only_by_an_operator() {
 }
 
 #[test]
+fn originals_that_lost_their_votes_without_a_restart_form_no_second_cluster() {
+    let mut cluster = Cluster::voting(3);
+    let originals = [0, 1, 2].map(|node| copy(&mut cluster, node, 100 + node as u64).0);
+    cluster.nodes = originals.into();
+    (0..3).for_each(|node| cluster.lose_vote(node));
+    cluster.settings.plan.start = Start::UnlessLost;
+    assert_eq!([cluster.run(), cluster.run()], [JoinOutcome::Replaced { at: set(&[0, 1]) }; 2]);
+    assert!((0..3).all(|node| cluster.epoch(node).is_none()));
+}
+
+#[test]
+fn an_interrupted_run_needs_no_operator_after_votes_were_lost_without_a_restart() {
+    for count in 1..=3 {
+        let mut start = Cluster { time: 1 << 50, ..Cluster::voting(3) };
+        start.settings.plan.start = Start::UnlessLost;
+        (0..count).for_each(|node| start.lose_vote(node));
+        interrupted(&start).for_each(|mut cluster| assert_all_seated(&mut cluster));
+    }
+}
+
+#[test]
 fn a_dump_of_an_older_generation_rejoins_under_another_spelling() {
     for mut cluster in [Cluster::voting(3), without_roster(3)] {
         let mut dump = copy(&mut cluster, 2, 200);
