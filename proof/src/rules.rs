@@ -136,7 +136,8 @@ enum Change {
 pub struct Rules {
     pub(crate) sorts: Vec<Sort>,
     pub(crate) fixed: Vec<Symbol>,
-    pub(crate) axioms: Vec<Claim>,
+    /// What the proof assumes about the fixed functions.
+    pub axioms: Vec<Claim>,
     pub(crate) state: Vec<Symbol>,
     pub(crate) parameters: Vec<Symbol>,
     pub(crate) definitions: Vec<Definition>,

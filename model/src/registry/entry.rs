@@ -53,9 +53,9 @@ pub struct Entry {
     pub expect: Vec<Finding>,
     /// The exact number of states, where it is pinned.
     pub states: Option<u64>,
-    /// The condition in `docs/guarantees.md` that excludes the scenario's violations, by its anchor. Every
-    /// scenario with a violation needs one, unless it runs a [wrong rule](Self::has_wrong_rule).
-    pub condition: Option<&'static str>,
+    /// The conditions in `docs/guarantees.md` that the scenario breaks, by their anchors. Each violation needs
+    /// a condition of its guarantee, unless the scenario runs a [wrong rule](Self::has_wrong_rule).
+    pub conditions: Vec<&'static str>,
     pub(super) instance: ModelInstance,
 }
 
@@ -76,7 +76,9 @@ impl Entry {
 
     /// Whether a mutant is active, of the protocol crate or of the model itself.
     pub fn has_wrong_rule(&self) -> bool {
-        self.mutant.is_some() || self.assumptions.iter().any(|(_, value)| value.contains(WRONG_RULE))
+        self.mutant.is_some()
+            || self.scenario().is_some_and(Scenario::has_wrong_rule)
+            || self.assumptions.iter().any(|(_, value)| value.contains(WRONG_RULE))
     }
 
     /// The configured model, for the checkers.
@@ -173,7 +175,7 @@ impl Entry {
             bounds: Vec::new(),
             expect,
             states: None,
-            condition: None,
+            conditions: Vec::new(),
             instance: ModelInstance::Other(Arc::new(system)),
         }
     }
@@ -182,9 +184,10 @@ impl Entry {
         Self { states: Some(states), ..self }
     }
 
-    /// Names the [condition](Self::condition) that this scenario breaks.
-    pub(super) fn excluded_by(self, condition: &'static str) -> Self {
-        Self { condition: Some(condition), ..self }
+    /// Adds a [condition](Self::conditions) that this scenario breaks.
+    pub(super) fn excluded_by(mut self, condition: &'static str) -> Self {
+        self.conditions.push(condition);
+        self
     }
 }
 
@@ -200,7 +203,7 @@ impl From<Scenario> for Entry {
             bounds: scenario::bounds(&scenario.settings),
             expect: scenario.expect.iter().copied().map(Finding::from).collect(),
             states: scenario.states,
-            condition: None,
+            conditions: scenario.conditions.clone(),
             instance: ModelInstance::Lock(Box::new(scenario)),
         }
     }

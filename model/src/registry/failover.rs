@@ -2,7 +2,7 @@
 
 use redfence_proto::replication::Wait;
 
-use super::entry::{Entry, Model};
+use super::entry::{Entry, Model, mutant_assumption};
 use super::finding::Finding;
 use super::search::adapt;
 use crate::failover::{FailoverModel, Sight, describe};
@@ -44,12 +44,15 @@ pub(super) fn entries() -> Vec<Entry> {
             NO_WAIT,
             &[EXCLUSION, TOKEN_ORDER],
         )
+        .excluded_by("awaited-replicas")
         .with_states(10_450),
         entry(
             ("failover-no-wait-shared", "the same with the value in the failing servers: an update is lost"),
             with_shared_store(NO_WAIT),
             &[EXCLUSION, TOKEN_ORDER, NO_LOST_UPDATE],
         )
+        .excluded_by("awaited-replicas")
+        .excluded_by("durable-store")
         .with_states(30_433),
         entry(("failover-wait-all", "waiting for all replicas is safe while they keep up"), WAIT_ALL, &[])
             .with_states(7_999),
@@ -64,6 +67,7 @@ pub(super) fn entries() -> Vec<Entry> {
             LAGGING,
             &[EXCLUSION, TOKEN_ORDER],
         )
+        .excluded_by("awaited-replicas")
         .with_states(30_015),
         entry(
             (
@@ -73,6 +77,8 @@ pub(super) fn entries() -> Vec<Entry> {
             with_shared_store(LAGGING),
             &[EXCLUSION, TOKEN_ORDER, NO_LOST_UPDATE],
         )
+        .excluded_by("awaited-replicas")
+        .excluded_by("durable-store")
         .with_states(92_331),
         entry(
             (
@@ -99,12 +105,16 @@ pub(super) fn entries() -> Vec<Entry> {
             ("failover-unseen", "clients cannot tell the new primary from the old one: a token repeats"),
             FailoverModel { sight: Sight::Nothing, ..NO_WAIT },
             &[EXCLUSION, "unique-tokens", TOKEN_ORDER, NO_LOST_UPDATE],
-        ),
+        )
+        .excluded_by("awaited-replicas")
+        .excluded_by("detected-restarts")
+        .excluded_by("ordered-tokens"),
         entry(
             ("failover-unseen-clock", "the same with tokens above the server's clock: they stay in order"),
             FailoverModel { sight: Sight::ClockBound, ..NO_WAIT },
             &[EXCLUSION],
         )
+        .excluded_by("awaited-replicas")
         .with_states(13_991),
     ]
 }
@@ -125,5 +135,8 @@ fn entry(title: (&'static str, &'static str), model: FailoverModel, violated: &[
     };
     let store = if model.shared_store { "the value is in the same servers" } else { "a separate store" };
     let lag = if model.replica_can_lag { "; the replica can be left behind" } else { "" };
-    Entry::new(FAILOVER, title, format!("2 clients; replicas awaited: {wait}; {store}{lag}"), system, expect)
+    let mutant_note =
+        mutant_assumption(model.skips_confirmation.then_some(format_args!("SkipsConfirmation")));
+    let assumptions_text = format!("2 clients; replicas awaited: {wait}; {store}{lag}{mutant_note}");
+    Entry::new(FAILOVER, title, assumptions_text, system, expect)
 }

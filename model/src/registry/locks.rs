@@ -1,6 +1,6 @@
 //! Scenarios of arbitrary clients and of the semaphore.
 
-use super::entry::{Entry, Model};
+use super::entry::{Entry, Model, mutant_assumption};
 use super::finding::Finding;
 use super::search::{DescribedSystem, adapt};
 use crate::check::Specification;
@@ -31,7 +31,13 @@ pub(super) fn any_client() -> Vec<Entry> {
             steps => vec![Finding::violated("token-order", steps)],
         };
         let Settings { max, wipes, .. } = settings;
-        let assumptions_text = format!("3 nodes, 2 attempts, counters up to {max}; wipes: {wipes}");
+        // The shipped protocol rejoins a wiped node, and never takes its counter from a clock alone.
+        let mutant_note = match settings.rejoin {
+            Rejoin::Clock(clock) => mutant_assumption(Some(clock)),
+            _ => mutant_assumption(Some(settings.rule).filter(|rule| *rule != Rule::Shipped)),
+        };
+        let assumptions_text =
+            format!("3 nodes, 2 attempts, counters up to {max}; wipes: {wipes}{mutant_note}");
         Entry::new(ANY_CLIENT, title, assumptions_text, system, expect)
     };
     let rejoin = Rejoin::Joined { tasks: JOINER, snapshots: false, twice: Twice::Never };
@@ -121,7 +127,7 @@ pub(super) fn semaphores() -> Vec<Entry> {
         Entry::new(
             SEMAPHORE,
             ("semaphore-counting", "each node counts its holders: three clients have a majority each"),
-            assumptions_text(),
+            assumptions_text() + &mutant_assumption(Some(Design::Counting)),
             system(Design::Counting),
             vec![Finding::violated(AT_MOST_K, Some(6))],
         ),

@@ -5,7 +5,7 @@
 use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Liveness, WaitMode};
 
-use super::entry::{Entry, QUEUE};
+use super::entry::{Entry, QUEUE, mutant_assumption};
 use super::finding::Finding;
 use super::search::DescribedSystem;
 use crate::queue::Property::{
@@ -31,8 +31,6 @@ fn assumptions(settings: &Settings) -> String {
     note(settings.extend, "holders extend".into());
     note(settings.give_up, "callers give up".into());
     note(early > 0, format!("queue entries expire up to {early} early"));
-    note(!settings.polls, "waiters do not poll".into());
-    note(!settings.looks, "waiters do not recheck the queue when a watch fires".into());
     let counts = [
         (faults.unanswered, "unanswered request"),
         (faults.removals, "queue entry removed"),
@@ -44,7 +42,9 @@ fn assumptions(settings: &Settings) -> String {
     for (count, what) in counts {
         note(count > 0, format!("{what}: {count}"));
     }
-    words.join("; ")
+    let no_polling = mutant_assumption((!settings.polls).then_some(format_args!("NoPolling")));
+    let watch_believed = mutant_assumption((!settings.looks).then_some(format_args!("WatchBelieved")));
+    words.join("; ") + &no_polling + &watch_believed
 }
 
 const fn holds(property: Property) -> Finding {
@@ -233,21 +233,24 @@ fn beyond_assumptions() -> Vec<Entry> {
             faults(Settings { horizon: 4, ..BASIC }, Faults { slow: 2, ..NONE }),
             415_183,
             safe_except(&[violated(MutualExclusion, 10)], &[]),
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "q12-early-end-beyond",
             "queue entries expire earlier than the drift allowance covers: two holders; tokens stay in order",
             Settings { early: 2, ..BASIC },
             443_480,
             safe_except(&[violated(MutualExclusion, 8)], &[]),
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "q13-removed",
             "a holder's queue entry is removed: two holders until the watch reports it; tokens stay in order",
             faults(BASIC, Faults { removals: 1, ..NONE }),
             617_784,
             safe_except(&[violated(MutualExclusion, 7)], &[reached(ProvenLoss, 6)]),
-        ),
+        )
+        .excluded_by("no-eviction"),
         scenario(
             "q14-watch-without-poll",
             "a watch fails and waiters do not poll: a waiter never gets the lock",

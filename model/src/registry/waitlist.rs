@@ -144,7 +144,8 @@ fn limits() -> Vec<Entry> {
             ("wait-expiry-bound", "an expiry can let two later acquisitions pass: the bound is tight"),
             WaitlistModel { overtakes_per_fault: 1, ..faulty(Held, [0, 3, 1], &[Expiry], 1) },
             OVERTAKING,
-        ),
+        )
+        .excluded_by("undisturbed-waiters"),
         violates(
             ("wait-notice-lost", "without timers, lost notices leave a client waiting"),
             unordered(faulty(Held, [0, 1, 0], &[LostNotice], 2)),
@@ -157,12 +158,14 @@ fn limits() -> Vec<Entry> {
             ),
             strict(Free, [1, 1, 0], AnyRequestOrder),
             OVERTAKING,
-        ),
+        )
+        .excluded_by("undisturbed-waiters"),
         violates(
             ("wait-paused", "a paused waiter loses its place"),
             WaitlistModel { protection: Protection::UntilServed, ..faulty(Held, [3, 1, 0], &[Pause], 1) },
             OVERTAKING,
-        ),
+        )
+        .excluded_by("undisturbed-waiters"),
     ]
 }
 

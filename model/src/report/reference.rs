@@ -28,6 +28,9 @@ scenario that is not marked as long or open.
 | reached in N | True in some reachable state; the shortest example has N steps |
 | unreached | True in no reachable state |
 
+A violation of the shipped protocol is followed by the [conditions](../guarantees.md#conditions) that exclude it.
+Any other violation is that of a mutant, or of a rule that redfence does not have.
+
 Times are in model ticks. States are counted up to symmetry, and only where a verdict requires an
 exhaustive search. The first sections belong to the main model of the lock. From the queues on, each
 section is a [smaller model](search-bounds.md#models).
@@ -118,10 +121,18 @@ fn table(entry: &Entry) -> String {
     };
     let mutant = mutant.map_or(String::new(), |mutant| format!("; mutant `{mutant}`"));
     let (verdicts, states) = (verdicts.join(", "), states.map_or("-".to_owned(), group_thousands));
+    let conditions = conditions(entry);
     format!(
         "\n### {name}\n\n| Shows | Assumes | Verdicts | States |\n|---|---|---|---|\n\
-         | {shows} | {assumes}{mutant} | {verdicts} | {states} |\n"
+         | {shows} | {assumes}{mutant} | {verdicts} | {states} |\n{conditions}"
     )
+}
+
+/// A paragraph that links to the conditions which the scenario breaks, if it has any.
+fn conditions(entry: &Entry) -> String {
+    let link = |anchor: &&str| format!("[{}](../guarantees.md#{anchor})", anchor.replace('-', " "));
+    let links: Vec<String> = entry.conditions.iter().map(link).collect();
+    if links.is_empty() { String::new() } else { format!("\nExcluded by: {}.\n", links.join(", ")) }
 }
 
 /// Formats `1234567` as `1,234,567`.

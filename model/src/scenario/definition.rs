@@ -1,6 +1,8 @@
 //! The types that define a scenario and its expected results.
 
-use crate::world::{Property, Settings};
+use redfence_proto::session::Mode;
+
+use crate::world::{Guard, Owners, Property, Rejoin, Settings, Workload};
 
 /// A named configuration of the model, with its expected results.
 #[derive(Clone, Debug)]
@@ -18,12 +20,32 @@ pub struct Scenario {
     pub states: Option<u64>,
     /// How long the scenario's search takes.
     pub size: Size,
+    /// The [conditions](crate::registry::Entry::conditions) that the scenario breaks.
+    pub conditions: Vec<&'static str>,
 }
 
 impl Scenario {
     /// The name of the active mutant, if any.
     pub fn mutant(&self) -> Option<&'static str> {
         self.settings.mutants.name()
+    }
+
+    /// Whether the settings select a rule that no deployment of the shipped code has.
+    pub(crate) fn has_wrong_rule(&self) -> bool {
+        let settings = &self.settings;
+        // In classic mode a restarted node does vote, at once or after its operator's delay.
+        let votes_without_rejoin = settings.mode == Mode::Fenced && settings.rejoin != Rejoin::AsItIs;
+        votes_without_rejoin
+            || settings.owners == Owners::PerClient
+            || settings.two_steps
+            || settings.workload == Workload::Update(Guard::Claim)
+    }
+
+    /// Adds a condition that this scenario breaks.
+    #[inline(never)]
+    pub(super) fn excluded_by(mut self, condition: &'static str) -> Self {
+        self.conditions.push(condition);
+        self
     }
 }
 

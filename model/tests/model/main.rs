@@ -9,6 +9,7 @@ mod shortest;
 
 mod checker;
 mod cli;
+mod conditions;
 mod counterexamples;
 mod docs;
 mod drawings;

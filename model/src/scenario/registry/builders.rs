@@ -51,7 +51,7 @@ pub(super) fn scenario(
         expect.push(reached(Property::PastPrefix));
     }
     let states = (states > 0).then_some(states);
-    Scenario { name, shows, settings, expect, states, size: Size::Quick }
+    Scenario { name, shows, settings, expect, states, size: Size::Quick, conditions: Vec::new() }
 }
 
 /// A scenario that violates token order. The violation is too deep for a breadth-first search, so the length

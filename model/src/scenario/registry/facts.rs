@@ -40,7 +40,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             guard(Settings::BASIC, Guard::Writes),
             1_164_993,
             &[violated(NoLostUpdate, 16), holds(TokenOrder), holds(ReleaseSafety), reached(FenceRefuses)],
-        ),
+        )
+        .excluded_by("protected-writes"),
         scenario(
             "fact5-fence",
             "a fence on reads and writes: no lost update, whenever keys expire and however slow clients are",
@@ -54,7 +55,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
                 reached(AllWin),
                 violated(MutualExclusion, 12),
             ],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         open(scenario(
             "fact5-fence-timed",
             "the same under a pause, a delayed write and a clock jump, while exclusion does fail",
@@ -147,14 +149,16 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             Settings { time: Time::Timed { ttl: 2, margin: 0, fast: 1, slow: 0 }, ..PAUSED },
             0,
             &[violated(MutualExclusion, 11)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "fact8-stopped-clock",
             "the same if the client's clock stops during the pause: two holders",
             faults(PAUSED, Faults { stop: 1, ..Faults::NONE }),
             0,
             &[violated(MutualExclusion, 12)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "fact8-both-drift",
             "the fenced protocol with fast nodes and slow clients, and a margin for both",

@@ -17,14 +17,16 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             guard(Settings::BASIC, Guard::Open),
             0,
             &[violated(NoLostUpdate, 16)],
-        ),
+        )
+        .excluded_by("protected-writes"),
         scenario(
             "f2-one-counter",
             "a counter on one node that reverts to an old copy: tokens repeat",
             Settings { nodes: 1, trusted: true, ..faults(TOKENS_ONLY, Faults { rollback: 1, ..NONE }) },
             0,
             &[violated(TokenOrder, 7)],
-        ),
+        )
+        .excluded_by("detected-restarts"),
         long(scenario(
             "f3-no-write-back-behind-repaired",
             "from counters 3,0,0, the largest is written back to a quorum: token order holds",
@@ -52,14 +54,18 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             guard(Settings::BASIC, Guard::Writes),
             0,
             &[violated(NoLostUpdate, 16)],
+        )
+        .excluded_by("protected-writes"),
+        long(
+            scenario(
+                "f5-fence-on-writes-paused",
+                "a fence on writes only: a paused holder writes between the next holder's read and write",
+                guard(faults(FENCED, Faults { pause: 1, ..NONE }), Guard::Writes),
+                0,
+                &[expect(NoLostUpdate, Verdict::Violated, None)],
+            )
+            .excluded_by("protected-writes"),
         ),
-        long(scenario(
-            "f5-fence-on-writes-paused",
-            "a fence on writes only: a paused holder writes between the next holder's read and write",
-            guard(faults(FENCED, Faults { pause: 1, ..NONE }), Guard::Writes),
-            0,
-            &[expect(NoLostUpdate, Verdict::Violated, None)],
-        )),
         scenario(
             "f6-claim-without-order",
             "compare-and-set by a random value: no update is lost, but an older holder can come last",

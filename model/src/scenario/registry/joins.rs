@@ -126,7 +126,7 @@ fn one_joiner() -> Vec<Scenario> {
                 with_joiners(ONE_JOINER, Faults { wipe: 2, joiner_repeat: 2, ..NONE }),
                 ONE_COUNTER_AHEAD,
             ),
-        )),
+        ).excluded_by("faithful-connections")),
     ]
 }
 
@@ -174,11 +174,14 @@ fn concurrent_joiners() -> Vec<Scenario> {
             "three joiners at once on five nodes, two data losses",
             Settings { nodes: 5, ..with_atomic_probes(THREE_JOINERS, two_losses) },
         )),
-        long(breaks_token_order(
-            "j2-one-epoch",
-            "two joiners choose the same epoch: a token repeats, hence an epoch is 53 random bits",
-            with_counters(with_atomic_probes(SAME_EPOCH_JOINERS, two_losses), ONE_COUNTER_AHEAD),
-        )),
+        long(
+            breaks_token_order(
+                "j2-one-epoch",
+                "two joiners choose the same epoch: a token repeats, hence an epoch is 53 random bits",
+                with_counters(with_atomic_probes(SAME_EPOCH_JOINERS, two_losses), ONE_COUNTER_AHEAD),
+            )
+            .excluded_by("distinct-random-values"),
+        ),
     ]
 }
 
@@ -221,7 +224,8 @@ fn node_lists() -> Vec<Scenario> {
             Settings { unsaid: true, ..short },
             0,
             &[violated(TokenOrder, 26)],
-        ),
+        )
+        .excluded_by("one-node-list"),
     ]
 }
 

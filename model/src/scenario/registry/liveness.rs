@@ -26,7 +26,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             faults(CLASSIC, Faults { jump_back: 1, ..NONE }),
             0,
             &[violated(Orphan, 3)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "l2-majority-crash",
             "a majority restarts with a restart delay of one TTL: nobody gets the lock meanwhile",

@@ -200,7 +200,8 @@ fn classic() -> Vec<Scenario> {
             Settings { nodes: 5, topology: Topology::OwnLists, ..lock_only }.plain(),
             0,
             &[violated(MutualExclusion, 10)],
-        ),
+        )
+        .excluded_by("one-node-list"),
         scenario(
             "s18-two-steps",
             "key first, TTL in a second step: a crash in between leaves the key forever",

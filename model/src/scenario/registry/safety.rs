@@ -25,21 +25,25 @@ fn clocks() -> Vec<Scenario> {
             faults(CLASSIC, jump),
             0,
             &[violated(MutualExclusion, 11), violated(NoLostUpdate, 15)],
-        ),
+        )
+        .excluded_by("steady-clocks")
+        .excluded_by("protected-writes"),
         scenario(
             "s1-clock-jump-fenced",
             "the fence keeps the data safe, not the exclusion",
             faults(FENCED, jump),
             996_694,
             &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "s2-rate-drift",
             "a node's clock runs a tick fast per TTL and no margin is taken: two holders",
             drift(CLASSIC, 0, 1, 0),
             0,
             &[violated(MutualExclusion, 12)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "s2-rate-drift-repaired",
             "a margin of one tick for one tick of error is enough: the bound is tight",
@@ -53,7 +57,8 @@ fn clocks() -> Vec<Scenario> {
             drift(CLASSIC, 1, 1, 1),
             0,
             &[violated(MutualExclusion, 12)],
-        ),
+        )
+        .excluded_by("steady-clocks"),
         scenario(
             "s2-both-drift-repaired",
             "errors of node and client add up, and so must the margin",
@@ -67,14 +72,18 @@ fn clocks() -> Vec<Scenario> {
             faults(CLASSIC, Faults { clock_back: 1, ..NONE }),
             0,
             &[violated(MutualExclusion, 14)],
+        )
+        .excluded_by("steady-clocks"),
+        long(
+            scenario(
+                "s9-client-clock-back-fenced",
+                "the fence keeps the data safe",
+                faults(FENCED, Faults { clock_back: 1, ..NONE }),
+                2_137_409,
+                &[violated(MutualExclusion, 14), holds(NoLostUpdate), holds(TokenOrder)],
+            )
+            .excluded_by("steady-clocks"),
         ),
-        long(scenario(
-            "s9-client-clock-back-fenced",
-            "the fence keeps the data safe",
-            faults(FENCED, Faults { clock_back: 1, ..NONE }),
-            2_137_409,
-            &[violated(MutualExclusion, 14), holds(NoLostUpdate), holds(TokenOrder)],
-        )),
     ]
 }
 
@@ -88,7 +97,9 @@ fn data_loss() -> Vec<Scenario> {
             faults(CLASSIC, wipe),
             0,
             &[violated(MutualExclusion, 11), violated(NoLostUpdate, 15)],
-        ),
+        )
+        .excluded_by("fenced-mode")
+        .excluded_by("protected-writes"),
         scenario(
             "s3-empty-restart-repaired",
             "with a restart delay of a whole TTL, exclusion holds",
@@ -109,7 +120,8 @@ fn data_loss() -> Vec<Scenario> {
             faults(CLASSIC, rollback),
             0,
             &[violated(MutualExclusion, 11)],
-        ),
+        )
+        .excluded_by("fenced-mode"),
         scenario(
             "s4-lost-tail-repaired",
             "every write is on disk before its reply (appendfsync always): a restart is harmless",
@@ -130,21 +142,25 @@ fn data_loss() -> Vec<Scenario> {
             Settings { trusted: true, ..faults(FENCED, rollback) },
             0,
             &[violated(MutualExclusion, 11), violated(TokenOrder, 11)],
-        ),
+        )
+        .excluded_by("detected-restarts"),
         scenario(
             "s5-delayed-restart-jump",
             "a restart delay needs an accurate clock: a jump cuts it short",
             with_restart_delay(faults(CLASSIC, Faults { wipe: 1, jump: 1, ..NONE }), 3),
             0,
             &[violated(MutualExclusion, 11)],
-        ),
+        )
+        .excluded_by("fenced-mode")
+        .excluded_by("steady-clocks"),
         scenario(
             "s5-short-silence",
             "a restart delay shorter than the longest TTL in use",
             with_restart_delay(faults(CLASSIC, wipe), 1),
             0,
             &[violated(MutualExclusion, 12)],
-        ),
+        )
+        .excluded_by("fenced-mode"),
         long(scenario(
             "s5-extension",
             "an extension does not defeat a restart delay of one TTL: it needs a quorum without the delayed node",
@@ -158,21 +174,27 @@ fn data_loss() -> Vec<Scenario> {
             Settings { nodes: 1, ..faults(CLASSIC, rollback) },
             0,
             &[violated(MutualExclusion, 7), violated(NoLostUpdate, 11)],
-        ),
+        )
+        .excluded_by("fenced-mode")
+        .excluded_by("protected-writes"),
         scenario(
             "s7-eviction",
             "the lock key is evicted or deleted by hand: two holders",
             faults(CLASSIC, Faults { evict: 1, ..NONE }),
             0,
             &[violated(MutualExclusion, 11)],
+        )
+        .excluded_by("no-eviction"),
+        long(
+            scenario(
+                "s7-eviction-fenced",
+                "the fence keeps the data safe: the counter is stored in a separate key",
+                faults(FENCED, Faults { evict: 1, ..NONE }),
+                996_694,
+                &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder)],
+            )
+            .excluded_by("no-eviction"),
         ),
-        long(scenario(
-            "s7-eviction-fenced",
-            "the fence keeps the data safe: the counter is stored in a separate key",
-            faults(FENCED, Faults { evict: 1, ..NONE }),
-            996_694,
-            &[violated(MutualExclusion, 13), holds(NoLostUpdate), holds(TokenOrder)],
-        )),
     ]
 }
 
@@ -187,7 +209,9 @@ fn clients() -> Vec<Scenario> {
             faults(CLASSIC, stop),
             0,
             &[violated(MutualExclusion, 14), violated(NoLostUpdate, 21)],
-        ),
+        )
+        .excluded_by("steady-clocks")
+        .excluded_by("protected-writes"),
         long(scenario(
             "s8p-honest-clock",
             "S8': a pause while replies are in flight, but the clock keeps running: never two holders",
@@ -195,20 +219,31 @@ fn clients() -> Vec<Scenario> {
             1_784_787,
             &[holds(MutualExclusion), reached(AllWin)],
         )),
-        long(scenario(
-            "s8-stopped-clock-fenced",
-            "the fence keeps the data safe",
-            faults(FENCED, stop),
-            4_804_470,
-            &[violated(MutualExclusion, 14), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
-        )),
-        long(scenario(
-            "s10-pause-after-check",
-            "a pause between check and write: a stale write, although never two holders",
-            faults(CLASSIC, pause),
-            1_784_787,
-            &[holds(MutualExclusion), violated(NoLostUpdate, 21)],
-        )),
+        long(
+            scenario(
+                "s8-stopped-clock-fenced",
+                "the fence keeps the data safe",
+                faults(FENCED, stop),
+                4_804_470,
+                &[
+                    violated(MutualExclusion, 14),
+                    holds(NoLostUpdate),
+                    holds(TokenOrder),
+                    reached(FenceRefuses),
+                ],
+            )
+            .excluded_by("steady-clocks"),
+        ),
+        long(
+            scenario(
+                "s10-pause-after-check",
+                "a pause between check and write: a stale write, although never two holders",
+                faults(CLASSIC, pause),
+                1_784_787,
+                &[holds(MutualExclusion), violated(NoLostUpdate, 21)],
+            )
+            .excluded_by("protected-writes"),
+        ),
         long(scenario(
             "s10-pause-after-check-repaired",
             "fenced on reads and writes: the stale write is rejected, or precedes the newer read",
@@ -216,13 +251,16 @@ fn clients() -> Vec<Scenario> {
             20_597_116,
             &[holds(MutualExclusion), holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
         )),
-        long(scenario(
-            "s11-delayed-write",
-            "a write is delayed in the network past the next holder's read",
-            faults(CLASSIC, delay),
-            943_277,
-            &[holds(MutualExclusion), violated(NoLostUpdate, 18)],
-        )),
+        long(
+            scenario(
+                "s11-delayed-write",
+                "a write is delayed in the network past the next holder's read",
+                faults(CLASSIC, delay),
+                943_277,
+                &[holds(MutualExclusion), violated(NoLostUpdate, 18)],
+            )
+            .excluded_by("protected-writes"),
+        ),
         long(scenario(
             "s11-delayed-write-repaired",
             "fenced on reads and writes: the late write is rejected",

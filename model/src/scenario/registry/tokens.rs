@@ -194,6 +194,7 @@ fn lost_data() -> Vec<Scenario> {
             Settings { trusted: true, ..faults(NO_HINT, Faults { rollback: 1, ..NONE }) },
             0,
             &[violated(TokenOrder, 9)],
-        ),
+        )
+        .excluded_by("detected-restarts"),
     ]
 }
