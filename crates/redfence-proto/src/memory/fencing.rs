@@ -5,17 +5,22 @@
 //! 1. A token is refused if it is smaller than its lock's mark. Otherwise it becomes that mark, on
 //!    reads as well as writes. A token without a lock name is compared with all marks, and its mark
 //!    with all tokens.
-//! 2. A fenced write makes the marks of all other named locks *stale*: their holders may have read
-//!    a value that has since been replaced. A read, an applied write or a larger token makes a lock's
-//!    mark current again. A check, a conflict and the renewal of a reservation do not.
-//! 3. A write without an expected version is refused if its token's mark is stale. The mark then rises
-//!    to the token's [`successor`], so that a delayed copy of the write is refused too.
-//! 4. A read can reserve the key until a deadline or the next fenced write. A reservation only
-//!    refuses writes that yield to it; safety does not depend on it.
+//! 2. A read records the version that its token has seen, and that token's own writes advance it. The token is
+//!    *stale* while another writer has changed the key since. An expiry is no such change, and a token that has
+//!    never read has no version.
+//! 3. A fenced write also makes the marks of all other named locks stale, whether or not they have read. A
+//!    read, an applied write or a larger token ends either kind of staleness. A check, a conflict and the renewal
+//!    of a reservation do not.
+//! 4. A write without an expected version is refused if its token is stale. The mark then rises to the token's
+//!    [`successor`], so that a delayed copy of the write is refused too.
+//! 5. A read can reserve the key until a deadline, the next fenced write, or the refusal of a stale one. A
+//!    reservation only refuses writes that yield to it; safety does not depend on it.
 //!
 //! The in-process and SQLite stores and [`Guarded`](super::Guarded) call this module. The Redis and
 //! PostgreSQL stores repeat it in Lua and PL/pgSQL, and are tested against it. Times are in
 //! microseconds on the store's clock.
+
+use std::collections::BTreeMap;
 
 use super::Fence;
 use crate::FencingToken;
@@ -60,7 +65,7 @@ pub enum Reading {
     Plain,
     /// The key is reserved for this many microseconds.
     Reserving(i64),
-    /// Like `Reserving`, for a caller that discards the value. If the token is stale, nothing changes: the
+    /// Like `Reserving`, for a caller that discards the value. If the mark is stale, nothing changes: the
     /// write that made it stale has already ended its reservation.
     Renewing(i64),
 }
@@ -119,13 +124,14 @@ pub struct Participant<'a> {
 /// reservations.
 ///
 /// The caller must store the changed marks even after a refusal, and must call
-/// [`Fencing::note_write`] for each key that it then writes under a token.
+/// [`Fencing::note_write_at`] for each key that it then writes under a token.
 ///
 /// # Errors
 /// The index of the first key that refuses the commit, and the reason.
 pub fn admit(keys: &mut [Participant<'_>], now: i64) -> Result<(), (usize, Refusal)> {
     for (index, key) in keys.iter_mut().enumerate() {
-        key.fencing.admit_token(&key.conditions).map_err(|seen| (index, Refusal::Fenced(seen)))?;
+        let admitted = key.fencing.admit_token(&key.conditions, key.version);
+        admitted.map_err(|seen| (index, Refusal::Fenced(seen)))?;
     }
     let conflicts = |key: &Participant<'_>| key.conditions.expected.is_some_and(|at| at != key.version);
     if let Some(index) = keys.iter().position(conflicts) {
@@ -140,6 +146,8 @@ pub fn admit(keys: &mut [Participant<'_>], now: i64) -> Result<(), (usize, Refus
 pub struct Fencing {
     /// Sorted by lock, so that equal states compare equal.
     marks: Vec<Mark>,
+    /// For each lock whose mark's token has read the key: the latest version that it has seen.
+    read_versions: BTreeMap<String, u64>,
     reserved_until: Option<i64>,
 }
 
@@ -147,7 +155,19 @@ impl Fencing {
     /// Restores stored state, which has at most one mark for each lock.
     pub fn new(mut marks: Vec<Mark>, reserved_until: Option<i64>) -> Self {
         marks.sort_unstable_by(|a, b| a.lock.cmp(&b.lock));
-        Self { marks, reserved_until }
+        Self { marks, read_versions: BTreeMap::new(), reserved_until }
+    }
+
+    /// Restores a stored [read version](Self::read_version). It is ignored unless its token is still the mark.
+    pub fn restore_read_version(&mut self, reader: LockToken<'_>, version: u64) {
+        if self.is_mark(reader) {
+            self.read_versions.insert(reader.lock.to_owned(), version);
+        }
+    }
+
+    /// The latest version that the token of this lock's mark has seen, or `None` if it has never read the key.
+    pub fn read_version(&self, lock: &str) -> Option<u64> {
+        self.read_versions.get(lock).copied()
     }
 
     /// All marks, sorted by lock.
@@ -165,12 +185,63 @@ impl Fencing {
         self.reserved_until
     }
 
-    /// Admits a read.
+    /// Admits a read of the key, which is at `version`.
     ///
     /// # Errors
     /// The larger mark that refuses the token.
+    pub fn read_at(
+        &mut self,
+        version: u64,
+        fence: LockToken<'_>,
+        reading: Reading,
+        now: i64,
+    ) -> Result<(), FencingToken> {
+        self.admit_read(fence, reading, now)?;
+        if !matches!(reading, Reading::Renewing(_)) {
+            self.read_versions.insert(fence.lock.to_owned(), version);
+        }
+        Ok(())
+    }
+
+    /// Admits a read without recording its version.
+    ///
+    /// # Errors
+    /// The larger mark that refuses the token.
+    #[deprecated(since = "0.6.0", note = "use `read_at`, which also protects writers without a token")]
     pub fn read(&mut self, fence: LockToken<'_>, reading: Reading, now: i64) -> Result<(), FencingToken> {
-        if matches!(reading, Reading::Renewing(_)) && self.is_stale(fence) {
+        self.admit_read(fence, reading, now)
+    }
+
+    /// Records that a write which [`admit`] allowed was applied under this token, and created `version`.
+    pub fn note_write_at(&mut self, version: u64, fence: LockToken<'_>) {
+        self.note_fenced_write(fence);
+        if let Some(read_version) = self.read_versions.get_mut(fence.lock) {
+            *read_version = version;
+        }
+    }
+
+    /// Records a write without its version.
+    #[deprecated(since = "0.6.0", note = "use `note_write_at`, together with `read_at`")]
+    pub fn note_write(&mut self, fence: LockToken<'_>) {
+        self.note_fenced_write(fence);
+    }
+
+    /// Records that the value of `version` has expired, which creates the next version. Its readers have missed
+    /// no write.
+    pub fn note_expiry(&mut self, version: u64) {
+        for read_version in self.read_versions.values_mut().filter(|read_version| **read_version == version) {
+            *read_version += 1;
+        }
+    }
+
+    /// Drops all marks, for a store that moves to another lock service. The reservation stays.
+    pub fn forget_tokens(&mut self) {
+        self.marks.clear();
+        self.read_versions.clear();
+    }
+
+    fn admit_read(&mut self, fence: LockToken<'_>, reading: Reading, now: i64) -> Result<(), FencingToken> {
+        if matches!(reading, Reading::Renewing(_)) && self.has_stale_mark(fence) {
             return Ok(());
         }
         self.compare(fence)?;
@@ -181,23 +252,17 @@ impl Fencing {
         Ok(())
     }
 
-    /// Records that a write which [`admit`] allowed was applied under this token.
-    pub fn note_write(&mut self, fence: LockToken<'_>) {
+    fn note_fenced_write(&mut self, fence: LockToken<'_>) {
         for mark in &mut self.marks {
             mark.stale = !mark.lock.is_empty() && mark.lock != fence.lock;
         }
         self.reserved_until = None;
     }
 
-    /// Drops all marks, for a store that moves to another lock service. The reservation stays.
-    pub fn forget_tokens(&mut self) {
-        self.marks.clear();
-    }
-
-    fn admit_token(&mut self, conditions: &Conditions<'_>) -> Result<(), FencingToken> {
+    fn admit_token(&mut self, conditions: &Conditions<'_>, version: u64) -> Result<(), FencingToken> {
         let Some(fence) = conditions.fence else { return Ok(()) };
         self.compare(fence)?;
-        if !self.is_stale(fence) {
+        if !self.has_stale_mark(fence) && !self.has_outdated_read(fence, version) {
             self.set_current(fence);
             return Ok(());
         }
@@ -205,6 +270,8 @@ impl Fencing {
         if token > fence.token {
             self.set_current(LockToken { token, ..fence });
         }
+        // The refused token could no longer end a reservation of its own.
+        self.reserved_until = None;
         Err(token)
     }
 
@@ -215,11 +282,24 @@ impl Fencing {
         largest.filter(|largest| *largest > fence.token).map_or(Ok(()), Err)
     }
 
-    fn is_stale(&self, fence: LockToken<'_>) -> bool {
+    fn is_mark(&self, fence: LockToken<'_>) -> bool {
+        self.mark(fence.lock).is_some_and(|mark| mark.token == fence.token)
+    }
+
+    fn has_stale_mark(&self, fence: LockToken<'_>) -> bool {
         self.mark(fence.lock).is_some_and(|mark| mark.stale && mark.token == fence.token)
     }
 
-    fn set_current(&mut self, LockToken { lock, token }: LockToken<'_>) {
+    fn has_outdated_read(&self, fence: LockToken<'_>, version: u64) -> bool {
+        self.is_mark(fence)
+            && self.read_version(fence.lock).is_some_and(|read_version| read_version != version)
+    }
+
+    fn set_current(&mut self, fence: LockToken<'_>) {
+        if !self.is_mark(fence) {
+            self.read_versions.remove(fence.lock);
+        }
+        let LockToken { lock, token } = fence;
         match self.position(lock) {
             Ok(at) => (self.marks[at].token, self.marks[at].stale) = (token, false),
             Err(at) => self.marks.insert(at, Mark { lock: lock.to_owned(), token, stale: false }),
@@ -232,67 +312,4 @@ impl Fencing {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const fn lock_token(lock: &str, token: u64) -> LockToken<'_> {
-        LockToken { lock, token: FencingToken::from_wire(token) }
-    }
-
-    const NONE: Conditions<'_> = Conditions { fence: None, expected: None, check_only: false, yields: false };
-
-    /// Decides a commit of one key at version 0.
-    fn refusal(fencing: &mut Fencing, conditions: Conditions<'_>, now: i64) -> Option<Refusal> {
-        admit(&mut [Participant { fencing, version: 0, conditions }], now).err().map(|(_, refusal)| refusal)
-    }
-
-    #[test]
-    fn a_reservation_lasts_until_its_deadline_or_a_fenced_write() {
-        let (mut key, yielding) = (Fencing::default(), Conditions { yields: true, ..NONE });
-        assert_eq!(key.read(lock_token("a", 1), Reading::Reserving(10), 100), Ok(()));
-        assert_eq!(refusal(&mut key, yielding, 109), Some(Refusal::Reserved));
-        assert_eq!((refusal(&mut key, NONE, 109), refusal(&mut key, yielding, 110)), (None, None));
-
-        assert_eq!(key.read(lock_token("a", 1), Reading::Renewing(10), 105), Ok(()));
-        assert!(key.read(lock_token("a", 0), Reading::Renewing(0), 105).is_err());
-        assert_eq!(key.reserved_until(), Some(115));
-
-        key.note_write(lock_token("b", 1));
-        assert_eq!(key.read(lock_token("a", 1), Reading::Renewing(10), 105), Ok(()));
-        assert_eq!(refusal(&mut key, yielding, 106), None);
-    }
-
-    #[test]
-    fn a_commit_checks_tokens_then_versions_then_reservations() {
-        let mut all = vec![
-            (Conditions { yields: true, ..NONE }, Refusal::Reserved),
-            (Conditions { expected: Some(1), ..NONE }, Refusal::Conflict),
-            (
-                Conditions { fence: Some(lock_token("a", 1)), ..NONE },
-                Refusal::Fenced(lock_token("a", 2).token),
-            ),
-        ];
-        let mut key = Fencing::default();
-        assert_eq!(key.read(lock_token("a", 2), Reading::Reserving(10), 0), Ok(()));
-        while let Some(&(_, last)) = all.last() {
-            let mut keys = vec![key.clone(); all.len()];
-            let keys = keys.iter_mut().zip(&all);
-            let mut keys: Vec<_> = keys
-                .map(|(fencing, &(conditions, _))| Participant { fencing, version: 0, conditions })
-                .collect();
-            assert_eq!(admit(&mut keys, 0), Err((all.len() - 1, last)));
-            all.pop();
-        }
-    }
-
-    #[test]
-    fn the_largest_token_stays_stale_after_a_refusal() {
-        let (mut key, last) = (Fencing::default(), lock_token("a", u64::MAX));
-        assert_eq!(key.read(last, Reading::Plain, 0), Ok(()));
-        key.note_write(lock_token("b", 1));
-        for _ in 0..2 {
-            let write = Conditions { fence: Some(last), ..NONE };
-            assert_eq!(refusal(&mut key, write, 0), Some(Refusal::Fenced(last.token)));
-        }
-    }
-}
+mod tests;

@@ -28,6 +28,7 @@ use crate::FencingToken;
 pub struct Guarded<V> {
     value: Option<V>,
     version: u64,
+    deadline: Option<i64>,
     fencing: Fencing,
     applied: AppliedIds,
 }
@@ -47,7 +48,8 @@ pub enum Read<V> {
         /// The number of writes and removals so far.
         version: u64,
     },
-    /// A larger token has been seen: the caller has lost its lease to another holder.
+    /// A larger token has been seen: the caller has lost its lease to another holder, or a stale write under it
+    /// was [refused](Written::Fenced).
     Fenced {
         /// The largest token seen.
         seen: FencingToken,
@@ -74,7 +76,9 @@ pub enum Written<V> {
         /// The number of writes and removals so far.
         version: u64,
     },
-    /// Not applied, and final: the store has seen a larger token.
+    /// Not applied, and final: the store has seen a larger token, or another writer has changed the value since
+    /// this token read it. In the latter case `seen` is the token's successor. Acquire the lock again and reread,
+    /// or use `SharedMemory::update`, which retries.
     Fenced {
         /// The largest token seen.
         seen: FencingToken,
@@ -83,7 +87,35 @@ pub enum Written<V> {
 
 impl<V> Default for Guarded<V> {
     fn default() -> Self {
-        Self { value: None, version: 0, fencing: Fencing::default(), applied: AppliedIds::default() }
+        Self {
+            value: None,
+            version: 0,
+            deadline: None,
+            fencing: Fencing::default(),
+            applied: AppliedIds::default(),
+        }
+    }
+}
+
+impl<V> Guarded<V> {
+    /// When the value expires, if it does. A write clears the deadline.
+    pub const fn deadline(&self) -> Option<i64> {
+        self.deadline
+    }
+
+    /// Sets the deadline of the current value, if there is one.
+    pub fn set_deadline(&mut self, deadline: Option<i64>) {
+        self.deadline = deadline.filter(|_| self.value.is_some());
+    }
+
+    /// Removes the value if its deadline has passed, which increments the version. Every access does this first,
+    /// even a read without a token: a version that was reported must never name another state.
+    pub fn expire(&mut self, now: i64) {
+        if self.deadline.take_if(|deadline| *deadline <= now).is_some() {
+            self.value = None;
+            self.fencing.note_expiry(self.version);
+            self.version += 1;
+        }
     }
 }
 
@@ -102,8 +134,9 @@ impl<V: Clone> Guarded<V> {
 
     /// Writes, if the token is not smaller than any seen, and the version is the expected one.
     ///
-    /// Either check is skipped if its argument is `None`. Repeating an operation ID that was applied returns
-    /// the original result, whatever has been written since.
+    /// Either check is skipped if its argument is `None`. Without an expected version, a token that has read the
+    /// value is refused if another writer has changed it since. Repeating an operation ID that was applied
+    /// returns the original result, whatever has been written since.
     pub fn write(
         &mut self,
         value: V,
@@ -194,8 +227,9 @@ pub fn fetch<V: Clone>(
     reading: Reading,
     now: i64,
 ) -> Read<V> {
+    key.expire(now);
     if let Some(fence) = fence
-        && let Err(seen) = key.fencing.read(fence, reading, now)
+        && let Err(seen) = key.fencing.read_at(key.version, fence, reading, now)
     {
         return Read::Fenced { seen };
     }
@@ -252,6 +286,7 @@ pub fn commit<V>(
     operation_id: Operation,
     now: i64,
 ) -> Result<Commit, (usize, Refusal)> {
+    puts.iter_mut().for_each(|put| put.key.expire(now));
     let recorded = |put: &Put<'_, V>| put.key.applied.version(operation_id);
     if puts.iter().any(|put| recorded(put).is_some()) {
         let versions = puts.iter().map(|put| recorded(put).unwrap_or(0)).collect();
@@ -281,155 +316,14 @@ impl<V> Put<'_, V> {
             }
         };
         key.version += 1;
+        key.deadline = None;
         key.applied.record(operation_id, key.version);
         if let Some(fence) = self.fence {
-            key.fencing.note_write(fence);
+            key.fencing.note_write_at(key.version, fence);
         }
         key.version
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::memory::REMEMBERED;
-
-    fn token(number: u64) -> Option<FencingToken> {
-        Some(FencingToken::from_wire(number))
-    }
-
-    fn at(value: u64, version: u64) -> Read<u64> {
-        Read::Value { value, version }
-    }
-
-    const fn applied(version: u64) -> Written<u64> {
-        Written::Applied { version }
-    }
-
-    const FENCED: Written<u64> = Written::Fenced { seen: FencingToken::from_wire(2) };
-
-    #[test]
-    fn a_read_records_its_token_so_an_older_holders_write_is_refused() {
-        let mut counter = Guarded::starting_at(0);
-        assert_eq!((counter.read(token(1)), counter.read(token(2))), (at(0, 0), at(0, 0)));
-        assert_eq!(counter.write(1, token(1), None, Operation(1)), FENCED);
-        assert_eq!(counter.write(1, token(2), None, Operation(1)), applied(1));
-        assert_eq!(counter.read(token(1)), Read::Fenced { seen: FencingToken::from_wire(2) });
-    }
-
-    #[test]
-    fn a_repeated_write_is_applied_once_even_after_later_writes() {
-        let mut counter = Guarded::starting_at(0);
-        assert_eq!(counter.write(1, token(1), None, Operation(1)), applied(1));
-        assert_eq!(counter.write(2, token(2), None, Operation(2)), applied(2));
-        for again in [token(1), token(3), None] {
-            assert_eq!(counter.write(9, again, Some(7), Operation(1)), applied(1));
-        }
-        assert_eq!((counter.value(), counter.seen()), (Some(&2), token(2)));
-    }
-
-    #[test]
-    fn a_write_from_a_version_that_has_passed_is_a_conflict() {
-        let mut counter = Guarded::default();
-        assert_eq!(counter.compare_and_set(1, 5, Operation(1)), Written::Missing { version: 0 });
-        assert_eq!(counter.compare_and_set(0, 5, Operation(2)), applied(1));
-        assert_eq!(counter.compare_and_set(0, 6, Operation(3)), Written::Conflict { value: 5, version: 1 });
-        // A refused operation ID can be used again, with the current version.
-        assert_eq!(counter.compare_and_set(1, 6, Operation(3)), applied(2));
-    }
-
-    #[test]
-    fn an_expected_version_prevents_a_second_write_after_the_operation_id_is_forgotten() {
-        let mut counter = Guarded::starting_at(0);
-        assert_eq!(counter.compare_and_set(0, 1, Operation(0)), applied(1));
-        for number in 1..=REMEMBERED as u64 {
-            assert!(number < REMEMBERED as u64 || counter.has_applied(Operation(0)));
-            assert_eq!(counter.write(number, None, None, Operation(number.into())), applied(number + 1));
-        }
-        assert!(!counter.has_applied(Operation(0)) && counter.has_applied(Operation(1)));
-        let late = counter.compare_and_set(0, 1, Operation(0));
-        assert!(matches!(late, Written::Conflict { .. }), "{late:?}");
-    }
-
-    /// A naive specification, which derives each result from the history of accesses.
-    #[derive(Default)]
-    struct NaiveStore {
-        writes: Vec<(Operation, Option<u64>)>,
-        tokens: Vec<u64>,
-    }
-
-    impl NaiveStore {
-        fn check_token(&mut self, token: Option<u64>) -> Option<FencingToken> {
-            let largest = self.tokens.iter().copied().max().unwrap_or(0);
-            let token = token?;
-            if token < largest {
-                return Some(FencingToken::from_wire(largest));
-            }
-            self.tokens.push(token);
-            None
-        }
-
-        fn read(&mut self, token: Option<u64>) -> Read<u64> {
-            let version = self.writes.len() as u64;
-            match (self.check_token(token), self.writes.last()) {
-                (Some(seen), _) => Read::Fenced { seen },
-                (None, Some((_, Some(value)))) => at(*value, version),
-                (None, _) => Read::Missing { version },
-            }
-        }
-
-        fn write(
-            &mut self,
-            value: Option<u64>,
-            token: Option<u64>,
-            expected: Option<u64>,
-            operation_id: Operation,
-        ) -> Written<u64> {
-            if let Some(before) = self.writes.iter().position(|(done, _)| *done == operation_id) {
-                return applied(before as u64 + 1);
-            }
-            if let Some(seen) = self.check_token(token) {
-                return Written::Fenced { seen };
-            }
-            let version = self.writes.len() as u64;
-            match (expected, self.writes.last()) {
-                (Some(expected), Some((_, Some(value)))) if expected != version => {
-                    Written::Conflict { value: *value, version }
-                }
-                (Some(expected), _) if expected != version => Written::Missing { version },
-                _ => {
-                    self.writes.push((operation_id, value));
-                    applied(version + 1)
-                }
-            }
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn every_access_agrees_with_the_naive_store(
-            accesses in prop::collection::vec(
-                (0..3, prop::option::of(1_u64..6), prop::option::of(0_u64..5), 0_u128..12),
-                0..60,
-            )
-        ) {
-            let (mut guarded, mut naive) = (Guarded::default(), NaiveStore::default());
-            for (number, (kind, raw_token, expected, operation_id)) in accesses.into_iter().enumerate() {
-                let (value, token, operation_id) = (number as u64, raw_token.map(FencingToken::from_wire), Operation(operation_id));
-                match kind {
-                    0 => prop_assert_eq!(guarded.read(token), naive.read(raw_token)),
-                    1 => prop_assert_eq!(
-                        guarded.write(value, token, expected, operation_id),
-                        naive.write(Some(value), raw_token, expected, operation_id)
-                    ),
-                    _ => prop_assert_eq!(
-                        guarded.remove(token, expected, operation_id),
-                        naive.write(None, raw_token, expected, operation_id)
-                    ),
-                }
-            }
-        }
-    }
-}
+mod tests;

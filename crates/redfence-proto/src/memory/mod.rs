@@ -1,9 +1,14 @@
-//! The executable specification of a store: fencing tokens, versions and operation IDs, without I/O.
+//! The executable specification of a store, without I/O.
+//!
+//! [`Guarded`] is one key, with its version, expiry, operation IDs and [`fencing`] state. A [`receipt`] and the
+//! record of a task's [`claims`] are further keys of the same [`commit`].
 
+pub mod claims;
 mod fence;
 pub mod fencing;
 mod guarded;
 mod operation;
+pub mod receipt;
 pub mod update;
 
 pub use fence::{BackendId, Fence};
