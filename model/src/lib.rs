@@ -39,6 +39,7 @@
 //! semaphore     permits counted on each node, and permits as locks
 //! servers       a round while addresses are rerouted
 //! several       clients that each take two of three locks
+//! store         every kind of writer on one key of a store
 //! two_locks     holders of two locks that write one key
 //! update_queue  queued updates of one key
 //! updates       an update of shared memory under lost replies
@@ -61,6 +62,7 @@ pub mod scenario;
 pub mod semaphore;
 pub mod servers;
 pub mod several;
+pub mod store;
 pub mod tour;
 pub mod trace;
 pub mod two_locks;

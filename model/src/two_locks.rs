@@ -140,7 +140,7 @@ impl TwoLocksModel {
 
     fn read(&self, state: &mut State, who: usize) {
         let (fence, before) = (self.fence(who), state.fencing.clone());
-        let admitted = state.fencing.read(fence, Reading::Plain, 0).is_ok();
+        let admitted = state.fencing.read_at(state.version, fence, Reading::Plain, 0).is_ok();
         let was_stale = before.mark(fence.lock).is_some_and(|mark| mark.stale && mark.token == fence.token);
         if self.has_mutant(Mutant::ReadLeavesNoMark) || (self.has_mutant(Mutant::ReadKeepsStale) && was_stale)
         {
@@ -184,7 +184,7 @@ impl TwoLocksModel {
         state.update_lost |= invariants::no_lost_update(base_version, state.version).is_err();
         state.version += 1;
         (state.holders[who].base_version, state.holders[who].wrote) = (Some(state.version), true);
-        state.fencing.note_write(self.fence(who));
+        state.fencing.note_write_at(state.version, self.fence(who));
         if self.has_mutant(Mutant::NoStaleFlag) {
             let marks = state.fencing.marks().iter().map(|mark| Mark { stale: false, ..mark.clone() });
             state.fencing = Fencing::new(marks.collect(), None);
@@ -218,7 +218,7 @@ impl Model for TwoLocksModel {
         match action {
             Action::Read(who) => self.read(&mut next, who),
             Action::Check(who) if self.has_mutant(Mutant::CheckIsRead) => {
-                _ = next.fencing.read(self.fence(who), Reading::Plain, 0);
+                _ = next.fencing.read_at(next.version, self.fence(who), Reading::Plain, 0);
             }
             Action::Check(who) => _ = self.admit(&mut next, who, None),
             Action::Renew(who) => {
@@ -227,7 +227,7 @@ impl Model for TwoLocksModel {
                 } else {
                     Reading::Renewing
                 };
-                _ = next.fencing.read(self.fence(who), reading(0), 0);
+                _ = next.fencing.read_at(next.version, self.fence(who), reading(0), 0);
             }
             Action::Write(who) => self.write(&mut next, who, false),
             Action::VersionedWrite(who) => self.write(&mut next, who, true),

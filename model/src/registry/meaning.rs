@@ -20,6 +20,7 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "epochs-settle" => "once faults stop, only a bounded number of joins change an epoch",
         "at-most-k-holders" => "there are no more holders than permits",
         "refusal-is-final" => "no copy of a refused write is applied later",
+        "stale-claim-refused" => "only the latest claim of a task writes its results",
         "late-holder-refused" => "a holder is refused after its successor has read the value",
         "no-needless-refusal" => {
             "a lock's newest holder can read, and write what it computed from the current version"

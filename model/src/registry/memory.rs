@@ -77,7 +77,7 @@ pub(super) fn writers() -> Vec<Entry> {
                 given_up: 1,
                 ..BASIC
             },
-            34_948,
+            35_538,
         ),
         loses(
             ("writers-tokens-on-writes", "reads carry no token"),
@@ -91,12 +91,11 @@ pub(super) fn writers() -> Vec<Entry> {
             4,
         )
         .excluded_by("ordered-tokens"),
-        loses(
-            ("writers-without-token", "B has no token, and the others send no version"),
+        safe(
+            ("writers-without-token", "holders that send no version lose no update of B, which has no token"),
             Settings { shown: &[FENCED, OPTIMISTIC, FENCED], ..BASIC },
-            4,
-        )
-        .excluded_by("upgraded-store-access"),
+            4_964,
+        ),
         loses(
             ("writers-abandoned-write", "a holder without versions does not wait for its write"),
             Settings { given_up: 1, ..BASIC },
@@ -160,12 +159,16 @@ pub(super) fn two_locks() -> Vec<Entry> {
             &[],
         )
         .with_states(74_571),
-        two_locks_entry(
-            ("two-locks-unnamed-equal", "a token without a lock name equals that of another holder"),
-            TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED_LOCKS },
-            &[NO_LOST_UPDATE],
-        )
-        .excluded_by("ordered-tokens"),
+        Entry {
+            // Neither holder is late, so the other properties do not apply.
+            expect: vec![Finding::expect_satisfied(NO_LOST_UPDATE, Kind::Always)],
+            ..two_locks_entry(
+                ("two-locks-unnamed-equal", "a token without a lock name may equal that of another holder"),
+                TwoLocksModel { holders: &[("a", 1), ("", 1)], ..NAMED_LOCKS },
+                &[],
+            )
+            .with_states(249)
+        },
         two_locks_entry(
             ("two-locks-unnamed-apart", "tokens without a lock name count as those of a third lock"),
             TwoLocksModel { mutant: Some(Mutant::UnnamedIsALock), ..WITH_UNNAMED_LOCK },

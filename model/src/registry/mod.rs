@@ -15,6 +15,7 @@ mod queue;
 mod recovery;
 mod search;
 mod servers;
+mod store;
 mod waitlist;
 
 use crate::scenario::{self, similar};
@@ -27,7 +28,7 @@ pub use meaning::meaning;
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 15] = [
+    let models: [Vec<Entry>; 16] = [
         main,
         queue::entries(),
         locks::any_client(),
@@ -41,6 +42,7 @@ pub fn everything() -> Vec<Entry> {
         servers::entries(),
         memory::writers(),
         memory::two_locks(),
+        store::entries(),
         memory::updates(),
         memory::update_queue(),
     ];

@@ -15,4 +15,7 @@ claims! {
     no_update_is_lost_with_fencing: "fact5-fence", NoLostUpdate Holds;
     an_update_is_lost_without_fencing: "f1-no-token", NoLostUpdate Violated;
     an_update_is_lost_if_only_writes_are_fenced: "f5-fence-on-writes", NoLostUpdate Violated;
+
+    no_update_is_lost_between_any_two_kinds_of_writer: "store-pairs", NoLostUpdate Holds;
+    an_update_is_lost_if_a_read_records_no_version: "store-no-read-version", NoLostUpdate Violated;
 }
