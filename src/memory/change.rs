@@ -28,7 +28,8 @@ impl<'a> Change<'a> {
         Change { value: None, fence: None, expected: None, operation: crate::memory::new_operation() }
     }
 
-    /// Requires that the store has seen no larger token for the key.
+    /// Requires that the store has seen no larger token for the key. Without an expected version, it also
+    /// requires that no other writer has changed the key since this token read it; see [`Put::under`](super::Put::under).
     pub const fn under(mut self, fence: &'a Fence) -> Self {
         self.fence = Some(fence);
         self

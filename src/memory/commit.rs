@@ -144,10 +144,11 @@ impl<'a> Put<'a> {
 
     /// Requires that the key has seen no larger token.
     ///
-    /// Each [named](Fence::for_lock) lock has its own order of tokens, so tokens of different locks are not
-    /// compared. Instead, this token becomes stale if another lock's holder writes the key after this token
-    /// last read or wrote it. The store rejects a write that has a stale token and no expected version, and
-    /// from then on rejects that token for this key.
+    /// The token is also *stale* if it has read the key and another writer has changed it since, or if another
+    /// lock's holder has written since this token last read or wrote. The store rejects a write that has a stale
+    /// token and no expected version, and from then on rejects that token for this key.
+    ///
+    /// Each [named](Fence::for_lock) lock has its own order of tokens.
     pub const fn under(self, fence: &'a Fence) -> Self {
         Self { fence: Some(fence), ..self }
     }
@@ -218,7 +219,8 @@ pub enum Committed {
         /// The current value.
         value: Option<Vec<u8>>,
     },
-    /// A key has seen a larger token.
+    /// A key has seen a larger token, or its token is [stale](Put::under). In the latter case, `seen` is the
+    /// token plus one.
     Fenced {
         /// The index of the first such put.
         index: usize,
@@ -244,6 +246,17 @@ impl Committed {
             Self::Fenced { seen, .. } => Written::Fenced { seen },
             Self::Reserved { .. } => return None,
         })
+    }
+
+    /// The outcome for the puts after the first `count`, none of which has refused the commit.
+    pub(super) fn without_first(mut self, count: usize) -> Self {
+        match &mut self {
+            Self::Applied { versions, .. } => drop(versions.drain(..count.min(versions.len()))),
+            Self::Conflict { index, .. } | Self::Fenced { index, .. } | Self::Reserved { index } => {
+                *index = index.saturating_sub(count);
+            }
+        }
+        self
     }
 
     pub(super) const fn fresh(versions: Vec<u64>) -> Self {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use redfence_proto::memory::fencing::Reading;
 
 use super::limits::MAX_TIME;
-use super::{Fence, Read, is_reserved};
+use super::{Fence, Read};
 use crate::lease::clock::{Clock, SystemClock};
 
 /// A stored value. Timestamps are `None` if the value was written without them, as in schema 1.
@@ -133,20 +133,11 @@ impl Metadata {
         }
     }
 
-    /// The result of a read at `now`. It is the same before and after an expired key is purged.
-    pub(super) fn read(
-        self,
-        key: &str,
-        value: Option<Vec<u8>>,
-        embeddings: Vec<Vec<f32>>,
-        now: i64,
-    ) -> Read<Entry> {
+    /// The key as it is stored, even if its value has expired.
+    pub(super) fn read(self, key: &str, value: Option<Vec<u8>>, embeddings: Vec<Vec<f32>>) -> Read<Entry> {
         let version = self.version;
         match value {
             None => Read::Missing { version },
-            Some(_) if self.is_expired(now) => {
-                Read::Missing { version: if is_reserved(key) { 0 } else { version + 1 } }
-            }
             Some(value) => {
                 Read::Value { value: Entry { embeddings, ..self.entry(key.to_owned(), value) }, version }
             }

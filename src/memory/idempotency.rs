@@ -1,23 +1,21 @@
 //! Idempotency keys for writes of one value.
 //!
 //! A key remembers only its latest operation IDs, so a busy key could apply a late retry twice. A keyed write
-//! therefore commits two puts under one operation ID: the value, and an expiring receipt under a reserved
-//! key. The receipt remembers the ID however often the value is written afterwards. Until the write is
-//! applied, the receipt's own value lists the attempts that were cancelled.
+//! therefore commits the value together with a [receipt](super::receipt), which remembers the ID however often
+//! the value is written afterwards.
 
 use std::time::Duration;
 
+use redfence_proto::memory::fencing::Refusal;
+use redfence_proto::memory::receipt::is_final;
 use uuid::Uuid;
 
-use super::{Committed, Expiry, Operation, Put, RESERVED, Store, StoreError, checked_key, new_operation};
+use super::receipt::{self, Earlier, Receipt, Record, Reply};
+use super::{Committed, Operation, Put, RESERVED, Store, StoreError, checked_key};
 use crate::proto::FencingToken;
 
 /// The namespace of all digests. Never change it: stores remember them.
 const DIGEST_NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
-
-/// No key reaches this version, so a write that expects it changes nothing. The store reports a replay if the
-/// operation was applied earlier, and a conflict otherwise.
-const UNREACHABLE_VERSION: u64 = i64::MAX as u64;
 
 /// A caller's name for one write, with a digest of the request.
 ///
@@ -47,7 +45,7 @@ pub enum KeyedWrite {
         /// The current value.
         value: Option<Vec<u8>>,
     },
-    /// The store has seen a larger token.
+    /// The store has seen a larger token, or the token is [stale](Put::under).
     Fenced {
         /// The largest token seen.
         seen: FencingToken,
@@ -62,7 +60,7 @@ pub enum KeyedWrite {
 
 impl Idempotency {
     /// How long a receipt is kept.
-    pub const RETENTION: Duration = Duration::from_mins(10);
+    pub const RETENTION: Duration = receipt::RETENTION;
 
     /// Creates the idempotency key `name`. `request` is any description of the write that stays the
     /// same when it is resent.
@@ -98,21 +96,15 @@ impl Idempotency {
         if !store.capabilities().transactions {
             return Ok(self.interpret(store.commit(&[put], self.operation_id()).await?));
         }
-        let digest = self.request.as_bytes();
-        let (receipt_key, mut expected) = (self.receipt_key(put.key), 0);
-        loop {
-            let puts = [Some(receipt_put(&receipt_key, &[], expected)), metadata, Some(put)];
-            let puts: Vec<_> = puts.into_iter().flatten().map(|put| put.receipt(digest).stamped()).collect();
-            match store.commit(&puts, self.operation_id()).await? {
-                Committed::Conflict { index: 0, value: Some(cancelled), .. }
-                    if self.is_cancelled(&cancelled) =>
-                {
-                    return Ok(KeyedWrite::Cancelled);
-                }
-                Committed::Conflict { index: 0, version, .. } => expected = version,
-                committed => return Ok(self.interpret(committed)),
-            }
-        }
+        let request = self.request.as_bytes();
+        let puts: Vec<_> =
+            metadata.into_iter().chain([put]).map(|put| put.receipt(request).stamped()).collect();
+        let receipts = [(&self.receipt(put.key), Record::Version(*request))];
+        Ok(match receipt::commit(store, &receipts, &puts, self.operation_id()).await? {
+            Reply::Committed(committed) => self.interpret(committed),
+            Reply::Decided(..) => KeyedWrite::Reused,
+            Reply::Cancelled => KeyedWrite::Cancelled,
+        })
     }
 
     /// Returns [`Applied`](KeyedWrite::Applied) or [`Reused`](KeyedWrite::Reused) if a write of `key`
@@ -124,8 +116,9 @@ impl Idempotency {
     /// # Errors
     /// [`StoreError`].
     pub async fn recall(&self, store: &dyn Store, key: &str) -> Result<Option<KeyedWrite>, StoreError> {
-        let found = self.find_earlier_write(store, key).await?;
-        Ok(matches!(found, Committed::Applied { .. }).then(|| self.interpret(found)))
+        let write = (self.operation_id(), checked_key(key)?);
+        let earlier = self.receipt(key).recall(store, Some(write)).await?;
+        Ok(earlier.map(|earlier| self.interpret_earlier(earlier)))
     }
 
     /// Like [`recall`](Self::recall), but `None` is final: a copy of this attempt that is still in
@@ -134,46 +127,25 @@ impl Idempotency {
     /// # Errors
     /// [`StoreError`].
     pub async fn cancel(&self, store: &dyn Store, key: &str) -> Result<Option<KeyedWrite>, StoreError> {
-        let receipt_key = self.receipt_key(key);
-        loop {
-            let (version, mut cancelled) = match self.find_earlier_write(store, key).await? {
-                Committed::Conflict { version, value, .. } => (version, value.unwrap_or_default()),
-                applied => return Ok(Some(self.interpret(applied))),
-            };
-            if !store.capabilities().transactions || self.is_cancelled(&cancelled) {
-                return Ok(None);
-            }
-            cancelled.extend(self.attempt.as_bytes());
-            if let Committed::Applied { .. } =
-                store.commit(&[receipt_put(&receipt_key, &cancelled, version)], new_operation()).await?
-            {
-                return Ok(None);
-            }
-        }
+        let write = (self.operation_id(), checked_key(key)?);
+        let earlier = self.receipt(key).cancel(store, Some(write)).await?;
+        Ok(earlier.map(|earlier| self.interpret_earlier(earlier)))
     }
 
     pub(super) fn operation_id(&self) -> Operation {
         Operation(self.name.as_u128())
     }
 
-    /// Returns the earlier result if the write was applied, or else a conflict that carries the receipt's
-    /// value.
-    async fn find_earlier_write(&self, store: &dyn Store, key: &str) -> Result<Committed, StoreError> {
-        let receipt_key = self.receipt_key(checked_key(key)?);
-        let puts = [
-            Put::remove(&receipt_key).expecting(UNREACHABLE_VERSION),
-            Put::remove(key).expecting(UNREACHABLE_VERSION),
-        ];
-        let puts = if store.capabilities().transactions { &puts[..] } else { &puts[1..] };
-        store.commit(puts, self.operation_id()).await
+    fn receipt(&self, key: &str) -> Receipt {
+        let key = format!("{RESERVED}writes/{}", Uuid::new_v5(&self.name, key.as_bytes()).simple());
+        Receipt { key, attempt: self.attempt.into_bytes() }
     }
 
-    fn receipt_key(&self, key: &str) -> String {
-        format!("{RESERVED}writes/{}", Uuid::new_v5(&self.name, key.as_bytes()).simple())
-    }
-
-    fn is_cancelled(&self, cancelled: &[u8]) -> bool {
-        cancelled.as_chunks().0.contains(self.attempt.as_bytes())
+    fn interpret_earlier(&self, earlier: Earlier) -> KeyedWrite {
+        match earlier {
+            Earlier::Replayed(committed) => self.interpret(committed),
+            Earlier::Decided(_) => KeyedWrite::Reused,
+        }
     }
 
     fn interpret(&self, committed: Committed) -> KeyedWrite {
@@ -192,6 +164,18 @@ impl Idempotency {
 }
 
 impl KeyedWrite {
+    /// For the HTTP and MCP servers: whether every copy of a write with this expected version gets the same
+    /// answer. Any other refusal must be [cancelled](Idempotency::cancel) before it is reported.
+    #[doc(hidden)]
+    pub fn is_final(&self, expected: Option<u64>) -> bool {
+        match *self {
+            Self::Conflict { version, .. } => is_final(Refusal::Conflict, expected, version),
+            Self::Fenced { seen } => is_final(Refusal::Fenced(seen), expected, 0),
+            Self::Reserved => is_final(Refusal::Reserved, expected, 0),
+            Self::Applied { .. } | Self::Cancelled | Self::Reused => true,
+        }
+    }
+
     /// The result of a commit's last put.
     pub(super) fn of(committed: Committed) -> Self {
         match committed {
@@ -203,8 +187,4 @@ impl KeyedWrite {
             Committed::Reserved { .. } => Self::Reserved,
         }
     }
-}
-
-fn receipt_put<'a>(receipt_key: &'a str, cancelled: &'a [u8], expected: u64) -> Put<'a> {
-    Put::set(receipt_key, cancelled).expecting(expected).expiry(Expiry::After(Idempotency::RETENTION))
 }

@@ -6,13 +6,12 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use redfence_proto::memory::fencing::Mark;
 
 use super::batch::ValidatedCommit;
 use super::entry::{Metadata, now};
 use super::key_range::KeyRange;
 use super::search::Pager;
-use super::tables::{self, Tables};
+use super::tables::{self, RecordedToken, Tables};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     REMEMBERED, Read, Store, StoreError, Written, adapters, checked_key,
@@ -54,7 +53,7 @@ struct StoredValue {
 #[derive(Default)]
 struct KeyState {
     version: u64,
-    recorded_tokens: Vec<Mark>,
+    recorded_tokens: Vec<RecordedToken>,
     reserved_until: Option<i64>,
     applied: VecDeque<AppliedWrite>,
     /// No operation in `applied` was recorded before this time.
@@ -259,11 +258,11 @@ impl Tables for InProcessTables {
         })
     }
 
-    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, StoreError> {
+    fn read_entry(&self, key: &str, embeddings: bool) -> Result<Read<Entry>, StoreError> {
         let stored = self.values.get(key);
         let embeddings = stored.filter(|_| embeddings).map(|stored| stored.embeddings.clone());
         let value = stored.map(|stored| stored.value.clone());
-        Ok(self.metadata(key)?.read(key, value, embeddings.unwrap_or_default(), now))
+        Ok(self.metadata(key)?.read(key, value, embeddings.unwrap_or_default()))
     }
 
     fn put(
@@ -292,14 +291,14 @@ impl Tables for InProcessTables {
         Ok(())
     }
 
-    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, StoreError> {
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<RecordedToken>, StoreError> {
         Ok(self.key_states.get(key).map(|key_state| key_state.recorded_tokens.clone()).unwrap_or_default())
     }
 
-    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), StoreError> {
+    fn record_token(&mut self, key: &str, token: RecordedToken) -> Result<(), StoreError> {
         let recorded_tokens = &mut self.key_state(key).recorded_tokens;
-        recorded_tokens.retain(|old| old.lock != mark.lock);
-        recorded_tokens.push(mark);
+        recorded_tokens.retain(|old| old.mark.lock != token.mark.lock);
+        recorded_tokens.push(token);
         Ok(())
     }
 

@@ -4,7 +4,8 @@
 //! delayed. A store therefore checks up to three things on each access:
 //!
 //! * **The fencing token.** The store records the largest token that it has seen, on **reads and
-//!   writes**, and rejects smaller ones.
+//!   writes**, and rejects smaller ones. It also rejects a holder's write if another writer has changed the
+//!   value since that holder read it.
 //! * **The version.** A write can require that the value has not changed since it was read.
 //! * **The operation ID.** A write whose reply was lost can be resent, and is applied only once.
 //!
@@ -52,6 +53,8 @@ mod options;
 #[cfg(feature = "postgres-no-provider")]
 mod postgres;
 #[cfg(feature = "memory")]
+mod receipt;
+#[cfg(feature = "memory")]
 pub mod recipes;
 #[cfg(feature = "memory")]
 mod redis;
@@ -59,6 +62,8 @@ mod redis;
 mod search;
 #[cfg(feature = "memory")]
 mod shared;
+#[cfg(feature = "memory")]
+mod snapshot;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "memory")]

@@ -45,7 +45,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Reads a value. The store remembers the token of the fence, and rejects callers with a smaller
-    /// one from then on.
+    /// one from then on. It also remembers the version that this token has read; see [`Put::under`].
     ///
     /// # Errors
     /// [`StoreError`]. A failed read may still have recorded the token. That is safe: it can only

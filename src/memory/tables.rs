@@ -4,7 +4,7 @@
 //! needs, and adds expiry, embeddings and receipts.
 
 use redfence_proto::memory::REMEMBERED_FOR;
-use redfence_proto::memory::fencing::{self, Fencing, Mark, Participant, Refusal};
+use redfence_proto::memory::fencing::{self, Fencing, LockToken, Mark, Participant, Refusal};
 
 use super::batch::{PutKind, ValidatedCommit, ValidatedPut};
 use super::entry::{Metadata, micros};
@@ -12,6 +12,13 @@ use super::{BackendId, Committed, Entry, Fetch, Operation, Read, StoreError, is_
 
 /// How many expired operation IDs a commit drops, in addition to one for each of its puts.
 const EXTRA_IDS_PURGED_PER_COMMIT: usize = 64;
+
+/// One lock's mark on a key, and the version that its token has read, if any.
+#[derive(Clone)]
+pub(super) struct RecordedToken {
+    pub(super) mark: Mark,
+    pub(super) read_version: Option<u64>,
+}
 
 /// Exclusive access to a store's data. Times are in microseconds.
 pub(super) trait Tables {
@@ -26,7 +33,7 @@ pub(super) trait Tables {
     fn expired(&self, now: i64, limit: usize) -> Result<Vec<String>, Self::Error>;
 
     fn metadata(&self, key: &str) -> Result<Metadata, Self::Error>;
-    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, Self::Error>;
+    fn read_entry(&self, key: &str, embeddings: bool) -> Result<Read<Entry>, Self::Error>;
     /// Stores or removes a value. If `embeddings` is `None`, the current embeddings remain.
     fn put(
         &mut self,
@@ -37,8 +44,8 @@ pub(super) trait Tables {
     ) -> Result<(), Self::Error>;
     fn forget(&mut self, key: &str) -> Result<(), Self::Error>;
 
-    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, Self::Error>;
-    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), Self::Error>;
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<RecordedToken>, Self::Error>;
+    fn record_token(&mut self, key: &str, token: RecordedToken) -> Result<(), Self::Error>;
     fn reserved_until(&self, key: &str) -> Result<Option<i64>, Self::Error>;
     fn reserve(&mut self, key: &str, until: Option<i64>) -> Result<(), Self::Error>;
 
@@ -72,16 +79,16 @@ pub(super) fn fetch<T: Tables>(
     options: Fetch<'_>,
     now: i64,
 ) -> Result<Read<Entry>, T::Error> {
+    let version = remove_if_expired(tables, key, now)?.version;
     if let Some(fence) = options.fence {
         check_backend(tables, &fence.backend)?;
-        remove_if_expired(tables, key, now)?;
-        let read = |fencing: &mut Fencing| fencing.read(fence.into(), options.read_mode(), now);
+        let read = |fencing: &mut Fencing| fencing.read_at(version, fence.into(), options.read_mode(), now);
         if let Err(seen) = change_fencing(tables, key, read)? {
             metered!(fenced(T::NAME));
             return Ok(Read::Fenced { seen });
         }
     }
-    tables.read_entry(key, options.embeddings, now)
+    tables.read_entry(key, options.embeddings)
 }
 
 pub(super) fn commit<T: Tables>(
@@ -165,9 +172,10 @@ fn check_conditions<T: Tables>(
     now: i64,
 ) -> Result<Option<Committed>, T::Error> {
     // Load only the state that a put's conditions refer to, so that an import makes no extra queries.
-    let load = |put: &ValidatedPut| -> Result<Fencing, T::Error> {
-        let marks = if put.fence.is_some() { tables.recorded_tokens(&put.key)? } else { Vec::new() };
-        Ok(Fencing::new(marks, if put.yields { tables.reserved_until(&put.key)? } else { None }))
+    let load = |put: &ValidatedPut| match (&put.fence, put.yields) {
+        (Some(_), _) => load_fencing(tables, &put.key),
+        (None, true) => Ok(Fencing::new(Vec::new(), tables.reserved_until(&put.key)?)),
+        (None, false) => Ok(Fencing::default()),
     };
     let before = puts.iter().map(load).collect::<Result<Vec<_>, _>>()?;
     let mut after = before.clone();
@@ -187,7 +195,7 @@ fn check_conditions<T: Tables>(
             Committed::Fenced { index, seen }
         }
         Refusal::Conflict => {
-            let value = match tables.read_entry(&puts[index].key, false, now)? {
+            let value = match tables.read_entry(&puts[index].key, false)? {
                 Read::Value { value: entry, .. } => Some(entry.value),
                 _ => None,
             };
@@ -221,7 +229,7 @@ fn apply<T: Tables>(
     tables.put(&put.key, metadata, put.value, put.embeddings)?;
     tables.record_operation(&put.key, operation_id, version, put.receipt, now)?;
     if let Some(fence) = &put.fence {
-        change_fencing(tables, &put.key, |fencing| fencing.note_write(fence.into()))?;
+        change_fencing(tables, &put.key, |fencing| fencing.note_write_at(version, fence.into()))?;
     }
     Ok(version)
 }
@@ -235,6 +243,7 @@ fn remove_if_expired<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<M
     if is_reserved(key) {
         return tables.forget(key).map(|()| Metadata::default());
     }
+    change_fencing(tables, key, |fencing| fencing.note_expiry(metadata.version))?;
     let metadata = Metadata { version: metadata.version + 1, ..Metadata::default() };
     tables.put(key, metadata, None, Some(Vec::new()))?;
     Ok(metadata)
@@ -246,11 +255,23 @@ fn change_fencing<T: Tables, R>(
     key: &str,
     change: impl FnOnce(&mut Fencing) -> R,
 ) -> Result<R, T::Error> {
-    let before = Fencing::new(tables.recorded_tokens(key)?, tables.reserved_until(key)?);
+    let before = load_fencing(tables, key)?;
     let mut after = before.clone();
     let outcome = change(&mut after);
     save_fencing(tables, key, &before, &after)?;
     Ok(outcome)
+}
+
+fn load_fencing<T: Tables>(tables: &T, key: &str) -> Result<Fencing, T::Error> {
+    let recorded = tables.recorded_tokens(key)?;
+    let marks = recorded.iter().map(|token| token.mark.clone()).collect();
+    let mut fencing = Fencing::new(marks, tables.reserved_until(key)?);
+    for RecordedToken { mark, read_version } in &recorded {
+        if let Some(version) = read_version {
+            fencing.restore_read_version(LockToken { lock: &mark.lock, token: mark.token }, *version);
+        }
+    }
+    Ok(fencing)
 }
 
 /// Stores what has changed between `before` and `after`.
@@ -260,8 +281,11 @@ fn save_fencing<T: Tables>(
     before: &Fencing,
     after: &Fencing,
 ) -> Result<(), T::Error> {
-    for mark in after.marks().iter().filter(|mark| before.mark(&mark.lock) != Some(mark)) {
-        tables.record_token(key, mark.clone())?;
+    for mark in after.marks() {
+        let read_version = after.read_version(&mark.lock);
+        if before.mark(&mark.lock) != Some(mark) || before.read_version(&mark.lock) != read_version {
+            tables.record_token(key, RecordedToken { mark: mark.clone(), read_version })?;
+        }
     }
     if after.reserved_until() != before.reserved_until() {
         tables.reserve(key, after.reserved_until())?;

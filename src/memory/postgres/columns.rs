@@ -54,7 +54,7 @@ pub(super) fn get<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Option<T> {
     row.try_get::<_, Option<T>>(column).ok().flatten()
 }
 
-/// Decodes an entry. A row without the column `moment` has already been checked for expiry.
+/// Decodes an entry.
 pub(super) fn read(row: &Row, key: &str) -> Option<Read<Entry>> {
     let metadata = Metadata {
         version: get::<i64>(row, "version")?.cast_unsigned(),
@@ -64,7 +64,7 @@ pub(super) fn read(row: &Row, key: &str) -> Option<Read<Entry>> {
         ttl: get(row, "ttl"),
     };
     let embeddings = row.try_get::<_, Option<Matrix>>("embeddings").ok()?.unwrap_or_default().0;
-    Some(metadata.read(key, row.try_get("value").ok()?, embeddings, get(row, "moment").unwrap_or(i64::MIN)))
+    Some(metadata.read(key, row.try_get("value").ok()?, embeddings))
 }
 
 /// A two-dimensional `real[]` without nulls. The client library decodes only one dimension.

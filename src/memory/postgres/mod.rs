@@ -14,6 +14,7 @@ mod commit;
 pub(super) mod creation;
 mod encoding;
 mod fault;
+mod functions;
 mod history;
 mod hnsw;
 mod removed;
@@ -36,6 +37,7 @@ use super::fault::ErrorClass;
 use super::health::log_warnings;
 use super::key_range::KeyRange;
 use super::search::index::VectorIndex;
+use super::snapshot::{self, Snapshot};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,
@@ -49,10 +51,11 @@ use transport::{Params, Transport};
 
 const FETCH: &str = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
 
-/// Like [`FETCH`], but returns no row if the token is stale, that is, if another lock's holder has written
+/// Like [`FETCH`], but records no version. It returns no row if another lock's holder has written
 /// the key since this token last used it. Each `WITH` query reads from the previous one, so that PostgreSQL
 /// takes its locks in the same order as in `redfence_fetch`.
-const RENEW: &str = "WITH begun AS MATERIALIZED (SELECT redfence_begin($1)),
+const RENEW: &str =
+    "WITH begun AS MATERIALIZED (SELECT redfence_begin($1), set_config('redfence.renewal', 'on', true)),
     store AS MATERIALIZED (SELECT redfence_backend($3) AS backend FROM begun),
     renewed AS MATERIALIZED (SELECT $2 AS key FROM store s WHERE (
         SELECT encode($5, 'hex') = ANY (v.stale) AND (v.marks ->> encode($5, 'hex'))::numeric = $4::numeric
@@ -122,6 +125,14 @@ impl PostgresStore {
             transport.key_encoding = keys.ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             if !options.existing_only {
                 super::upgrade::log_removed_keys(transport.store(), removed::record(&transport).await);
+                if let Err(error) = functions::upgrade(&transport).await {
+                    let error = error.with_causes();
+                    tracing::warn!(
+                        store = transport.store(),
+                        error,
+                        "the store's functions were not upgraded"
+                    );
+                }
                 if let Err(error) = history::enable(&transport).await {
                     tracing::warn!(
                         store = transport.store(),
@@ -192,6 +203,22 @@ impl PostgresStore {
         read.ok_or_else(|| self.transport.unexpected_reply(SideEffect::Change))
     }
 
+    async fn take_snapshot(&self, key: &str, embeddings: bool) -> Result<Snapshot, StoreError> {
+        let statement =
+            "SELECT version, value, created, updated, expires, ttl, redfence_micros(now()) AS moment,
+            CASE WHEN $2 AND floats > 0 THEN redfence_embeddings(key) END AS embeddings
+            FROM redfence_value WHERE key = $1";
+        let params: Params<'_> =
+            &[(&self.transport.key_encoding.encode(key), Type::TEXT), (&embeddings, Type::BOOL)];
+        let rows = self.transport.query(statement, params).await?;
+        let Some(row) = rows.first() else {
+            return Ok(Snapshot { read: Read::Missing { version: 0 }, now: 0 });
+        };
+        let snapshot =
+            columns::read(row, key).zip(get(row, "moment")).map(|(read, now)| Snapshot { read, now });
+        snapshot.ok_or_else(|| self.transport.unexpected_reply(SideEffect::None))
+    }
+
     async fn findings(&self) -> Result<Vec<Finding>, StoreError> {
         let statement = "SELECT NOT current_setting('fsync')::bool AS unsynced,
             EXISTS (SELECT FROM pg_stat_replication) AND (current_setting('synchronous_standby_names') = ''
@@ -208,6 +235,7 @@ impl PostgresStore {
                            set synchronous_standby_names and synchronous_commit = on";
             findings.push(Finding::warning("store-replicas", message));
         }
+        findings.extend(functions::finding(&self.transport).await?);
         findings
             .extend(self.pgvector_schema.as_ref().err().map(|why| Finding::info("store-no-vectors", why)));
         Ok(findings)
@@ -252,22 +280,10 @@ impl Store for PostgresStore {
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         let key = checked_key(key)?;
-        if let Some(fence) = options.fence {
-            return self.fetch_under(key, fence, options).await;
+        match options.fence {
+            Some(fence) => self.fetch_under(key, fence, options).await,
+            None => snapshot::read(self, key, || self.take_snapshot(key, options.embeddings)).await,
         }
-        let statement =
-            "SELECT version, value, created, updated, expires, ttl, redfence_micros(now()) AS moment,
-            CASE WHEN $2 AND floats > 0 THEN redfence_embeddings(key) END AS embeddings
-            FROM redfence_value WHERE key = $1";
-        let rows = self
-            .transport
-            .query(
-                statement,
-                &[(&self.transport.key_encoding.encode(key), Type::TEXT), (&options.embeddings, Type::BOOL)],
-            )
-            .await?;
-        let Some(row) = rows.first() else { return Ok(Read::Missing { version: 0 }) };
-        columns::read(row, key).ok_or_else(|| self.transport.unexpected_reply(SideEffect::None))
     }
 
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
@@ -344,6 +360,14 @@ impl Store for PostgresStore {
     }
 
     async fn purge_history(&self) -> Result<u64, StoreError> {
+        // A server calls this periodically, which repeats an upgrade that a long transaction had blocked.
+        if let Err(error) = functions::upgrade(&self.transport).await {
+            tracing::debug!(
+                store = self.name(),
+                error = error.with_causes(),
+                "the functions were not upgraded"
+            );
+        }
         history::purge(&self.transport).await
     }
 

@@ -14,14 +14,15 @@ use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
 
 /// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty database.
-pub(super) const MIGRATIONS: [&str; 2] = [include_str!("schema_1.sql"), include_str!("schema_2.sql")];
+pub(super) const MIGRATIONS: [&str; 2] =
+    [include_str!("schema_1.sql"), concat!(include_str!("schema_2.sql"), include_str!("functions.sql"))];
 
 const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
 pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
+pub(super) const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
 const VERSION: &str = "SELECT schema_version FROM redfence_store";
 const STORE_SCHEMAS: &str = "SELECT schemaname::text, schemaname = current_schema() FROM pg_tables
     WHERE tablename = 'redfence_store' AND schemaname = ANY (current_schemas(false))

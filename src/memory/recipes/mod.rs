@@ -21,7 +21,7 @@
 mod budget;
 mod fill;
 mod json;
-mod receipt;
+mod keyed_call;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -31,6 +31,8 @@ mod write;
 pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals, budget_names};
 pub use fill::get_or_fill;
 pub use json::FormError;
+#[doc(hidden)]
+pub use tasks::Completion;
 pub use tasks::{
     Claim, ClaimGuard, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue,
     queue_names, repair_queues,

@@ -1,33 +1,24 @@
 //! Store access for recipes: retried reads, and conditional writes of several keys.
 
 use super::write::Write;
+use crate::memory::receipt::{self, RETENTION, Receipt, Record, Reply};
 use crate::memory::shared::ResendBudget;
-use crate::memory::{Committed, Idempotency, Put, Read, SharedMemory, StoreError, Strategy, UpdateError};
+use crate::memory::{Committed, KeyedWrite, Put, Read, SharedMemory, StoreError, Strategy, UpdateError};
 use crate::proto::memory::update::may_have_expired;
 
 /// The strategy under which these writes appear in metrics and traces.
 pub(super) const STRATEGY: &str = Strategy::Optimistic.name();
 
-/// The first write whose condition failed. The transaction was not applied.
-pub(super) struct Conflict {
-    pub(super) key: String,
-    pub(super) value: Option<Vec<u8>>,
-}
-
-/// Why a transaction that includes a task's results was not applied.
+/// Why a transaction was not applied.
 pub(super) enum Rejection {
-    Write(Conflict),
-    /// The key of the rejected result, and the store's reply.
-    Result(String, Committed),
-}
-
-impl Rejection {
-    fn conflict(self) -> Conflict {
-        match self {
-            Self::Write(conflict) => conflict,
-            Self::Result(key, _) => Conflict { key, value: None },
-        }
-    }
+    /// One of the recipe's own keys has changed.
+    Conflict,
+    /// The receipt with this index holds the outcome of an earlier call.
+    Decided(usize, Vec<u8>),
+    /// The attempt was cancelled, which happens only to a task's results.
+    Cancelled,
+    /// The key of the task's result with this index has refused it.
+    Result(usize, KeyedWrite),
 }
 
 pub(super) fn has_transactions(memory: &SharedMemory) -> bool {
@@ -67,22 +58,28 @@ where
     })
 }
 
-/// Applies the writes unless a condition fails.
+/// Applies the writes and records the receipts, unless a condition fails.
 ///
-/// A store without transactions applies them in order, and the first conditional write is the commit
-/// point. The writes before it must create new keys, those after it must forget keys, and readers
+/// A store without transactions has no receipts. It applies the writes in order, and the first conditional write is
+/// the commit point. The writes before it must create new keys, those after it must forget keys, and readers
 /// must tolerate either kind being left behind.
-pub(super) async fn commit(memory: &SharedMemory, writes: &[Write]) -> Result<Option<Conflict>, UpdateError> {
-    if writes.is_empty() {
+pub(super) async fn commit(
+    memory: &SharedMemory,
+    receipts: &[(&Receipt, Record)],
+    writes: &[Write],
+    results: &[Put<'_>],
+) -> Result<Option<Rejection>, UpdateError> {
+    if receipts.is_empty() && writes.is_empty() {
         return Ok(None);
     }
     if has_transactions(memory) {
-        return Ok(send(memory, writes, &[]).await?.map(Rejection::conflict));
+        return send(memory, receipts, writes, results).await;
     }
+    assert!(receipts.is_empty() && results.is_empty(), "the caller has checked the store's capabilities");
     let commit_point = writes.iter().position(|write| write.expected.is_some()).unwrap_or(writes.len() - 1);
     let mut conflict = None;
     for write in writes[..=commit_point].chunks(1) {
-        conflict = send(memory, write, &[]).await?.map(Rejection::conflict);
+        conflict = send(memory, &[], write, &[]).await?;
     }
     let obsolete = if conflict.is_some() { &writes[..commit_point] } else { &writes[commit_point + 1..] };
     for write in obsolete {
@@ -93,58 +90,69 @@ pub(super) async fn commit(memory: &SharedMemory, writes: &[Write]) -> Result<Op
     Ok(conflict)
 }
 
-/// Commits the writes and the results in one request.
-pub(super) async fn send(
+/// Commits in one request.
+async fn send(
     memory: &SharedMemory,
+    receipts: &[(&Receipt, Record)],
     writes: &[Write],
     results: &[Put<'_>],
 ) -> Result<Option<Rejection>, UpdateError> {
     let mut puts: Vec<_> = writes.iter().map(|write| write.put(has_transactions(memory))).collect();
     puts.extend(results);
-    let (store, operation_id) = (memory.store(), memory.new_operation());
+    let store = &**memory.store();
+    let operation_id = memory.new_operation();
     let sent_at = memory.clock.now();
-    let (reply, in_doubt) = resend(memory, true, || store.commit(&puts, operation_id)).await;
-    match reply {
-        Ok(Committed::Applied { .. }) => Ok(None),
-        Ok(Committed::Reserved { .. }) if in_doubt => {
-            let source = "a reply was lost, and that request can be applied when a reservation ends".into();
-            Err(UpdateError::Unknown {
-                operation: operation_id,
-                source: StoreError::Unknown { store: store.name().to_owned(), source },
-            })
-        }
-        // The rejection of a result is conclusive even after a lost reply. If an earlier send had been
-        // applied, the task's record would remember the operation, and the store would report a replay.
-        Ok(
-            reply @ (Committed::Conflict { index, .. }
+    let (reply, in_doubt) =
+        resend(memory, true, || receipt::commit(store, receipts, &puts, operation_id)).await;
+    let age = memory.clock.now().since(sent_at);
+    // After a lost reply, a refusal proves that the commit was not applied only if the store would still remember
+    // the operation. A receipt does until it expires. Rely on half of that time, to allow for the store's clock.
+    let has_receipts = !receipts.is_empty();
+    let receipts_remember = has_receipts && age < RETENTION / 2;
+    let (rejection, is_conclusive) = match reply {
+        Ok(Reply::Committed(Committed::Applied { .. })) => return Ok(None),
+        Ok(Reply::Decided(index, outcome)) => (Rejection::Decided(index, outcome), receipts_remember),
+        Ok(Reply::Cancelled) => (Rejection::Cancelled, receipts_remember),
+        // The task's record is unchanged, so no earlier send was applied. If the refusal is not final, one may
+        // still be, unless the caller cancels it in the receipt.
+        Ok(Reply::Committed(
+            refusal @ (Committed::Conflict { index, .. }
             | Committed::Fenced { index, .. }
             | Committed::Reserved { index }),
-        ) if index >= writes.len() => Ok(Some(Rejection::Result(puts[index].key.to_owned(), reply))),
-        Ok(Committed::Conflict { index, version, value }) => {
-            // After a lost reply, a conflict proves that the commit was not applied only if the store would
-            // still remember the operation. A receipt is written once, so it remembers its operation until it
-            // expires. Rely on half of that time, to allow for the store's clock.
-            let conclusive = match writes.iter().any(|write| write.is_receipt) {
-                true => memory.clock.now().since(sent_at) < Idempotency::RETENTION / 2,
-                false => {
-                    writes[index].is_remembered_at(version)
-                        && !may_have_expired(memory.clock.now().since(sent_at))
-                }
-            };
-            if in_doubt && !conclusive {
-                let source = "a reply was lost, and the store no longer remembers the write".into();
-                let source = StoreError::Unknown { store: store.name().to_owned(), source };
-                return Err(UpdateError::Unknown { operation: operation_id, source });
-            }
-            Ok(Some(Rejection::Write(Conflict { key: writes[index].key.clone(), value })))
+        )) if index >= writes.len() => {
+            let refusal = KeyedWrite::of(refusal);
+            let is_conclusive = has_receipts || refusal.is_final(puts[index].expected);
+            (Rejection::Result(index - writes.len(), refusal), is_conclusive)
         }
-        Ok(Committed::Fenced { .. } | Committed::Reserved { .. }) => {
+        Ok(Reply::Committed(Committed::Conflict { index, version, .. })) => {
+            let key_remembers = writes[index].is_remembered_at(version) && !may_have_expired(age);
+            (Rejection::Conflict, if has_receipts { receipts_remember } else { key_remembers })
+        }
+        Ok(Reply::Committed(Committed::Fenced { .. } | Committed::Reserved { .. })) => {
             let source = "a write without a token was refused because of a lock".into();
-            Err(StoreError::Refused { store: store.name().to_owned(), source }.into())
+            return Err(StoreError::Refused { store: store.name().to_owned(), source }.into());
         }
-        Err(source) if in_doubt => Err(UpdateError::Unknown { operation: operation_id, source }),
-        Err(error) => Err(error.into()),
+        Err(source) if in_doubt => return Err(UpdateError::Unknown { operation: operation_id, source }),
+        Err(error) => return Err(error.into()),
+    };
+    if in_doubt && !is_conclusive {
+        let source = match rejection {
+            Rejection::Result(..) => "a reply was lost, and that request can still be applied",
+            _ => "a reply was lost, and the store no longer remembers the write",
+        };
+        let source = StoreError::Unknown { store: store.name().to_owned(), source: source.into() };
+        return Err(UpdateError::Unknown { operation: operation_id, source });
     }
+    Ok(Some(rejection))
+}
+
+/// Retries a request about a receipt. If it fails, the outcome of the call is unknown.
+pub(super) async fn resolve<T, F>(memory: &SharedMemory, request: impl Fn() -> F) -> Result<T, UpdateError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    let (reply, _) = resend(memory, true, request).await;
+    reply.map_err(|source| UpdateError::Unknown { operation: memory.new_operation(), source })
 }
 
 /// Repeats a request after transient failures. The flag says whether any attempt went unanswered.

@@ -7,7 +7,7 @@
 //! | `store:histories` | sorted set | the keys that remember operations, and when the oldest expire |
 //! | `keys` | sorted set | the keys that have a value |
 //! | `expiry` | sorted set | deadline and key of each expiring value |
-//! | `value:KEY` | hash | value, metadata, recorded tokens and the latest 1024 operation IDs |
+//! | `value:KEY` | hash | value, metadata, recorded tokens with the versions that they read, and the latest 1024 operation IDs |
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};

@@ -24,6 +24,7 @@ use super::entry::micros;
 use super::error::invalid;
 use super::key_range::KeyRange;
 use super::search::Pager;
+use super::snapshot::{self, Snapshot};
 use super::store::{default_count, search_by_scan};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, MAX_VALUE_BYTES, Operation,
@@ -106,6 +107,21 @@ impl RedisStore {
         Ok(reply)
     }
 
+    async fn take_snapshot(&self, key: &str, options: Fetch<'_>) -> Result<Snapshot, StoreError> {
+        let mut call = self.layout.call(&FETCH);
+        call.arg(checked_key(key)?).arg(options.embeddings);
+        if let Some(fence) = options.fence {
+            add_fence(call.arg(fence.backend.as_str()), Some(fence));
+            call.arg(optional_arg(options.reserve.map(micros))).arg(options.is_renewal());
+        }
+        let effect = if options.fence.is_some() { SideEffect::Change } else { SideEffect::None };
+        let (tag, reply) = self.layout.run(effect, Duration::ZERO, &call).await?;
+        if tag == "fenced" {
+            metered!(fenced(self.name()));
+        }
+        reply.into_snapshot(&tag, key).ok_or_else(|| self.layout.transport.unexpected_reply(effect))
+    }
+
     async fn check_size(&self, batch: &ValidatedCommit) -> Result<(), StoreError> {
         let (keys, bytes) = (batch.puts.len(), batch.bytes());
         // Redis drops a client whose request exceeds 1 GiB. The embedded node aborts large scripts.
@@ -149,18 +165,12 @@ impl Store for RedisStore {
     }
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
-        let mut call = self.layout.call(&FETCH);
-        call.arg(checked_key(key)?).arg(options.embeddings);
-        if let Some(fence) = options.fence {
-            add_fence(call.arg(fence.backend.as_str()), Some(fence));
-            call.arg(optional_arg(options.reserve.map(micros))).arg(options.is_renewal());
+        let take = || self.take_snapshot(key, options);
+        match options.fence {
+            // The script has recorded any expiry.
+            Some(_) => Ok(take().await?.read),
+            None => snapshot::read(self, key, take).await,
         }
-        let effect = if options.fence.is_some() { SideEffect::Change } else { SideEffect::None };
-        let (tag, reply) = self.layout.run(effect, Duration::ZERO, &call).await?;
-        if tag == "fenced" {
-            metered!(fenced(self.name()));
-        }
-        reply.into_read(&tag, key).ok_or_else(|| self.layout.transport.unexpected_reply(effect))
     }
 
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
@@ -214,10 +224,8 @@ impl Store for RedisStore {
         while range.from < range.to && !pager.page.more {
             let mut reply = self.list(&mut range, page_size, Some(query)).await?;
             while let Some(key) = reply.text() {
-                // Pass the earliest time to disable the expiry check: the script has left out expired
-                // entries.
                 let read = reply
-                    .entry(&key, i64::MIN)
+                    .entry(&key)
                     .ok_or_else(|| self.layout.transport.unexpected_reply(SideEffect::None))?;
                 if let Read::Value { value, .. } = read {
                     pager.push(value);

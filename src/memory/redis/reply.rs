@@ -5,6 +5,7 @@ use std::str::FromStr;
 use redis::Value;
 
 use crate::memory::entry::Metadata;
+use crate::memory::snapshot::Snapshot;
 use crate::memory::{Committed, Entry, Read};
 use crate::proto::FencingToken;
 
@@ -35,7 +36,7 @@ impl ScriptReply {
     }
 
     /// Consumes the fields of an entry in a reply of `fetch.lua` or `list.lua`.
-    pub(super) fn entry(&mut self, key: &str, now: i64) -> Option<Read<Entry>> {
+    pub(super) fn entry(&mut self, key: &str) -> Option<Read<Entry>> {
         let metadata = Metadata {
             version: self.number()?,
             created: self.number(),
@@ -43,13 +44,16 @@ impl ScriptReply {
             expires: self.number(),
             ttl: self.number(),
         };
-        Some(metadata.read(key, self.bytes(), unpack_embeddings(&self.bytes().unwrap_or_default()), now))
+        Some(metadata.read(key, self.bytes(), unpack_embeddings(&self.bytes().unwrap_or_default())))
     }
 
-    pub(super) fn into_read(mut self, tag: &str, key: &str) -> Option<Read<Entry>> {
+    pub(super) fn into_snapshot(mut self, tag: &str, key: &str) -> Option<Snapshot> {
         match tag {
-            "ok" => self.number().and_then(|now| self.entry(key, now)),
-            "fenced" => Some(Read::Fenced { seen: FencingToken::from_wire(self.number()?) }),
+            "ok" => Some(Snapshot { now: self.number()?, read: self.entry(key)? }),
+            "fenced" => Some(Snapshot {
+                now: 0,
+                read: Read::Fenced { seen: FencingToken::from_wire(self.number()?) },
+            }),
             _ => None,
         }
     }

@@ -24,6 +24,7 @@ use super::batch::ValidatedCommit;
 use super::entry::now;
 use super::fault::ErrorClass;
 use super::key_range::KeyRange;
+use super::snapshot::{self, Snapshot};
 use super::tables::{self, Tables};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Page, Put, Query, Read,
@@ -156,12 +157,14 @@ impl Store for SqliteStore {
         let key = checked_key(key)?.to_owned();
         let Fetch { fence, embeddings, reserve, renew } = options;
         let Some(fence) = fence.cloned() else {
-            return self
-                .reader
-                .run(move |connection| {
-                    SqliteTables(&*connection.transaction()?).read_entry(&key, embeddings, now())
+            let take = || {
+                let key = key.clone();
+                self.reader.run(move |connection| {
+                    let read = SqliteTables(&*connection.transaction()?).read_entry(&key, embeddings)?;
+                    Ok(Snapshot { read, now: now() })
                 })
-                .await;
+            };
+            return snapshot::read(self, &key, take).await;
         };
         let read = self.writer.transaction(move |transaction| {
             tables::fetch(

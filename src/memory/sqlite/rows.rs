@@ -8,7 +8,7 @@ use rusqlite::{Connection, OptionalExtension, Row, ToSql, params};
 use super::fault::JobError;
 use super::thread::ConnectionThread;
 use crate::memory::entry::{Metadata, now};
-use crate::memory::tables::{Tables, history_cutoff};
+use crate::memory::tables::{RecordedToken, Tables, history_cutoff};
 use crate::memory::{BackendId, Entry, MAX_EMBEDDINGS, Operation, REMEMBERED, Read, StoreError};
 use crate::proto::FencingToken;
 
@@ -19,6 +19,16 @@ const ADD_TIMESTAMP_COLUMN: &str = "ALTER TABLE applied ADD COLUMN recorded INTE
     CREATE INDEX applied_age ON applied (recorded) WHERE version < 9223372036854775807";
 const EXPIRABLE_OPERATIONS: &str = "SELECT entry, version FROM applied INDEXED BY applied_age
     WHERE version < 9223372036854775807";
+
+/// Adds the versions that tokens have read; the first transaction that needs them runs this. They have a table of
+/// their own, because clients of 0.5.0 insert into `lock_mark` by position. Those clients leave a row behind when
+/// they raise a mark, so a row counts only while its token is the mark.
+const ADD_READ_TABLE: &str = "CREATE TABLE lock_read (
+      entry INTEGER NOT NULL, lock TEXT NOT NULL, token INTEGER NOT NULL, version INTEGER NOT NULL,
+      PRIMARY KEY (entry, lock)
+    ) STRICT, WITHOUT ROWID;
+    CREATE TRIGGER lock_read_removal AFTER DELETE ON lock_mark
+    BEGIN DELETE FROM lock_read WHERE entry = old.entry AND lock = old.lock; END";
 
 pub(super) struct SqliteTables<'a>(pub(super) &'a Connection);
 
@@ -66,9 +76,7 @@ impl SqliteTables<'_> {
     /// Adds a timestamp to up to `limit` operation IDs that earlier releases recorded without one, and drops
     /// up to `limit` expired IDs. Returns both counts.
     fn expire_operation_ids(&self, now: i64, limit: usize) -> Result<(usize, usize), JobError> {
-        if self.first("SELECT 1 FROM sqlite_schema WHERE name = 'applied_age'", &[], |_| Ok(()))?.is_none() {
-            self.0.execute_batch(ADD_TIMESTAMP_COLUMN)?;
-        }
+        self.extend_schema("applied_age", ADD_TIMESTAMP_COLUMN)?;
         let change = |action: &str, condition: &str, time: i64| {
             let sql = format!(
                 "{action} WHERE (entry, version) IN ({EXPIRABLE_OPERATIONS} AND {condition} LIMIT ?2)"
@@ -77,6 +85,14 @@ impl SqliteTables<'_> {
         };
         let timestamped = change("UPDATE applied SET recorded = ?1", "recorded IS NULL", now)?;
         Ok((timestamped, change("DELETE FROM applied", "recorded <= ?1", history_cutoff(now))?))
+    }
+
+    /// Runs `statements`, unless the schema already has the object `name`.
+    fn extend_schema(&self, name: &str, statements: &str) -> Result<(), JobError> {
+        if self.first("SELECT 1 FROM sqlite_schema WHERE name = ?1", &[&name], |_| Ok(()))?.is_none() {
+            self.0.execute_batch(statements)?;
+        }
+        Ok(())
     }
 
     fn find(&self, key: &str) -> Result<Option<i64>, JobError> {
@@ -123,12 +139,12 @@ impl Tables for SqliteTables<'_> {
         Ok(self.first(sql, &[&key], metadata)?.unwrap_or_default())
     }
 
-    fn read_entry(&self, key: &str, embeddings: bool, now: i64) -> Result<Read<Entry>, JobError> {
+    fn read_entry(&self, key: &str, embeddings: bool) -> Result<Read<Entry>, JobError> {
         let sql = "SELECT version, created, updated, expires, ttl, value, id FROM entry WHERE key = ?1";
         let row = self.first(sql, &[&key], |row| Ok((metadata(row)?, row.get(5)?, row.get(6)?)))?;
         let Some((metadata, value, id)) = row else { return Ok(Read::Missing { version: 0 }) };
         let embeddings = if embeddings { read_embeddings(self, id)? } else { Vec::new() };
-        Ok(metadata.read(key, value, embeddings, now))
+        Ok(metadata.read(key, value, embeddings))
     }
 
     fn put(
@@ -164,23 +180,27 @@ impl Tables for SqliteTables<'_> {
         self.execute("DELETE FROM entry WHERE id = ?1", &[&id])
     }
 
-    fn recorded_tokens(&self, key: &str) -> Result<Vec<Mark>, JobError> {
-        let sql = "SELECT lock, token, stale FROM entry JOIN lock_mark m ON m.entry = id WHERE key = ?1";
+    fn recorded_tokens(&self, key: &str) -> Result<Vec<RecordedToken>, JobError> {
+        self.extend_schema("lock_read", ADD_READ_TABLE)?;
+        let sql = "SELECT lock, token, stale, r.version FROM entry JOIN lock_mark m ON m.entry = id
+            LEFT JOIN lock_read r USING (entry, lock, token) WHERE key = ?1";
         self.all(sql, &[&key], |row| {
-            Ok(Mark {
-                lock: row.get(0)?,
-                token: FencingToken::from_wire(unsigned(row, 1)?),
-                stale: row.get(2)?,
-            })
+            let token = FencingToken::from_wire(unsigned(row, 1)?);
+            let mark = Mark { lock: row.get(0)?, token, stale: row.get(2)? };
+            Ok(RecordedToken { mark, read_version: row.get::<_, Option<i64>>(3)?.map(i64::cast_unsigned) })
         })
     }
 
-    fn record_token(&mut self, key: &str, mark: Mark) -> Result<(), JobError> {
+    fn record_token(&mut self, key: &str, recorded: RecordedToken) -> Result<(), JobError> {
+        let RecordedToken { mark, read_version } = recorded;
         let id = self.find_or_create(key)?;
+        let token = mark.token.get().cast_signed();
         self.execute(
             "REPLACE INTO lock_mark VALUES (?1, ?2, ?3, ?4)",
-            params![id, mark.lock, mark.token.get().cast_signed(), mark.stale],
-        )
+            params![id, mark.lock, token, mark.stale],
+        )?;
+        let Some(version) = read_version.map(u64::cast_signed) else { return Ok(()) };
+        self.execute("REPLACE INTO lock_read VALUES (?1, ?2, ?3, ?4)", params![id, mark.lock, token, version])
     }
 
     fn reserved_until(&self, key: &str) -> Result<Option<i64>, JobError> {

@@ -58,7 +58,7 @@ pub(super) fn search(rows: &SqliteTables<'_>, query: &Query) -> Result<Page, Job
     for hit in hits.iter().skip(query.offset) {
         if let Some(key) =
             rows.first("SELECT key FROM entry WHERE id = ?1", &[&hit.id], |row| row.get::<_, String>(0))?
-            && let Read::Value { value, .. } = rows.read_entry(&key, query.embeddings, now)?
+            && let Read::Value { value, .. } = rows.read_entry(&key, query.embeddings)?
             && !pager.push(Entry { score: hit.score, ..value })
         {
             break;

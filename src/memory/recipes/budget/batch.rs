@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use super::super::json::to_json;
-use super::super::receipt::Receipt;
-use super::super::transaction;
+use super::super::keyed_call::KeyedCall;
+use super::super::transaction::{self, Rejection};
 use super::super::write::Write;
 use super::account::{Account, BudgetCall, Outcome};
 use super::error::BudgetError;
@@ -22,11 +22,11 @@ pub(super) async fn submit(
     memory: &SharedMemory,
     key: &str,
     call: BudgetCall,
-    receipt: Option<Receipt>,
+    keyed: Option<KeyedCall>,
 ) -> Result<Outcome, BudgetError> {
     let span = crate::spans::update(memory.store().name(), key, transaction::STRATEGY);
     let (reply, received) = oneshot::channel();
-    let pending = PendingCall { call, receipt, arrived_at: memory.clock.now(), reply };
+    let pending = PendingCall { call, keyed, arrived_at: memory.clock.now(), reply };
     let driver =
         memory.recipes.budget_calls.join(key, pending, || drive(memory.clone(), key.to_owned()).boxed());
     let received = match select(received, driver).instrument(span.clone()).await {
@@ -70,35 +70,39 @@ async fn commit(memory: &SharedMemory, key: &str, batch: &mut Vec<PendingCall>) 
         let (value, version) = transaction::read(memory, key).await.map_err(BudgetError::memory)?;
         let mut account = Account::parse(key, value.as_deref())?;
         let outcomes: Vec<_> = batch.iter().map(|pending| pending.call.apply(&mut account)).collect();
-        let mut writes = Vec::new();
-        for (pending, outcome) in batch.iter().zip(&outcomes) {
-            if let Some(receipt) = &pending.receipt {
-                writes.push(receipt.record(outcome, &[])?);
+        // The receipts, and the position of each one's call in the batch.
+        let mut receipts = Vec::new();
+        let mut positions = Vec::new();
+        for (position, (pending, outcome)) in batch.iter().zip(&outcomes).enumerate() {
+            if let Some(keyed) = &pending.keyed {
+                receipts.push(keyed.record(outcome, &[])?);
+                positions.push(position);
             }
         }
+        let mut writes = Vec::new();
         if outcomes.iter().any(Outcome::is_change) {
             writes.push(Write::set(key.to_owned(), to_json(&account)?).expecting(version));
         }
-        let Some(conflict) = transaction::commit(memory, &writes).await.map_err(BudgetError::memory)? else {
-            for (pending, outcome) in batch.drain(..).zip(outcomes) {
-                let _ = pending.reply.send(Ok(outcome));
+        match transaction::commit(memory, &receipts, &writes, &[]).await.map_err(BudgetError::memory)? {
+            None => {
+                for (pending, outcome) in batch.drain(..).zip(outcomes) {
+                    let _ = pending.reply.send(Ok(outcome));
+                }
             }
-            break;
-        };
-        let is_repeat =
-            |pending: &PendingCall| pending.receipt.as_ref().is_some_and(|own| own.key == conflict.key);
-        match batch.iter().position(is_repeat).map(|index| batch.remove(index)) {
-            Some(PendingCall { receipt: Some(receipt), reply, .. }) => {
-                let _ = reply.send(replay(&receipt, &conflict.value.unwrap_or_default()));
+            Some(Rejection::Decided(index, recorded)) => {
+                let PendingCall { keyed, reply, .. } = batch.remove(positions[index]);
+                let _ = reply.send(replay(&keyed.expect("the call has a receipt"), &recorded));
             }
-            _ => transaction::after_conflict(memory, &mut conflicts).await.map_err(BudgetError::memory)?,
+            Some(_) => {
+                transaction::after_conflict(memory, &mut conflicts).await.map_err(BudgetError::memory)?
+            }
         }
     }
     Ok(())
 }
 
-fn replay(receipt: &Receipt, stored: &[u8]) -> Result<Outcome, BudgetError> {
-    Ok(receipt.replay(stored)?.ok_or(BudgetError::KeyReused)?.0)
+fn replay(keyed: &KeyedCall, recorded: &[u8]) -> Result<Outcome, BudgetError> {
+    Ok(keyed.replay(recorded)?.ok_or(BudgetError::KeyReused)?.0)
 }
 
 /// Copies an error of [`commit`] for another member of the batch. Causes become text.

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::json::{FormError, to_json};
-use super::receipt::Receipt;
+use super::keyed_call::KeyedCall;
 use super::transaction;
 use crate::memory::{Edit, SharedMemory, StoreError, Strategy, checked_key, is_reserved};
 pub use account::{Account, Totals};
@@ -182,8 +182,8 @@ impl Budget {
         Account::parse(&self.key, value.as_deref())?.ok_or(BudgetError::NotOpen)
     }
 
-    fn receipt(&self, key: &[u8], request: &Request) -> Result<Receipt, FormError> {
-        Receipt::new(["budget", &self.key], key, request, &[])
+    fn keyed_call(&self, key: &[u8], request: &Request) -> Result<KeyedCall, FormError> {
+        KeyedCall::new(["budget", &self.key], key, request, &[])
     }
 
     fn check_key(&self) -> Result<(), StoreError> {
@@ -201,8 +201,8 @@ impl Budget {
             let outcome = match (&self.idempotency_key, self.strategy) {
                 (Some(key), _) => {
                     transaction::require_receipts(&self.memory).map_err(BudgetError::memory)?;
-                    let receipt = self.receipt(key, &call.request)?;
-                    batch::submit(&self.memory, &self.key, call, Some(receipt)).await?
+                    let keyed = self.keyed_call(key, &call.request)?;
+                    batch::submit(&self.memory, &self.key, call, Some(keyed)).await?
                 }
                 (None, Strategy::Optimistic) => batch::submit(&self.memory, &self.key, call, None).await?,
                 (None, _) => self.update(&call).await?,

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use tokio::sync::oneshot;
 
-use super::super::receipt::Receipt;
+use super::super::keyed_call::KeyedCall;
 use super::account::{BudgetCall, Outcome};
 use super::error::BudgetError;
 use crate::lock::clock::Clock;
@@ -32,7 +32,7 @@ struct CallQueue {
 
 pub(super) struct PendingCall {
     pub(super) call: BudgetCall,
-    pub(super) receipt: Option<Receipt>,
+    pub(super) keyed: Option<KeyedCall>,
     pub(super) arrived_at: Timestamp,
     pub(super) reply: oneshot::Sender<Result<Outcome, BudgetError>>,
 }
@@ -66,9 +66,9 @@ impl PendingCalls {
         let Some(CallQueue { calls, .. }) = queues.get_mut(key) else { return Vec::new() };
         calls.retain(|pending| !pending.reply.is_closed());
         let mut keys = HashSet::new();
-        let receipts = calls.iter().take(MAX_BATCH).map(|pending| pending.receipt.as_ref());
+        let keyed = calls.iter().take(MAX_BATCH).map(|pending| pending.keyed.as_ref());
         let size =
-            receipts.take_while(|receipt| receipt.is_none_or(|receipt| keys.insert(&receipt.key))).count();
+            keyed.take_while(|keyed| keyed.is_none_or(|keyed| keys.insert(&keyed.receipt.key))).count();
         calls.drain(..size).collect()
     }
 

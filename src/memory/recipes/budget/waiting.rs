@@ -49,7 +49,7 @@ impl Budget {
         let Some(key) = self.idempotency_key.as_ref().filter(|_| is_insufficient) else {
             return Ok(is_insufficient);
         };
-        let receipt = self.receipt(key, &Request::Reserve(amount))?;
+        let receipt = self.keyed_call(key, &Request::Reserve(amount))?.receipt;
         Ok(transaction::read(&self.memory, &receipt.key).await.map_err(BudgetError::memory)?.0.is_none())
     }
 }

@@ -3,70 +3,76 @@
 use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
-use super::super::json::{FormError, encode_with_payload};
-use super::super::receipt::Receipt;
+use super::super::keyed_call::KeyedCall;
 use super::super::transaction::{self, Rejection};
 use super::record::ClaimAction;
 use super::request::{Outcome, Request};
 use super::{Claim, TaskError, TaskQueue};
-use crate::memory::error::unsupported;
-use crate::memory::{Action, Committed, Put, is_reserved};
+use crate::memory::{KeyedWrite, Put};
+use crate::proto::memory::receipt::{Status, status};
 
-/// An outcome, with the payload of a claimed task.
-type ExecutionResult = Result<(Outcome, Vec<u8>), TaskError>;
+/// How a request has ended.
+pub(super) enum Executed {
+    /// Its outcome, with the payload of a claimed task.
+    Outcome(Outcome, Vec<u8>),
+    /// The key of the result with this index has refused it.
+    Refused(usize, KeyedWrite),
+    /// An earlier refusal of its results was made final.
+    Cancelled,
+}
 
 impl TaskQueue {
     pub(super) async fn apply_action(&self, claim: &Claim, step: ClaimAction) -> Result<(), TaskError> {
-        self.apply_with_results(claim, step, &[]).await
-    }
-
-    pub(super) async fn apply_with_results(
-        &self,
-        claim: &Claim,
-        step: ClaimAction,
-        results: &[Put<'_>],
-    ) -> Result<(), TaskError> {
-        if !results.is_empty() && !transaction::has_transactions(&self.memory) {
-            return Err(
-                unsupported(self.memory.store().name(), "results need a store with transactions").into()
-            );
-        }
-        let (task, number) = (&claim.task, claim.number);
-        let results_fingerprint =
-            if self.idempotency_key.is_some() { results_fingerprint(results)? } else { Vec::new() };
-        match self
-            .execute_traced(Request::Step { task, number, step }, &results_fingerprint, results)
-            .await?
-            .0
-        {
+        let Claim { task, number, .. } = claim;
+        match self.call(Request::Step { task, number: *number, step }, &[]).await?.0 {
             Outcome::Done => Ok(()),
-            _ => Err(TaskError::Stale { task: task.clone(), number }),
+            _ => Err(TaskError::Stale { task: task.clone(), number: *number }),
         }
     }
 
-    pub(super) fn call<'a>(
-        &'a self,
-        request: Request<'a>,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, ExecutionResult> {
-        self.execute_traced(request, payload, &[])
+    /// Executes a request without results. Returns its outcome, with the payload of a claimed task.
+    pub(super) async fn call(
+        &self,
+        request: Request<'_>,
+        payload: &[u8],
+    ) -> Result<(Outcome, Vec<u8>), TaskError> {
+        let keyed = self.keyed_call(&request, payload)?;
+        match self.execute_traced(request, payload, keyed.as_ref(), &[]).await? {
+            Executed::Outcome(outcome, payload) => Ok((outcome, payload)),
+            // Only a completion has results, and one without them is cancelled only under another attempt.
+            Executed::Refused(..) | Executed::Cancelled => Err(TaskError::KeyReused),
+        }
     }
 
-    fn execute_traced<'a>(
+    /// `None` unless this handle has an idempotency key.
+    pub(super) fn keyed_call(
+        &self,
+        request: &Request<'_>,
+        payload: &[u8],
+    ) -> Result<Option<KeyedCall>, TaskError> {
+        let Some(key) = &self.idempotency_key else { return Ok(None) };
+        transaction::require_receipts(&self.memory)?;
+        Ok(Some(KeyedCall::new(["tasks", &self.name], key, request, payload)?))
+    }
+
+    pub(super) fn execute_traced<'a>(
         &'a self,
         request: Request<'a>,
         payload: &'a [u8],
+        keyed: Option<&'a KeyedCall>,
         results: &'a [Put<'a>],
-    ) -> BoxFuture<'a, ExecutionResult> {
+    ) -> BoxFuture<'a, Result<Executed, TaskError>> {
         Box::pin(async move {
             let span = crate::spans::update(self.memory.store().name(), &self.name, transaction::STRATEGY);
-            let result = self.execute(&request, payload, results).instrument(span.clone()).await;
+            let result = self.execute(&request, payload, keyed, results).instrument(span.clone()).await;
             match &result {
                 Err(TaskError::Memory(error)) => {
                     transaction::report(&self.memory, &span, &self.name, Some(error))
                 }
-                Ok((Outcome::Unchanged, _)) | Err(_) => {}
-                Ok(_) => transaction::report(&self.memory, &span, &self.name, None),
+                Ok(Executed::Outcome(outcome, _)) if *outcome != Outcome::Unchanged => {
+                    transaction::report(&self.memory, &span, &self.name, None)
+                }
+                Ok(_) | Err(_) => {}
             }
             if let Request::Add { .. }
             | Request::Retry { .. }
@@ -78,71 +84,59 @@ impl TaskQueue {
         })
     }
 
-    async fn execute(&self, request: &Request<'_>, payload: &[u8], results: &[Put<'_>]) -> ExecutionResult {
-        let mut receipt = None;
-        if let Some(key) = &self.idempotency_key {
-            transaction::require_receipts(&self.memory)?;
-            receipt = Some(Receipt::new(["tasks", &self.name], key, request, payload)?);
-        }
+    async fn execute(
+        &self,
+        request: &Request<'_>,
+        payload: &[u8],
+        keyed: Option<&KeyedCall>,
+        results: &[Put<'_>],
+    ) -> Result<Executed, TaskError> {
         let ambiguous = self.prepare().await?;
         if ambiguous && let Some(task) = request.task().filter(|task| task.contains('/')) {
             Box::pin(self.migrate_ambiguous(task)).await?;
         }
         let mut conflicts = 0;
         loop {
-            let mut plan = self.plan(request, payload, conflicts > 0).await?;
+            let plan = self.plan(request, payload, conflicts > 0).await?;
             let idle = matches!(request, Request::Claim { .. }) && plan.outcome == Outcome::Unchanged;
             if ambiguous && idle && Box::pin(self.migrate_next_ambiguous()).await? {
                 continue;
             }
-            match &receipt {
-                Some(receipt) if idle && self.wait.is_some() => {
-                    if let (Some(recorded), _) = transaction::read(&self.memory, &receipt.key).await? {
-                        return receipt.replay(&recorded)?.ok_or(TaskError::KeyReused);
+            let receipt = match keyed {
+                // A waiting claim that finds nothing only reads.
+                Some(keyed) if idle && self.wait.is_some() => {
+                    let recorded =
+                        transaction::read(&self.memory, &keyed.receipt.key).await?.0.unwrap_or_default();
+                    if status(&recorded, &keyed.receipt.attempt) == Status::Decided {
+                        return replay(keyed, &recorded);
                     }
+                    None
                 }
-                Some(receipt) => plan.writes.insert(0, receipt.record(&plan.outcome, &plan.payload)?),
-                None => {}
-            }
-            let rejection = match plan.outcome {
-                Outcome::Done if !results.is_empty() => {
-                    transaction::send(&self.memory, &plan.writes, results).await
-                }
-                _ => {
-                    transaction::commit(&self.memory, &plan.writes).await.map(|own| own.map(Rejection::Write))
-                }
+                Some(keyed) => Some(keyed.record(&plan.outcome, &plan.payload)?),
+                None => None,
             };
-            let conflict = match rejection.map_err(TaskError::memory)? {
-                None => return Ok((plan.outcome, plan.payload)),
-                Some(Rejection::Write(conflict)) => conflict,
-                Some(Rejection::Result(key, reply)) => return Err(rejection_error(key, &reply)),
-            };
-            if let Some(receipt) = receipt.as_ref().filter(|receipt| receipt.key == conflict.key) {
-                return receipt.replay(&conflict.value.unwrap_or_default())?.ok_or(TaskError::KeyReused);
+            let results = if plan.outcome == Outcome::Done { results } else { &[] };
+            let rejection =
+                transaction::commit(&self.memory, receipt.as_slice(), &plan.writes, results).await;
+            match rejection.map_err(TaskError::memory)? {
+                None => return Ok(Executed::Outcome(plan.outcome, plan.payload)),
+                Some(Rejection::Decided(_, recorded)) => {
+                    return replay(keyed.expect("the call has a receipt"), &recorded);
+                }
+                Some(Rejection::Cancelled) => return Ok(Executed::Cancelled),
+                Some(Rejection::Result(index, refusal)) => return Ok(Executed::Refused(index, refusal)),
+                Some(Rejection::Conflict) => {
+                    transaction::after_conflict(&self.memory, &mut conflicts)
+                        .await
+                        .map_err(TaskError::memory)?;
+                }
             }
-            transaction::after_conflict(&self.memory, &mut conflicts).await.map_err(TaskError::memory)?;
         }
     }
 }
 
-/// Encodes the parts of the results that must match when an idempotent call is repeated. Embeddings and
-/// reserved keys are left out, because a server derives them again for each request.
-fn results_fingerprint(results: &[Put<'_>]) -> Result<Vec<u8>, FormError> {
-    let mut bytes = Vec::new();
-    for put in results.iter().filter(|put| !is_reserved(put.key)) {
-        let value = if let Action::Set(value) = put.action { Some(value) } else { None };
-        bytes.extend(encode_with_payload(
-            &(put.key, put.expected, value.map(<[u8]>::len)),
-            value.unwrap_or_default(),
-        )?);
-    }
-    Ok(bytes)
-}
-
-fn rejection_error(key: String, reply: &Committed) -> TaskError {
-    match *reply {
-        Committed::Conflict { version, .. } => TaskError::Conflict { key, version },
-        Committed::Fenced { seen, .. } => TaskError::Fenced { key, seen },
-        _ => TaskError::Reserved { key },
-    }
+/// The outcome that an earlier call has recorded.
+fn replay(keyed: &KeyedCall, recorded: &[u8]) -> Result<Executed, TaskError> {
+    let (outcome, payload) = keyed.replay(recorded)?.ok_or(TaskError::KeyReused)?;
+    Ok(Executed::Outcome(outcome, payload))
 }

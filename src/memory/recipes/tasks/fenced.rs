@@ -2,8 +2,7 @@
 //!
 //! Every commit also checks the version of the task's record, so the store's own
 //! [rule](crate::proto::memory::fencing::admit) orders it against the next claim. The claim's number is not
-//! used as a fencing token: a key would record a token for every task that ever wrote it, and would refuse a
-//! task that was purged and added again.
+//! used as a fencing token: a key would record a token for every task that ever wrote it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,23 +12,16 @@ use async_trait::async_trait;
 use super::index::decode;
 use super::{Claim, TaskQueue};
 use crate::memory::error::unsupported;
+use crate::memory::receipt::UNREACHABLE_VERSION;
 use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, SharedMemory, Store, StoreError, VectorIndex, Written, adapters, checked_key,
 };
 
-/// The expected version of the task's record before the record has been read. No record has this version, so
-/// the first commit is either a replay, or a conflict that returns the current record.
-const UNKNOWN_VERSION: u64 = i64::MAX as u64;
-
 impl TaskQueue {
     /// This queue's memory, as the holder of `claim` may use it. Once the task is claimed again, given back
     /// or completed, every write and every read of a single key fails with [`StoreError::StaleClaim`]. A
     /// write is checked in the same transaction that applies it.
-    ///
-    /// This holds until the task is [purged](Self::purge). If its name is then added again, claim numbers
-    /// restart at 1, and an old claim passes as the new claim of the same number. Purge a task only after its
-    /// workers have stopped, or never reuse a name.
     ///
     /// A claim excludes only other claims of its task. Workers on different tasks that share a key must
     /// [update](SharedMemory::update) it, under any strategy. Writes that were accepted stay, so a
@@ -43,7 +35,7 @@ impl TaskQueue {
             record: self.record_key(&claim.task),
             task: claim.task.clone(),
             number: claim.number,
-            version: AtomicU64::new(UNKNOWN_VERSION),
+            version: AtomicU64::new(UNREACHABLE_VERSION),
         }))
     }
 }
@@ -55,7 +47,8 @@ struct ClaimFencedStore {
     record: String,
     task: String,
     number: u32,
-    /// A version of the record at which the claim was the latest. Every renewal outdates it.
+    /// A version of the record at which the claim was the latest. Every renewal outdates it. It begins as
+    /// an unreachable one, so the first commit is either a replay, or a conflict that returns the record.
     version: AtomicU64,
 }
 
@@ -92,22 +85,10 @@ impl Store for ClaimFencedStore {
         let mut all = [&[Put::check(checked_key(&self.record)?)], puts].concat();
         loop {
             all[0].expected = Some(self.version.load(Ordering::Relaxed));
-            return Ok(match self.store.commit(&all, operation_id).await? {
-                Committed::Conflict { index: 0, version, value } => {
-                    self.accept(value.as_deref(), version)?;
-                    continue;
-                }
-                Committed::Conflict { index, version, value } => {
-                    Committed::Conflict { index: index - 1, version, value }
-                }
-                Committed::Applied { versions, replayed, receipt } => {
-                    Committed::Applied { versions: versions.into_iter().skip(1).collect(), replayed, receipt }
-                }
-                Committed::Fenced { index, seen } => {
-                    Committed::Fenced { index: index.saturating_sub(1), seen }
-                }
-                Committed::Reserved { index } => Committed::Reserved { index: index.saturating_sub(1) },
-            });
+            match self.store.commit(&all, operation_id).await? {
+                Committed::Conflict { index: 0, version, value } => self.accept(value.as_deref(), version)?,
+                committed => return Ok(committed.without_first(1)),
+            }
         }
     }
 

@@ -97,7 +97,8 @@ impl TaskQueue {
         let mut writes = vec![
             Write::set(self.entry_key(&record.entry, task), Vec::new()),
             Write::set(self.record_key(task), encode_with_payload(record, &record.payload)?)
-                .expecting(base_version),
+                .expecting(base_version)
+                .at_least(u64::from(record.start) + 1),
         ];
         writes.extend((!old.is_empty()).then(|| Write::forget(self.entry_key(&old, task))));
         Ok(writes)
@@ -218,9 +219,10 @@ impl TaskQueue {
         entries.retain(|entry| entry.time <= now);
         let (mut page, mut bytes) = (DeadTasks::default(), 0);
         for (seen, entry) in (1..=limit).zip(&entries) {
-            if let Some((Record { payload, claims, .. }, _)) = self.load_current_record(entry).await? {
-                bytes += payload.len();
-                page.tasks.push(DeadTask { task: entry.task.clone(), payload, attempts: claims });
+            if let Some((record, _)) = self.load_current_record(entry).await? {
+                bytes += record.payload.len();
+                let attempts = record.attempts();
+                page.tasks.push(DeadTask { task: entry.task.clone(), payload: record.payload, attempts });
             }
             page.next = (seen < entries.len()).then(|| entry.cursor());
             if bytes >= MAX_VALUE_BYTES {

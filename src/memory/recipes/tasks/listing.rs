@@ -29,8 +29,10 @@ pub struct OpenTask {
     pub task: String,
     /// The payload it was added with.
     pub payload: Vec<u8>,
-    /// How often it was claimed, which is also the number of its latest claim.
+    /// How often it was claimed.
     pub claims: u32,
+    /// The number of the claim of `holder`.
+    pub number: Option<u32>,
     /// Whether the latest claim is still in force, by this machine's wall clock.
     pub claimed: bool,
     /// The holder of the latest claim, unless it was given back. The holder of an expired claim can
@@ -101,13 +103,15 @@ impl TaskQueue {
         if record.index == Index::Done || record.is_dead(now) {
             return None;
         }
-        let Record { payload, claims, holder, time, entry, .. } = record;
+        let claims = record.attempts();
+        let Record { payload, claims: latest, holder, time, entry, .. } = record;
         let held = IndexEntry::parse(&format!("{entry}/")).is_some_and(|entry| entry.timing == Timing::Held);
         let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
         Some(OpenTask {
             task: task.to_owned(),
             payload,
             claims,
+            number: holder.is_some().then_some(latest),
             claimed: holder.is_some() && time > now,
             claimed_until: holder.is_some().then_some(until),
             delayed_until: (held && holder.is_none() && time > now).then_some(until),

@@ -5,8 +5,10 @@
 //! therefore has a larger number than the last, and a completion under an older number is rejected, however
 //! late it arrives. So is a write to the queue's memory through [`TaskQueue::fenced`].
 
+mod completion;
 mod execution;
 mod fenced;
+mod floors;
 mod guard;
 mod index;
 mod inspection;
@@ -26,9 +28,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::json::FormError;
-use crate::memory::{Put, RESERVED, SharedMemory, StoreError, UpdateError};
+use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
 use crate::proto::FencingToken;
 use crate::proto::session::LostReason;
+pub use completion::Completion;
 pub use guard::ClaimGuard;
 pub use inspection::queue_names;
 pub use listing::{OpenTask, OpenTasks};
@@ -75,7 +78,8 @@ pub struct Claim {
     pub task: String,
     /// The payload it was added with.
     pub payload: Vec<u8>,
-    /// The claim's number: 1 for a task's first claim, and one more for each later claim.
+    /// The claim's number: one more than that of the task's previous claim. It starts at 1, or after a
+    /// [purge](TaskQueue::purge) above every number that the name may have had.
     pub number: u32,
 }
 
@@ -161,14 +165,19 @@ pub enum TaskError {
         /// Its current version.
         version: u64,
     },
-    /// A lock holder has reserved the key of a [yielding](Put::yielding) result. Otherwise as `Conflict`.
+    /// A lock holder has reserved the key of a [yielding](crate::memory::Put::yielding) result. Otherwise as `Conflict`. An
+    /// identical call with the same idempotency key is refused too, so repeat it with a new one.
     #[error("a lock holder is updating {key:?}, so nothing was written and the task is not completed")]
     Reserved {
         /// The key of the result.
         key: String,
     },
-    /// A result's key has seen a larger fencing token. Otherwise as `Conflict`.
-    #[error("{key:?} has seen the newer token {seen}, so nothing was written and the task is not completed")]
+    /// A result's key has seen a larger fencing token, or the token is [stale](crate::memory::Put::under).
+    /// Otherwise as `Conflict`.
+    #[error(
+        "{key:?} has seen the newer token {seen}, or has changed since this token read it, so nothing was \
+         written and the task is not completed"
+    )]
     Fenced {
         /// The key of the result.
         key: String,
@@ -270,16 +279,6 @@ impl TaskQueue {
         self.apply_action(claim, ClaimAction::Complete).await
     }
 
-    /// Writes a task's results and completes it in one transaction, so that the task has exactly one set of
-    /// results.
-    ///
-    /// # Errors
-    /// [`TaskError::Stale`] as for [`complete`](Self::complete). After [`TaskError::Conflict`], read that key
-    /// again and repeat the call. The store needs [transactions](crate::memory::Capabilities::transactions).
-    pub async fn complete_with(&self, claim: &Claim, results: &[Put<'_>]) -> Result<(), TaskError> {
-        self.apply_with_results(claim, ClaimAction::Complete, results).await
-    }
-
     /// Gives back a task whose work has failed. Claims that [wait](Self::wait) pass it over for 1 s after its
     /// first attempt, and twice as long after each further one, up to a minute. Other claims ignore the
     /// backoff.
@@ -355,8 +354,9 @@ impl TaskQueue {
 
     /// Deletes up to 100 tasks that were completed at least `age` ago. Repeat while [`Purged::more`].
     ///
-    /// A purged name can be added again, and its claims count from 1 again. Choose an age after which
-    /// no producer or worker of the old task is still running.
+    /// A purged name can be added again. Its claim numbers then continue above the old ones, so an old claim
+    /// stays stale. The store remembers about 65,000 purged names for that, and a common floor for all earlier
+    /// ones, which also applies to new names.
     ///
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.

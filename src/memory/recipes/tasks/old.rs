@@ -136,6 +136,6 @@ impl TaskQueue {
     }
 
     pub(super) async fn try_commit(&self, writes: &[Write]) -> Result<bool, TaskError> {
-        Ok(commit(&self.memory, writes).await.map_err(TaskError::memory)?.is_none())
+        Ok(commit(&self.memory, &[], writes, &[]).await.map_err(TaskError::memory)?.is_none())
     }
 }

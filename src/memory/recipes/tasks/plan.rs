@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use super::super::transaction::has_transactions;
 use super::super::write::Write;
+use super::floors::Shards;
 use super::index::IndexEntry;
 use super::record::{Index, Record, micros};
 use super::request::{Outcome, Request};
 use super::{TaskError, TaskQueue};
+use crate::memory::error::invalid;
 use crate::memory::{MAX_VALUE_BYTES, StoreError};
+use crate::proto::memory::claims;
 
 /// Leaves room for the header of a record or a receipt.
 const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
@@ -56,7 +59,7 @@ impl TaskQueue {
                 self.plan_change(task, |record| record.apply(number, step, self.now())).await
             }
             Request::Retry { task } => self.plan_change(task, |record| record.retry(self.now())).await,
-            Request::Purge { index, age } => self.plan_purge(index, age).await,
+            Request::Purge { index, age } => Box::pin(self.plan_purge(index, age)).await,
         }
     }
 
@@ -75,9 +78,21 @@ impl TaskQueue {
         if existing.is_some() || self.added_before_upgrade(task).await? {
             return Ok(Plan::default());
         }
-        let mut record = Record::new(payload.to_vec(), max_attempts, self.now());
+        // Read after the record, because a purge raises the floor no later than it deletes the record.
+        let mut shards = Shards::default();
+        let (floors, hash) = shards.of(self, task).await?;
+        let start = claims::start(floors.of(hash), max_attempts).ok_or_else(|| {
+            invalid(format!("task {task:?} has used up its claim numbers; give it another name"))
+        })?;
+        let mut record = Record::new(payload.to_vec(), max_attempts, self.now()).starting_after(start);
         record.delay(delay);
-        Ok(Plan::done(self.writes_to_save(task, &mut record, version)?))
+        let mut writes = self.writes_to_save(task, &mut record, version)?;
+        // A task of this name may be added and purged before the commit. Without transactions, a purge keeps
+        // the record's version, which shows that.
+        if has_transactions(&self.memory) {
+            writes.extend(shards.checks());
+        }
+        Ok(Plan::done(writes))
     }
 
     async fn plan_claim(
@@ -134,13 +149,15 @@ impl TaskQueue {
         let limit = if has_transactions(&self.memory) { MAX_PURGED } else { 1 };
         let cutoff = self.now().saturating_sub(micros(age));
         let (mut writes, mut purged, mut after) = (Vec::new(), 0, None);
+        let mut shards = Shards::default();
         let more = 'pages: loop {
             let page = self.entries(index, after.as_deref(), limit + 1).await?;
             for entry in &page {
                 if entry.time > cutoff || purged == limit {
                     break 'pages entry.time <= cutoff;
                 }
-                if let Some((_, version)) = self.load_current_record(entry).await? {
+                if let Some((record, version)) = self.load_current_record(entry).await? {
+                    shards.raise(self, &entry.task, record.claims, version).await?;
                     writes.extend(self.delete(entry, version));
                     purged += 1;
                 }
@@ -148,6 +165,11 @@ impl TaskQueue {
             let Some(last) = page.get(limit) else { break false };
             after = Some(last.cursor());
         };
+        if has_transactions(&self.memory) {
+            writes.extend(shards.writes()?);
+        } else if !self.try_commit(&shards.writes()?).await? {
+            return Ok(Plan { outcome: Outcome::Purged { purged: 0, more: true }, ..Plan::default() });
+        }
         Ok(Plan { outcome: Outcome::Purged { purged, more }, payload: Vec::new(), writes })
     }
 }

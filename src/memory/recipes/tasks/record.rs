@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::json::FormatVersion;
+use crate::proto::memory::claims;
 
 /// A holder's name is only informative. It is truncated so that a claim always fits the record.
 const MAX_HOLDER_CHARS: usize = 256;
@@ -82,7 +83,11 @@ pub(super) struct Record {
     pub(super) index: Index,
     /// The position in the index.
     pub(super) time: u64,
+    /// The number of the latest claim, or `start` before the first.
     pub(super) claims: u32,
+    /// The numbers up to this one belong to purged tasks. Clients of 0.5.0 and earlier drop this field.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) start: u32,
     max_attempts: Option<NonZeroU32>,
     pub(super) holder: Option<String>,
     /// The ID of the guard that last took over the latest claim. If a client of 0.3.0 drops this field, that
@@ -106,6 +111,7 @@ impl Record {
             index,
             time: now,
             claims: 0,
+            start: 0,
             max_attempts,
             holder: None,
             resumed_by: None,
@@ -113,6 +119,16 @@ impl Record {
             payload,
             timing,
         }
+    }
+
+    /// Makes the first claim's number follow `start`.
+    pub(super) fn starting_after(self, start: u32) -> Self {
+        Self { claims: start, start, ..self }
+    }
+
+    /// How often the task was claimed.
+    pub(super) const fn attempts(&self) -> u32 {
+        self.claims.saturating_sub(self.start)
     }
 
     /// Postpones a task that has just become free. A dead task has nothing to wait for.
@@ -124,7 +140,7 @@ impl Record {
 
     /// Whether claim `number` is the latest and was not ended by its holder. It may have expired.
     pub(super) fn is_claimed_by(&self, number: u32) -> bool {
-        self.claims == number && self.holder.is_some()
+        claims::is_current(number, self.claims, self.holder.is_some())
     }
 
     pub(super) fn claim(&mut self, holder: &str, lease: Duration, now: u64) {
@@ -132,9 +148,9 @@ impl Record {
         self.resumed_by = None;
         self.holder = Some(holder.chars().take(MAX_HOLDER_CHARS).collect());
         self.time = now.saturating_add(micros(lease));
-        // Every claim whose number is a multiple of the limit is a last attempt, because claim numbers do not
-        // restart when a dead task is retried.
-        if self.max_attempts.is_some_and(|limit| self.claims % limit == 0) {
+        // Every multiple of the limit is a last attempt, because the count does not restart when a dead task is
+        // retried.
+        if self.max_attempts.is_some_and(|limit| self.attempts() % limit == 0) {
             self.index = Index::Dead;
         }
     }
@@ -183,13 +199,17 @@ impl Record {
 
     /// The backoff after the latest claim. It restarts from `FIRST_BACKOFF` when a dead task is retried.
     fn backoff(&self) -> Duration {
-        let earlier = self.claims.saturating_sub(1) % self.max_attempts.unwrap_or(NonZeroU32::MAX);
+        let earlier = self.attempts().saturating_sub(1) % self.max_attempts.unwrap_or(NonZeroU32::MAX);
         FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(earlier)).min(MAX_BACKOFF)
     }
 
     fn release(&mut self, index: Index, now: u64) {
         (self.index, self.holder, self.time) = (index, None, now);
     }
+}
+
+const fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 pub(super) fn micros(duration: Duration) -> u64 {

@@ -1,6 +1,7 @@
 //! Brings the indexes of all queues back in line with their records.
 
 use super::super::transaction::{read, with_retries};
+use super::floors::shard_key;
 use super::index::{IndexEntry, split_queue};
 use super::{TaskError, TaskQueue};
 use crate::memory::{RESERVED, SharedMemory, StoreError};
@@ -17,6 +18,13 @@ const PAGE_SIZE: usize = 1000;
 /// [`TaskError::Memory`] if the store fails. The repair can be repeated.
 pub async fn repair_queues(memory: &SharedMemory) -> Result<Vec<(String, String)>, TaskError> {
     let (store, prefix) = (memory.store(), format!("{RESERVED}tasks/"));
+    // No task can be added while the floors of its shard are lost.
+    for key in (0..=u8::MAX).map(shard_key) {
+        match read(memory, &key).await {
+            Err(StoreError::KeyLost { .. }) => with_retries(memory, || store.forget(&key)).await?,
+            other => drop(other?),
+        }
+    }
     let (mut lost, mut after) = (Vec::new(), None::<String>);
     loop {
         let mut keys = with_retries(memory, || store.keys(&prefix, after.as_deref(), PAGE_SIZE)).await?;

@@ -175,7 +175,7 @@ async fn claims_of_different_tasks_and_a_lock_share_a_key() {
     let (a, b) = tokio::join!(append(&first, "a"), append(&second, "b"));
     assert_eq!(a.unwrap().conflicts + b.unwrap().conflicts, 1);
 
-    // A purged task starts again at claim 1, and has left nothing behind on the key.
+    // A purged task has left nothing behind on the key.
     queue.complete(&one).await.unwrap();
     queue.purge(Duration::ZERO).await.unwrap();
     assert!(is_stale(append(&first, "late").await));

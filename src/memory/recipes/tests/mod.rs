@@ -4,6 +4,7 @@ mod claims;
 mod listing;
 mod old_tasks;
 mod outcomes;
+mod purges;
 mod queues;
 mod results;
 mod waiting;

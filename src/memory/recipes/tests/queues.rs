@@ -108,7 +108,8 @@ async fn tasks_die_and_are_retried_or_purged() {
         assert!(!queue.add("a", b"").await.unwrap());
         assert_eq!(queue.purge(Duration::ZERO).await.unwrap().purged, 1);
         assert_eq!(queue.purge_dead(HOUR).await.unwrap().purged, 1);
-        assert_eq!(store.count(RESERVED).await.unwrap(), 0);
+        let floors = store.count(&format!("{RESERVED}purged/")).await.unwrap();
+        assert_eq!(store.count(RESERVED).await.unwrap(), floors, "only the floors remain");
         assert!(queue.add("a", b"").await.unwrap());
     }
 }

@@ -43,3 +43,36 @@ async fn a_refusal_writes_nothing() {
     assert_eq!(store.count("").await.unwrap(), 0);
     queue.complete_with(&claim, &results[..1]).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_that_could_pass_is_repeated() {
+    let store = FaultyStore::new();
+    let (queue, claim) = claimed(store.memory(true)).await;
+    let results = [Put::set("a", b"early").expecting(1)];
+    let call = queue.idempotent("call");
+    assert!(matches!(
+        call.complete_with(&claim, &results).await,
+        Err(TaskError::Conflict { version: 0, .. })
+    ));
+    store.write("a", Change::set(b"other")).await.unwrap();
+    assert!(matches!(call.complete_with(&claim, &results).await, Err(TaskError::Reserved { .. })));
+    // The idempotency key is still free for another request.
+    call.complete_with(&claim, &[Put::set("a", b"corrected").expecting(1)]).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_is_fenced_after_another_was_applied_reports_success() {
+    let store = FaultyStore::new();
+    let (_, claim) = claimed(store.memory(true)).await;
+    let [holder, successor] =
+        [1, 2].map(|token| Fence::new(BackendId::new("locks"), crate::proto::FencingToken::from_wire(token)));
+    // Both copies find the task open. The successor reads between their commits.
+    let copy = async || {
+        let call = TaskQueue::new(store.memory(true), "q").idempotent("call");
+        let completed = call.complete_with(&claim, &[Put::set("a", b"1").under(&holder)]).await;
+        store.inner.read("a", Some(&successor)).await.unwrap();
+        completed
+    };
+    tokio::try_join!(copy(), copy()).unwrap();
+    assert_eq!(store.read("a", None).await.unwrap(), Read::Value { value: b"1".to_vec(), version: 1 });
+}

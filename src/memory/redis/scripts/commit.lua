@@ -10,6 +10,7 @@ local function load_step(s)
   s.conflicts = s.expected ~= '' and s.expected ~= s.entry.version
 end
 
+local FLOORS = RESERVED .. 'purged/'
 local steps, only_forgets, removal, stores, no_effect = {}, true, false, false, false
 for at = 10, #ARGV, 17 do
   local s = {
@@ -22,13 +23,14 @@ for at = 10, #ARGV, 17 do
   if s.entry.evicted and (s.expected ~= '' or s.token ~= '') then return {writes, 'evicted', s.key} end
   s.is_receipt = s.ttl ~= '' and string.sub(s.key, 1, #RESERVED) == RESERVED
   only_forgets = only_forgets and s.kind == 'forget'
-  stores = stores or s.kind == 'set' and not s.is_receipt
+  stores = stores or s.kind == 'set' and not s.is_receipt and string.sub(s.key, 1, #FLOORS) ~= FLOORS
   removal = not stores and (removal or (s.kind == 'remove' or s.kind == 'forget') and indexed(s.key))
   -- The commit will end as a replay, or as a conflict that records no token.
   no_effect = no_effect or not s.entry.expired and (s.done and s.entry.version ~= '0' or s.conflicts and fenced ~= '1')
   steps[#steps + 1] = s
 end
--- A server at its memory limit still accepts removals, together with their expiring receipts.
+-- A server at its memory limit still accepts removals, together with their expiring receipts, and with the floors
+-- of purged tasks, whose size is bounded.
 preflight(not (only_forgets or removal or no_effect))
 if fenced == '1' and not stored_backend then call('HSET', record, 'backend', backend) end
 for at = 1, #steps do

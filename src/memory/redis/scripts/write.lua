@@ -54,7 +54,10 @@ end
 local function expire(entry)
   local forget = string.sub(entry.key, 1, #RESERVED) == RESERVED
   remove(entry, forget)
-  if not forget then call('HSET', entry.name, 'version', text(entry.version + 1)) end
+  if not forget then
+    local version = text(entry.version + 1)
+    call('HSET', entry.name, 'version', version, 'expired', version)
+  end
 end
 
 local function purge(limit)
@@ -65,6 +68,18 @@ local function purge(limit)
     if entry.expired then expire(entry) end
   end
   return #members
+end
+
+-- The field that holds a lock's latest token that has read the key, followed by the version that it read.
+local function read_field(lock) return 'v:' .. generation .. ':' .. lock end
+
+-- Whether this token has read the key, and another writer has changed it since. `known` is at least the version
+-- of the token's own latest write. `expired` is the version of the latest expiry, which is no such change.
+local function is_outdated(entry, token, lock, known)
+  local read, expired = unpack(call('HMGET', entry.name, read_field(lock), 'expired'))
+  if not read or string.sub(read, 1, #token) ~= token then return false end
+  local written = entry.version - (expired == entry.version and 1 or 0)
+  return math.max(tonumber(string.sub(read, #token + 1)), tonumber(known or '') or 0) < written
 end
 
 -- Returns the larger token that rejects this one, or else records this one for its lock. Tokens have 20
@@ -85,7 +100,10 @@ local function fenced_by(entry, token, lock, successor)
   if token < largest then return largest end
   local rejected
   if token == (lock == '' and seen or mark) then
-    if lock == '' or (fenced or '') == known or successor == '' then return end
+    if successor == '' then return end
+    local stale = lock ~= '' and (fenced or '') ~= known
+    if not (stale or successor and is_outdated(entry, token, lock, known)) then return end
+    if successor then call('HDEL', entry.name, 'reserved') end
     if successor == token then return token end
     token, rejected = successor or token, successor
   end

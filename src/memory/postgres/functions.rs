@@ -1,0 +1,41 @@
+//! Replaces the stored functions that an earlier release has created.
+
+use super::fault::SideEffect;
+use super::schema::{MIGRATION_LOCK, MIGRATION_TIMEOUT};
+use super::transport::Transport;
+use crate::memory::{Finding, StoreError};
+
+/// The column is added in the same transaction as the functions.
+const IS_CURRENT: &str =
+    "SELECT 1 FROM pg_attribute WHERE attrelid = 'redfence_value'::regclass AND attname = 'reads'";
+
+/// This requires the role that owns the tables. Writes nothing if the functions are current.
+pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
+    if !transport.query(IS_CURRENT, &[]).await?.is_empty() {
+        return Ok(());
+    }
+    // The lock timeout is short because writers queue behind a waiting ALTER TABLE, for example during a backup.
+    let statement = format!(
+        "DO $install$ BEGIN
+           PERFORM redfence_begin('{}'), {MIGRATION_LOCK};
+           PERFORM set_config('search_path', relnamespace::regnamespace::text, true)
+             FROM pg_class WHERE oid = 'redfence_store'::regclass;
+           PERFORM set_config('lock_timeout', '1s', true);
+           IF EXISTS ({IS_CURRENT}) THEN
+             RETURN;
+           END IF;
+           {}
+         END $install$",
+        transport.lock_timeout_ms,
+        include_str!("functions.sql")
+    );
+    transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await.map(drop)
+}
+
+/// A warning, unless the functions are current.
+pub(super) async fn finding(transport: &Transport) -> Result<Option<Finding>, StoreError> {
+    let message = "the store has the functions of an earlier release, so a lock holder's write without an expected \
+                   version can erase an update; run redfence memory upgrade as the owner of the tables";
+    let is_outdated = transport.query(IS_CURRENT, &[]).await?.is_empty();
+    Ok(is_outdated.then(|| Finding::warning("store-functions", message)))
+}

@@ -1,0 +1,50 @@
+//! Reads without a token, which do not wait for writers.
+//!
+//! Such a read can find a value expired while a write that found it alive is committing. Both would give the next
+//! version to a different state. A read therefore reports an expiry only after the write path has recorded it, as
+//! [`Guarded::expire`](super::Guarded::expire) specifies.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::{Entry, Put, Read, Store, StoreError, is_reserved, new_operation};
+
+/// A key as it is stored, and the store's time in microseconds.
+pub(super) struct Snapshot {
+    pub(super) read: Read<Entry>,
+    pub(super) now: i64,
+}
+
+impl Snapshot {
+    /// The version of a value that has expired, but is still stored.
+    fn expired_version(&self) -> Option<u64> {
+        let Read::Value { value: entry, version } = &self.read else { return None };
+        let now = UNIX_EPOCH + Duration::from_micros(self.now.max(0).cast_unsigned());
+        (entry.expires_at? <= now).then_some(*version)
+    }
+}
+
+/// Reads `key` through `take`, and records any expiry first.
+///
+/// A reader that cannot record it, such as a read-only role, gets no value at the expired value's own version. A
+/// write that expects this version meets a conflict.
+pub(super) async fn read<F>(
+    store: &dyn Store,
+    key: &str,
+    take: impl Fn() -> F,
+) -> Result<Read<Entry>, StoreError>
+where
+    F: Future<Output = Result<Snapshot, StoreError>>,
+{
+    // The loop repeats if the key has got another value meanwhile, which has expired too.
+    loop {
+        let snapshot = take().await?;
+        let Some(version) = snapshot.expired_version() else { return Ok(snapshot.read) };
+        if is_reserved(key) {
+            return Ok(Read::Missing { version: 0 });
+        }
+        if let Err(error) = store.commit(&[Put::check(key)], new_operation()).await {
+            tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
+            return Ok(Read::Missing { version });
+        }
+    }
+}
