@@ -38,8 +38,11 @@ pub(super) fn check_unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<S
         let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
         return Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))));
     }
+    let has_results =
+        tool.name == "task_complete" && arguments.get("results").is_some_and(|all| all.get(0).is_some());
     for (fence, synonyms) in FENCING_ARGUMENTS {
-        let is_unfenced = tool.name == "memory_update" && arguments.get(fence).is_none_or(Value::is_null);
+        let is_fenced_by = tool.name == "memory_update" || (has_results && fence == "lock_id");
+        let is_unfenced = is_fenced_by && arguments.get(fence).is_none_or(Value::is_null);
         let is_misspelt = |name: &&String| {
             let name = normalize(name);
             synonyms.contains(&name.as_str())

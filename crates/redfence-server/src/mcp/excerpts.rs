@@ -18,6 +18,11 @@ pub(super) struct Part {
 }
 
 impl Part {
+    /// Whether this continues a read of an earlier part.
+    pub(super) const fn is_continuation(&self) -> bool {
+        self.offset > 0
+    }
+
     pub(super) fn of(&self, mut item: Value, field: &str) -> Value {
         // Four bytes hold any character, so a reader always advances.
         truncate(

@@ -1,6 +1,5 @@
 //! Tools for shared memory.
 
-use redfence::FencingToken;
 use redfence::memory::{Entry, Fetch, Filter, Page, Query, Read, SharedMemory, StoreError};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
@@ -10,15 +9,17 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
-use super::claims::parse_claim_id;
+use super::claims::{claim_id, parse_claim_id};
 use super::excerpts::{Part, truncate_to_fit};
+use super::reads::ClaimReads;
 use super::result::Refusal;
-use super::session::{Session, not_held};
+use super::session::Session;
 use crate::EmbedderError;
 use crate::service::client::Right;
+use crate::service::content::{Condition, Content};
 use crate::service::keys::new_idempotency_key;
 use crate::service::memory::describe_and_log;
-use crate::service::write::{Condition, Content, Write, WriteOutcome};
+use crate::service::write::WriteOutcome;
 
 /// The maximum number of search results. It is small because they all enter the model's context.
 const MAX_HITS: usize = 20;
@@ -31,7 +32,8 @@ struct ReadValue {
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
     lock_id: Option<String>,
-    /// The `claim_id`, if you work on a task. The call fails once the task is no longer yours.
+    /// The `claim_id`, if you work on a task. Its results then expect the version that you read, and the call
+    /// fails once the task is no longer yours.
     #[serde(default)]
     claim_id: Option<String>,
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
@@ -144,11 +146,22 @@ impl Session {
                     .await
             }
         };
-        match read.map_err(refusal_without_effect)? {
-            Read::Value { value: entry, .. } => Ok(arguments.part.of(entry_json(&entry), "value")),
-            Read::Missing { version } => Ok(json!({ "value": null, "version": version })),
-            Read::Fenced { seen } => Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
+        let (item, version) = match read.map_err(refusal_without_effect)? {
+            Read::Value { value: entry, version } => {
+                (arguments.part.of(entry_json(&entry), "value"), version)
+            }
+            Read::Missing { version } => (json!({ "value": null, "version": version }), version),
+            Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
+        };
+        let replaces = !arguments.part.is_continuation();
+        if let Some(claim_reads) = self.claim_reads(arguments.claim_id.as_deref()) {
+            claim_reads.note_read(&arguments.key, version, replaces).await.map_err(refusal_without_effect)?;
         }
+        match replaces {
+            true => self.reads().note_read(&self.caller.agent, &arguments.key, version),
+            false => self.reads().note_glimpse(&self.caller.agent, &arguments.key, version),
+        }
+        Ok(item)
     }
 
     async fn search(&self, find: Find) -> Result<Value, Refusal> {
@@ -181,6 +194,9 @@ impl Session {
             _ => reader.query(query).await.map(|page| (page, 0)),
         };
         let (page, unembedded) = found.map_err(refusal_without_effect)?;
+        for entry in &page.entries {
+            self.reads().note_glimpse(&self.caller.agent, &entry.key, entry.version);
+        }
         let mut items: Vec<_> = page.entries.iter().map(entry_json).collect();
         let (mut found, mut hints) = (json!({ "more": page.more }), Vec::new());
         if truncate_to_fit(&mut items, "value", find.max_bytes) {
@@ -218,8 +234,8 @@ impl Session {
         };
         let (lock, condition) = (update.lock_id.as_deref(), Condition::Version(update.expected_version));
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
-        let mut write = Write::new(&scoped, Some(leases.as_bytes()), condition, content);
         let failed = |error| write_failed(error, &idempotency_key);
+        let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
         let computed = match update.embedding {
             Some(_) => Ok(None),
             None => self
@@ -229,35 +245,39 @@ impl Session {
                 .await
                 .map_err(Refusal::from),
         };
-        self.verify(lock).await;
-        // An earlier call with this idempotency key may have been applied, even if this one cannot proceed.
-        let outcome = match (self.fence(lock), computed) {
-            (Err(refusal), _) | (_, Err(refusal)) if update.idempotency_key.is_none() => return Err(refusal),
-            (Err(lost), _) => writer.cancel(&write).await.map_err(failed)?.ok_or(lost)?,
-            (_, Err(refusal)) => writer.recall(&write).await.map_err(failed)?.ok_or(refusal)?,
-            (Ok(fence), Ok(computed)) => {
+        let is_keyed = update.idempotency_key.is_some();
+        let outcome = match computed {
+            Ok(computed) => {
                 write.computed = computed;
-                writer.write(&write, fence.as_ref()).await.map_err(failed)?
+                self.submit(&write, lock, is_keyed).await.map_err(failed)??
             }
+            // A lost lock is the more important answer.
+            Err(_) if self.fence(lock).is_err() => {
+                self.submit(&write, lock, is_keyed).await.map_err(failed)??
+            }
+            // An earlier call with this idempotency key may have been applied, even if this one cannot proceed.
+            Err(refusal) if is_keyed => write.recall().await.map_err(failed)?.ok_or(refusal)?,
+            Err(refusal) => return Err(refusal),
         };
         let (value, version) = match outcome {
             WriteOutcome::Applied { version } => {
+                self.note_own_write(update, version).await;
                 let mut applied = json!({ "version": version });
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
                 return Ok(applied);
             }
-            WriteOutcome::Conflict { value, version, reserved: false } => {
+            WriteOutcome::Conflict { value, version, reserved: false, .. } => {
                 (value.as_deref().map(text_of), version)
             }
-            WriteOutcome::Conflict { value, version, reserved: true } => {
+            WriteOutcome::Conflict { value, version, reserved: true, .. } => {
                 let hint = "A lock holder is updating this value, and nothing was written. Read it again later, \
                             and do not reuse the idempotency_key.";
                 let current = json!({ "value": value.as_deref().map(text_of), "version": version });
                 return Err(Refusal::new("conflict", hint).retry_after(5).with(current));
             }
-            WriteOutcome::Fenced { seen } => return Err(self.fenced(lock, seen).await),
+            WriteOutcome::Fenced { seen, .. } => return Err(self.fenced(lock, seen).await),
             WriteOutcome::Reused => {
                 let hint = "This idempotency_key belongs to a different write, and nothing was written. Use a new one.";
                 return Err(Refusal::new("idempotency_key_reused", hint));
@@ -281,16 +301,19 @@ impl Session {
         Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
     }
 
-    /// Explains why the store rejected the token of this lock.
-    async fn fenced(&self, lock_id: Option<&str>, seen: FencingToken) -> Refusal {
-        let behind = async {
-            let (fence, lease) = (self.fence(lock_id).ok()??, self.lease(lock_id?).ok()?);
-            self.service.tokens_behind(&fence, lease.owner(), seen).await
-        };
-        let Some(cause) = behind.await else { return not_held() };
-        let hint = "The store rejects this lock although you hold it, and nothing was written. Acquiring it again \
-                    does not help. Release it, and report the cause to an operator.";
-        Refusal::new("lock_lost", hint).with(json!({ "cause": cause.to_string() }))
+    /// The reads under a claim, if the model names one.
+    fn claim_reads(&self, id: Option<&str>) -> Option<ClaimReads<'_>> {
+        let (queue, claim) = parse_claim_id(id?)?;
+        Some(ClaimReads::new(&**self.service.memory.store(), &claim_id(queue, &claim)))
+    }
+
+    /// Lets a later result build on the model's own update.
+    async fn note_own_write(&self, update: &Update, version: u64) {
+        self.reads().note_write(&self.caller.agent, &update.key, version);
+        if let Some(claim_reads) = self.claim_reads(update.claim_id.as_deref()) {
+            // If this fails, the result meets a conflict.
+            let _ = claim_reads.note_write(&update.key, version).await;
+        }
     }
 }
 
@@ -328,11 +351,15 @@ fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal {
 /// The failure of a call that cannot have changed a value.
 fn refusal_without_effect(error: StoreError) -> Refusal {
     let cause = json!({ "cause": describe_and_log(&error) });
-    let error = match error {
+    Refusal::from(without_effect(error)).with(cause)
+}
+
+/// Reports a missing reply as an outage, for a request that cannot have changed a value.
+pub(super) fn without_effect(error: StoreError) -> StoreError {
+    match error {
         StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
         error => error,
-    };
-    Refusal::from(error).with(cause)
+    }
 }
 
 fn entry_json(entry: &Entry) -> Value {

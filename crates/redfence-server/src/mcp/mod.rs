@@ -19,13 +19,16 @@ mod memory;
 mod paths;
 mod progress;
 mod queues;
+mod reads;
 mod recipes;
 mod result;
+mod results;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]
 pub(crate) mod retention;
 mod session;
 mod settings;
 mod tasks;
+mod writes;
 
 use std::path::Path;
 use std::sync::Arc;

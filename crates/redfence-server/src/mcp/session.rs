@@ -24,6 +24,7 @@ use super::caller::{Caller, RecentCalls};
 use super::claims::{HeldClaims, RenewedClaim};
 use super::held::HeldLocks;
 use super::hold::HoldDeadline;
+use super::reads::AgentReads;
 use super::result::{Refusal, tool_result};
 use super::retention::ResultBudget;
 use super::settings::{Terms, Tools};
@@ -59,6 +60,7 @@ pub(crate) struct Session {
     pub(super) project: Option<Arc<Path>>,
     held: Arc<Mutex<HeldLocks>>,
     claims: Arc<Mutex<HeldClaims>>,
+    reads: Arc<Mutex<AgentReads>>,
     recent_calls: Arc<RecentCalls>,
     tools: ToolRouter<Self>,
     max_version: ProtocolVersion,
@@ -87,6 +89,7 @@ impl Session {
             project: None,
             held: Arc::default(),
             claims: Arc::default(),
+            reads: Arc::default(),
             recent_calls: Arc::default(),
             tools,
             max_version: ProtocolVersion::LATEST,
@@ -119,6 +122,10 @@ impl Session {
 
     pub(super) fn claims(&self) -> MutexGuard<'_, HeldClaims> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn reads(&self) -> MutexGuard<'_, AgentReads> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn new_hold(&self) -> Arc<HoldDeadline> {

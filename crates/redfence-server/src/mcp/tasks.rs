@@ -16,8 +16,10 @@ use super::caller::REPEATED_CALL_WARNING;
 use super::claims::{MAX_RENEWED, RenewedClaim, claim_id, parse_claim_id};
 use super::memory::encode_value;
 use super::progress::{capped_wait, with_progress};
+use super::reads::ClaimReads;
 use super::recipes::{key_reused, update_refusal};
 use super::result::Refusal;
+use super::results::CompleteCall;
 use super::session::Session;
 use crate::service::results::TaskResult;
 
@@ -67,6 +69,9 @@ struct Complete {
     /// Shared values that are written only if the task is completed.
     #[serde(default)]
     results: Vec<NewResult>,
+    /// The `lock_id`, if you hold the lock that protects the results. Nothing is written once it is lost.
+    #[serde(default)]
+    lock_id: Option<String>,
 }
 
 /// A value to write.
@@ -81,12 +86,13 @@ struct NewResult {
     /// Set this if programs read the value, as in memory_update.
     #[serde(default)]
     json: bool,
-    /// The version that memory_read returned. Omit it only for a key that no other task writes.
+    /// The version that memory_read returned. Default: the one that you read with your `claim_id`, or else under
+    /// your `agent` name. A key that you have not read is overwritten.
     expected_version: Option<u64>,
 }
 
-enum ClaimEnd {
-    Complete(Vec<TaskResult>),
+enum ClaimEnd<'a> {
+    Complete(CompleteCall<'a>),
     GiveBack { delay_s: u32 },
 }
 
@@ -159,17 +165,23 @@ impl Session {
     }
 
     /// Write the results of a claimed task and complete it, in one step. Prefer this to memory_update, after which
-    /// the task can still run again. If the call is rejected as stale, discard your results.
+    /// the task can still run again. If the call is rejected as stale, discard your results. If other agents share
+    /// this connection and you have no `agent` name, pass your `claim_id` to memory_read, or give each result its
+    /// `expected_version`; otherwise you can overwrite their work.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_complete(
         &self,
-        Parameters(Complete { done, results }): Parameters<Complete>,
+        Parameters(Complete { done, results, lock_id }): Parameters<Complete>,
     ) -> CallToolResult {
         let allowed = |new: NewResult| {
             TaskResult::new(&self.client, new.key, encode_value(&new.value, new.json), new.expected_version)
         };
         let completed = match results.into_iter().map(allowed).collect() {
-            Ok(results) => self.end_claim(&done, ClaimEnd::Complete(results)).await,
+            Ok(results) => {
+                let is_keyed = done.idempotency_key.is_some();
+                let call = CompleteCall { results, lock_id: lock_id.as_deref(), is_keyed };
+                self.end_claim(&done, ClaimEnd::Complete(call)).await
+            }
             Err(forbidden) => Err(forbidden.into()),
         };
         self.respond(completed.map(|()| json!({ "completed": true })))
@@ -207,6 +219,7 @@ impl Session {
         let ttl = take.claim_s.map_or(self.terms.ttl, Duration::from_secs);
         let claim_json = |claim: &Claim| {
             let (payload, id) = (String::from_utf8_lossy(&claim.payload), claim_id(&take.queue, claim));
+            self.reads().note_claim(&self.caller.agent, &id);
             json!({ "task": claim.task, "payload": payload, "number": claim.number, "claim_id": id })
         };
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
@@ -243,28 +256,29 @@ impl Session {
     }
 
     /// The renewal continues if the store fails, or rejects a result.
-    async fn end_claim(&self, done: &Done, ending: ClaimEnd) -> Result<(), Refusal> {
+    async fn end_claim(&self, done: &Done, ending: ClaimEnd<'_>) -> Result<(), Refusal> {
         let (name, claim) = done.claimed.named.claim(done.claimed.number)?;
         let (queue, id) =
             (self.queue_for_call(name, done.idempotency_key.as_deref())?, claim_id(name, &claim));
         // Remove the claim from the session first. Its renewal may notice that this call has ended it, which
         // must not be reported as a loss.
         let renewed = self.claims().remove(&id);
+        let claim_reads = ClaimReads::new(&**self.service.memory.store(), &id);
         let ended = match ending {
-            ClaimEnd::Complete(results) => self.service.complete(&queue, &claim, &results).await,
-            ClaimEnd::GiveBack { delay_s: 0 } => queue.back_off(&claim).await,
+            ClaimEnd::Complete(call) => Box::pin(self.complete(&queue, &claim, &claim_reads, call)).await,
+            ClaimEnd::GiveBack { delay_s: 0 } => queue.back_off(&claim).await.map(Ok),
             ClaimEnd::GiveBack { delay_s } => {
-                queue.give_back_after(&claim, Duration::from_secs(delay_s.into())).await
+                queue.give_back_after(&claim, Duration::from_secs(delay_s.into())).await.map(Ok)
             }
         };
-        match (renewed, &ended) {
-            (None, _) => {}
-            (Some(renewed), Ok(()) | Err(TaskError::Stale { .. })) => renewed.stop(),
-            (Some(renewed), Err(_)) => {
-                self.claims().insert(id, renewed);
-            }
+        if matches!(ended, Ok(Ok(())) | Err(TaskError::Stale { .. })) {
+            renewed.into_iter().for_each(RenewedClaim::stop);
+            self.reads().end_claim(&id);
+            claim_reads.forget().await;
+        } else if let Some(renewed) = renewed {
+            self.claims().insert(id, renewed);
         }
-        ended.map_err(task_refusal)
+        ended.map_err(task_refusal)?
     }
 
     /// The queue, if this session may have another claim renewed.
@@ -287,13 +301,6 @@ impl Session {
 
 pub(super) fn task_refusal(error: TaskError) -> Refusal {
     match error {
-        TaskError::Conflict { ref key, .. } | TaskError::Reserved { ref key } => {
-            let hint = format!(
-                "{error}. You still have the task. Read that value again, put your change into it, and call again."
-            );
-            let refusal = Refusal::new("conflict", hint).with(json!({ "key": key }));
-            if matches!(error, TaskError::Reserved { .. }) { refusal.retry_after(5) } else { refusal }
-        }
         TaskError::Stale { .. } => Refusal::stale(),
         TaskError::Lost { .. } => {
             let hint = "The claim expired before the store confirmed it. Try again later.";

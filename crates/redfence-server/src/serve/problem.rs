@@ -84,14 +84,14 @@ pub(crate) struct ProblemDocument {
     /// `contended`: the MCP agent that holds the lock, if it gave its name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) agent: Option<String>,
-    /// `conflict` on a task's results: the key.
+    /// `conflict` or `fenced` on a task's results: the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<String>,
     /// `fenced`: the largest fencing token that the store has seen for this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<u64>,
-    /// `lost`: why the lock or the claim is lost. `fenced`: `tokens_behind` or `read_lease` if the lease is
-    /// still held. `unavailable`: `other_server` if only another server knows the lease.
+    /// `lost`: why the lock or the claim is lost. `fenced`: `changed`, `read_lease` or `tokens_behind` if the
+    /// lease is still held. `unavailable`: `other_server` if only another server knows the lease.
     /// `conflict`: `reserved` if a lock holder is updating the value.
     /// `no_quorum`: `unusable` if waiting will not help, as with a wrong password for the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]

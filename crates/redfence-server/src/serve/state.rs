@@ -99,7 +99,7 @@ impl ServerState {
 #[derive(Default)]
 pub(super) struct LeaseHeader<'a> {
     pub(super) lock: Option<&'a str>,
-    claim: Option<ClaimId>,
+    pub(super) claim: Option<ClaimId>,
 }
 
 impl<'a> LeaseHeader<'a> {

@@ -9,6 +9,7 @@ use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{
     Entry, Fence, Fetch, Page, Query, Read, SharedMemory, Store, StoreError, UpdateError,
 };
+use redfence::proto::memory::fencing::successor;
 use redfence::{FencingToken, Owner};
 
 use super::Service;
@@ -17,13 +18,21 @@ use super::embeddings::demote_outdated;
 use super::keys::checked_client_key;
 use super::leases::LocalLease;
 use super::search::{MAX_SCANNED_KEYS, PAGE_BYTES, Search};
-use super::write::Writer;
+use super::writer::Writer;
 
 /// A key that a client may read, along with all keys that begin with it.
 pub(crate) struct Reader<'a> {
     store: &'a dyn Store,
     key: &'a str,
     may_write: bool,
+}
+
+/// Why the store has rejected the token of a lease that is still held.
+pub(crate) enum FenceCause {
+    /// Another writer has changed the key since the lease read it.
+    Changed,
+    /// The larger token came from elsewhere, and the next lease would be rejected too.
+    TokensBehind(UpdateError),
 }
 
 impl Service {
@@ -55,18 +64,24 @@ impl Service {
             .map(|token| Fence::new(self.locks.backend_id(), token).for_lock(held.lease.resource()))
     }
 
-    /// Explains why the store rejected `fence`, if its owner still holds the lock. No later holder can
-    /// exist then, so `seen` came from elsewhere, and the next lease would be rejected too.
-    pub(crate) async fn tokens_behind(
+    /// Explains why the store rejected `fence`, if its owner still holds the lock, so that no later holder can
+    /// exist.
+    pub(crate) async fn fence_cause(
         &self,
         fence: &Fence,
         owner: Owner,
         seen: FencingToken,
-    ) -> Option<UpdateError> {
+    ) -> Option<FenceCause> {
         let nodes = self.locks.inspect(fence.lock()?).await.ok()?;
         let lock = Overview::of(&nodes, self.locks.quorum());
-        let is_held = lock.state == LockState::Held && lock.holder == Some(owner.to_string());
-        (is_held && seen > fence.token).then_some(UpdateError::TokensBehind { seen, offered: fence.token })
+        if lock.state != LockState::Held || lock.holder != Some(owner.to_string()) {
+            return None;
+        }
+        // The store refuses a stale token with its successor.
+        Some(match seen == successor(fence.token) {
+            true => FenceCause::Changed,
+            false => FenceCause::TokensBehind(UpdateError::TokensBehind { seen, offered: fence.token }),
+        })
     }
 }
 

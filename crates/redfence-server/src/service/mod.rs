@@ -5,6 +5,7 @@
 //! All leases share one limit. Those that depend on this process are in [`LocalLeases`].
 
 pub(crate) mod client;
+pub(crate) mod content;
 pub(crate) mod embedder;
 pub(crate) mod embeddings;
 mod history;
@@ -18,6 +19,7 @@ pub(crate) mod results;
 pub(crate) mod search;
 mod workers;
 pub(crate) mod write;
+mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;

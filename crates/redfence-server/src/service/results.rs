@@ -1,27 +1,28 @@
-//! Completes a task together with its results.
+//! The results of a task, as a write that also completes it.
 
 use std::time::Duration;
 
-use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
-use redfence::memory::{StoreError, UpdateError};
+use redfence::memory::recipes::{Claim, Completion, TaskError, TaskQueue};
+use redfence::memory::{KeyedWrite, Put, StoreError, UpdateError};
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};
+use super::content::{Condition, Content};
 use super::keys::checked_client_key;
-use super::write::{Condition, Content};
+use super::write::{Part, Transaction, Write};
 
 /// A task's results are limited because the store writes them in one transaction, which can block other
 /// writers.
 const MAX_RESULTS: usize = 1000;
 
-/// The remaining results get no embeddings after this time. HTTP clients time out after 15 s.
-const EMBEDDING_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A value that a client may write.
 pub(crate) struct TaskResult {
-    key: String,
-    value: Vec<u8>,
-    expected: Option<u64>,
+    pub(crate) key: String,
+    pub(crate) value: Vec<u8>,
+    pub(crate) expected: Option<u64>,
+    /// The version that the client has read, if it expects none. Unlike `expected`, it is no part of the request,
+    /// and it does not keep the value's embeddings and expiry.
+    pub(crate) read_version: Option<u64>,
 }
 
 impl TaskResult {
@@ -31,51 +32,68 @@ impl TaskResult {
         value: Vec<u8>,
         expected: Option<u64>,
     ) -> Result<Self, Forbidden> {
-        client.require(Right::Write, &key).map(|()| Self { key, value, expected })
+        client.require(Right::Write, &key).map(|()| Self { key, value, expected, read_version: None })
+    }
+
+    fn requested(&self) -> Result<Put<'_>, StoreError> {
+        let content = Content { value: Some(&self.value), ..Content::default() };
+        Ok(content
+            .put(checked_client_key(&self.key)?, self.expected.map_or(Condition::Always, Condition::Version)))
     }
 }
 
 impl Service {
-    pub(crate) async fn complete(
-        &self,
-        queue: &TaskQueue,
-        claim: &Claim,
-        results: &[TaskResult],
-    ) -> Result<(), TaskError> {
+    /// `lease` is no part of the request's digest, as for a single value. The write does not wait for a reserved
+    /// key.
+    pub(crate) fn completion<'a>(
+        &'a self,
+        queue: &'a TaskQueue,
+        claim: &'a Claim,
+        results: &'a [TaskResult],
+        lease: &[u8],
+    ) -> Result<Write<'a, Completion<'a>>, TaskError> {
         if results.len() > MAX_RESULTS {
-            return Err(StoreError::Invalid {
-                problem: format!("a task can have at most {MAX_RESULTS} results"),
-            }
-            .into());
+            let problem = format!("a task can have at most {MAX_RESULTS} results");
+            return Err(StoreError::Invalid { problem }.into());
         }
-        let (mut plain, mut computed, started) = (Vec::new(), Vec::new(), self.clock.now());
-        for TaskResult { key, value, expected } in results {
-            let content = Content { value: Some(value), ..Content::default() };
-            plain.push(content.put(
-                checked_client_key(key)?,
-                expected.map_or(Condition::Always, Condition::Version),
-                None,
-            ));
-            if self.clock.now().since(started) < EMBEDDING_TIMEOUT {
-                computed.push(self.embeddings.optional(&**self.memory.store(), key, value, *expected).await?);
-            }
-        }
-        let mut embedded = plain.clone();
-        for (index, computed) in computed.iter().enumerate() {
-            let Some(computed) = computed else { continue };
-            embedded[index] = plain[index].embeddings(&computed.vectors);
-            embedded.extend(computed.metadata());
-        }
-        match queue.complete_with(claim, &embedded).await {
-            Err(TaskError::Memory(error))
-                if matches!(
-                    *error,
-                    UpdateError::Store(StoreError::Dimension { .. } | StoreError::Embedding { .. })
-                ) =>
-            {
-                queue.complete_with(claim, &plain).await
-            }
-            other => other,
-        }
+        let requested = results.iter().map(TaskResult::requested).collect::<Result<Vec<_>, _>>()?;
+        let transaction = Completion::new(queue, claim, &requested, lease)?;
+        let part = |(mut put, result): (Put<'a>, &TaskResult)| {
+            put.expected = put.expected.or(result.read_version);
+            Part { put, if_absent: false, wants_embeddings: true, may_read: false }
+        };
+        Ok(Write {
+            service: self,
+            store: &**self.memory.store(),
+            transaction,
+            parts: requested.into_iter().zip(results).map(part).collect(),
+            computed: None,
+            wait: Duration::ZERO,
+        })
+    }
+}
+
+impl Transaction for Completion<'_> {
+    type Error = TaskError;
+
+    async fn commit(
+        &self,
+        values: &[Put<'_>],
+        metadata: &[Put<'_>],
+    ) -> Result<(usize, KeyedWrite), TaskError> {
+        Completion::commit(self, &[values, metadata].concat()).await
+    }
+
+    async fn recall(&self) -> Result<Option<KeyedWrite>, TaskError> {
+        Completion::recall(self).await
+    }
+
+    async fn cancel(&self) -> Result<Option<KeyedWrite>, TaskError> {
+        Completion::cancel(self).await
+    }
+
+    fn store_error(error: &TaskError) -> Option<&StoreError> {
+        let TaskError::Memory(error) = error else { return None };
+        if let UpdateError::Store(error) = &**error { Some(error) } else { None }
     }
 }

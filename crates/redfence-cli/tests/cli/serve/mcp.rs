@@ -3,6 +3,7 @@
 mod agents;
 mod claims;
 mod embeddings;
+mod results;
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, Write};

@@ -13,6 +13,7 @@ mod memory;
 mod open_tasks;
 mod portable;
 mod primitives;
+mod protected_writes;
 mod readers;
 mod recipes;
 mod reload;

@@ -17,7 +17,7 @@ use crate::serve::blob::Blob;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::StateExtractor;
 use crate::service::client::Client;
-use crate::service::write::Content;
+use crate::service::content::Content;
 
 /// A value with its metadata. Times are Unix milliseconds on the store's clock.
 #[derive(Debug, Serialize, ToSchema)]

@@ -6,30 +6,24 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use redfence::FencingToken;
-use redfence::memory::{Entry, Fetch, Idempotency, Read, StoreError, UpdateError};
+use redfence::memory::{Entry, Fetch, Read, StoreError, UpdateError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::conditions::{self, etag, single_header};
-use super::durations::millis;
 use super::schemas::RawValue;
+use super::writes::{IDEMPOTENCY_KEY, Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
-use crate::serve::lease::{ClientLease, Lookup};
+use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
-use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState, StateExtractor};
+use crate::serve::state::{LEASE_HEADER, ServerState, StateExtractor};
 use crate::service::client::Client;
+use crate::service::content::Content;
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
-use crate::service::write::{Content, Write, WriteOutcome};
-
-/// The header that identifies a write, so that a resent one is applied once.
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
-
-/// Tells a client for how long the answer to a resent write is conclusive.
-const RETENTION_HEADER: &str = "redfence-idempotency-ms";
+use crate::service::write::WriteOutcome;
 
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE_HEADER: &str = "redfence-reserve";
@@ -42,9 +36,6 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `reason` of `lost` for a claim that is no longer the latest of its task.
 pub(super) const STALE_REASON: &str = "stale";
-
-const READ_LEASE_DETAIL: &str = "another holder has written this key since this reader read it: a read lease does not \
-                           protect writes. Release it, then read and write the key under the write lock";
 
 /// The result of a successful write.
 #[derive(Debug, Serialize, ToSchema)]
@@ -88,7 +79,8 @@ pub(super) async fn read(
 ///
 /// With `If-Match`, the write succeeds only if that version is current ("0" if the key was never written).
 /// With `Redfence-Lease`, it is rejected if the lease has ended or the store has seen a newer fencing token
-/// for the key. `Idempotency-Key` makes it safe to retry after `unknown` or a connection failure.
+/// for the key, and without `If-Match` also if another writer has changed the value since the lease read it.
+/// `Idempotency-Key` makes it safe to retry after `unknown` or a connection failure.
 /// Embeddings and expiry are kept with `If-Match`, and cleared without it.
 #[utoipa::path(put, path = "/v1/memory/{key}", tag = "memory", operation_id = "write_memory",
     request_body(content = inline(RawValue), content_type = "application/octet-stream"),
@@ -174,7 +166,7 @@ pub(super) async fn fetch(
             let missing = Problem::new(StatusCode::NOT_FOUND, "missing", "there is no value at this key");
             Err(missing.with(|document| document.version = Some(version)))
         }
-        Read::Fenced { seen } => Err(Box::pin(fenced_with_cause(server, client, headers, seen)).await),
+        Read::Fenced { seen } => Err(fenced(server, client, headers, seen).await),
     }
 }
 
@@ -208,55 +200,36 @@ pub(super) async fn write_value(
     let writer = server.writer(client, key)?.under_claim(claimed.as_ref());
     let operation_id =
         idempotency_key(headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
-    let mut write = Write::new(
-        &operation_id,
-        single_header(headers, LEASE_HEADER)?,
-        conditions::of_write(headers)?,
-        content,
-    );
-    write.wait = requested_wait(headers)?;
-    let result = match server.fence(client, headers).await {
-        Ok(fence) => match writer.write(&write, fence.as_ref()).await {
-            Ok(WriteOutcome::Fenced { seen }) => {
-                Ok(Box::pin(fenced_with_cause(server, client, headers, seen)).await.into_response())
-            }
-            outcome => outcome.map(outcome_response),
-        },
-        // An earlier send may have been applied while the lease was held, or may still be in flight.
-        Err(lost) if lost.is_lost() && headers.contains_key(IDEMPOTENCY_KEY) => writer
-            .cancel(&write)
-            .await
-            .map(|earlier| earlier.map_or_else(|| lost.into_response(), outcome_response)),
-        // The lease may still be held, so an earlier send is only looked up, and not cancelled.
-        Err(refusal) if refusal.is_other_server() && headers.contains_key(IDEMPOTENCY_KEY) => {
-            match writer.recall(&write).await {
-                Ok(Some(earlier)) => Ok(outcome_response(earlier)),
-                _ => return Err(refusal),
-            }
-        }
-        Err(refusal) => return Err(refusal),
-    };
-    let mut response = result.or_else(|error| match error {
+    let lease = single_header(headers, LEASE_HEADER)?.unwrap_or_default();
+    let write = writer.write(&operation_id, lease, conditions::of_write(headers)?, content);
+    let mut write = write.map_err(|error| store_problem(&error))?;
+    write.wait = requested_wait(headers)?.unwrap_or(write.wait);
+    let response = match submit(server, client, headers, &write).await {
+        Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
+        Ok(Submitted::Lost(problem)) => problem.into_response(),
+        Ok(Submitted::Inconclusive(problem)) => return Err(problem),
         // A stale claim is a conclusive answer, because the store refuses every copy of the request.
-        StoreError::StaleClaim { .. } => Ok(store_problem(&error).into_response()),
-        StoreError::Unknown { .. } => {
+        Err(error @ StoreError::StaleClaim { .. }) => store_problem(&error).into_response(),
+        Err(error @ StoreError::Unknown { .. }) => {
             let operation_id = String::from_utf8_lossy(&operation_id).into_owned();
-            Err(store_problem(&error).with(|document| document.idempotency_key = Some(operation_id)))
+            return Err(store_problem(&error).with(|document| document.idempotency_key = Some(operation_id)));
         }
-        _ => Err(store_problem(&error)),
-    })?;
-    if server.memory.store().capabilities().transactions {
-        response.headers_mut().insert(RETENTION_HEADER, HeaderValue::from(millis(Idempotency::RETENTION)));
-    }
-    Ok(response)
+        Err(error) => return Err(store_problem(&error)),
+    };
+    Ok(conclusive(server, response))
 }
 
-fn outcome_response(outcome: WriteOutcome) -> Response {
+async fn outcome_response(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    outcome: WriteOutcome<'_>,
+) -> Response {
     let problem = match outcome {
         WriteOutcome::Applied { version } => {
             return ([(header::ETAG, etag(version))], Json(Stored { version })).into_response();
         }
-        WriteOutcome::Conflict { value, version, reserved } => {
+        WriteOutcome::Conflict { value, version, reserved, .. } => {
             let detail = match reserved {
                 true => {
                     "a lock holder is updating this value: read it again, and write with a new Idempotency-Key"
@@ -268,7 +241,7 @@ fn outcome_response(outcome: WriteOutcome) -> Response {
                 document.reason = reserved.then(|| "reserved".to_owned());
             })
         }
-        WriteOutcome::Fenced { seen } => fenced(seen),
+        WriteOutcome::Fenced { seen, .. } => fenced(server, client, headers, seen).await,
         WriteOutcome::Reused => update_problem(&UpdateError::KeyReused),
     };
     problem.into_response()
@@ -279,38 +252,6 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Prob
         .map(checked_idempotency_key)
         .transpose()
         .map_err(Problem::invalid)
-}
-
-fn fenced(seen: FencingToken) -> Problem {
-    let detail = "the store has seen a newer fencing token: this lease has ended, stop the work";
-    Problem::new(StatusCode::CONFLICT, "fenced", detail).with(|document| document.seen = Some(seen.get()))
-}
-
-/// Like [`fenced`], and names the cause if the request's lease is still held.
-async fn fenced_with_cause(
-    server: &ServerState,
-    client: &Client,
-    headers: &HeaderMap,
-    seen: FencingToken,
-) -> Problem {
-    let find_cause = async {
-        let lease = server
-            .client_leases
-            .find(LeaseHeader::parse(headers).ok()?.lock?, client, Lookup::Unverified)
-            .await
-            .ok()?;
-        let fence = lease.fence()?;
-        let behind = server.tokens_behind(&fence, lease.owner(), seen).await?;
-        // The store reports this lease's token plus one if another lock's holder has written the key since
-        // this lease read it.
-        Some(match lease.barrier().is_some() && seen.get() == fence.token.get().saturating_add(1) {
-            true => ("read_lease", READ_LEASE_DETAIL.to_owned()),
-            false => ("tokens_behind", behind.to_string()),
-        })
-    };
-    let Some((reason, cause)) = find_cause.await else { return fenced(seen) };
-    Problem::new(StatusCode::CONFLICT, "fenced", cause)
-        .with(|document| (document.seen, document.reason) = (Some(seen.get()), Some(reason.to_owned())))
 }
 
 /// Maps a store's error to a response.

@@ -22,6 +22,7 @@ mod statuses;
 mod tasks;
 #[cfg(feature = "mcp")]
 mod tools;
+mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,18 +3,22 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
 use redfence::memory::recipes::TaskError;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::recipes::MutationHeaders;
+use super::conditions::{self, single_header};
+use super::memory::idempotency_key;
 use super::tasks::{claim_of, task_problem};
+use super::writes::{Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
 use crate::serve::problem::{Problem, ProblemDocument};
-use crate::serve::state::StateExtractor;
+use crate::serve::state::{LEASE_HEADER, LeaseHeader, StateExtractor};
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
+use crate::service::write::WriteOutcome;
 
 /// A claim, and the results of its task.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -31,37 +35,72 @@ pub(super) struct Completion {
 struct NewResult {
     key: String,
     value: Blob,
-    /// The version that the value was computed from. Without it, any current value is replaced.
+    /// The version that the value was computed from. Without it or a lease, any current value is replaced.
     expected_version: Option<u64>,
 }
 
 /// Writes the results of a task and completes it, in one transaction.
+///
+/// With `Redfence-Lease`, each result is fenced like a single write under that lease.
 #[utoipa::path(post, path = "/v1/tasks/{queue}/results", tag = "tasks", operation_id = "complete_task_with_results",
-    params(("queue" = String, Path), MutationHeaders), request_body = Completion, responses(
+    params(
+        ("queue" = String, Path),
+        ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes, new for each call. For 10 minutes, repeating the request returns its first result, and a different request fails with `idempotency_key_reused`, unless the first was refused"),
+        ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of the lock under which the results' keys were read"),
+    ), request_body = Completion, responses(
     (status = 204, description = "The results are written, and the task is completed"),
-    (status = 409, description = "`stale`: the claim is no longer current. Nothing was written", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 409, description = "`stale`: the claim is no longer current. `fenced`: the store has rejected the lease's token at `key`. Nothing was written", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 410, description = "`lost`: the lease has ended. Nothing was written", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 412, description = "`conflict`: `key` has changed or is reserved. Nothing was written, and the claim continues", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn complete(
     State(server): StateExtractor,
     client: Client,
     Path(name): Path<String>,
-    call: MutationHeaders,
+    headers: HeaderMap,
     Json(Completion { task, number, results }): Json<Completion>,
-) -> Result<StatusCode, Problem> {
-    let queue = server.queue_for_call(&client, &name, call.key())?;
+) -> Result<Response, Problem> {
+    conditions::refuse_all(&headers)?;
+    let claim = claim_of(task, number);
+    if LeaseHeader::parse(&headers)?.claim.is_some_and(|named| named.queue != name || named.claim != claim) {
+        return Err(Problem::invalid(
+            "Redfence-Lease: this is the ID of another claim than the one to complete",
+        ));
+    }
+    let queue = server.queue_for_call(&client, &name, idempotency_key(&headers)?)?;
     let mut allowed = Vec::new();
     for NewResult { key, value, expected_version } in results {
         allowed.push(TaskResult::new(&client, key, value.try_into()?, expected_version)?);
     }
-    let Err(error) = server.complete(&queue, &claim_of(task, number), &allowed).await else {
-        return Ok(StatusCode::NO_CONTENT);
+    let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
+    let write = server.completion(&queue, &claim, &allowed, lease).map_err(task_problem)?;
+    let response = match submit(&server, &client, &headers, &write).await.map_err(task_problem)? {
+        Submitted::Answered(WriteOutcome::Applied { .. }) => StatusCode::NO_CONTENT.into_response(),
+        Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. }) => {
+            conflict(key, version, reserved).into_response()
+        }
+        Submitted::Answered(WriteOutcome::Fenced { key, seen }) => {
+            let problem = fenced(&server, &client, &headers, seen).await;
+            problem.with(|document| document.key = Some(key.to_owned())).into_response()
+        }
+        Submitted::Answered(WriteOutcome::Reused) => return Err(task_problem(TaskError::KeyReused)),
+        Submitted::Lost(problem) => problem.into_response(),
+        Submitted::Inconclusive(problem) => return Err(problem),
     };
-    let details = match &error {
-        TaskError::Conflict { key, version } => (Some(key.clone()), Some(*version), None),
-        TaskError::Reserved { key } => (Some(key.clone()), None, Some("reserved".to_owned())),
-        _ => return Err(task_problem(error)),
+    Ok(conclusive(&server, response))
+}
+
+fn conflict(key: &str, version: u64, reserved: bool) -> Problem {
+    let detail = match reserved {
+        true => format!(
+            "{}; repeat the call with a new Idempotency-Key",
+            TaskError::Reserved { key: key.to_owned() }
+        ),
+        false => TaskError::Conflict { key: key.to_owned(), version }.to_string(),
     };
-    Err(Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", error)
-        .with(|document| (document.key, document.version, document.reason) = details))
+    Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", detail).with(|document| {
+        document.key = Some(key.to_owned());
+        document.version = Some(version);
+        document.reason = reserved.then(|| "reserved".to_owned());
+    })
 }

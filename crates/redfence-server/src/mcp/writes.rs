@@ -1,0 +1,49 @@
+//! What the tools that write values share: the lock of a write, and the answer to a rejected token.
+
+use redfence::FencingToken;
+use serde_json::json;
+
+use super::result::Refusal;
+use super::session::{Session, not_held};
+use crate::service::memory::FenceCause;
+use crate::service::write::{Transaction, Write, WriteOutcome};
+
+impl Session {
+    /// Commits a write under the lock that the call names, if any. The inner error is that of a lost lock.
+    pub(super) async fn submit<'a, T: Transaction>(
+        &self,
+        write: &Write<'a, T>,
+        lock_id: Option<&str>,
+        is_keyed: bool,
+    ) -> Result<Result<WriteOutcome<'a>, Refusal>, T::Error> {
+        self.verify(lock_id).await;
+        Ok(match self.fence(lock_id) {
+            Ok(fence) => Ok(write.commit(fence.as_ref()).await?),
+            // An earlier call with this idempotency key may have been applied while the lock was held.
+            Err(lost) if is_keyed => write.cancel().await?.ok_or(lost),
+            Err(lost) => Err(lost),
+        })
+    }
+
+    /// Explains why the store rejected the token of this lock.
+    pub(super) async fn fenced(&self, lock_id: Option<&str>, seen: FencingToken) -> Refusal {
+        let find_cause = async {
+            let fence = self.fence(lock_id).ok()??;
+            let lease = self.lease(lock_id?).ok()?;
+            self.service.fence_cause(&fence, lease.owner(), seen).await
+        };
+        match find_cause.await {
+            None => not_held(),
+            Some(FenceCause::Changed) => {
+                let hint = "The value has changed since you read it under this lock, and nothing was written. Release \
+                            the lock, acquire it again and reread, or use memory_update without it.";
+                Refusal::new("lock_lost", hint)
+            }
+            Some(FenceCause::TokensBehind(cause)) => {
+                let hint = "The store rejects this lock although you hold it, and nothing was written. Acquiring it \
+                            again does not help. Release it, and report the cause to an operator.";
+                Refusal::new("lock_lost", hint).with(json!({ "cause": cause.to_string() }))
+            }
+        }
+    }
+}

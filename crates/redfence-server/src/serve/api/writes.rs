@@ -1,0 +1,90 @@
+//! What the routes that write values share: the lease of a write, and the answer to a rejected token.
+
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::Response;
+use redfence::FencingToken;
+use redfence::memory::Idempotency;
+
+use super::durations::millis;
+use crate::serve::lease::Lookup;
+use crate::serve::problem::Problem;
+use crate::serve::state::{LeaseHeader, ServerState};
+use crate::service::client::Client;
+use crate::service::memory::FenceCause;
+use crate::service::write::{Transaction, Write, WriteOutcome};
+
+/// The header that identifies a write, so that a resent one is applied once.
+pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
+/// Tells a client for how long the answer to a resent write is conclusive.
+const RETENTION_HEADER: &str = "redfence-idempotency-ms";
+
+const READ_LEASE_DETAIL: &str = "another holder has written this key since this reader read it: a read lease does not \
+                           protect writes. Release it, then read and write the key under the write lock";
+
+const CHANGED_DETAIL: &str = "the value has changed since this lease read it, so nothing was written, and the lease can no \
+    longer use this key. Acquire the lock again and reread. To retry automatically, use `update`, as in \
+    memory.update(key, change, lock=True); over HTTP, send the version that was read in If-Match";
+
+/// What has become of a write.
+pub(super) enum Submitted<'a> {
+    Answered(WriteOutcome<'a>),
+    /// The lease has ended, and no copy of the request will be applied.
+    Lost(Problem),
+    /// This request was not sent to the store. An earlier one may have been.
+    Inconclusive(Problem),
+}
+
+/// Commits a write under the lease that the request names, if any.
+pub(super) async fn submit<'a, T: Transaction>(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    write: &Write<'a, T>,
+) -> Result<Submitted<'a>, T::Error> {
+    let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
+    Ok(match server.fence(client, headers).await {
+        Ok(fence) => Submitted::Answered(write.commit(fence.as_ref()).await?),
+        // An earlier send may have been applied while the lease was held, or may still be in flight.
+        Err(lost) if lost.is_lost() && is_keyed => {
+            write.cancel().await?.map_or(Submitted::Lost(lost), Submitted::Answered)
+        }
+        // The lease may still be held, so an earlier send is only looked up, and not cancelled.
+        Err(refusal) if refusal.is_other_server() && is_keyed => {
+            write.recall().await.ok().flatten().map_or(Submitted::Inconclusive(refusal), Submitted::Answered)
+        }
+        Err(refusal) => Submitted::Inconclusive(refusal),
+    })
+}
+
+/// Marks a response that holds for every copy of its request.
+pub(super) fn conclusive(server: &ServerState, mut response: Response) -> Response {
+    if server.memory.store().capabilities().transactions {
+        response.headers_mut().insert(RETENTION_HEADER, HeaderValue::from(millis(Idempotency::RETENTION)));
+    }
+    response
+}
+
+/// The answer to a rejected token. It names the cause if the request's lease is still held.
+pub(super) async fn fenced(
+    server: &ServerState,
+    client: &Client,
+    headers: &HeaderMap,
+    seen: FencingToken,
+) -> Problem {
+    let find_cause = async {
+        let id = LeaseHeader::parse(headers).ok()?.lock?;
+        let lease = server.client_leases.find(id, client, Lookup::Unverified).await.ok()?;
+        Some(match server.fence_cause(&lease.fence()?, lease.owner(), seen).await? {
+            FenceCause::Changed if lease.barrier().is_some() => ("read_lease", READ_LEASE_DETAIL.to_owned()),
+            FenceCause::Changed => ("changed", CHANGED_DETAIL.to_owned()),
+            FenceCause::TokensBehind(error) => ("tokens_behind", error.to_string()),
+        })
+    };
+    let (reason, detail) = Box::pin(find_cause).await.unzip();
+    let ended = "the store has seen a newer fencing token: this lease has ended, stop the work";
+    Problem::new(StatusCode::CONFLICT, "fenced", detail.as_deref().unwrap_or(ended)).with(|document| {
+        document.seen = Some(seen.get());
+        document.reason = reason.map(str::to_owned);
+    })
+}

@@ -1,0 +1,106 @@
+//! A key that a client may write or reserve.
+
+use redfence::memory::{Entry, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError};
+
+use super::content::{Condition, Content};
+use super::keys::checked_client_key;
+use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
+use super::{Service, reservations};
+
+/// A key that a client may write.
+pub(crate) struct Writer<'a> {
+    pub(super) service: &'a Service,
+    pub(super) memory: &'a SharedMemory,
+    pub(super) key: &'a str,
+    pub(super) may_read: bool,
+}
+
+/// The transaction of a single value.
+pub(crate) struct OneValue<'a> {
+    store: &'a dyn Store,
+    key: &'a str,
+    idempotency: Idempotency,
+}
+
+impl<'a> Writer<'a> {
+    /// Writes through the memory of a claim, if there is one. [`StoreError::StaleClaim`] is then a
+    /// permanent refusal.
+    pub(crate) fn under_claim(self, claimed: Option<&'a SharedMemory>) -> Self {
+        Self { memory: claimed.unwrap_or(self.memory), ..self }
+    }
+
+    /// Whether a conflict includes the current value.
+    pub(crate) fn may_read(&self) -> bool {
+        self.may_read
+    }
+
+    /// `lease` is not part of the request's digest, so the same request may be resent under another lease.
+    pub(crate) fn write(
+        &self,
+        idempotency_key: &[u8],
+        lease: &[u8],
+        condition: Condition,
+        content: Content<'a>,
+    ) -> Result<Write<'a, OneValue<'a>>, StoreError> {
+        let key = checked_client_key(self.key)?;
+        let idempotency = Idempotency::new(idempotency_key, content.request(condition)).attempt(lease);
+        let part = Part {
+            put: content.put(key, condition),
+            if_absent: condition == Condition::Absent,
+            wants_embeddings: content.embeddings.is_none(),
+            may_read: self.may_read,
+        };
+        Ok(Write {
+            service: self.service,
+            store: self.store(),
+            transaction: OneValue { store: self.store(), key, idempotency },
+            parts: vec![part],
+            computed: None,
+            wait: MAX_RESERVATION_WAIT,
+        })
+    }
+
+    /// Reads the key, and reserves it until it is written, the lease is released or `lost`, or the server
+    /// stops. The caller checks the right to read.
+    pub(crate) async fn reserve(
+        &self,
+        options: Fetch<'_>,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Read<Entry>, StoreError> {
+        let key = checked_client_key(self.key)?.to_owned();
+        // A classic lock has no token to reserve with.
+        let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
+        let read = self.store().fetch(&key, options.reserving(reservations::TTL)).await?;
+        self.service.reservations.start_renewal(key, fence, &read, lost);
+        Ok(read)
+    }
+
+    fn store(&self) -> &'a dyn Store {
+        &**self.memory.store()
+    }
+}
+
+impl Transaction for OneValue<'_> {
+    type Error = StoreError;
+
+    async fn commit(
+        &self,
+        values: &[Put<'_>],
+        metadata: &[Put<'_>],
+    ) -> Result<(usize, KeyedWrite), StoreError> {
+        assert!(values.len() == 1 && metadata.len() <= 1, "the write has one value");
+        Ok((0, self.idempotency.commit_with(self.store, values[0], metadata.first().copied()).await?))
+    }
+
+    async fn recall(&self) -> Result<Option<KeyedWrite>, StoreError> {
+        self.idempotency.recall(self.store, self.key).await
+    }
+
+    async fn cancel(&self) -> Result<Option<KeyedWrite>, StoreError> {
+        self.idempotency.cancel(self.store, self.key).await
+    }
+
+    fn store_error(error: &StoreError) -> Option<&StoreError> {
+        Some(error)
+    }
+}
