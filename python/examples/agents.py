@@ -51,7 +51,7 @@ def write_summary(rf: redfence.Client, claim: Any) -> None:
         return sorted([*(summary or []), claim.task])
 
     with rf.lock(f"documents/summary/{claim.payload.decode()}", ttl=2 * TTL) as lease:
-        claim.complete(updates={lease.resource: rewritten})
+        claim.complete(updates={lease.resource: rewritten}, lease=lease)
 
 
 def check(rf: redfence.Client) -> None:

@@ -117,3 +117,34 @@ def test_a_server_without_backoffs_is_refused_before_the_work(flaky, proxy, task
     with pytest.raises(redfence.Unsupported):
         flaky.tasks(key).claim("w", respect_backoff=True)
     assert tasks.claim("w").number == 1
+
+
+@pytest.mark.anyio
+async def test_results_under_a_lease_are_refused_after_an_update(either, rf, tasks, key):
+    claim = await done(either.tasks(key).claim("w", HOUR))
+    async with entered(either.lock(key)) as lease:
+        await done(either.memory.read(key, lease=lease))
+        rf.memory.write(key, ["other"], expected=0)
+        with pytest.raises(redfence.Fenced, match=r"has changed.*memory\.update") as refused:
+            await done(claim.complete({key: ["t"]}, lease=lease))
+    assert (refused.value.reason, rf.memory.get(key), tasks.open_tasks()) == ("changed", ["other"], 1)
+    async with entered(either.lock(key)) as lease:
+        await done(claim.complete(updates={key: lambda old: [*old, "t"]}, lease=(lease, claim)))
+    assert (rf.memory.get(key), tasks.open_tasks()) == (["other", "t"], 0)
+
+
+def test_a_block_gives_its_task_back_after_results_under_an_ended_lease(rf, tasks, key):
+    with rf.lock(key) as lease:
+        pass
+    with pytest.raises(redfence.LeaseLost) as lost, tasks.claim("w", HOUR) as claim:
+        claim.complete({key: 1}, lease=lease)
+    assert not isinstance(lost.value, redfence.StaleClaim)
+    assert (rf.memory.read(key).version, tasks.claim("next").number) == (0, 2)
+
+
+def test_results_under_a_lease_are_confirmed_after_a_lost_response(flaky, proxy, rf, tasks, key):
+    claim = flaky.tasks(key).claim("w", HOUR)
+    with flaky.lock(key) as lease:
+        proxy.lose_response("/results")
+        claim.complete({key: 1}, lease=lease)
+    assert (rf.memory.read(key).version, tasks.open_tasks()) == (1, 0)

@@ -52,6 +52,9 @@ def recipe(key: str | None) -> Mutation:
     """A call that changes a budget or a task queue."""
 
     def is_final(error: RedfenceError, age: float) -> bool:
+        # Only a server that makes every refusal of results final states how long it keeps its receipts.
+        if error._receipt_seconds is not None:
+            return error.problem.get("code") in ("conflict", "fenced", "lost") and age < 0.9 * error._receipt_seconds
         recorded = ("exceeded", "settled", "above_reservation", "not_open", "stale")
         # A version that has passed does not return.
         if isinstance(error, Conflict) and "version" in error.problem:

@@ -68,10 +68,11 @@ class LeaseLost(RedfenceError):
 
 
 class Fenced(LeaseLost):
-    """A later holder was here before this write or read: the lock had been lost without notice.
+    """The store refused the lease's token, usually because a later holder was here before this write or read.
 
-    `reason` is `tokens_behind` if the lock service was rebuilt; see `redfence memory reset-tokens`. It is
-    `read_lease` if another holder wrote the key after this reader had read it.
+    `reason` is `changed` if another writer changed the value after it was read under this lease: acquire the lock
+    again and reread, or use `memory.update`, which retries. It is `tokens_behind` if the lock service was rebuilt; see
+    `redfence memory reset-tokens`. It is `read_lease` if another holder wrote the key after this reader had read it.
     """
 
 

@@ -14,6 +14,7 @@ from .._blocks import current_worker, entered_in_generator
 from .._claim import ClaimGrant
 from .._deadline import now
 from .._exchange import Response
+from .._fencing import Leases, under
 from .._fork import this_process
 from .._grant import milliseconds
 from .._losses import combined
@@ -22,6 +23,7 @@ from ..errors import (
     AboveReservation,
     Conflict,
     Exceeded,
+    LeaseLost,
     RedfenceError,
     Rejected,
     Settled,
@@ -334,6 +336,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         results: Mapping[str, Any] | None = None,
         *,
         updates: Mapping[str, Callable[[Any], Any]] | None = None,
+        lease: Leases | None = None,
         idempotency_key: str | None = None,
     ) -> None:
         """Says that the task is done. Raises `StaleClaim` if another has claimed it: this work must not count.
@@ -341,22 +344,27 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
         values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
         are called again after a conflict, and `Conflict` is raised after a minute.
+
+        If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
+        under that lease, with `Fenced` or `LeaseLost`, and the task is not completed.
         """
-        if results is None and updates is None:
+        if results is None and updates is None and lease is None:
             if not self._completed_by_block:
                 await self._finish("complete", idempotency_key)
             return
         self._tried_to_decide = True
         if updates and idempotency_key is not None:
             raise Rejected("updates cannot be combined with idempotency_key, because a repetition would differ")
-        pending = AsyncResults(self._tasks._memory, results, updates)
+        pending = AsyncResults(self._tasks._memory, results, updates, lease)
         while True:
             try:
-                return await self._finish("results", idempotency_key, results=await pending.compute())
+                return await self._finish("results", idempotency_key, lease, results=await pending.compute())
             except Conflict:
                 if not await pending.may_retry():
                     raise
             except Rejected as error:
+                if "do not support the header redfence-lease" in str(error):
+                    raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None
                 if error.problem.get("code") != "no_such_call":
                     raise
                 raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
@@ -426,22 +434,31 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         if key is None:
             self._extended(sent, ms, revive=self._block is None)
 
-    async def _finish(self, what: str, key: str | None, **more: Any) -> None:
+    async def _finish(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
             try:
-                await self._say(what, key, **more)
-            except (Rejected, Conflict):
-                self._decided = was_decided
+                await self._say(what, key, lease, **more)
+            except (Rejected, Conflict, LeaseLost) as refusal:
+                if not isinstance(refusal, StaleClaim):
+                    self._decided = was_decided
                 raise
             self._tenure.reason = "released"
             self._end("released")
 
-    async def _say(self, what: str, key: str | None, **more: Any) -> None:
+    async def _say(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
         body = {"task": self.task, "number": self.number, **more}
         try:
-            await _mutate(self._tasks.transport, path("tasks", self._tasks.name, what), body, key)
+            with under(lease, writing=True) as headers:
+                await self._tasks.transport.call_again(
+                    "POST",
+                    path("tasks", self._tasks.name, what),
+                    json=body,
+                    headers=headers,
+                    mutation=_outcomes.recipe(key),
+                    leases=lease,
+                )
         except StaleClaim as error:
             self._end("stale")
             if self._block is None:

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._entries import encoded
+from .._fencing import Leases
 from ..errors import Rejected, to_blob
 from .settled import settled
 from .waiting import sleep
@@ -19,7 +20,7 @@ RETRY_FOR = 60.0
 class Reader(Protocol):
     """The part of `client.memory` that updates need."""
 
-    async def read(self, key: str) -> Any: ...
+    async def read(self, key: str, *, lease: Leases | None = None) -> Any: ...
 
 
 class AsyncResults:
@@ -30,11 +31,13 @@ class AsyncResults:
         memory: Reader | None,
         values: Mapping[str, Any] | None,
         updates: Mapping[str, Callable[[Any], Any]] | None,
+        lease: Leases | None,
     ) -> None:
         for name, given in (("results", values), ("updates", updates)):
             if given is not None and not isinstance(given, Mapping):
                 raise TypeError(f"{name} must be a dict by memory key, not {type(given).__name__}")
         self._memory = memory
+        self._lease = lease
         self._values = [_result(key, value) for key, value in (values or {}).items()]
         self._updates = updates or {}
         self._until, self._pause = now() + RETRY_FOR, 0.005
@@ -45,7 +48,7 @@ class AsyncResults:
         for key, change in self._updates.items():
             if self._memory is None:
                 raise Rejected("updates need a queue from client.tasks()")
-            item = await self._memory.read(key)
+            item = await self._memory.read(key, lease=self._lease)
             value = await settled(change(item.value))
             results.append({**_result(key, value), "expected_version": item.version})
         return results

@@ -116,8 +116,9 @@ class Memory(Generic[T]):
         """Writes a value, and returns its version.
 
         With `expected` only if nobody has written since that version, else `Conflict`. With `lease` only if no later
-        holder was here, else `Fenced`. Without both the last write wins. `lease` can also be a claim, which must still be
-        the latest of its task, else `ClaimLost`; or a tuple of a lock's lease and a claim.
+        holder was here, and without `expected` only if nobody else has written since a read under that lease, else
+        `Fenced`. Without both the last write wins. `lease` can also be a claim, which must still be the latest of its
+        task, else `ClaimLost`; or a tuple of a lock's lease and a claim.
 
         `embedding` is one vector or several, for `query`. The value expires after `ttl` seconds. If these are omitted,
         a write with `expected` keeps the current ones, and any other write clears them. `[]` and `math.inf` always

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._entries import encoded
+from .._fencing import Leases
 from ..errors import Rejected, to_blob
 from .waiting import sleep
 
@@ -20,7 +21,7 @@ RETRY_FOR = 60.0
 class Reader(Protocol):
     """The part of `client.memory` that updates need."""
 
-    def read(self, key: str) -> Any: ...
+    def read(self, key: str, *, lease: Leases | None = None) -> Any: ...
 
 
 class Results:
@@ -31,11 +32,13 @@ class Results:
         memory: Reader | None,
         values: Mapping[str, Any] | None,
         updates: Mapping[str, Callable[[Any], Any]] | None,
+        lease: Leases | None,
     ) -> None:
         for name, given in (("results", values), ("updates", updates)):
             if given is not None and not isinstance(given, Mapping):
                 raise TypeError(f"{name} must be a dict by memory key, not {type(given).__name__}")
         self._memory = memory
+        self._lease = lease
         self._values = [_result(key, value) for key, value in (values or {}).items()]
         self._updates = updates or {}
         self._until, self._pause = now() + RETRY_FOR, 0.005
@@ -46,7 +49,7 @@ class Results:
         for key, change in self._updates.items():
             if self._memory is None:
                 raise Rejected("updates need a queue from client.tasks()")
-            item = self._memory.read(key)
+            item = self._memory.read(key, lease=self._lease)
             value = change(item.value)
             results.append({**_result(key, value), "expected_version": item.version})
         return results
