@@ -8,6 +8,7 @@ mod faults;
 mod primitives;
 mod shared_leases;
 mod updates;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

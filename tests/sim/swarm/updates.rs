@@ -163,28 +163,39 @@ fn run(config: &RunConfig, strategies: &'static [Strategy], increments: u64) -> 
         })
     });
     let expected = increments * (config.world.workers * TASKS) as u64;
-    let mut world = World::new(config.world, &job);
+    let set_loss = |loss| workload.store.state().loss = loss;
+    let errors = run_under_faults(config, &job, set_loss, || workload.version(), expected);
+    assert_eq!((workload.version(), errors), (expected, Vec::new()), "{strategies:?}\n{config}");
+    (workload.version(), workload.assert_true_outcomes())
+}
+
+/// Runs a job under the faults, and then without them until its `progress` is as expected or stops. Returns the
+/// checker's findings.
+pub(super) fn run_under_faults(
+    config: &RunConfig,
+    job: &Job,
+    set_loss: impl Fn(f64),
+    progress: impl Fn() -> u64,
+    expected: u64,
+) -> Vec<String> {
+    let mut world = World::new(config.world, job);
     let mut injector = FaultInjector::new(config, &world);
-    workload.store.state().loss = 0.05;
+    set_loss(0.05);
     world.run_until(config.fault_phase, |world| {
         injector.tick(world);
-        workload.version() >= expected
+        progress() >= expected
     });
     injector.heal(&mut world);
-    workload.store.state().loss = 0.0;
+    set_loss(0.0);
     let mut before = u64::MAX;
-    while std::mem::replace(&mut before, workload.version()) != before && before < expected {
-        world.run_until(RECOVERY_LIMIT * 2 + config.max_fault_duration * 8, |_| {
-            workload.version() >= expected
-        });
+    while std::mem::replace(&mut before, progress()) != before && before < expected {
+        world.run_until(RECOVERY_LIMIT * 2 + config.max_fault_duration * 8, |_| progress() >= expected);
     }
     world.run_until(config.world.tick * 100, |_| false);
 
     let (findings, tolerated) = (checker::check(&world.log.take(), &world), config.tolerated_violations());
     let violations = findings.violations.iter().filter(|found| !tolerated.contains_key(found.property()));
-    let errors: Vec<_> = violations.map(ToString::to_string).chain(findings.problems).collect();
-    assert_eq!((workload.version(), errors), (expected, Vec::new()), "{strategies:?}\n{config}");
-    (workload.version(), workload.assert_true_outcomes())
+    violations.map(ToString::to_string).chain(findings.problems).collect()
 }
 
 /// Runs one seed for every 10 of the main sweep. `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.

@@ -9,6 +9,7 @@ pub(crate) mod capture;
 pub(crate) mod clock;
 mod copies;
 pub(crate) mod counter_store;
+pub(crate) mod delayed_store;
 mod links;
 pub(crate) mod log;
 pub(crate) mod pause;

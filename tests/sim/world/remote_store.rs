@@ -85,7 +85,8 @@ impl Store for RemoteStore {
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         let fence = options.fence.map(|fence| LockToken::unnamed(fence.token));
-        let reading = options.reserve.map(micros).map_or(Reading::Plain, Reading::Reserving);
+        let reserving = if options.renew { Reading::Renewing } else { Reading::Reserving };
+        let reading = options.reserve.map(micros).map_or(Reading::Plain, reserving);
         Ok(
             match self
                 .request(move |state, now| specification::fetch(&mut state.key, fence, reading, now))
