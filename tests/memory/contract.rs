@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use redfence::memory::{
-    Change, Expiry, Fence, Filter, InProcessStore, Put, Query, Read, Store, StoreError, StoreOptions,
+    Change, Expiry, Fence, Fetch, Filter, InProcessStore, Put, Query, Read, Store, StoreError, StoreOptions,
     StoreUrl, Written, conformance, new_operation,
 };
 use serde_json::json;
@@ -80,7 +80,7 @@ async fn the_suite_accepts_a_minimal_store_and_rejects_faulty_ones(_: StoreKind)
     let run = async |fault| conformance::run(&MinimalStore(InProcessStore::default(), fault)).await;
     let report = run("").await.expect("it conforms");
     assert!(report.passed.contains(&"filters") && report.skipped.contains(&"atomicity"), "{report:?}");
-    for fault in ["versions", "fencing", "deduplication", "pages"] {
+    for fault in ["versions", "fencing", "deduplication", "outdated_reads", "pages"] {
         assert_eq!(run(fault).await.expect_err(fault).case, fault);
     }
 }
@@ -93,6 +93,13 @@ struct MinimalStore(InProcessStore, &'static str);
 #[async_trait]
 impl Store for MinimalStore {
     async fn read(&self, key: &str, fence: Option<&Fence>) -> StoreResult<Read<Vec<u8>>> {
+        if let (Some(fence), "outdated_reads") = (fence, self.1) {
+            // A renewal records the token, but not the version.
+            return match self.0.fetch(key, Fetch::default().under(fence).renewing(Duration::ZERO)).await? {
+                Read::Fenced { seen } => Ok(Read::Fenced { seen }),
+                _ => self.0.read(key, None).await,
+            };
+        }
         self.0.read(key, fence.filter(|_| self.1 != "fencing")).await
     }
 

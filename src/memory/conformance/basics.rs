@@ -1,10 +1,14 @@
 //! Cases for the methods that every store must implement.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
+use redfence_proto::memory::fencing::successor;
 
 use super::{CaseResult, fence};
 use crate::memory::{
-    BackendId, Change, Fence, MAX_KEY_BYTES, MAX_VALUE_BYTES, REMEMBERED, Read, Store, StoreError, Written,
+    BackendId, Change, Fence, Fetch, MAX_KEY_BYTES, MAX_VALUE_BYTES, REMEMBERED, Read, Store, StoreError,
+    Written,
 };
 
 pub(super) async fn starts_empty(store: &dyn Store) -> CaseResult {
@@ -39,6 +43,51 @@ pub(super) async fn fencing(store: &dyn Store) -> CaseResult {
         expect!(store.write(key, Change::set(b"").under(&reader)).await? => Written::Applied { .. });
         store.write(key, Change::remove().under(&writer)).await?;
         expect!(store.read(key, Some(&reader)).await?, Read::Fenced { seen: writer.token });
+    }
+    Ok(())
+}
+
+/// A holder that has read a key cannot overwrite another writer's later change.
+pub(super) async fn outdated_reads(store: &dyn Store) -> CaseResult {
+    outdated_reads_under(store, "outdated/unnamed", fence).await?;
+    outdated_reads_under(store, "outdated/named", |token| fence(token).for_lock("lock")).await
+}
+
+async fn outdated_reads_under(store: &dyn Store, key: &str, holder_of: fn(u64) -> Fence) -> CaseResult {
+    let other = || Change::set(b"other");
+    let renewal = Fetch::default().renewing(Duration::ZERO);
+    let holders = [10, 20, 30, 40, 50].map(holder_of);
+
+    // Its own writes do not outdate a holder's read.
+    let holder = &holders[0];
+    store.read(key, Some(holder)).await?;
+    expect!(store.write(key, Change::remove().under(holder)).await? => Written::Applied { version: 1 });
+    expect!(store.write(key, Change::remove().under(holder)).await? => Written::Applied { version: 2 });
+
+    // Any other writer's change does. A renewal is no read, and the refusal is final.
+    for (index, change) in [other().expecting(2), other(), Change::remove()].into_iter().enumerate() {
+        let holder = &holders[index];
+        let seen = successor(holder.token);
+        store.read(key, Some(holder)).await?;
+        expect!(store.write(key, change).await? => Written::Applied { .. });
+        store.fetch(key, renewal.under(holder)).await?;
+        expect!(store.write(key, Change::remove().under(holder)).await?, Written::Fenced { seen });
+        expect!(store.read(key, Some(holder)).await?, Read::Fenced { seen });
+    }
+
+    // A holder that reads again may write.
+    let holder = &holders[3];
+    store.read(key, Some(holder)).await?;
+    store.write(key, other()).await?;
+    store.read(key, Some(holder)).await?;
+    expect!(store.write(key, Change::remove().under(holder)).await? => Written::Applied { version: 7 });
+
+    // A holder that has never read overwrites, even after a renewal or a write of its own.
+    let holder = &holders[4];
+    store.fetch(key, renewal.under(holder)).await?;
+    for version in [9, 11] {
+        store.write(key, other()).await?;
+        expect!(store.write(key, Change::remove().under(holder)).await?, Written::Applied { version });
     }
     Ok(())
 }

@@ -30,6 +30,7 @@ macro_rules! expect {
 }
 
 mod basics;
+mod deadlines;
 mod queries;
 mod transactions;
 
@@ -78,11 +79,13 @@ pub fn run(store: &dyn Store) -> BoxFuture<'_, Result<Report, Failure>> {
     }
     let capabilities = store.capabilities();
     cases!(true, basics: starts_empty, versions, fencing, deduplication, concurrent_writers, bad_input);
+    cases!(true, basics: outdated_reads);
     cases!(true, queries: pages, filters, text_search, declared_vector_search);
     cases!(capabilities.transactions, transactions: atomicity, concurrent_commits);
     cases!(capabilities.transactions, transactions: marks_per_lock, reservations);
     cases!(capabilities.transactions, transactions: metadata, expiry, reserved_keys, bad_commits);
     cases!(capabilities.transactions, transactions: stale_locks, stamped_receipts);
+    cases!(capabilities.transactions, deadlines: reads_before_an_expiry, updates_at_an_expiry);
     cases!(capabilities.vector_search, queries: vector_search);
     cases!(true, basics: backend_change);
     Box::pin(async move {
