@@ -2,10 +2,11 @@
 //! `redfence_proto::memory` (R9).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use redfence::memory::{
-    BackendId, Change, Committed, Fence, Fetch, Guarded, Operation, Put, Read, Store, StoreError, Written,
+    BackendId, Change, Committed, Expiry, Fence, Fetch, Guarded, Operation, Put, Read, Store, StoreError,
+    Written,
 };
 use redfence_proto::FencingToken;
 use redfence_proto::memory::fencing::{LockToken, Reading, Refusal, successor};
@@ -25,7 +26,7 @@ const FIRST_TOKENS: [u64; 4] = [1, (1 << 53) - 2, (1 << 63) - 3, u64::MAX - 8];
 const HOUR: i64 = 3_600_000_000;
 
 /// The coverage marks: each must be reached by at least one history.
-const COVERAGE_MARKS: [&str; 9] = [
+const COVERAGE_MARKS: [&str; 11] = [
     "applied",
     "replayed",
     "conflict",
@@ -34,6 +35,8 @@ const COVERAGE_MARKS: [&str; 9] = [
     "late write",
     "stale write",
     "stale renewal",
+    "outdated read",
+    "expired",
     "later key refuses",
 ];
 
@@ -74,6 +77,8 @@ struct CommitPart {
     fence: Option<Fence>,
     expected: Option<u64>,
     yields: bool,
+    /// Whether the value is stored with a deadline that has passed.
+    expires: bool,
 }
 
 /// The result of an access, in a form that can be compared.
@@ -141,7 +146,8 @@ impl AccessGenerator {
         };
         let version = specification.values.get(key).map_or(0, Guarded::version);
         let expected = self.pick([None, None, None, Some(version), Some(version), Some(version ^ 1)]);
-        CommitPart { key, edit, fence: self.fence(backend), expected, yields: self.one_in(3) }
+        let expires = matches!(edit, Edit::Set(_)) && self.one_in(5);
+        CommitPart { key, edit, fence: self.fence(backend), expected, yields: self.one_in(3), expires }
     }
 
     fn fence(&mut self, backend: &BackendId) -> Option<Fence> {
@@ -183,13 +189,15 @@ impl CommitPart {
             Edit::Forget => Put::forget(self.key),
         };
         (put.fence, put.expected, put.yields) = (self.fence.as_ref(), self.expected, self.yields);
-        put
+        if self.expires { put.expiry(Expiry::At(UNIX_EPOCH)) } else { put }
     }
 }
 
 /// The commit as an argument of `Store::write`, if it can be expressed as one.
 fn as_change(parts: &[CommitPart], operation_id: Operation) -> Option<Change<'_>> {
-    let [CommitPart { edit, fence, expected, yields: false, .. }] = parts else { return None };
+    let [CommitPart { edit, fence, expected, yields: false, expires: false, .. }] = parts else {
+        return None;
+    };
     let value = match edit {
         Edit::Set(value) => Some(value.as_slice()),
         Edit::Remove => None,
@@ -294,7 +302,9 @@ impl Specification {
     }
 
     fn read(&mut self, key: &'static str, fence: Option<&Fence>, reading: Reading) -> Read<Vec<u8>> {
-        if matches!(reading, Reading::Renewing(_)) && fence.is_some_and(|fence| self.is_stale(key, fence)) {
+        if matches!(reading, Reading::Renewing(_))
+            && fence.is_some_and(|fence| self.has_stale_mark(key, fence))
+        {
             self.covered.insert("stale renewal");
         }
         let read = spec::fetch(self.values.entry(key).or_default(), fence.map(LockToken::from), reading, 0);
@@ -303,9 +313,12 @@ impl Specification {
     }
 
     fn commit(&mut self, parts: &[CommitPart], operation_id: Operation) -> Committed {
-        let is_stale =
-            |part: &CommitPart| part.fence.as_ref().is_some_and(|fence| self.is_stale(part.key, fence));
-        let stale: Vec<_> = parts.iter().map(is_stale).collect();
+        let mark_if_fenced = |part: &CommitPart| match &part.fence {
+            Some(fence) if self.has_stale_mark(part.key, fence) => "stale write",
+            Some(fence) if self.is_stale(part.key, fence) => "outdated read",
+            _ => "late write",
+        };
+        let marks_if_fenced: Vec<_> = parts.iter().map(mark_if_fenced).collect();
         let mut keys: Vec<_> =
             parts.iter().map(|part| self.values.remove(part.key).unwrap_or_default()).collect();
         let puts = keys.iter_mut().zip(parts).map(|(key, part)| spec::Put {
@@ -317,13 +330,21 @@ impl Specification {
         });
         let outcome = spec::commit(puts.collect(), operation_id, 0);
         self.covered.extend(matches!(outcome, Err((1.., _))).then_some("later key refuses"));
+        if matches!(outcome, Ok(spec::Commit { replayed: false, .. })) {
+            // A store records the expiry later, which no client may be able to tell.
+            for (key, _) in keys.iter_mut().zip(parts).filter(|(_, part)| part.expires) {
+                key.set_deadline(Some(0));
+                key.expire(0);
+                self.covered.insert("expired");
+            }
+        }
         let (coverage_mark, committed) = match outcome {
             Ok(spec::Commit { versions, replayed }) => (
                 if replayed { "replayed" } else { "applied" },
                 Committed::Applied { versions, replayed, receipt: Vec::new() },
             ),
             Err((index, Refusal::Fenced(seen))) => {
-                (if stale[index] { "stale write" } else { "late write" }, Committed::Fenced { index, seen })
+                (marks_if_fenced[index], Committed::Fenced { index, seen })
             }
             Err((index, Refusal::Conflict)) => {
                 let (version, value) = (keys[index].version(), keys[index].value().cloned());
@@ -345,6 +366,16 @@ impl Specification {
         };
         attempt(Edit::Check).is_ok()
             && attempt(Edit::Remove) == Err((0, Refusal::Fenced(successor(fence.token))))
+    }
+
+    /// Whether the token is stale because another lock's holder has written. Only then is a renewal ignored.
+    fn has_stale_mark(&self, key: &str, fence: &Fence) -> bool {
+        let renewed = |span| {
+            let mut key = self.values.get(key).cloned().unwrap_or_default();
+            spec::fetch(&mut key, Some(fence.into()), Reading::Renewing(span), 0);
+            key
+        };
+        self.is_stale(key, fence) && renewed(0) == renewed(HOUR)
     }
 
     fn change_backend(&mut self, from: &BackendId, to: &BackendId) -> AccessResult {
