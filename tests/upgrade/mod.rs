@@ -3,6 +3,7 @@
 mod aliases;
 mod conversion;
 mod fixture;
+mod functions;
 mod nodes;
 mod old_client;
 mod schema_2;

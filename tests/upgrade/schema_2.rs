@@ -114,8 +114,9 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         keys.sort_unstable();
     }
     assert_eq!(store.keys("", None, 100).await?, keys);
-    assert_eq!(store.read("lapsed", None).await?, Read::Missing { version: 2 });
+    // A read would record the expiry, and leave nothing to purge.
     assert_eq!(store.purge_expired(10).await?, 1);
+    assert_eq!(store.read("lapsed", None).await?, Read::Missing { version: 2 });
     check_metadata(store.as_ref()).await?;
     check_tokens_per_lock(store.as_ref()).await?;
     check_repeated_write(store.as_ref()).await?;

@@ -1,0 +1,59 @@
+//! A PostgreSQL store keeps the functions of the release that created it, until the owner of its tables opens it.
+
+use std::time::Duration;
+
+use redfence::FencingToken;
+use redfence::memory::{BackendId, Change, Fence, Fetch, PostgresStore, Read, Store, Written};
+use redfence_testing::{DEADLINE, PostgresServer, live, require_postgres};
+
+use crate::upgrade::{Fixture, Result};
+
+const CREATE_USER: &str = "CREATE USER app;
+    GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
+
+#[live(on = Fixture::with_schema(2), needs = require_postgres)]
+async fn postgres_functions(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    client.batch_execute(&std::fs::read_to_string(fixture.path("store.sql"))?).await?;
+    client.batch_execute(CREATE_USER).await?;
+
+    let user_url = format!("postgres://app@{}/postgres", server.addr());
+    let user = PostgresStore::open_within(&user_url, DEADLINE * 10).await?;
+    assert!(has_old_functions(&user).await?);
+    // This is the loss that the finding warns of.
+    assert_eq!(write_after_an_update(&user, "before").await?, Written::Applied { version: 2 });
+
+    let owner = PostgresStore::open_within(&url, DEADLINE * 10).await?;
+    for (key, store) in [("owner", &owner), ("user", &user)] {
+        assert!(!has_old_functions(store).await?, "{key}");
+        assert_eq!(
+            write_after_an_update(store, key).await?,
+            Written::Fenced { seen: fence(6).token },
+            "{key}"
+        );
+        assert_eq!(store.read(key, None).await?, Read::Value { value: b"update".to_vec(), version: 1 });
+    }
+    // The tokens that the old functions recorded still count.
+    assert_eq!(owner.read("before", Some(&fence(4))).await?, Read::Fenced { seen: fence(5).token });
+    Ok(())
+}
+
+async fn has_old_functions(store: &dyn Store) -> Result<bool> {
+    Ok(store.check().await?.iter().any(|finding| finding.code == "store-functions"))
+}
+
+/// A holder reads a new key, another writer updates it, and the holder renews its reservation and writes.
+async fn write_after_an_update(store: &dyn Store, key: &str) -> Result<Written<Vec<u8>>> {
+    let holder = fence(5);
+    assert_eq!(store.read(key, Some(&holder)).await?, Read::Missing { version: 0 });
+    assert_eq!(store.write(key, Change::set(b"update").expecting(0)).await?, Written::Applied { version: 1 });
+    store.fetch(key, Fetch::default().under(&holder).renewing(Duration::from_secs(1))).await?;
+    Ok(store.write(key, Change::set(b"holder").under(&holder)).await?)
+}
+
+fn fence(token: u64) -> Fence {
+    Fence::new(BackendId::new("redlock"), FencingToken::from_wire(token)).for_lock("lock")
+}
