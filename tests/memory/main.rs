@@ -14,9 +14,11 @@ mod deduplication;
 #[cfg(feature = "sqlite")]
 mod documents;
 mod dumps;
+mod expiring_reads;
 mod fixture;
 mod history_expiry;
 mod inputs;
+mod linearizability;
 mod network_faults;
 mod newer_schema;
 mod outages;
