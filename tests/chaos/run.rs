@@ -293,7 +293,10 @@ impl Run {
 
     /// Waits for the workers, checks the history, and adds a row to the table.
     pub(crate) fn finish(self) -> RunResult {
-        wait_until(DEADLINE * 2, || self.all_finished());
+        // The limit applies to each step, because the whole run takes longer on a busy machine.
+        while !self.all_finished() {
+            self.expect_progress(self.plan.expected().div_ceil(10));
+        }
         let seconds = self.stopwatch.elapsed().as_secs_f64();
         let reports: Vec<_> =
             (0..self.plan.workers).map(|worker| self.reported(worker, WorkerReport::clone)).collect();
