@@ -15,18 +15,18 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// The version of a value that has expired, but is still stored.
-    fn expired_version(&self) -> Option<u64> {
-        let Read::Value { value: entry, version } = &self.read else { return None };
+    /// Whether the value has expired, but is still stored.
+    fn is_expired(&self) -> bool {
+        let Read::Value { value: entry, .. } = &self.read else { return false };
         let now = UNIX_EPOCH + Duration::from_micros(self.now.max(0).cast_unsigned());
-        (entry.expires_at? <= now).then_some(*version)
+        entry.expires_at.is_some_and(|deadline| deadline <= now)
     }
 }
 
 /// Reads `key` through `take`, and records any expiry first.
 ///
-/// A reader that cannot record it, such as a read-only role, gets no value at the expired value's own version. A
-/// write that expects this version meets a conflict.
+/// A reader that cannot record it, such as a read-only role, gets no value at version 0, so a write that expects
+/// this version meets a conflict. Any later version could still belong to a value, through a commit in progress.
 pub(super) async fn read<F>(
     store: &dyn Store,
     key: &str,
@@ -38,13 +38,15 @@ where
     // The loop repeats if the key has got another value meanwhile, which has expired too.
     loop {
         let snapshot = take().await?;
-        let Some(version) = snapshot.expired_version() else { return Ok(snapshot.read) };
+        if !snapshot.is_expired() {
+            return Ok(snapshot.read);
+        }
         if is_reserved(key) {
             return Ok(Read::Missing { version: 0 });
         }
         if let Err(error) = store.commit(&[Put::check(key)], new_operation()).await {
             tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
-            return Ok(Read::Missing { version });
+            return Ok(Read::Missing { version: 0 });
         }
     }
 }

@@ -43,9 +43,9 @@ async fn a_read_only_user_finds_an_expired_value_missing(kind: StoreKind) {
     let reader = open(&database.read_only_url(&fixture).await).await;
     assert!(reader.write("other", set(b"x", 1)).await.is_err(), "the reader can write");
 
-    // Version 2 could still go to a commit in progress, so the reader must not report it.
-    assert_eq!(read(&*reader, "k").await, Read::Missing { version: 1 });
-    assert_eq!(write(&*owner, "k", set(b"y", 2).expecting(1)).await, Written::Missing { version: 2 });
+    // A commit in progress could still extend version 1 or create version 2, so the reader must report neither.
+    assert_eq!(read(&*reader, "k").await, Read::Missing { version: 0 });
+    assert_eq!(write(&*owner, "k", set(b"y", 2).expecting(0)).await, Written::Missing { version: 2 });
     assert_eq!(read(&*reader, "k").await, Read::Missing { version: 2 });
 }
 

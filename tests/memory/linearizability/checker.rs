@@ -15,7 +15,7 @@ use crate::fixture::StoreKind;
 pub(super) struct Allowances {
     /// How far the store's clock may be behind the recorded times, in microseconds.
     pub(super) clock_lag: i64,
-    /// Whether an unfenced read may fail to record an expiry. It then reports no value at the old version.
+    /// Whether an unfenced read may fail to record an expiry. It then reports no value at version 0.
     pub(super) unrecorded_expiry: bool,
 }
 

@@ -98,7 +98,7 @@ async fn an_expiry_at_the_wrong_time_is_not_linearizable(_: StoreKind) {
 #[live(on = [StoreKind::InProcess])]
 async fn an_unrecorded_expiry_is_linearizable_only_under_faults(_: StoreKind) {
     let under_faults = Allowances { unrecorded_expiry: true, ..Allowances::default() };
-    let read_at = |time| [expiring(), call(time, time + 1, READ, Reply::Missing { version: 1 })];
+    let read_at = |time| [expiring(), call(time, time + 1, READ, Reply::Missing { version: 0 })];
     assert!(!passes(&read_at(110), Allowances::default()));
     assert!(passes(&read_at(110), under_faults));
     assert!(!passes(&read_at(90), under_faults));

@@ -41,7 +41,7 @@ impl Key {
 
     /// What a reader is told that finds the value expired, and cannot record that.
     pub(super) fn unrecorded_expiry(&self, during: Interval) -> Option<Reply> {
-        self.expired_by(during.latest).map(|_| Reply::Missing { version: self.guarded.version() })
+        self.expired_by(during.latest).map(|_| Reply::Missing { version: 0 })
     }
 
     /// Executes a request, and returns whether it can have this reply.
