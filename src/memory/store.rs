@@ -48,8 +48,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// one from then on. It also remembers the version that this token has read; see [`Put::under`].
     ///
     /// # Errors
-    /// [`StoreError`]. A failed read may still have recorded the token. That is safe: it can only
-    /// exclude holders with smaller tokens.
+    /// [`StoreError`]. A failed read may still have recorded the token. A failed or cancelled read under a
+    /// fence can also arrive late, and hide another writer's change. After one, give that fence's writes of the key an
+    /// [expected version](Change::expecting).
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError>;
 
     /// Writes or removes a value, if the change's token and version are accepted and its operation has

@@ -12,14 +12,14 @@ const STORE: Model = Model {
     about: "Updates, lock holders and task results write one key, through expiry, reservations, resends and a purge.",
 };
 
-const PAIRS: StoreModel = StoreModel { writers: 2, writes: 3, mutant: None };
-const TRIPLES: StoreModel = StoreModel { writers: 3, writes: 2, mutant: None };
+const PAIRS: StoreModel = StoreModel { writers: 2, writes: 3, late_reads: true, mutant: None };
+const TRIPLES: StoreModel = StoreModel { writers: 3, writes: 2, late_reads: false, mutant: None };
 
 pub(super) fn entries() -> Vec<Entry> {
     let with_mutant =
         |title, mutant, violated| entry(title, StoreModel { mutant: Some(mutant), ..PAIRS }, &[violated]);
     vec![
-        entry(("store-pairs", "no two writers of any styles lose an update"), PAIRS, &[]).with_states(54_523),
+        entry(("store-pairs", "no two writers of any styles lose an update"), PAIRS, &[]).with_states(99_469),
         Entry {
             size: Size::Full,
             ..entry(("store-triples", "nor do any three"), TRIPLES, &[]).with_states(2_043_736)
@@ -33,6 +33,11 @@ pub(super) fn entries() -> Vec<Entry> {
             ("store-write-is-read", "a holder that has only written counts as a reader"),
             Mutant::WriteIsRead,
             "no-needless-refusal",
+        ),
+        with_mutant(
+            ("store-trusts-late-read", "a holder sends no version after an unanswered read"),
+            Mutant::TrustsLateRead,
+            "no-lost-update",
         ),
         with_mutant(
             ("store-result-without-version", "a result does not expect the version that was read"),
@@ -81,8 +86,9 @@ pub(super) fn entries() -> Vec<Entry> {
 fn entry(title: (&'static str, &'static str), model: StoreModel, violated: &[&'static str]) -> Entry {
     let system = adapt(model, |before, action, after| store::describe(before, *action, after));
     let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-    let StoreModel { writers, writes, mutant } = model;
+    let StoreModel { writers, writes, late_reads, mutant } = model;
+    let reads = if late_reads { ", late reads" } else { "" };
     let assumptions_text =
-        format!("{writers} writers, {writes} writes, 1 purge{}", mutant_assumption(mutant));
+        format!("{writers} writers, {writes} writes, 1 purge{reads}{}", mutant_assumption(mutant));
     Entry::new(STORE, title, assumptions_text, system, expect)
 }

@@ -11,6 +11,10 @@ pub enum Action {
     Read(usize),
     /// The writer reads after it.
     ReadLate(usize),
+    /// The holder sends a read, and gets no reply.
+    LoseRead(usize),
+    /// That read arrives.
+    LateRead(usize),
     /// The holder ends a reservation, without using the value.
     Renew(usize),
     /// The writer sends a write.

@@ -21,6 +21,8 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         Action::Begin(who, style) => format!("{} {}", client(who), intention(style)),
         Action::Read(who) => read(who, ""),
         Action::ReadLate(who) => read(who, ", after the first value's deadline"),
+        Action::LoseRead(who) => format!("{} sends a read, and gets no reply", client(who)),
+        Action::LateRead(who) => format!("{}'s unanswered read arrives", client(who)),
         Action::Renew(who) => format!("{} ends any reservation, without using the value", client(who)),
         Action::Send(who) if after.writers[who].has_ended() => {
             format!("{} finds that its claim has ended", client(who))

@@ -2,7 +2,8 @@
 //!
 //! The key has a version, tokens, an expiry, a reservation and receipts, and the results belong to the claims of one
 //! task. The lock is not modeled: each holder has a fixed token and can be late. A writer waits for the outcome of a
-//! write before its next read. Copies of its latest write, and of its latest refused one, can arrive at any time.
+//! write before its next read. Copies of its latest write, and of its latest refused one, can arrive at any time. So
+//! can a holder's unanswered read.
 //!
 //! A read may see the clock beyond the value's deadline while a later write does not. That covers a clock that steps
 //! back, and a write that has read the clock and not yet committed.

@@ -59,6 +59,8 @@ pub struct StoreModel {
     pub writers: usize,
     /// The number of writes that all writers send together.
     pub writes: u8,
+    /// Whether a holder's read can go unanswered, and arrive at any later time.
+    pub late_reads: bool,
     /// A wrong rule that the search must catch.
     pub mutant: Option<Mutant>,
 }
@@ -70,6 +72,8 @@ pub enum Mutant {
     NoReadVersion,
     /// A fenced write records a version as a read does.
     WriteIsRead,
+    /// A holder sends no version although one of its reads went unanswered.
+    TrustsLateRead,
     /// A result does not expect the version that was read.
     ResultWithoutVersion,
     /// A result is written without its lease.

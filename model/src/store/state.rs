@@ -51,6 +51,7 @@ pub(super) struct Writer {
     /// Whether the store has seen this writer's token.
     has_shown_token: bool,
     is_fenced: bool,
+    has_unanswered_read: bool,
 }
 
 impl Writer {
@@ -131,6 +132,9 @@ impl State {
                 if style.is_protected() {
                     actions.extend([Action::Read(who), Action::ReadLate(who)]);
                 }
+                if model.late_reads && style.is_protected() && !style.sends_version() {
+                    actions.push(Action::LoseRead(who));
+                }
                 if writer.base.is_some() || !style.is_protected() {
                     actions.push(Action::Send(who));
                 }
@@ -142,6 +146,7 @@ impl State {
         if style.has_lease() && writer.base.is_some() {
             actions.push(Action::Renew(who));
         }
+        actions.extend(writer.has_unanswered_read.then_some(Action::LateRead(who)));
         actions.extend(writer.refused.map(|_| Action::Late(who)));
     }
 
@@ -150,6 +155,11 @@ impl State {
             Action::Begin(who, style) => self.begin(who, style),
             Action::Read(who) => self.read(model, who, 0),
             Action::ReadLate(who) => self.read(model, who, DEADLINE),
+            Action::LoseRead(who) => self.writers[who].has_unanswered_read = true,
+            Action::LateRead(who) => {
+                fetch(&mut self.keys.value, Some(fence(token_of(who))), Reading::Plain, 0);
+                self.writers[who].has_shown_token = true;
+            }
             Action::Renew(who) => {
                 fetch(&mut self.keys.value, Some(fence(token_of(who))), Reading::Renewing(0), 0);
             }
@@ -226,15 +236,14 @@ impl State {
         }
         let omits_fence = style.is_result() && model.has_mutant(Mutant::ResultWithoutFence);
         let omits_version = style.is_result() && model.has_mutant(Mutant::ResultWithoutVersion);
+        let distrusts_store = writer.has_unanswered_read && !model.has_mutant(Mutant::TrustsLateRead);
+        let sends_version = (style.sends_version() && !omits_version) || distrusts_store;
         let request = Request {
             id: (who as u8) << 4 | writer.sent,
             has_receipt: style.is_result() || matches!(style, Style::Versioned | Style::Removal),
             is_removal: style == Style::Removal,
             token: (style.has_lease() && !omits_fence).then_some(token_of(who)),
-            expected: writer
-                .base
-                .filter(|_| style.sends_version() && !omits_version)
-                .map(|base| base.version),
+            expected: writer.base.filter(|_| sends_version).map(|base| base.version),
             record_version: record_version.flatten(),
         };
         writer.sent += 1;

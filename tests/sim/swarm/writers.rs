@@ -101,7 +101,14 @@ impl Writer<'_> {
         let guard =
             if self.rng.bool() { Some(self.worker.locks.lock(KEY).try_acquire().await.ok()?) } else { None };
         let fence = guard.as_ref().map(|guard| guard.fence().expect("a fenced lock"));
-        let (mut list, version) = decode(self.memory.store().read(KEY, fence.as_ref()).await.ok()?)?;
+        let mut is_answered = true;
+        let read = loop {
+            match self.memory.store().read(KEY, fence.as_ref()).await {
+                Ok(read) => break read,
+                Err(_) => is_answered = false,
+            }
+        };
+        let (mut list, version) = decode(read)?;
         if let Some(fence) = fence.as_ref().filter(|_| self.rng.bool()) {
             self.reserve_briefly(fence).await;
         }
@@ -113,7 +120,8 @@ impl Writer<'_> {
         list.push((call, claim.as_ref().map(|claim| String::from_utf8_lossy(&claim.payload).into_owned())));
         let value = serde_json::to_vec(&list).expect("JSON");
         let put = Put::set(KEY, &value);
-        let put = fence.as_ref().map_or(put.expecting(version), |fence| put.under(fence));
+        let put = fence.as_ref().map_or(put, |fence| put.under(fence));
+        let put = if fence.is_some() && is_answered { put } else { put.expecting(version) };
         let outcome = match &claim {
             Some(claim) => {
                 self.complete(call, claim, if fence.is_none() { put.yielding() } else { put }).await

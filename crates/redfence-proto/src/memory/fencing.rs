@@ -7,7 +7,8 @@
 //!    with all tokens.
 //! 2. A read records the version that its token has seen, and that token's own writes advance it. The token is
 //!    *stale* while another writer has changed the key since. An expiry is no such change, and a token that has
-//!    never read has no version.
+//!    never read has no version. The store cannot tell whether a reply arrived, so a holder whose read went
+//!    unanswered must send the version that it has seen with its later writes.
 //! 3. A fenced write also makes the marks of all other named locks stale, whether or not they have read. A
 //!    read, an applied write or a larger token ends either kind of staleness. A check, a conflict and the renewal
 //!    of a reservation do not.
