@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::claims::{claim_id, parse_claim_id};
 use super::excerpts::{Part, truncate_to_fit};
-use super::reads::ClaimReads;
+use super::reads::{ClaimReads, Reader};
 use super::result::Refusal;
 use super::session::Session;
 use crate::EmbedderError;
@@ -157,10 +157,7 @@ impl Session {
         if let Some(claim_reads) = self.claim_reads(arguments.claim_id.as_deref()) {
             claim_reads.note_read(&arguments.key, version, replaces).await.map_err(refusal_without_effect)?;
         }
-        match replaces {
-            true => self.reads().note_read(&self.caller.agent, &arguments.key, version),
-            false => self.reads().note_glimpse(&self.caller.agent, &arguments.key, version),
-        }
+        self.reads().note_read(self.reader(arguments.lock_id.as_deref()), &arguments.key, version, replaces);
         Ok(item)
     }
 
@@ -195,7 +192,7 @@ impl Session {
         };
         let (page, unembedded) = found.map_err(refusal_without_effect)?;
         for entry in &page.entries {
-            self.reads().note_glimpse(&self.caller.agent, &entry.key, entry.version);
+            self.reads().note_read(self.reader(None), &entry.key, entry.version, false);
         }
         let mut items: Vec<_> = page.entries.iter().map(entry_json).collect();
         let (mut found, mut hints) = (json!({ "more": page.more }), Vec::new());
@@ -301,6 +298,10 @@ impl Session {
         Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
     }
 
+    fn reader<'a>(&'a self, lock_id: Option<&'a str>) -> Reader<'a> {
+        Reader { agent: &self.caller.agent, lock_id }
+    }
+
     /// The reads under a claim, if the model names one.
     fn claim_reads(&self, id: Option<&str>) -> Option<ClaimReads<'_>> {
         let (queue, claim) = parse_claim_id(id?)?;
@@ -309,10 +310,10 @@ impl Session {
 
     /// Lets a later result build on the model's own update.
     async fn note_own_write(&self, update: &Update, version: u64) {
-        self.reads().note_write(&self.caller.agent, &update.key, version);
+        self.reads().note_write(self.reader(update.lock_id.as_deref()), &update.key, version);
         if let Some(claim_reads) = self.claim_reads(update.claim_id.as_deref()) {
-            // If this fails, the result meets a conflict.
-            let _ = claim_reads.note_write(&update.key, version).await;
+            // If this fails, the result expects an earlier read of the claim, or else the session's.
+            let _ = claim_reads.note_read(&update.key, version, true).await;
         }
     }
 }

@@ -1,74 +1,105 @@
 //! The versions that a model has read, which its results expect unless they state one.
 //!
 //! A model cannot be relied on to pass a version back. A read under a `claim_id` is kept in the store, because that
-//! ID outlives a session. Every read is also kept in the session, under the name of its agent.
+//! ID outlives a session. Every read is also kept in the session, under its agent and its lock.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use redfence::memory::{Expiry, Put, Query, RESERVED, Read, Store, StoreError, new_operation};
+use redfence::memory::{Expiry, Put, Query, RESERVED, Store, StoreError, new_operation};
 
-/// How many pairs of an agent and a key a session remembers.
+/// How many reads a session remembers.
 const MAX_READS: usize = 1_000_000;
 
-/// How many open claims of unnamed agents a session tells apart.
+/// Of how many open claims a session knows the agent.
 const MAX_CLAIMS: usize = 1_000;
 
 /// When the store drops the reads of a claim that no session has ended.
 const RETENTION: Duration = Duration::from_hours(30 * 24);
 
+/// Who has made a call: its agent, whose name can be empty, and the lock that it names.
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub(super) agent: &'a str,
+    pub(super) lock_id: Option<&'a str>,
+}
+
+/// Under what a read is remembered.
+#[derive(Hash)]
+enum Scope<'a> {
+    Agent(&'a str),
+    Lock(&'a str),
+}
+
 /// The reads of one session.
 #[derive(Default)]
 pub(super) struct AgentReads {
-    /// By a hash of the agent and the key.
+    /// By a hash of the scope and the key.
     versions: HashMap<u64, u64>,
     hasher: RandomState,
     /// Whether a read may be missing from `versions`.
     has_overflowed: bool,
-    /// The claims that unnamed agents have received and not ended.
-    unnamed_claims: HashSet<String>,
+    /// The agent of each claim that was received and not ended.
+    claimants: HashMap<String, String>,
 }
 
 impl AgentReads {
-    pub(super) fn note_read(&mut self, agent: &str, key: &str, version: u64) {
+    /// Without `replaces`, as for a search result or a later part of a value, an earlier read stays.
+    pub(super) fn note_read(&mut self, reader: Reader<'_>, key: &str, version: u64, replaces: bool) {
+        self.record(Scope::Agent(reader.agent), key, version, replaces);
+        if let Some(id) = reader.lock_id {
+            self.record(Scope::Lock(id), key, version, replaces);
+        }
+    }
+
+    /// Notes a protected write. While unnamed agents have several claims, their earlier read may be another's than
+    /// the writer's, and stays.
+    pub(super) fn note_write(&mut self, writer: Reader<'_>, key: &str, version: u64) {
+        let unnamed_claims = self.claimants.values().filter(|agent| agent.is_empty());
+        let is_one_agent = !writer.agent.is_empty() || unnamed_claims.count() <= 1;
+        self.record(Scope::Agent(writer.agent), key, version, is_one_agent);
+        if let Some(id) = writer.lock_id {
+            self.record(Scope::Lock(id), key, version, true);
+        }
+    }
+
+    /// The version that a result must expect: the one read under its lock, under its claim, by its agent, or by an
+    /// unnamed one, since a model can forget its name. If a read may have been dropped, only a new key can be written.
+    pub(super) fn version(&self, writer: Reader<'_>, key: &str, under_claim: Option<u64>) -> Option<u64> {
+        let known = |scope| self.versions.get(&self.hasher.hash_one((scope, key))).copied();
+        let under_lock = writer.lock_id.map(Scope::Lock).and_then(known);
+        let by_agent = known(Scope::Agent(writer.agent)).or(known(Scope::Agent("")));
+        under_lock.or(under_claim).or(by_agent).or(self.has_overflowed.then_some(0))
+    }
+
+    pub(super) fn note_claim(&mut self, agent: &str, claim_id: &str) {
+        if self.claimants.len() == MAX_CLAIMS {
+            self.claimants.retain(|_, agent| agent.is_empty());
+        }
+        if self.claimants.len() < MAX_CLAIMS {
+            self.claimants.insert(claim_id.to_owned(), agent.to_owned());
+        }
+    }
+
+    /// The agent that has received this claim, unless the caller names itself.
+    pub(super) fn claimant(&self, caller: &str, claim_id: &str) -> String {
+        self.claimants.get(claim_id).filter(|_| caller.is_empty()).map_or(caller, String::as_str).to_owned()
+    }
+
+    pub(super) fn end_claim(&mut self, claim_id: &str) {
+        self.claimants.remove(claim_id);
+    }
+
+    fn record(&mut self, scope: Scope<'_>, key: &str, version: u64, replaces: bool) {
         if self.versions.len() == MAX_READS {
             self.versions.clear();
             self.has_overflowed = true;
         }
-        self.versions.insert(self.hasher.hash_one((agent, key)), version);
-    }
-
-    /// Notes a search result or a later part of a value, which does not replace an earlier read.
-    pub(super) fn note_glimpse(&mut self, agent: &str, key: &str, version: u64) {
-        if self.version(agent, key).is_none() {
-            self.note_read(agent, key, version);
-        }
-    }
-
-    /// Advances an earlier read to the agent's own write. While unnamed agents have several claims, the read may be
-    /// another's, and stays.
-    pub(super) fn note_write(&mut self, agent: &str, key: &str, version: u64) {
-        let is_one_agent = !agent.is_empty() || self.unnamed_claims.len() <= 1;
-        if is_one_agent && let Some(known) = self.versions.get_mut(&self.hasher.hash_one((agent, key))) {
+        let known = self.versions.entry(self.hasher.hash_one((scope, key))).or_insert(version);
+        if replaces {
             *known = version;
         }
-    }
-
-    /// The version that a result must expect. If its read may have been dropped, only a new key can be written.
-    pub(super) fn version(&self, agent: &str, key: &str) -> Option<u64> {
-        let known = self.versions.get(&self.hasher.hash_one((agent, key))).copied();
-        known.or(self.has_overflowed.then_some(0))
-    }
-
-    pub(super) fn note_claim(&mut self, agent: &str, claim_id: &str) {
-        if agent.is_empty() && self.unnamed_claims.len() < MAX_CLAIMS {
-            self.unnamed_claims.insert(claim_id.to_owned());
-        }
-    }
-
-    pub(super) fn end_claim(&mut self, claim_id: &str) {
-        self.unnamed_claims.remove(claim_id);
     }
 }
 
@@ -90,14 +121,6 @@ impl<'a> ClaimReads<'a> {
         let mut put = Put::set(&key, &version).expiry(Expiry::After(RETENTION));
         put.expected = (!replaces).then_some(0);
         self.store.commit(&[put], new_operation()).await.map(drop)
-    }
-
-    /// Advances an earlier read to a write under this claim.
-    pub(super) async fn note_write(&self, key: &str, version: u64) -> Result<(), StoreError> {
-        match self.store.read(&format!("{}{key}", self.prefix), None).await? {
-            Read::Value { .. } => self.note_read(key, version, true).await,
-            Read::Missing { .. } | Read::Fenced { .. } => Ok(()),
-        }
     }
 
     /// The version of each key that was read. A store without transactions has none, as it refuses claims.
@@ -137,22 +160,22 @@ mod tests {
 
     #[test]
     fn only_an_agents_own_write_advances_its_read() {
+        let [a, b, unnamed] = ["a", "b", ""].map(|agent| Reader { agent, lock_id: None });
         let mut reads = AgentReads::default();
-        for agent in ["a", "b", ""] {
-            reads.note_read(agent, "list", 1);
+        for agent in [a, b, unnamed] {
+            reads.note_read(agent, "list", 1, true);
         }
-        reads.note_write("a", "list", 2);
-        reads.note_write("a", "status", 5);
-        reads.note_glimpse("b", "list", 2);
-        assert_eq!([reads.version("a", "list"), reads.version("b", "list")], [Some(2), Some(1)]);
-        assert_eq!(reads.version("a", "status"), None);
+        reads.note_write(a, "list", 2);
+        reads.note_read(b, "list", 2, false);
+        assert_eq!([a, b].map(|agent| reads.version(agent, "list", None)), [Some(2), Some(1)]);
+        assert_eq!(reads.version(a, "status", None), None);
 
         reads.note_claim("", "one");
         reads.note_claim("", "two");
-        reads.note_write("", "list", 2);
-        assert_eq!(reads.version("", "list"), Some(1));
+        reads.note_write(unnamed, "list", 2);
+        assert_eq!(reads.version(unnamed, "list", None), Some(1));
         reads.end_claim("two");
-        reads.note_write("", "list", 3);
-        assert_eq!(reads.version("", "list"), Some(3));
+        reads.note_write(unnamed, "list", 3);
+        assert_eq!(reads.version(unnamed, "list", None), Some(3));
     }
 }

@@ -5,7 +5,7 @@ use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
 use serde_json::json;
 
 use super::memory::without_effect;
-use super::reads::ClaimReads;
+use super::reads::{ClaimReads, Reader};
 use super::recipes::key_reused;
 use super::result::Refusal;
 use super::session::Session;
@@ -24,17 +24,18 @@ impl Session {
     pub(super) async fn complete(
         &self,
         queue: &TaskQueue,
-        claim: &Claim,
+        (claim, claim_id): (&Claim, &str),
         claim_reads: &ClaimReads<'_>,
         CompleteCall { mut results, lock_id, is_keyed }: CompleteCall<'_>,
     ) -> Result<Result<(), Refusal>, TaskError> {
-        let agent = &self.caller.agent;
+        let agent = self.reads().claimant(&self.caller.agent, claim_id);
+        let writer = Reader { agent: &agent, lock_id };
         if results.iter().any(|result| result.expected.is_none()) {
             let under_claim = claim_reads.versions().await.map_err(without_effect)?;
             let reads = self.reads();
             for result in results.iter_mut().filter(|result| result.expected.is_none()) {
                 result.read_version =
-                    under_claim.get(&result.key).copied().or(reads.version(agent, &result.key));
+                    reads.version(writer, &result.key, under_claim.get(&result.key).copied());
             }
         }
         // Without results, a lock has nothing to protect.
@@ -43,7 +44,7 @@ impl Session {
             self.service.completion(queue, claim, &results, lock_id.unwrap_or_default().as_bytes())?;
         Ok(match self.submit(&write, lock_id, is_keyed).await? {
             Ok(WriteOutcome::Applied { .. }) => {
-                self.note_own_results(&results).await;
+                self.note_own_results(writer, &results).await;
                 Ok(())
             }
             Ok(WriteOutcome::Conflict { key, version, reserved, .. }) => {
@@ -57,15 +58,14 @@ impl Session {
     }
 
     /// Lets a later result build on these. A repeated call has written nothing, so this compares the values.
-    async fn note_own_results(&self, results: &[TaskResult]) {
-        let agent = &self.caller.agent;
+    async fn note_own_results(&self, writer: Reader<'_>, results: &[TaskResult]) {
         for TaskResult { key, value: written, .. } in results {
-            let has_read = self.reads().version(agent, key).is_some();
+            let has_read = self.reads().version(writer, key, None).is_some();
             if has_read
                 && let Ok(Read::Value { value, version }) = self.service.memory.store().read(key, None).await
                 && value == *written
             {
-                self.reads().note_write(agent, key, version);
+                self.reads().note_write(writer, key, version);
             }
         }
     }
@@ -80,9 +80,10 @@ fn conflict(key: &str, version: u64, reserved: bool, is_implied: bool) -> Refusa
         "{error}. You still have the task. Read that value again, put your change into it, and call again."
     );
     if is_implied {
-        hint += " Pass the version that you read as expected_version, or pass your claim_id to memory_read.";
+        hint += " Pass the version that you read as expected_version, or pass your claim_id and any lock_id to \
+                 memory_read.";
     }
-    if reserved {
+    if reserved || is_implied {
         hint += " Do not reuse the idempotency_key.";
     }
     let refusal = Refusal::new("conflict", hint).with(json!({ "key": key }));

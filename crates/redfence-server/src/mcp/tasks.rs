@@ -86,8 +86,8 @@ struct NewResult {
     /// Set this if programs read the value, as in memory_update.
     #[serde(default)]
     json: bool,
-    /// The version that memory_read returned. Default: the one that you read with your `claim_id`, or else under
-    /// your `agent` name. A key that you have not read is overwritten.
+    /// The version that memory_read returned. Default: the one that you read with your `lock_id` or `claim_id`,
+    /// or else under your `agent` name. A key that you have not read is overwritten.
     expected_version: Option<u64>,
 }
 
@@ -265,7 +265,9 @@ impl Session {
         let renewed = self.claims().remove(&id);
         let claim_reads = ClaimReads::new(&**self.service.memory.store(), &id);
         let ended = match ending {
-            ClaimEnd::Complete(call) => Box::pin(self.complete(&queue, &claim, &claim_reads, call)).await,
+            ClaimEnd::Complete(call) => {
+                Box::pin(self.complete(&queue, (&claim, &id), &claim_reads, call)).await
+            }
             ClaimEnd::GiveBack { delay_s: 0 } => queue.back_off(&claim).await.map(Ok),
             ClaimEnd::GiveBack { delay_s } => {
                 queue.give_back_after(&claim, Duration::from_secs(delay_s.into())).await.map(Ok)

@@ -20,8 +20,7 @@ pub(crate) struct TaskResult {
     pub(crate) key: String,
     pub(crate) value: Vec<u8>,
     pub(crate) expected: Option<u64>,
-    /// The version that the client has read, if it expects none. Unlike `expected`, it is no part of the request,
-    /// and it does not keep the value's embeddings and expiry.
+    /// See [`Part::read_version`].
     pub(crate) read_version: Option<u64>,
 }
 
@@ -58,9 +57,12 @@ impl Service {
         }
         let requested = results.iter().map(TaskResult::requested).collect::<Result<Vec<_>, _>>()?;
         let transaction = Completion::new(queue, claim, &requested, lease)?;
-        let part = |(mut put, result): (Put<'a>, &TaskResult)| {
-            put.expected = put.expected.or(result.read_version);
-            Part { put, if_absent: false, wants_embeddings: true, may_read: false }
+        let part = |(put, &TaskResult { read_version, .. }): (Put<'a>, &TaskResult)| Part {
+            put,
+            read_version,
+            if_absent: false,
+            wants_embeddings: true,
+            may_read: false,
         };
         Ok(Write {
             service: self,

@@ -44,6 +44,9 @@ pub(crate) trait Transaction: Sync {
 pub(super) struct Part<'a> {
     /// Without the fence.
     pub(super) put: Put<'a>,
+    /// The version that the client has read, for a put that expects none. It is no part of the request, so it can
+    /// differ between copies. It does not yield, and does not keep the value's embeddings and expiry.
+    pub(super) read_version: Option<u64>,
     /// Whether any version without a value satisfies the condition.
     pub(super) if_absent: bool,
     /// Whether the client has left the embeddings to the server.
@@ -128,6 +131,11 @@ impl<'a, T: Transaction> Write<'a, T> {
         self.outcome(index, written).await
     }
 
+    /// Gives each value the version that the client has read.
+    pub(crate) fn set_read_version(&mut self, version: Option<u64>) {
+        self.parts.iter_mut().for_each(|part| part.read_version = version);
+    }
+
     /// See [`Transaction::recall`].
     pub(crate) async fn recall(&self) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let Some(earlier) = self.transaction.recall().await? else { return Ok(None) };
@@ -169,9 +177,10 @@ impl<'a, T: Transaction> Write<'a, T> {
         optional: &'p [(usize, Computed)],
     ) -> (Vec<Put<'p>>, Vec<Put<'p>>) {
         let mut puts: Vec<Put<'p>> = self.parts.iter().map(|part| part.put).collect();
-        for put in &mut puts {
+        for (put, part) in puts.iter_mut().zip(&self.parts) {
             put.fence = fence;
             put.yields = fence.is_none() && put.expected.is_some();
+            put.expected = put.expected.or(part.read_version);
         }
         let required = self.computed.iter().map(|computed| (0, computed));
         let mut metadata = Vec::new();
@@ -183,7 +192,8 @@ impl<'a, T: Transaction> Write<'a, T> {
     }
 
     fn is_final(&self, index: usize, written: &KeyedWrite) -> bool {
-        // A value that is present can be removed again, so that condition expects no fixed version.
+        // A value that is present can be removed again, so that condition expects no fixed version. Nor is a read
+        // version fixed.
         let part = self.parts.get(index).filter(|part| !part.if_absent);
         written.is_final(part.and_then(|part| part.put.expected))
     }

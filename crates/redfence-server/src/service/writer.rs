@@ -46,6 +46,7 @@ impl<'a> Writer<'a> {
         let idempotency = Idempotency::new(idempotency_key, content.request(condition)).attempt(lease);
         let part = Part {
             put: content.put(key, condition),
+            read_version: None,
             if_absent: condition == Condition::Absent,
             wants_embeddings: content.embeddings.is_none(),
             may_read: self.may_read,

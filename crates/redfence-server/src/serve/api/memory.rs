@@ -31,6 +31,9 @@ const RESERVE_HEADER: &str = "redfence-reserve";
 /// On a conditional write, shortens the wait for a reserved key.
 const WAIT_HEADER: &str = "redfence-wait-ms";
 
+/// On a write without a condition, the version that it must still find.
+const READ_VERSION_HEADER: &str = "redfence-read-version";
+
 /// How often the lease behind a reservation is checked.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,6 +93,7 @@ pub(super) async fn read(
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
+        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
@@ -115,6 +119,7 @@ pub(super) async fn write(
         ("if-match" = Option<String>, Header, description = "Delete only if this version is current"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
+        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
@@ -189,6 +194,14 @@ fn requested_wait(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     }
 }
 
+fn read_version(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    let Some(text) = single_header(headers, READ_VERSION_HEADER)? else { return Ok(None) };
+    match String::from_utf8_lossy(text).parse() {
+        Ok(version) => Ok(Some(version)),
+        Err(_) => Err(Problem::invalid("Redfence-Read-Version: use a version, as in 7")),
+    }
+}
+
 pub(super) async fn write_value(
     server: &ServerState,
     client: &Client,
@@ -204,6 +217,7 @@ pub(super) async fn write_value(
     let write = writer.write(&operation_id, lease, conditions::of_write(headers)?, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
+    write.set_read_version(read_version(headers)?);
     let response = match submit(server, client, headers, &write).await {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),

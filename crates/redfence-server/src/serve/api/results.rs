@@ -37,6 +37,8 @@ struct NewResult {
     value: Blob,
     /// The version that the value was computed from. Without it or a lease, any current value is replaced.
     expected_version: Option<u64>,
+    /// As the header `Redfence-Read-Version` of a single write.
+    read_version: Option<u64>,
 }
 
 /// Writes the results of a task and completes it, in one transaction.
@@ -69,8 +71,9 @@ pub(super) async fn complete(
     }
     let queue = server.queue_for_call(&client, &name, idempotency_key(&headers)?)?;
     let mut allowed = Vec::new();
-    for NewResult { key, value, expected_version } in results {
-        allowed.push(TaskResult::new(&client, key, value.try_into()?, expected_version)?);
+    for NewResult { key, value, expected_version, read_version } in results {
+        let result = TaskResult::new(&client, key, value.try_into()?, expected_version)?;
+        allowed.push(TaskResult { read_version, ..result });
     }
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
     let write = server.completion(&queue, &claim, &allowed, lease).map_err(task_problem)?;

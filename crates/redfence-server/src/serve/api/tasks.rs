@@ -76,8 +76,8 @@ pub(super) struct Wanted {
 pub(super) struct Claimed {
     task: String,
     payload: Blob,
-    /// The claim number, which starts at 1 and increases with each claim of this task. Pass it as a fencing
-    /// token to the stores that the work writes to.
+    /// The claim number, which increases with each claim of this task's name, also after a purge. Pass it as a
+    /// fencing token to the stores that the work writes to.
     number: u32,
     /// Present if `lease` was true. Heartbeats under this id renew the claim for `claim_ms`, and
     /// `Redfence-Lease` fences shared memory with it. Opaque and URL-safe.

@@ -24,7 +24,8 @@ const READ_LEASE_DETAIL: &str = "another holder has written this key since this 
 
 const CHANGED_DETAIL: &str = "the value has changed since this lease read it, so nothing was written, and the lease can no \
     longer use this key. Acquire the lock again and reread. To retry automatically, use `update`, as in \
-    memory.update(key, change, lock=True); over HTTP, send the version that was read in If-Match";
+    memory.update(key, change, lock=True); over HTTP, send If-Match with every write under the next lease, \
+    which can then retry after a conflict";
 
 /// What has become of a write.
 pub(super) enum Submitted<'a> {

@@ -90,3 +90,75 @@ fn results_need_the_lock_that_the_call_names() {
     session.tool("memory_read", &json!({ "key": "list", "lock_id": lock_id, "reserve": true }));
     assert_eq!(complete(&session, &claim_id, "own", &json!({ "lock_id": lock_id })), "completed");
 }
+
+#[test]
+fn a_refused_result_stays_refused_after_another_read() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let claim_id = claim(&session, "t", None);
+    let read = || session.tool("memory_read", &json!({ "key": "list", "claim_id": claim_id }));
+    let keyed = json!({ "idempotency_key": "first" });
+    read();
+    daemon.put("list", &[("if-match", "0")], b"other").expect(200);
+    assert_eq!(complete(&session, &claim_id, "own", &keyed), "conflict");
+    read();
+    assert_eq!(complete(&session, &claim_id, "own", &keyed), "conflict");
+    assert_eq!(complete(&session, &claim_id, "other own", &keyed), "completed");
+}
+
+#[test]
+fn an_agents_own_update_counts_as_a_read() {
+    for names_claim in [false, true] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        let claim_id = claim(&session, "t", None);
+        let named = names_claim.then_some(&claim_id);
+        session.tool(
+            "memory_update",
+            &json!({ "key": "list", "value": "a", "expected_version": 0, "claim_id": named }),
+        );
+        daemon.put("list", &[("if-match", "1")], b"a other").expect(200);
+        assert_eq!(complete(&session, &claim_id, "a own", &json!({})), "conflict");
+    }
+}
+
+#[test]
+fn a_result_without_a_version_does_not_wait_for_its_agents_reservation() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let claim_id = claim(&session, "t", None);
+    let lock_id =
+        session.tool("lock_acquire", &json!({ "resource": "list", "purpose": "test" }))["lock_id"].take();
+    assert_eq!(
+        session.tool("memory_read", &json!({ "key": "list", "lock_id": lock_id, "reserve": true }))["version"],
+        0
+    );
+    assert_eq!(complete(&session, &claim_id, "own", &json!({})), "completed");
+}
+
+#[test]
+fn a_read_under_a_lock_ignores_the_reads_of_other_unnamed_agents() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let claim_id = claim(&session, "t", None);
+    let lock_id =
+        session.tool("lock_acquire", &json!({ "resource": "list", "purpose": "test" }))["lock_id"].take();
+    let read = || session.tool("memory_read", &json!({ "key": "list", "lock_id": lock_id }));
+    read();
+    session.tool("memory_update", &json!({ "key": "list", "value": "other", "expected_version": 0 }));
+    assert_eq!(complete(&session, &claim_id, "own", &json!({ "lock_id": lock_id })), "conflict");
+    read();
+    assert_eq!(complete(&session, &claim_id, "other own", &json!({ "lock_id": lock_id })), "completed");
+}
+
+#[test]
+fn a_result_is_protected_if_one_call_omits_the_agent() {
+    for (reader, writer) in [(Some("a"), None), (None, Some("a"))] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        let claim_id = claim(&session, "t", Some("a"));
+        session.tool("memory_read", &json!({ "key": "list", "agent": reader }));
+        daemon.put("list", &[("if-match", "0")], b"other").expect(200);
+        assert_eq!(complete(&session, &claim_id, "own", &json!({ "agent": writer })), "conflict");
+    }
+}
