@@ -148,3 +148,16 @@ def test_results_under_a_lease_are_confirmed_after_a_lost_response(flaky, proxy,
         proxy.lose_response("/results")
         claim.complete({key: 1}, lease=lease)
     assert (rf.memory.read(key).version, tasks.open_tasks()) == (1, 0)
+
+
+def test_updates_are_repeated_with_the_key_of_their_unknown(flaky, proxy, rf, tasks, key, monkeypatch):
+    monkeypatch.setattr("redfence._sync.transport.RETRY_FOR", 0)
+    claim = flaky.tasks(key).claim("w")
+    updates = {key: lambda n: (n or 0) + 1}
+    with pytest.raises(redfence.Rejected):
+        claim.complete(updates=updates, idempotency_key="new")
+    proxy.lose_response("/results")
+    with pytest.raises(redfence.Unknown) as doubt:
+        claim.complete(updates=updates)
+    claim.complete(updates=updates, idempotency_key=doubt.value.idempotency_key)
+    assert (rf.memory.get(key), tasks.open_tasks()) == (1, 0)

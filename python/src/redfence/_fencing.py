@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from ._grant import Grant
+from ._read_versions import ReadVersions
 from .errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
@@ -26,6 +27,11 @@ def each(leases: Leases | None) -> tuple[Grant, ...]:
 def has_lock(leases: Leases | None) -> bool:
     """Whether one of them is the lease of a lock."""
     return any(lease._locks for lease in each(leases))
+
+
+def read_versions(leases: Leases | None) -> ReadVersions:
+    """What the lock's lease has read. Without one, nothing is remembered."""
+    return next((lease._read_versions for lease in each(leases) if lease._locks), None) or ReadVersions()
 
 
 def lock_name(key: str | bytes) -> str:

@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 from ._deadline import now
 from ._fork import this_process
 from ._heartbeats import Heartbeats
+from ._read_versions import ReadVersions
 from ._tenure import VOLUNTARY, Tenure
 from .errors import Busy, LeaseLost, NoQuorum, RedfenceError, Rejected, Unsupported, _is_transient
 
@@ -137,6 +138,7 @@ class Grant:
         self._tenure = Tenure(self, resource, sent, answer)
         self._tenure.renew = renew
         self._holder = this_process()
+        self._read_versions = ReadVersions()
         self._heartbeats = heartbeats
         heartbeats.watch(self._tenure)
 

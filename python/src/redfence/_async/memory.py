@@ -7,14 +7,16 @@ import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from .. import _outcomes
 from .._deadlocks import releasing_if_blocked
 from .._entries import Embedding, Vector, attributes, encoded, vector
-from .._fencing import Leases, has_lock, lock_name, under
+from .._fencing import Leases, has_lock, lock_name, read_versions, under
 from .._patience import DefaultWait
-from ..errors import NotJSON, Rejected, from_blob, to_blob
+from .._read_versions import changed
+from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
 from .contention import make_way
 from .transport import AsyncTransport, path
 from .updating import AsyncUpdate
@@ -81,17 +83,26 @@ class AsyncMemory(Generic[T]):
         self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
     ) -> AsyncItem[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
+        seen = read_versions(leases if "redfence-lease" in headers else None)
         try:
-            answer = await self._transport.call_again("GET", target, headers=headers, leases=leases)
+            answer = await self._transport.call_again(
+                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.note_unanswered, key)
+            )
         except Rejected as error:
             if error.problem.get("code") != "missing":
                 raise
-            return AsyncItem(key, None, int(error.problem["version"]), exists=False)
+            version = int(error.problem["version"])
+            seen.note_read(key, version)
+            return AsyncItem(key, None, version, exists=False)
         if refresh_ttl:
             entry = answer.json()
-            return AsyncItem(key, self._decode(key, from_blob(entry["value"])), entry["version"])
-        version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
-        return AsyncItem(key, self._decode(key, answer.content), version)
+            content = from_blob(entry["value"])
+            version = entry["version"]
+        else:
+            content = answer.content
+            version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
+        seen.note_read(key, version)
+        return AsyncItem(key, self._decode(key, content), version)
 
     def _decode(self, key: str, content: bytes) -> T:
         try:
@@ -151,6 +162,8 @@ class AsyncMemory(Generic[T]):
         **body: Any,
     ) -> int:
         mutation = _outcomes.write(idempotency_key, expected)
+        seen = read_versions(lease)
+        read_version = seen.required(key) if expected is None else None
         yields = expected is not None and not has_lock(lease)
         if yields:
             await make_way(lock_name(key))
@@ -159,10 +172,19 @@ class AsyncMemory(Generic[T]):
                 headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
             if expected is not None:
                 headers["if-match"] = f'"{expected}"'
-            answer = await self._transport.call_again(
-                method, target, mutation=mutation, leases=lease, headers=headers, **body
-            )
-        return int(answer.json()["version"])
+            if read_version is not None:
+                headers["redfence-read-version"] = str(read_version)
+            try:
+                answer = await self._transport.call_again(
+                    method, target, mutation=mutation, leases=lease, headers=headers, **body
+                )
+            except Conflict as conflict:
+                if read_version is None:
+                    raise
+                raise changed(key, conflict) from None
+        version = int(answer.json()["version"])
+        seen.note_write(key, version)
+        return version
 
     async def update(
         self,

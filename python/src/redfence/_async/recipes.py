@@ -330,6 +330,8 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         # After a rejected `complete` or `give_back`, the end of the block gives the task back.
         self._tried_to_decide = False
         self._completed_by_block = False
+        # By idempotency key, the computed results of the calls that ended as `Unknown`.
+        self._in_doubt: dict[str | None, list[dict[str, Any]]] = {}
 
     async def complete(
         self,
@@ -343,7 +345,8 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
 
         The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
         values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
-        are called again after a conflict, and `Conflict` is raised after a minute.
+        are called again after a conflict, and `Conflict` is raised after a minute. With `updates`, `idempotency_key`
+        must be that of an `Unknown` which this claim has raised.
 
         If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
         under that lease, with `Fenced` or `LeaseLost`, and the task is not completed.
@@ -353,15 +356,22 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
                 await self._finish("complete", idempotency_key)
             return
         self._tried_to_decide = True
-        if updates and idempotency_key is not None:
-            raise Rejected("updates cannot be combined with idempotency_key, because a repetition would differ")
+        if updates and idempotency_key is not None and idempotency_key not in self._in_doubt:
+            raise Rejected("updates cannot be combined with a new idempotency_key, because a repetition would differ")
         pending = AsyncResults(self._tasks._memory, results, updates, lease)
         while True:
+            is_repetition = updates and idempotency_key is not None
+            computed = self._in_doubt[idempotency_key] if is_repetition else await pending.compute()
             try:
-                return await self._finish("results", idempotency_key, lease, results=await pending.compute())
-            except Conflict:
-                if not await pending.may_retry():
+                return await self._finish("results", idempotency_key, lease, results=computed)
+            except Unknown as doubt:
+                self._in_doubt[doubt.idempotency_key] = computed
+                raise
+            except Conflict as conflict:
+                if not await pending.may_retry(conflict):
                     raise
+                if updates:
+                    idempotency_key = None
             except Rejected as error:
                 if "do not support the header redfence-lease" in str(error):
                     raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None

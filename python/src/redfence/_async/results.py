@@ -8,8 +8,9 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._entries import encoded
-from .._fencing import Leases
-from ..errors import Rejected, to_blob
+from .._fencing import Leases, read_versions
+from .._read_versions import changed
+from ..errors import Conflict, Rejected, to_blob
 from .settled import settled
 from .waiting import sleep
 
@@ -39,6 +40,10 @@ class AsyncResults:
         self._memory = memory
         self._lease = lease
         self._values = [_result(key, value) for key, value in (values or {}).items()]
+        seen = read_versions(lease)
+        for result in self._values:
+            if (version := seen.required(result["key"])) is not None:
+                result["read_version"] = version
         self._updates = updates or {}
         self._until, self._pause = now() + RETRY_FOR, 0.005
 
@@ -53,8 +58,11 @@ class AsyncResults:
             results.append({**_result(key, value), "expected_version": item.version})
         return results
 
-    async def may_retry(self) -> bool:
-        """Backs off after a conflict."""
+    async def may_retry(self, conflict: Conflict) -> bool:
+        """Backs off after a conflict. Raises `Fenced` if it concerns a value, which cannot be computed again."""
+        for result in self._values:
+            if "read_version" in result and result["key"] == conflict.problem.get("key"):
+                raise changed(result["key"], conflict) from None
         self._pause = min(2 * self._pause, 0.5)
         await sleep(random.uniform(0, self._pause))
         return now() < self._until

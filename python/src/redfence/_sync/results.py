@@ -10,8 +10,9 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._entries import encoded
-from .._fencing import Leases
-from ..errors import Rejected, to_blob
+from .._fencing import Leases, read_versions
+from .._read_versions import changed
+from ..errors import Conflict, Rejected, to_blob
 from .waiting import sleep
 
 # How long updates are computed again after conflicts.
@@ -40,6 +41,10 @@ class Results:
         self._memory = memory
         self._lease = lease
         self._values = [_result(key, value) for key, value in (values or {}).items()]
+        seen = read_versions(lease)
+        for result in self._values:
+            if (version := seen.required(result["key"])) is not None:
+                result["read_version"] = version
         self._updates = updates or {}
         self._until, self._pause = now() + RETRY_FOR, 0.005
 
@@ -54,8 +59,11 @@ class Results:
             results.append({**_result(key, value), "expected_version": item.version})
         return results
 
-    def may_retry(self) -> bool:
-        """Backs off after a conflict."""
+    def may_retry(self, conflict: Conflict) -> bool:
+        """Backs off after a conflict. Raises `Fenced` if it concerns a value, which cannot be computed again."""
+        for result in self._values:
+            if "read_version" in result and result["key"] == conflict.problem.get("key"):
+                raise changed(result["key"], conflict) from None
         self._pause = min(2 * self._pause, 0.5)
         sleep(random.uniform(0, self._pause))
         return now() < self._until

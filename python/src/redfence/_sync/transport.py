@@ -97,12 +97,14 @@ class Transport:
         mutation: Mutation | None = None,
         leases: Leases | None = None,
         read_only: bool = False,
+        unanswered: Callable[[], None] = lambda: None,
         **request: Any,
     ) -> Response:
         """Resends a request until it is answered. Without `mutation`, repeating it must be harmless.
 
         Once a mutation has gone unanswered, any error that does not prove its outcome becomes `Unknown`.
         The end of one of `leases` ends the retries, except that such a mutation is resent once to learn its outcome.
+        `unanswered` is called for each send that may still reach the store.
         """
         if mutation is not None:
             request["headers"] = {**request.get("headers", {}), "idempotency-key": mutation.key}
@@ -116,6 +118,8 @@ class Transport:
                     self._require_receipts()
                 return self.call(method, path, **request)
             except RedfenceError as error:
+                if _is_transient(error):
+                    unanswered()
                 if mutation and not doubt and isinstance(error, Unknown):
                     doubt, is_last = error, False
                 until = until or now() + RETRY_FOR
@@ -135,6 +139,9 @@ class Transport:
                 if failure is error:
                     raise
                 raise failure from error
+            except BaseException:
+                unanswered()
+                raise
 
     def _require_answer(self, queued: float) -> None:
         """Fails a request that was `queued` behind unanswered ones, so that each does not add a timeout of its own."""
