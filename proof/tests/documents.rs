@@ -85,5 +85,5 @@ fn every_assumption_and_limit_of_the_proofs_names_a_documented_condition() {
 }
 
 fn read(page: &str) -> String {
-    std::fs::read_to_string(format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    std::fs::read_to_string(format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR"))).expect("a page")
 }
