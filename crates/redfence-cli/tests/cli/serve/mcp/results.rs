@@ -15,7 +15,7 @@ fn claim(session: &Session<'_>, task: &str, agent: Option<&str>) -> Value {
 /// Completes the task with a new `list`. Returns `completed`, or the refusal's code.
 fn complete(session: &Session<'_>, claim_id: &Value, list: &str, more: &Value) -> String {
     let mut arguments = json!({ "claim_id": claim_id, "results": [{ "key": "list", "value": list }] });
-    arguments.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    arguments.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
     let answer = session.tool("task_complete", &arguments);
     assert!(answer["completed"] == true || answer["code"].is_string(), "{answer}");
     answer["code"].as_str().unwrap_or("completed").to_owned()
