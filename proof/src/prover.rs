@@ -60,13 +60,15 @@ impl Prover {
         }
     }
 
-    /// Solves the `count` queries in a file, within `seconds` in total. Fails if the solver reports an error.
+    /// Solves the `count` queries in a file, within `seconds` of CPU time in total. Fails if the solver reports an
+    /// error.
     pub fn ask(self, file: &Path, count: usize, seconds: u32) -> Result<Vec<Verdict>, String> {
-        let mut command = Command::new(self.program());
-        match self {
-            Self::Z3 => command.arg(format!("-T:{seconds}")),
-            Self::Cvc5 => command.arg("--full-saturate-quant").arg(format!("--tlimit={seconds}000")),
-        };
+        // The solvers' own limits count real time, so a busy machine would fail the proof.
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("ulimit -t {seconds} && exec \"$@\"")).args(["sh", self.program()]);
+        if self == Self::Cvc5 {
+            command.arg("--full-saturate-quant");
+        }
         let output = command.arg(file).stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -74,11 +76,12 @@ impl Prover {
         let verdict = |line| match line {
             "unsat" => Ok(Verdict::Unsat),
             "sat" => Ok(Verdict::Sat),
-            "unknown" | "timeout" => Ok(Verdict::Unknown),
+            "unknown" => Ok(Verdict::Unknown),
             _ => Err(failure()),
         };
         let mut verdicts = text.lines().map(verdict).collect::<Result<Vec<_>, _>>()?;
-        if text.contains("timeout") || stderr.contains("interrupted") {
+        let was_killed = output.status.code().is_none();
+        if was_killed {
             verdicts.resize(count, Verdict::Unknown);
         }
         if verdicts.len() == count { Ok(verdicts) } else { Err(failure()) }
