@@ -46,3 +46,13 @@ def test_a_holder_writes_as_usual_after_an_unanswered_read(flaky, proxy, rf, key
         rf.memory.update(key, lambda n: n + 1)
         flaky.memory.write(key, flaky.memory.read(key, lease=lease).value + 1, lease=lease)
     assert rf.memory.get(key) == 4
+
+
+def test_a_ticket_carries_the_doubt(flaky, proxy, rf, key):
+    lease = flaky.acquire(key)
+    held = delay_next_read(proxy)
+    flaky.memory.read(key, lease=lease)
+    rf.memory.update(key, lambda _: "other")
+    held[0]()
+    with rf.resume(lease.detach()) as resumed, pytest.raises(redfence.Fenced):
+        rf.memory.write(key, "own", lease=resumed)

@@ -138,7 +138,7 @@ class Grant:
         self._tenure = Tenure(self, resource, sent, answer)
         self._tenure.renew = renew
         self._holder = this_process()
-        self._read_versions = ReadVersions()
+        self._read_versions = ReadVersions(answer.get("in_doubt"))
         self._heartbeats = heartbeats
         heartbeats.watch(self._tenure)
 
@@ -228,7 +228,10 @@ class Grant:
         if self._tenure.is_kept():
             raise Unsupported("a lease cannot be detached during its min_hold")
         self._end("detached")
-        fields = [self.resource, self.id, self.token, self.backend_id]
+        fields: list[object] = [self.resource, self.id, self.token, self.backend_id]
+        # Earlier releases refuse a longer ticket, so the field is present only if it protects a write.
+        if self._read_versions.in_doubt:
+            fields.append(self._read_versions.in_doubt)
         return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
 
     @contextmanager
@@ -280,4 +283,6 @@ def read_ticket(ticket: str) -> tuple[str, dict[str, Any]]:
     match fields:
         case [str(resource), str(lease_id), int(token), str(backend_id)]:
             return resource, {"lease_id": lease_id, "token": token, "backend_id": backend_id}
+        case [str(resource), str(lease_id), int(token), str(backend_id), dict(in_doubt)]:
+            return resource, {"lease_id": lease_id, "token": token, "backend_id": backend_id, "in_doubt": in_doubt}
     raise Rejected("the ticket is not a result of lease.detach()")

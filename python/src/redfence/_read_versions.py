@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
+from collections.abc import Mapping
 
 from .errors import Conflict, Fenced
 
@@ -16,17 +17,18 @@ _MAX_KEYS = 10_000
 
 
 class ReadVersions:
-    """What one lock's lease has read in this process."""
+    """What one lock's lease has read."""
 
-    def __init__(self) -> None:
+    def __init__(self, in_doubt: Mapping[str, int | None] | None = None) -> None:
         self._mutex = threading.Lock()
         self._recent: OrderedDict[str, int] = OrderedDict()
-        self._in_doubt: dict[str, int | None] = {}
+        self.in_doubt = dict(in_doubt or {})
+        """The keys with an unanswered read, and the latest version that was seen of each."""
 
     def note_read(self, key: str, version: int) -> None:
         with self._mutex:
-            if key in self._in_doubt:
-                self._in_doubt[key] = version
+            if key in self.in_doubt:
+                self.in_doubt[key] = version
                 return
             self._recent[key] = version
             self._recent.move_to_end(key)
@@ -40,11 +42,11 @@ class ReadVersions:
 
     def note_unanswered(self, key: str) -> None:
         with self._mutex:
-            self._in_doubt.setdefault(key, self._recent.pop(key, None))
+            self.in_doubt.setdefault(key, self._recent.pop(key, None))
 
     def required(self, key: str) -> int | None:
         """The version that a write must state, or `None` if the store's record can be trusted."""
-        return self._in_doubt.get(key)
+        return self.in_doubt.get(key)
 
 
 def changed(key: str, conflict: Conflict) -> Fenced:

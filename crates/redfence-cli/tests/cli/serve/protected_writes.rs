@@ -102,3 +102,16 @@ fn results_refuse_the_lease_of_another_claim() {
     complete(&daemon, &number, &result, &[("redfence-lease", other.as_str().unwrap())])
         .expect_problem(422, "invalid");
 }
+
+#[test]
+fn a_read_version_is_honored_or_refused() {
+    let daemon = Daemon::start(&[]);
+    let number = claim(&daemon);
+    let outdated = [("redfence-read-version", "0")];
+    daemon.put("doc", &outdated, b"first").expect(200);
+    daemon.put("doc", &outdated, b"second").expect_problem(412, "conflict");
+    let result = json!({ "key": "doc", "value": "result", "read_version": 0 });
+    complete(&daemon, &number, &result, &outdated).expect_problem(422, "invalid");
+    complete(&daemon, &number, &result, &[]).expect_problem(412, "conflict");
+    assert_eq!(daemon.read("doc", &[]).bytes, b"first");
+}

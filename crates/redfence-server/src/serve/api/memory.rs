@@ -32,7 +32,7 @@ const RESERVE_HEADER: &str = "redfence-reserve";
 const WAIT_HEADER: &str = "redfence-wait-ms";
 
 /// On a write without a condition, the version that it must still find.
-const READ_VERSION_HEADER: &str = "redfence-read-version";
+pub(super) const READ_VERSION_HEADER: &str = "redfence-read-version";
 
 /// How often the lease behind a reservation is checked.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);

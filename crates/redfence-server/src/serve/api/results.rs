@@ -10,7 +10,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::conditions::{self, single_header};
-use super::memory::idempotency_key;
+use super::memory::{READ_VERSION_HEADER, idempotency_key};
 use super::tasks::{claim_of, task_problem};
 use super::writes::{Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
@@ -63,6 +63,9 @@ pub(super) async fn complete(
     Json(Completion { task, number, results }): Json<Completion>,
 ) -> Result<Response, Problem> {
     conditions::refuse_all(&headers)?;
+    if headers.contains_key(READ_VERSION_HEADER) {
+        return Err(Problem::invalid("Redfence-Read-Version: give each result its read_version instead"));
+    }
     let claim = claim_of(task, number);
     if LeaseHeader::parse(&headers)?.claim.is_some_and(|named| named.queue != name || named.claim != claim) {
         return Err(Problem::invalid(
