@@ -8,8 +8,9 @@ def checkout():
     return CHECKOUT
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def program(tmp_path_factory):
+    """Has a new folder whenever a worker returns to a module, whose fixtures then need empty stores again."""
     return Program(BINARY, tmp_path_factory.mktemp("home"))
 
 
