@@ -14,6 +14,8 @@ use super::{Action, BackendId, Embeddings, Expiry, Fence, MAX_EMBEDDINGS, Operat
 
 const MAX_RECEIPT_BYTES: usize = 1024;
 const MAX_TTL: Duration = Duration::from_secs(36_525 * 86_400);
+
+#[derive(Clone)]
 pub(super) struct ValidatedCommit {
     pub(super) puts: Vec<ValidatedPut>,
     pub(super) operation_id: Operation,
@@ -23,6 +25,7 @@ pub(super) struct ValidatedCommit {
     pub(super) dimension: Option<usize>,
 }
 
+#[derive(Clone)]
 pub(super) struct ValidatedPut {
     pub(super) key: String,
     pub(super) kind: PutKind,

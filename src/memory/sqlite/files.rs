@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use crate::memory::StoreError;
 
 /// The database file and its write-ahead log, with their inode numbers.
+#[derive(Debug)]
 pub(super) struct OpenFiles(Vec<(String, u64)>);
 
 impl OpenFiles {

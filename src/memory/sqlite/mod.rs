@@ -1,13 +1,15 @@
 //! A store in an SQLite file, for the processes of one machine.
 //!
-//! The file has a write-ahead log. Every access that may write is one `BEGIN IMMEDIATE` transaction, which
-//! waits for other writers for at most the timeout, counted from the call. Acknowledged writes are on disk.
+//! The file has a write-ahead log. Every access that may write runs in a `BEGIN IMMEDIATE` transaction, which
+//! waits for other writers for at most the timeout, counted from the call. Concurrent writes share a transaction.
+//! Acknowledged writes are on disk.
 //! SQLite's locks do not work on network file systems.
 
 mod embedding;
 mod extension;
 mod fault;
 mod files;
+mod group;
 mod removed;
 mod rows;
 mod schema;
@@ -180,7 +182,9 @@ impl Store for SqliteStore {
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         let batch = ValidatedCommit::new(puts, operation_id)?;
         self.writer
-            .transaction(move |transaction| tables::commit(&mut SqliteTables(transaction), batch, now()))
+            .transaction(move |transaction| {
+                tables::commit(&mut SqliteTables(transaction), batch.clone(), now())
+            })
             .await
     }
 

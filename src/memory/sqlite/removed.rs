@@ -3,7 +3,7 @@
 use rusqlite::{Connection, params};
 
 use super::fault::JobError;
-use super::thread::in_transaction;
+use super::group::in_transaction;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::upgrade::{BEFORE_UPGRADE, COMPLETED_VERSION, NEVER_PRUNED};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rusqlite::{Connection, Row, Transaction};
 
 use super::fault::{JobError, is_busy, open_error};
-use super::thread::in_transaction;
+use super::group::in_transaction;
 use super::{extension, removed};
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};

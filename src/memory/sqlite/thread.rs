@@ -4,16 +4,18 @@
 //! send jobs to a thread that runs them one at a time; a single writer also suits SQLite best. The thread
 //! ends when its last handle is dropped.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
-use rusqlite::{Connection, Transaction, TransactionBehavior};
+use rusqlite::{Connection, Transaction};
 use tokio::sync::oneshot;
 
 use super::fault::JobError;
 use super::files::OpenFiles;
+use super::group::{self, Write};
 use crate::lock::clock::{Clock, SystemClock};
 use crate::memory::StoreError;
+use crate::proto::Timestamp;
 
 /// Limits the wait for a job that was abandoned while running, and for the final checkpoint.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,13 +26,60 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest busy timeout that SQLite accepts.
 const MAX_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
-type Job = Box<dyn FnOnce(&mut Connection, &OpenFiles) + Send>;
+enum Job {
+    Alone(Box<dyn FnOnce(&mut Connection) + Send>),
+    Grouped(Box<dyn Write>),
+}
+
+/// The side of a job that its caller waits on.
+struct Call<T> {
+    reply: oneshot::Sender<Result<T, JobError>>,
+    store: Arc<str>,
+    files: Arc<OnceLock<OpenFiles>>,
+    clock: SystemClock,
+    deadline: Timestamp,
+}
+
+impl<T> Call<T> {
+    fn prepare(&self, connection: &Connection) -> Result<(), JobError> {
+        self.files.get().expect("the connection is open").verify(&self.store)?;
+        // A job whose timeout has passed in the queue still succeeds if the file is not locked.
+        Ok(connection.busy_timeout(self.deadline.since(self.clock.now()))?)
+    }
+}
+
+struct GroupedCall<T, F> {
+    call: Call<T>,
+    work: F,
+    output: Option<T>,
+}
+
+impl<T: Send, F: Fn(&Transaction<'_>) -> Result<T, JobError> + Send> Write for GroupedCall<T, F> {
+    fn is_awaited(&self) -> bool {
+        !self.call.reply.is_closed()
+    }
+
+    fn prepare(&self, connection: &Connection) -> Result<(), JobError> {
+        self.call.prepare(connection)
+    }
+
+    fn run(&mut self, transaction: &Transaction<'_>) -> Result<(), JobError> {
+        self.output = Some((self.work)(transaction)?);
+        Ok(())
+    }
+
+    fn reply(self: Box<Self>, committed: Result<(), JobError>) {
+        let Self { call, output, .. } = *self;
+        let _ = call.reply.send(committed.map(|()| output.expect("a committed write has run")));
+    }
+}
 
 /// A handle to the thread that owns a connection.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionThread {
     jobs: mpsc::Sender<Job>,
     store: Arc<str>,
+    files: Arc<OnceLock<OpenFiles>>,
     pub(super) timeout: Duration,
     /// Declared after `jobs`, whose drop ends the thread.
     _close_guard: Option<Arc<CloseGuard>>,
@@ -59,18 +108,20 @@ impl ConnectionThread {
         let (jobs, inbox) = mpsc::channel::<Job>();
         let (opened, open_done) = oneshot::channel();
         let (running, closed) = mpsc::channel();
+        let files = Arc::new(OnceLock::new());
+        let opened_files = Arc::clone(&files);
         let work = move || match open() {
             Ok(mut connection) => {
-                let files = OpenFiles::of(&connection);
+                opened_files.get_or_init(|| OpenFiles::of(&connection));
                 let _ = opened.send(Ok(()));
-                inbox.iter().for_each(|job| job(&mut connection, &files));
+                serve(&mut connection, &inbox);
                 drop(connection);
                 drop(running);
             }
             Err(fault) => drop(opened.send(Err(fault))),
         };
         let timeout = timeout.unwrap_or(TIMEOUT).min(MAX_TIMEOUT);
-        let thread = Self { jobs, store, timeout, _close_guard: None };
+        let thread = Self { jobs, store, files, timeout, _close_guard: None };
         std::thread::Builder::new()
             .name("redfence sqlite".into())
             .spawn(work)
@@ -88,35 +139,36 @@ impl ConnectionThread {
         &self,
         work: impl FnOnce(&mut Connection) -> Result<T, JobError> + Send + 'static,
     ) -> Result<T, StoreError> {
+        self.submit(|call| {
+            Job::Alone(Box::new(move |connection| {
+                if !call.reply.is_closed() {
+                    let result = call.prepare(connection).and_then(|()| work(connection));
+                    let _ = call.reply.send(result);
+                }
+            }))
+        })
+        .await
+    }
+
+    /// Runs a job in a write transaction, which it may [share](group) with other jobs.
+    pub(super) async fn transaction<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Transaction<'_>) -> Result<T, JobError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.submit(|call| Job::Grouped(Box::new(GroupedCall { call, work, output: None }))).await
+    }
+
+    async fn submit<T>(&self, job: impl FnOnce(Call<T>) -> Job) -> Result<T, StoreError> {
         let (reply, output) = oneshot::channel();
-        let store = Arc::clone(&self.store);
         let clock = SystemClock::default();
         let deadline = clock.now() + self.timeout;
-        let job = move |connection: &mut Connection, files: &OpenFiles| {
-            if !reply.is_closed() {
-                let run = || -> Result<T, JobError> {
-                    files.verify(&store)?;
-                    // A job whose timeout has passed in the queue still succeeds if the file is not locked.
-                    connection.busy_timeout(deadline.since(clock.now()))?;
-                    work(connection)
-                };
-                let _ = reply.send(run());
-            }
-        };
-        self.jobs.send(Box::new(job)).map_err(|_| self.exited_error())?;
+        let call =
+            Call { reply, store: Arc::clone(&self.store), files: Arc::clone(&self.files), clock, deadline };
+        self.jobs.send(job(call)).map_err(|_| self.exited_error())?;
         match output.await {
             Ok(result) => result.map_err(|fault| fault.into_store_error(&self.store)),
             Err(error) => Err(StoreError::Unknown { store: self.name(), source: error.into() }),
         }
-    }
-
-    /// Runs a job in a `BEGIN IMMEDIATE` transaction. A deferred transaction would fail without waiting if
-    /// another connection wrote between its first read and its first write.
-    pub(super) async fn transaction<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Transaction<'_>) -> Result<T, JobError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        self.run(|connection| in_transaction(connection, work)).await
     }
 
     pub(super) fn store(&self) -> &str {
@@ -136,13 +188,47 @@ impl ConnectionThread {
     }
 }
 
-/// Commits if `work` succeeds, and rolls back otherwise.
-pub(super) fn in_transaction<T>(
-    connection: &mut Connection,
-    work: impl FnOnce(&Transaction<'_>) -> Result<T, JobError>,
-) -> Result<T, JobError> {
-    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    let output = work(&transaction)?;
-    transaction.commit().map_err(JobError::Commit)?;
-    Ok(output)
+/// Runs the jobs in order, until the last handle is dropped.
+fn serve(connection: &mut Connection, inbox: &mpsc::Receiver<Job>) {
+    let mut next = None;
+    while let Some(job) = next.take().or_else(|| inbox.recv().ok()) {
+        match job {
+            Job::Alone(run) => run(connection),
+            Job::Grouped(first) => {
+                let mut waiting = inbox.try_iter().map_while(|job| match job {
+                    Job::Grouped(write) => Some(write),
+                    alone => {
+                        next = Some(alone);
+                        None
+                    }
+                });
+                group::commit(connection, first, &mut waiting);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::{join, join_all};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_writes_that_wait_share_one_transaction() {
+        let open = || Ok(Connection::open_in_memory()?);
+        let thread = ConnectionThread::start("test".into(), None, open).await.unwrap();
+        let (resume, resumed) = mpsc::channel();
+        let busy = thread.run(move |_| Ok(resumed.recv()));
+        // SQLite resets this setting at each commit.
+        let is_joining = |transaction: &Transaction<'_>| {
+            let is_set: bool =
+                transaction.pragma_query_value(None, "defer_foreign_keys", |row| row.get(0))?;
+            transaction.pragma_update(None, "defer_foreign_keys", true)?;
+            Ok(is_set)
+        };
+        let writes = join_all((0..20).map(|_| thread.transaction(is_joining)));
+        let ((_, joined), _) = join(join(busy, writes), async { resume.send(()) }).await;
+        assert_eq!(joined.into_iter().filter(|joined| matches!(joined, Ok(true))).count(), 19);
+    }
 }
