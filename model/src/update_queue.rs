@@ -2,19 +2,22 @@
 //!
 //! A request takes effect in one step, and its reply arrives in another. Tasks can be cancelled or stop
 //! waiting, another process can write or take the lock, and an unanswered write can arrive at any later time.
-//! The clock stands still: the queue's time limits could only restrict a handover, or end a wait.
+//! The clock stands still: the queue's time limits could only restrict a handover, or end a wait. If all tasks are
+//! adaptive, their functions can also be slow, which decides whether later tasks begin with the lock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redfence_proto::memory::update::queue::{Handover, Limits, Queue, Ticket};
-use redfence_proto::memory::update::{Bounds, Event, Outcome, Step, Update};
+use redfence_proto::memory::update::{Bounds, Event, Outcome, Start, Step, Update};
 use redfence_proto::{FencingToken, Timestamp};
 use stateright::{Model, Property};
 
 use crate::world::client;
 
 const NOW: Timestamp = Timestamp::ORIGIN;
+
+const SLOW: Duration = Duration::from_secs(1);
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +41,10 @@ pub enum Mutant {
     PassesInput,
     /// A lease that nobody inherits is not released.
     LeaksLease,
+    /// A task that leaves a stalled queue begins without the lock.
+    LeavesUnlocked,
+    /// Later tasks begin with the lock after any function has needed it.
+    LocksAfterQuick,
 }
 
 /// The tasks, their queue, the lock and the key. A value is represented by the version that it had.
@@ -57,6 +64,9 @@ pub struct State {
     delayed: BTreeSet<Write>,
     faults: u8,
     lost_update: bool,
+    /// Whether the next call begins with the lock.
+    locks_first: bool,
+    has_slow_run: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -70,6 +80,8 @@ struct Task {
     input: u64,
     inherited: Handover,
     applied: Option<u64>,
+    /// Whether it has stopped waiting for the function of another task, and may lock.
+    was_stalled: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -98,6 +110,8 @@ pub enum Action {
     Perform(usize),
     /// The task's function leaves the value unchanged.
     Keep(usize),
+    /// The task's function takes long.
+    Slow(usize),
     /// The task's step ends with this event.
     Fault(usize, Event),
     /// The task leaves the queue, and proceeds on its own.
@@ -160,10 +174,37 @@ impl State {
 }
 
 impl UpdateQueueModel {
+    fn is_adaptive(&self) -> bool {
+        self.lock_after.iter().all(|conflicts| *conflicts > Some(0))
+    }
+
+    fn compute(&self, state: &mut State, index: usize, duration: Duration) {
+        if self.is_adaptive() {
+            let is_misjudged = self.mutant == Some(Mutant::LocksAfterQuick);
+            state.tasks[index].update.note_run(if is_misjudged { SLOW } else { duration });
+            state.has_slow_run |= duration == SLOW;
+        }
+        self.handle(state, index, Event::Computed);
+    }
+
+    fn stop_waiting(&self, state: &mut State, index: usize) -> Option<()> {
+        let queue = state.queue.as_ref()?;
+        let first = state.tasks.iter().find(|task| task.ticket == queue.first())?;
+        let is_stalled = first.update.step() == Step::Compute;
+        let task = &mut state.tasks[index];
+        task.phase = Phase::Running;
+        task.was_stalled = is_stalled && self.lock_after[index] > Some(0);
+        if self.mutant != Some(Mutant::LeavesUnlocked) {
+            queue.lock_if_stalled(&mut task.update, NOW + Limits::DEFAULT.stall);
+        }
+        self.leave(state, index);
+        Some(())
+    }
+
     fn call(&self, state: &mut State) {
         let mut limits = Limits::DEFAULT;
         (limits.updates, limits.suspension) = (self.updates, Duration::ZERO);
-        let lock_after = self.lock_after[state.tasks.len()];
+        let lock_after = if state.locks_first { Some(0) } else { self.lock_after[state.tasks.len()] };
         state.tasks.push(Task {
             update: Update::new(Bounds { attempts: 2, resends: 1, lock_after, window: u64::MAX }),
             phase: Phase::Waiting,
@@ -173,6 +214,7 @@ impl UpdateQueueModel {
             input: state.version,
             inherited: Handover::default(),
             applied: None,
+            was_stalled: false,
         });
     }
 
@@ -208,7 +250,7 @@ impl UpdateQueueModel {
                 state.tasks[index].token = Some(state.latest_token);
                 self.handle(state, index, Event::Acquired(Some(FencingToken::from_wire(state.latest_token))));
             }
-            (_, Step::Compute) => self.handle(state, index, Event::Computed),
+            (_, Step::Compute) => self.compute(state, index, Duration::ZERO),
             (_, Step::Release) => {
                 state.release(token);
                 state.tasks[index].token = None;
@@ -222,6 +264,9 @@ impl UpdateQueueModel {
     fn handle(&self, state: &mut State, index: usize, event: Event) {
         state.tasks[index].phase = Phase::Running;
         state.tasks[index].update.handle(event);
+        if let Some(start) = state.tasks[index].update.later_start() {
+            state.locks_first = start == Start::Locked;
+        }
         self.advance(state, index);
     }
 
@@ -278,9 +323,11 @@ impl Model for UpdateQueueModel {
             possible.extend([
                 (Action::Perform(index), !(waits || step == Some(Step::Acquire) && state.held)),
                 (Action::Keep(index), step == Some(Step::Compute)),
+                (Action::Slow(index), step == Some(Step::Compute) && self.is_adaptive()),
                 (
                     Action::Fault(index, Event::Failed),
-                    matches!(step, Some(Step::Compute | Step::Write { .. })),
+                    matches!(step, Some(Step::Compute | Step::Write { .. }))
+                        || (step == Some(Step::Acquire) && task.was_stalled),
                 ),
                 (Action::Fault(index, Event::Unanswered), state.pending_write(index).is_some()),
                 (
@@ -305,12 +352,11 @@ impl Model for UpdateQueueModel {
             Action::Keep(index) => self.handle(&mut state, index, Event::Kept),
             Action::Fault(index, event) => {
                 state.delayed.extend(before.pending_write(index).filter(|_| event == Event::Unanswered));
+                state.tasks[index].was_stalled &= before.tasks[index].update.step() != Step::Acquire;
                 self.handle(&mut state, index, event);
             }
-            Action::StopWaiting(index) => {
-                state.tasks[index].phase = Phase::Running;
-                self.leave(&mut state, index);
-            }
+            Action::Slow(index) => self.compute(&mut state, index, SLOW),
+            Action::StopWaiting(index) => self.stop_waiting(&mut state, index)?,
             Action::Cancel(index) => {
                 state.delayed.extend(before.pending_write(index));
                 state.release(before.tasks[index].token);
@@ -348,8 +394,12 @@ impl Model for UpdateQueueModel {
             Property::always("locked-function", |model: &Self, state: &State| {
                 state.tasks.iter().zip(model.lock_after).all(|(task, lock_after)| {
                     let computes = task.phase == Phase::Running && task.update.step() == Step::Compute;
-                    !computes || lock_after != Some(0) || task.token.is_some()
+                    let needs_lock = lock_after == Some(0) || task.was_stalled;
+                    !computes || !needs_lock || task.token.is_some()
                 })
+            }),
+            Property::always("quick-function-unlocked", |_, state: &State| {
+                state.has_slow_run || !state.locks_first
             }),
             Property::always("lock-released", |_, state: &State| {
                 !state.held || !state.tasks.iter().all(Task::has_ended)
@@ -379,6 +429,7 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         }
         Action::Arrive(write) => return format!("the unanswered write of {} arrives", client(write.task)),
         Action::Call => (before.tasks.len(), format!("joins the queue at version {}", after.version)),
+        Action::Slow(index) => (index, "computes a new value slowly".into()),
         Action::Keep(index) => (index, "leaves the value as it is".into()),
         Action::Fault(index, Event::Unanswered) => (index, "gets no reply to its write".into()),
         Action::Fault(index, Event::LeaseEnded) => (index, "notices that its lease has ended".into()),

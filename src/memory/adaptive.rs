@@ -12,6 +12,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 ///   of these in a row, the key is updated optimistically again. An update that inherits its lease from
 ///   another task is not counted.
 ///
+/// Unless a rule is [set](super::SharedMemory::adaptive), two more apply. After a function that took at most
+/// 5 ms, later updates start optimistically. An update that has waited a second for the function of another
+/// task starts with the lock.
+///
 /// Locked and optimistic updates both check versions, so they can safely share a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AdaptiveRule {
@@ -50,6 +54,11 @@ impl LockedKeys {
             keys.remove(&evicted);
         }
         keys.insert(key.to_owned(), 0);
+    }
+
+    /// Makes the updates of `key` optimistic.
+    pub(super) fn remove(&self, key: &str) {
+        self.keys().remove(key);
     }
 
     /// Counts a locked update. After enough uncontended ones, the key is updated optimistically again.

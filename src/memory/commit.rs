@@ -259,6 +259,18 @@ impl Committed {
         self
     }
 
+    /// For a commit of `others` puts and then a main one: 0, or 1 plus the index of the other put that refused it.
+    pub(super) const fn refusing_put(&self, others: usize) -> usize {
+        match *self {
+            Self::Conflict { index, .. } | Self::Fenced { index, .. } | Self::Reserved { index }
+                if index < others =>
+            {
+                1 + index
+            }
+            _ => 0,
+        }
+    }
+
     pub(super) const fn fresh(versions: Vec<u64>) -> Self {
         Self::Applied { versions, replayed: false, receipt: Vec::new() }
     }

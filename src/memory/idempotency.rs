@@ -81,29 +81,28 @@ impl Idempotency {
     /// # Errors
     /// After [`StoreError::Unknown`], call it again with the same arguments.
     pub async fn commit(&self, store: &dyn Store, put: Put<'_>) -> Result<KeyedWrite, StoreError> {
-        self.commit_with(store, put, None).await
+        Ok(self.commit_with(store, put, &[]).await?.1)
     }
 
-    /// For the HTTP and MCP servers. A store with transactions also applies `metadata`, which must have no
-    /// condition.
+    /// For the HTTP and MCP servers. A store with transactions also applies `others`. The index is 0 if the answer
+    /// concerns `put`, and counts `others` from 1.
     #[doc(hidden)]
     pub async fn commit_with(
         &self,
         store: &dyn Store,
         put: Put<'_>,
-        metadata: Option<Put<'_>>,
-    ) -> Result<KeyedWrite, StoreError> {
+        others: &[Put<'_>],
+    ) -> Result<(usize, KeyedWrite), StoreError> {
         if !store.capabilities().transactions {
-            return Ok(self.interpret(store.commit(&[put], self.operation_id()).await?));
+            return Ok((0, self.interpret(store.commit(&[put], self.operation_id()).await?)));
         }
         let request = self.request.as_bytes();
-        let puts: Vec<_> =
-            metadata.into_iter().chain([put]).map(|put| put.receipt(request).stamped()).collect();
+        let puts: Vec<_> = others.iter().chain([&put]).map(|put| put.receipt(request).stamped()).collect();
         let receipts = [(&self.receipt(put.key), Record::Version(*request))];
         Ok(match receipt::commit(store, &receipts, &puts, self.operation_id()).await? {
-            Reply::Committed(committed) => self.interpret(committed),
-            Reply::Decided(..) => KeyedWrite::Reused,
-            Reply::Cancelled => KeyedWrite::Cancelled,
+            Reply::Committed(committed) => (committed.refusing_put(others.len()), self.interpret(committed)),
+            Reply::Decided(..) => (0, KeyedWrite::Reused),
+            Reply::Cancelled => (0, KeyedWrite::Cancelled),
         })
     }
 

@@ -53,6 +53,8 @@ mod options;
 #[cfg(feature = "postgres-no-provider")]
 mod postgres;
 #[cfg(feature = "memory")]
+mod priority;
+#[cfg(feature = "memory")]
 mod receipt;
 #[cfg(feature = "memory")]
 pub mod recipes;
@@ -113,6 +115,9 @@ pub use operation::new_operation;
 pub use options::StoreOptions;
 #[cfg(feature = "postgres-no-provider")]
 pub use postgres::PostgresStore;
+#[cfg(feature = "memory")]
+#[doc(hidden)]
+pub use priority::Priority;
 #[cfg(feature = "memory")]
 pub use search::{Page, Query, filter::Filter, index::VectorIndex, text::fold_text, text::searchable_text};
 #[cfg(feature = "memory")]

@@ -12,8 +12,9 @@ mod strategy;
 mod update;
 mod warnings;
 
+use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::adaptive::{AdaptiveRule, LockedKeys};
@@ -36,7 +37,8 @@ pub(super) struct UpdateLimits {
     pub(super) resends: u32,
     pub(super) lock_timeout: Duration,
     pub(super) backoff: Backoff,
-    rule: AdaptiveRule,
+    /// `None` is the default rule, which also depends on how long the function runs.
+    rule: Option<AdaptiveRule>,
 }
 
 /// Runs read-modify-write updates on a [`Store`], under a lock or by version, so that none is lost.
@@ -60,7 +62,8 @@ pub struct SharedMemory {
     locked_keys: Arc<LockedKeys>,
     /// Shared by the clones that have the same store, locks and clock.
     queues: Arc<UpdateQueues>,
-    pub(super) recipes: Arc<super::recipes::LocalRecipeState>,
+    /// The process-local state of the layer above, whose type this one does not know.
+    pub(super) extension: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     warnings: Arc<WarningLimiter>,
     pub(super) clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -85,7 +88,7 @@ impl SharedMemory {
             resends: 8,
             lock_timeout: Duration::from_secs(60),
             backoff: Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(200) },
-            rule: AdaptiveRule::default(),
+            rule: None,
         };
         let (clock, entropy) = (Arc::new(SystemClock::default()), Arc::new(SystemEntropy::default()));
         let (locked_keys, warnings) = (Arc::default(), Arc::default());
@@ -96,7 +99,7 @@ impl SharedMemory {
             limits,
             locked_keys,
             queues: Arc::default(),
-            recipes: Arc::default(),
+            extension: Arc::default(),
             warnings,
             clock,
             entropy,
@@ -136,9 +139,9 @@ impl SharedMemory {
         self
     }
 
-    /// Sets the thresholds of [`Strategy::Adaptive`].
+    /// Sets the thresholds of [`Strategy::Adaptive`]. They then decide alone, however long a function runs.
     pub fn adaptive(mut self, rule: AdaptiveRule) -> Self {
-        self.limits.rule = AdaptiveRule { persist: rule.persist.max(1), ..rule };
+        self.limits.rule = Some(AdaptiveRule { persist: rule.persist.max(1), ..rule });
         self
     }
 
@@ -159,7 +162,7 @@ impl SharedMemory {
     pub(super) fn with_store(&self, store: Arc<dyn Store>) -> Self {
         // Use separate budget batches and update queues, because calls through different stores must not
         // share a write.
-        Self { store, recipes: Arc::default(), queues: Arc::default(), ..self.clone() }
+        Self { store, extension: Arc::default(), queues: Arc::default(), ..self.clone() }
     }
 
     /// Milliseconds since 1970, by the wall clock.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use redfence::AcquireError;
 use redfence::memory::Strategy::{Adaptive, Locked, Optimistic};
-use redfence::memory::{Edit, SharedMemory, Strategy, UpdateError, Updated};
+use redfence::memory::{AdaptiveRule, Edit, SharedMemory, Strategy, UpdateError, Updated};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Client, Harness, SECOND};
@@ -149,7 +149,8 @@ fn a_function_that_hangs_delays_others_for_one_second_in_all() {
                 quick_increment(memory, strategy).await;
             }
         };
-        let limit = SECOND + ROUND_TRIP * 10;
+        // The first and the last take the lock.
+        let limit = SECOND + ROUND_TRIP * 11;
         let (hung, others) =
             join(timeout(limit, slow_increment(memory, Adaptive, SECOND * 60)), timeout(limit, others)).await;
         assert!(hung.is_err() && others.is_ok());
@@ -269,4 +270,53 @@ fn a_lease_is_released_if_the_next_update_is_not_polled() {
         assert_eq!(timeout(SECOND / 2, quick_increment(other, Locked)).await.unwrap().version, 2);
         assert_eq!(updates.next().await.unwrap().version, 3);
     });
+}
+
+#[test]
+fn ten_slow_functions_of_a_process_take_the_lock() {
+    run(async |memory, _| {
+        let all = join_all((0..10).map(|_| slow_increment(memory, Adaptive, SECOND * 6 / 5))).await;
+        let runs: u32 = all.iter().map(|updated| 1 + updated.conflicts + updated.fenced).sum();
+        assert!(runs <= 13, "{runs} runs");
+    });
+}
+
+#[test]
+fn an_update_that_leaves_a_stalled_queue_does_not_need_the_lock() {
+    run(async |memory, other| {
+        let _held = other.locks().unwrap().acquire(KEY).await.unwrap();
+        let memory = &memory.clone().lock_timeout(SECOND * 2);
+        let (_, waiter) =
+            join(slow_increment(memory, Adaptive, SECOND * 5), quick_increment(memory, Adaptive)).await;
+        assert_eq!((waiter.version, waiter.locked), (1, false));
+    });
+}
+
+/// An increment that another writer overtakes three times, so that it takes the lock.
+async fn overtaken_increment(memory: &SharedMemory, other: &SharedMemory, duration: Duration) {
+    let runs = Cell::new(0);
+    let work = |value| {
+        let is_overtaken = runs.replace(runs.get() + 1) < 3;
+        async move {
+            if is_overtaken {
+                quick_increment(other, Optimistic).await;
+            }
+            sleep(duration).await;
+            increment(value).await
+        }
+    };
+    assert!(memory.update(KEY, Adaptive, work).await.expect("no fault").locked);
+}
+
+#[test]
+fn by_default_only_a_slow_function_keeps_a_key_locked() {
+    for rule in [None, Some(AdaptiveRule::default())] {
+        run(async move |memory, other| {
+            let memory = &rule.map_or(memory.clone(), |rule| memory.clone().adaptive(rule));
+            overtaken_increment(memory, other, SECOND / 10).await;
+            assert!(slow_increment(memory, Adaptive, SECOND / 10).await.locked);
+            assert!(quick_increment(memory, Adaptive).await.locked);
+            assert_eq!(quick_increment(memory, Adaptive).await.locked, rule.is_some());
+        });
+    }
 }

@@ -17,6 +17,12 @@ use crate::support::{Cluster, Options};
 const TASKS: usize = 3;
 const INCREMENTS_PER_TASK: usize = 1_000;
 
+#[derive(Clone, Copy)]
+struct Run {
+    time: Duration,
+    longest_wait: Duration,
+}
+
 /// A client with its own connections, as a process has.
 enum Client {
     Plain(Candidate, MultiplexedConnection),
@@ -63,20 +69,24 @@ impl Client {
 
 pub(crate) fn report(rounds: usize) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    println!("\n{TASKS} x {INCREMENTS_PER_TASK} increments in a Redis store, 3 nodes:\n");
+    println!(
+        "\n{TASKS} x {INCREMENTS_PER_TASK} increments in a Redis store, 3 nodes; time (ratio), longest wait:\n"
+    );
     println!(
         "| clients | added | minimal loop | rslock | default update | locked update |\n|---|---|---|---|---|---|"
     );
     for clients in [1, TASKS] {
         for added in [Duration::ZERO, Duration::from_millis(1)] {
-            let times = runtime.block_on(compare(clients, added, rounds));
-            let cells = times.map(|time| format!("{time:.2?} ({:.2})", time.div_duration_f64(times[0])));
+            let runs = runtime.block_on(compare(clients, added, rounds));
+            let cells = runs.map(|Run { time, longest_wait }| {
+                format!("{time:.2?} ({:.2}), {longest_wait:.0?}", time.div_duration_f64(runs[0].time))
+            });
             println!("| {clients} | {added:?} | {} |", cells.join(" | "));
         }
     }
 }
 
-async fn compare(clients: usize, added: Duration, rounds: usize) -> [Duration; 4] {
+async fn compare(clients: usize, added: Duration, rounds: usize) -> [Run; 4] {
     let servers = Cluster::with(4, &Options::new().append_only(false));
     let urls: Vec<_> =
         servers.iter().map(|server| format!("redis://{}", delay_line::start(server.addr(), added))).collect();
@@ -95,21 +105,29 @@ async fn compare(clients: usize, added: Duration, rounds: usize) -> [Duration; 4
             times.push(count(tasks, &format!("counter-{round}-{column}")).await);
         }
     }
-    times.map(|times| median_of(times.into_iter()))
+    times.map(|runs| Run {
+        time: median_of(runs.iter().map(|run| run.time)),
+        longest_wait: median_of(runs.iter().map(|run| run.longest_wait)),
+    })
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-async fn count(clients: impl Iterator<Item = Arc<Client>>, key: &str) -> Duration {
+async fn count(clients: impl Iterator<Item = Arc<Client>>, key: &str) -> Run {
     let (started, mut tasks) = (Instant::now(), JoinSet::new());
     for client in clients {
         let key = key.to_owned();
         tasks.spawn(async move {
-            for _ in 1..INCREMENTS_PER_TASK {
-                client.increment(&key).await;
+            let mut latest = 0;
+            let mut longest_wait = Duration::ZERO;
+            for _ in 0..INCREMENTS_PER_TASK {
+                let called = Instant::now();
+                latest = client.increment(&key).await;
+                longest_wait = longest_wait.max(called.elapsed());
             }
-            client.increment(&key).await
+            (latest, longest_wait)
         });
     }
-    assert_eq!(tasks.join_all().await.into_iter().max(), Some(TASKS * INCREMENTS_PER_TASK), "{key}");
-    started.elapsed()
+    let (counts, waits): (Vec<_>, Vec<_>) = tasks.join_all().await.into_iter().unzip();
+    assert_eq!(counts.into_iter().max(), Some(TASKS * INCREMENTS_PER_TASK), "{key}");
+    Run { time: started.elapsed(), longest_wait: waits.into_iter().max().unwrap_or_default() }
 }

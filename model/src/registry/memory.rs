@@ -295,6 +295,7 @@ pub(super) fn update_queue() -> Vec<Entry> {
     const OPTIMISTIC: UpdateQueueModel =
         UpdateQueueModel { lock_after: [None; 3], updates: 3, faults: 2, mutant: None };
     const LOCKED: UpdateQueueModel = UpdateQueueModel { lock_after: [Some(0); 3], ..OPTIMISTIC };
+    const ADAPTIVE: UpdateQueueModel = UpdateQueueModel { lock_after: [Some(1); 3], ..OPTIMISTIC };
     let entry = |title, model: UpdateQueueModel, violated: &[&'static str]| {
         let system = adapt(model, |before, action, after| update_queue::describe(before, *action, after));
         let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
@@ -322,6 +323,22 @@ pub(super) fn update_queue() -> Vec<Entry> {
             &[],
         )
         .with_states(311_644),
+        entry(
+            ("queued-adaptive", "only a slow function makes other updates begin with the lock"),
+            ADAPTIVE,
+            &[],
+        )
+        .with_states(409_132),
+        entry(
+            ("queued-leaves-unlocked", "a task leaves a stalled queue without the lock"),
+            UpdateQueueModel { mutant: Some(Mutant::LeavesUnlocked), ..ADAPTIVE },
+            &["locked-function"],
+        ),
+        entry(
+            ("queued-locks-after-quick", "a quick function makes later updates begin with the lock"),
+            UpdateQueueModel { mutant: Some(Mutant::LocksAfterQuick), ..ADAPTIVE },
+            &["quick-function-unlocked"],
+        ),
         entry(
             ("queued-inherits-late", "a task inherits a value that was requested before its call"),
             UpdateQueueModel { mutant: Some(Mutant::InheritsLate), ..OPTIMISTIC },

@@ -43,8 +43,14 @@ const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250)
 
 /// Process-local state, shared by the clones of a `SharedMemory`.
 #[derive(Default)]
-pub(super) struct LocalRecipeState {
+struct LocalState {
     budget_calls: budget::PendingCalls,
+    choices: tasks::Choices,
     migrations: tasks::MigrationProgress,
     waiters: tasks::Waiters,
+}
+
+fn local(memory: &super::SharedMemory) -> &LocalState {
+    let state = memory.extension.get_or_init(|| Box::new(LocalState::default()));
+    state.downcast_ref().expect("only the recipes use the extension")
 }

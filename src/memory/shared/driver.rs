@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture, join};
 use redfence_proto::memory::update::queue::Handover;
-use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update};
+use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Start, Step, Update};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -20,7 +20,9 @@ use super::{Edit, ResendBudget, Revision, SharedMemory, Strategy, UpdateError, U
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::fault::with_causes;
-use crate::memory::{Entry, Fetch, Idempotency, KeyedWrite, Operation, REMEMBERED, Read, StoreError};
+use crate::memory::{
+    Entry, Fetch, Idempotency, KeyedWrite, Operation, Priority, REMEMBERED, Read, StoreError,
+};
 use crate::proto::Timestamp;
 use crate::proto::namespace::LOCK_INFIX;
 use crate::spans;
@@ -45,6 +47,8 @@ pub(super) struct UpdateDriver<'a> {
     time_queued: Option<Duration>,
     /// When the current write began to wait for a lock holder's reservation.
     yielding_since: Option<Timestamp>,
+    /// The priority that writes without a lease wait for. `None` once that wait is over.
+    priority: Option<Priority>,
     /// When the current write was first sent.
     first_sent_at: Option<Timestamp>,
     /// The input of the update's function. `revision` is its output.
@@ -78,6 +82,7 @@ impl<'a> UpdateDriver<'a> {
             queue_entry: None,
             time_queued: None,
             yielding_since: None,
+            priority: Priority::of(&*memory.store, key),
             first_sent_at: None,
             value: None,
             revision: Edit::Keep.into(),
@@ -107,9 +112,12 @@ impl<'a> UpdateDriver<'a> {
                     break outcome;
                 }
                 let value = self.input();
-                let event = match self.compute(pin!(async { work(value).await.map(convert) })).await {
+                let begun = self.memory.clock.now();
+                let computed = self.compute(pin!(async { work(value).await.map(convert) })).await;
+                let event = match computed {
                     None => Event::LeaseEnded,
                     Some(Ok(revision)) => {
+                        self.machine.note_run(self.memory.clock.now().since(begun));
                         (self.revision, self.yielding_since, self.first_sent_at) = (revision, None, None);
                         if self.revision.keeps_value() { Event::Kept } else { Event::Computed }
                     }
@@ -146,10 +154,13 @@ impl<'a> UpdateDriver<'a> {
             let entry = memory.queues.join(key, strategy, &*memory.clock);
             let is_first = entry.wait(memory.limits.lock_timeout, || memory.locks_first(key, strategy)).await;
             self.time_queued = entry.lock_wait().filter(|_| self.machine.step() == Step::Acquire);
-            self.queue_entry = is_first.then_some(entry);
             // Recreate the machine, because the adaptive strategy may have started or stopped locking this
             // key during the wait.
             self.machine = Update::new(bounds(memory, key, strategy));
+            if !is_first && memory.limits.rule.is_none() && memory.locks.is_some() {
+                entry.lock_if_stalled(&mut self.machine);
+            }
+            self.queue_entry = is_first.then_some(entry);
             if let Some(queue_entry) = &self.queue_entry {
                 // An idempotent update inherits no value, because it needs its own read step to look for its
                 // earlier write.
@@ -235,6 +246,10 @@ impl<'a> UpdateDriver<'a> {
                 }
                 let conflicts = self.machine.conflicts();
                 self.machine.handle(event);
+                if event == Event::Failed && self.machine.step() == Step::Read {
+                    // The update goes on without the lock that it could not get.
+                    self.conflicts_before_lock = None;
+                }
                 if self.machine.conflicts() > conflicts {
                     metered!(conflicted(self.memory.store.name(), self.log.strategy.name()));
                 }
@@ -274,7 +289,11 @@ impl<'a> UpdateDriver<'a> {
     async fn acquire(&mut self) -> Result<Event, UpdateError> {
         let (memory, conflicts) = (self.memory, self.machine.conflicts());
         let locks = memory.locks.as_ref().ok_or(UpdateError::NoLocks)?;
-        if self.conflicts_before_lock.is_none() && conflicts > 0 {
+        let locks_later = match memory.limits.rule {
+            Some(_) => conflicts > 0,
+            None => self.machine.later_start() == Some(Start::Locked),
+        };
+        if self.conflicts_before_lock.is_none() && locks_later {
             memory.locked_keys.insert(self.key);
         }
         self.conflicts_before_lock.get_or_insert(conflicts);
@@ -351,10 +370,23 @@ impl<'a> UpdateDriver<'a> {
         let put = self.revision.put(self.key).expecting(expected);
         let put =
             self.lease.as_ref().and_then(KeyLease::fence).map_or(put.yielding(), |fence| put.under(fence));
-        let written = match self.idempotency {
-            Some(idempotency) => idempotency.commit(store, put).await?,
-            None => KeyedWrite::of(store.commit(&[put], self.operation_id).await?),
+        let check =
+            self.priority.as_ref().filter(|_| put.yields && self.lease.is_none()).map(Priority::check);
+        let (index, written) = match self.idempotency {
+            Some(idempotency) => idempotency.commit_with(store, put, check.as_slice()).await?,
+            None => {
+                let committed = store.commit(&[check.as_slice(), &[put]].concat(), self.operation_id).await?;
+                (committed.refusing_put(check.iter().len()), KeyedWrite::of(committed))
+            }
         };
+        if index > 0 {
+            // Only a lock holder can make an update fail.
+            if self.has_yielded_too_long() {
+                self.priority = None;
+                self.yielding_since = None;
+            }
+            return Ok(Event::Reserved);
+        }
         if matches!(written, KeyedWrite::Applied { .. }) {
             self.forget_reservation();
         }
@@ -367,14 +399,15 @@ impl<'a> UpdateDriver<'a> {
             KeyedWrite::Conflict { version, .. } => Ok(Event::Version(version)),
             KeyedWrite::Fenced { seen } => Ok(Event::Fenced(seen)),
             KeyedWrite::Reused | KeyedWrite::Cancelled => Err(UpdateError::KeyReused),
-            KeyedWrite::Reserved => {
-                let now = self.memory.clock.now();
-                let waited = now.since(*self.yielding_since.get_or_insert(now));
-                (waited < self.memory.limits.lock_timeout)
-                    .then_some(Event::Reserved)
-                    .ok_or(UpdateError::Reserved)
-            }
+            KeyedWrite::Reserved if self.has_yielded_too_long() => Err(UpdateError::Reserved),
+            KeyedWrite::Reserved => Ok(Event::Reserved),
         }
+    }
+
+    /// Counts from the first call for the current write.
+    fn has_yielded_too_long(&mut self) -> bool {
+        let now = self.memory.clock.now();
+        now.since(*self.yielding_since.get_or_insert(now)) >= self.memory.limits.lock_timeout
     }
 
     fn forget_reservation(&mut self) {
@@ -420,9 +453,15 @@ impl<'a> UpdateDriver<'a> {
     }
 
     fn update_adaptive_state(&self) {
-        if let (Strategy::Adaptive, Some(before)) = (self.log.strategy, self.conflicts_before_lock) {
+        let SharedMemory { limits, locked_keys, .. } = self.memory;
+        if self.log.strategy != Strategy::Adaptive {
+            return;
+        }
+        if limits.rule.is_none() && self.machine.later_start() == Some(Start::Unlocked) {
+            locked_keys.remove(self.key);
+        } else if let Some(before) = self.conflicts_before_lock {
             let uncontended = !self.waited && self.machine.conflicts() == before;
-            self.memory.locked_keys.record_locked_update(self.key, uncontended, self.memory.limits.rule);
+            locked_keys.record_locked_update(self.key, uncontended, limits.rule.unwrap_or_default());
         }
     }
 
@@ -469,7 +508,7 @@ fn bounds(memory: &SharedMemory, key: &str, strategy: Strategy) -> Bounds {
     let lock_after = match strategy {
         Strategy::Optimistic => None,
         _ if memory.locks_first(key, strategy) => Some(0),
-        _ => Some(limits.rule.persist),
+        _ => Some(limits.rule.unwrap_or_default().persist),
     };
     Bounds { attempts: limits.max_attempts, resends: limits.resends, lock_after, window: REMEMBERED as u64 }
 }

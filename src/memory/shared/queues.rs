@@ -102,6 +102,12 @@ impl QueueEntry<'_> {
         }
     }
 
+    /// See [`Queue::lock_if_stalled`].
+    pub(super) fn lock_if_stalled(&self, update: &mut Update) {
+        let now = self.clock.now();
+        self.queue(|queue| queue.machine.lock_if_stalled(update, now));
+    }
+
     /// See [`Queue::begin`].
     pub(super) fn begin(&self, update: &mut Update, accepts_value: bool) -> Inheritance {
         let now = self.clock.now();

@@ -133,3 +133,22 @@ fn concurrent_updates_without_a_conflict_need_no_timers() {
     assert_eq!(written.unwrap().conflicts, 0);
     assert!(matches!(refused, Err(UpdateError::Work("refused"))));
 }
+
+#[tokio::test]
+async fn an_update_waits_for_a_priority_but_does_not_fail_of_it() {
+    let memory = SharedMemory::new(InProcessStore::default());
+    let store = &**memory.store();
+    let priority = crate::memory::Priority::of(store, "n").unwrap();
+    let take = || priority.try_take(store, "n", b"slow", Duration::from_secs(3600));
+    assert!(take().await.unwrap());
+    let mut update = std::pin::pin!(memory.update("n", Strategy::Adaptive, plus_one));
+    assert!(tokio::time::timeout(Duration::from_millis(50), &mut update).await.is_err());
+    priority.give_up(store, b"slow").await.unwrap();
+    assert_eq!(update.await.unwrap().conflicts, 0);
+
+    assert!(take().await.unwrap());
+    let impatient = memory.clone().lock_timeout(Duration::from_millis(10));
+    let name = crate::memory::Idempotency::new("a", "b");
+    assert_eq!(impatient.update("n", Strategy::Optimistic, plus_one).await.unwrap().version, 2);
+    assert_eq!(impatient.update_once("n", Strategy::Optimistic, name, plus_one).await.unwrap().version, 3);
+}

@@ -163,7 +163,11 @@ fn run(config: &RunConfig, strategies: &'static [Strategy], increments: u64) -> 
         })
     });
     let expected = increments * (config.world.workers * TASKS) as u64;
-    let set_loss = |loss| workload.store.state().loss = loss;
+    let set_loss = |loss| {
+        let state = &mut *workload.store.state();
+        state.loss = loss;
+        state.priority = if loss > 0.0 { 0.2 } else { 0.0 };
+    };
     let errors = run_under_faults(config, &job, set_loss, || workload.version(), expected);
     assert_eq!((workload.version(), errors), (expected, Vec::new()), "{strategies:?}\n{config}");
     (workload.version(), workload.assert_true_outcomes())

@@ -32,13 +32,15 @@ pub(crate) struct StoreState {
     pub(crate) history: Vec<Option<Vec<u8>>>,
     /// The share of requests that get no reply. They arrive late.
     pub(crate) loss: f64,
+    /// The share of each second in which another process has the key's priority.
+    pub(crate) priority: f64,
     rng: fastrand::Rng,
 }
 
 impl RemoteStore {
     pub(crate) fn new(latency: Duration, seed: u64) -> Self {
         let (key, history, rng) = (Default::default(), Vec::new(), fastrand::Rng::with_seed(seed));
-        let state = Arc::new(Mutex::new(StoreState { key, history, loss: 0.0, rng }));
+        let state = Arc::new(Mutex::new(StoreState { key, history, loss: 0.0, priority: 0.0, rng }));
         Self { state, latency, operation_ids: Arc::default() }
     }
 
@@ -102,13 +104,29 @@ impl Store for RemoteStore {
     }
 
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
-        let &[Put { action, expected, fence, yields, .. }] = puts else { unreachable!("one key") };
+        let (&Put { action, expected, fence, yields, .. }, checks) = puts.split_last().expect("a put");
+        let check = checks.first().map(|check| check.expected);
         let fence = fence.map(|fence| LockToken::unnamed(fence.token));
         let value = if let Action::Set(value) = action { Some(value.to_vec()) } else { None };
-        let commit = move |StoreState { key, history, .. }: &mut StoreState, now| {
+        let commit = move |StoreState { key, history, priority, .. }: &mut StoreState, now: i64| {
+            let mut record = specification::Guarded::default();
+            if ((now % 1_000_000) as f64) < *priority * 1e6 {
+                record.write(b"other".to_vec(), None, None, Operation(u128::MAX));
+            }
+            let check = check.map(|expected| specification::Put {
+                key: &mut record,
+                edit: specification::Edit::Check,
+                fence: None,
+                expected,
+                yields: false,
+            });
+            let checks = check.iter().len();
             let edit = value.clone().map_or(specification::Edit::Remove, specification::Edit::Set);
             match specification::commit(
-                vec![specification::Put { key, edit, fence, expected, yields }],
+                check
+                    .into_iter()
+                    .chain([specification::Put { key, edit, fence, expected, yields }])
+                    .collect(),
                 operation_id,
                 now,
             ) {
@@ -119,6 +137,7 @@ impl Store for RemoteStore {
                 Err((index, Refusal::Fenced(seen))) => Committed::Fenced { index, seen },
                 Err((index, Refusal::Reserved)) => Committed::Reserved { index },
                 Err((index, Refusal::Conflict)) => {
+                    let key = if index < checks { &record } else { &*key };
                     Committed::Conflict { index, version: key.version(), value: key.value().cloned() }
                 }
             }

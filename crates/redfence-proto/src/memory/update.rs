@@ -146,6 +146,19 @@ pub enum Outcome {
     Failed,
 }
 
+/// How long a function may run and still be *quick*. Repeating it then costs less than the lock.
+const QUICK: Duration = Duration::from_millis(5);
+
+/// How the adaptive updates of a key begin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Start {
+    /// With a read. They still lock after their own conflicts.
+    Unlocked,
+    /// With the lock.
+    Locked,
+}
+
 /// One update in progress.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Update {
@@ -173,6 +186,10 @@ pub struct Update {
     /// The value was inherited with the lease, so no read has reserved the key. A conflict then does not
     /// count as an attempt.
     unreserved: bool,
+    /// Whether any run of the function was quick. `None` before the first.
+    is_quick: Option<bool>,
+    /// The queue, and no conflict, has asked for the lock. If the acquisition fails, the update goes on without it.
+    is_lock_optional: bool,
 }
 
 impl Update {
@@ -195,6 +212,8 @@ impl Update {
             leases_lost: 0,
             inherited_lease: false,
             unreserved: false,
+            is_quick: None,
+            is_lock_optional: false,
         }
     }
 
@@ -218,6 +237,21 @@ impl Update {
         self.inherited_lease
     }
 
+    /// Reports how long the function has run, before its result is passed to [`handle`](Self::handle).
+    pub fn note_run(&mut self, duration: Duration) {
+        self.is_quick = Some(duration <= QUICK || self.is_quick == Some(true));
+    }
+
+    /// How later adaptive updates of the key should begin, if this one has learned it. They lock once a slow
+    /// function has needed the lock, and no longer after a quick one.
+    pub const fn later_start(&self) -> Option<Start> {
+        match (self.is_quick, self.step) {
+            (Some(true), _) => Some(Start::Unlocked),
+            (Some(false), Step::Acquire) if self.conflicts > 0 => Some(Start::Locked),
+            _ => None,
+        }
+    }
+
     /// Reports how long ago the latest computed value was first sent. A driver calls this after each
     /// step, before it passes the result to [`handle`](Self::handle).
     pub fn note_write_age(&mut self, age: Duration) {
@@ -230,11 +264,13 @@ impl Update {
         if matches!(event, Event::Version(_) | Event::Fenced(_) | Event::Reserved | Event::Acquired(_)) {
             self.resent = 0;
         }
+        let is_lock_optional = std::mem::take(&mut self.is_lock_optional);
         self.step = match (self.step, event) {
             (Step::Done(_), _) => return,
             (Step::Pause { reason: Retry::Lease, .. }, Event::Ready) => Step::Acquire,
             (Step::Pause { .. }, Event::Ready) | (Step::Release, _) => self.resume,
             (Step::Acquire, Event::Acquired(token)) => self.acquired(token),
+            (Step::Acquire, _) if is_lock_optional => Step::Read,
             (Step::Read, Event::Version(version)) => {
                 (self.base_version, self.reservation_waits, self.unreserved) = (version, 0, false);
                 Step::Compute

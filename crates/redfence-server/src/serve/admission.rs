@@ -17,6 +17,7 @@ use super::capacity::Capacity;
 use super::connections::Connection;
 use super::problem::Problem;
 use super::state::ServerState;
+use super::turn::wait_for_turn;
 
 /// How long a read may wait for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,9 +84,11 @@ pub(super) async fn admit(
     let busy = connection.as_ref().map(Connection::busy);
     buffers.check_overdraft()?;
     let format = if route.as_str() == "/v1/memory/{key}" { Format::Raw } else { Format::Json };
-    let (request, received) = buffers.receive(request, server.limits.body, format).await?;
+    let (mut request, received) = buffers.receive(request, server.limits.body, format).await?;
     let response = match class {
         RequestClass::Read(permits) => {
+            // A read that waits for its turn must not hold one of the few permits.
+            wait_for_turn(&server, &mut request).await?;
             let mut limited = ConcurrencyLimit::with_semaphore(next, Arc::clone(permits));
             let ready = tokio::time::timeout(QUEUE_TIMEOUT, ServiceExt::<Request>::ready(&mut limited)).await;
             let Ok(ready) = ready.map_err(|_| Problem::overloaded("queued reads"))?;

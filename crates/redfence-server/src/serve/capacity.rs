@@ -13,6 +13,8 @@ pub(super) struct Capacity {
     pub(super) requests: Arc<Semaphore>,
     /// Half of the connections.
     waiters: Arc<Semaphore>,
+    /// An eighth of the connections. They are counted apart, so that updates cannot make a lock request fail.
+    pub(super) turn_waiters: Semaphore,
     pub(super) buffers: Arc<BufferBudget>,
     // The size of a response is unknown until it is in memory, so few are assembled at a time.
     pub(super) value_reads: Arc<Semaphore>,
@@ -29,6 +31,7 @@ impl Capacity {
         Self {
             requests: permits(connections - connections / 4),
             waiters: permits(connections / 2),
+            turn_waiters: Semaphore::new(connections.div_ceil(8)),
             buffers: BufferBudget::new(buffered),
             value_reads: permits(16),
             page_reads: permits(4),

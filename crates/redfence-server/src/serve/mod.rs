@@ -24,6 +24,7 @@ mod capacity;
 mod claim;
 mod connections;
 mod error;
+mod headers;
 mod lease;
 mod lease_id;
 mod listen;
@@ -36,6 +37,7 @@ mod reload;
 mod state;
 mod tls;
 mod tokens;
+mod turn;
 
 use std::path::Path;
 use std::sync::Arc;

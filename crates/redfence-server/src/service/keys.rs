@@ -5,7 +5,7 @@ use redfence::memory::{RESERVED, StoreError, is_reserved, new_operation};
 const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
 
 /// Refuses the keys under which tasks and receipts are stored.
-pub(super) fn checked_client_key(key: &str) -> Result<&str, StoreError> {
+pub(crate) fn checked_client_key(key: &str) -> Result<&str, StoreError> {
     match is_reserved(key) {
         true => {
             Err(StoreError::Invalid { problem: format!("keys that begin with {RESERVED:?} are reserved") })

@@ -13,10 +13,13 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod memory;
+mod priorities;
 mod recipes;
 mod reservations;
 pub(crate) mod results;
 pub(crate) mod search;
+mod turns;
+pub(crate) mod versions;
 mod workers;
 pub(crate) mod write;
 mod writer;
@@ -32,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use leases::LocalLeases;
 use reservations::Reservations;
+use turns::Turns;
 use workers::StoreWorkers;
 
 /// How long cancelled tasks may keep the store open at shutdown.
@@ -44,6 +48,7 @@ pub(crate) struct Service {
     pub(crate) memory: SharedMemory,
     pub(crate) embeddings: embeddings::Embeddings,
     pub(crate) reservations: Arc<Reservations>,
+    pub(crate) turns: Turns,
     pub(crate) leases: Arc<LocalLeases>,
     pub(crate) workers: StoreWorkers,
     /// One permit for each held or pending lease.
@@ -66,6 +71,7 @@ impl Service {
         let reservations = Reservations::new(Arc::clone(memory.store()), Arc::clone(&clock), stop.clone());
         Self {
             leases: Arc::new(LocalLeases::new(Arc::clone(&clock), stop.clone())),
+            turns: Turns::new(Arc::clone(memory.store()), Arc::clone(&clock)),
             clock,
             memory,
             embeddings: embeddings::Embeddings::default(),

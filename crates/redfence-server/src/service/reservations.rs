@@ -12,6 +12,8 @@ use redfence::memory::{Entry, Fence, Fetch, Read, Store};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use super::versions::version_of;
+
 /// How long a reservation outlives a killed server.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 
@@ -65,7 +67,7 @@ impl Reservations {
         read: &Read<Entry>,
         lost: impl Future<Output = ()> + Send + 'static,
     ) {
-        let read_version = version(read);
+        let read_version = version_of(read);
         let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
         let clear = self.shutdown.child_token();
         let renewal =
@@ -88,7 +90,7 @@ impl Reservations {
                     () = clock.sleep(RENEWAL_INTERVAL) => {}
                 }
                 // The holder may have written meanwhile, also through another server.
-                if reserve(TTL).await.is_ok_and(|read| version(&read) != read_version) {
+                if reserve(TTL).await.is_ok_and(|read| version_of(&read) != read_version) {
                     break;
                 }
             }
@@ -141,12 +143,5 @@ impl Reservations {
 
     fn renewals(&self) -> MutexGuard<'_, HashMap<ReservationId, Renewal>> {
         self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn version(read: &Read<Entry>) -> Option<u64> {
-    match read {
-        Read::Value { version, .. } | Read::Missing { version } => Some(*version),
-        Read::Fenced { .. } => None,
     }
 }

@@ -42,8 +42,8 @@ impl TaskResult {
 }
 
 impl Service {
-    /// `lease` is no part of the request's digest, as for a single value. The write does not wait for a reserved
-    /// key.
+    /// `lease` is no part of the request's digest, as for a single value. By default, the write does not wait for a
+    /// reserved key.
     pub(crate) fn completion<'a>(
         &'a self,
         queue: &'a TaskQueue,
@@ -71,6 +71,7 @@ impl Service {
             parts: requested.into_iter().zip(results).map(part).collect(),
             computed: None,
             wait: Duration::ZERO,
+            turn: None,
         })
     }
 }
@@ -78,12 +79,8 @@ impl Service {
 impl Transaction for Completion<'_> {
     type Error = TaskError;
 
-    async fn commit(
-        &self,
-        values: &[Put<'_>],
-        metadata: &[Put<'_>],
-    ) -> Result<(usize, KeyedWrite), TaskError> {
-        Completion::commit(self, &[values, metadata].concat()).await
+    async fn commit(&self, values: &[Put<'_>], others: &[Put<'_>]) -> Result<(usize, KeyedWrite), TaskError> {
+        Completion::commit(self, &[values, others].concat()).await
     }
 
     async fn recall(&self) -> Result<Option<KeyedWrite>, TaskError> {

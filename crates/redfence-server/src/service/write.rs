@@ -10,9 +10,11 @@ use redfence::memory::{Action, Embeddings, Fence, KeyedWrite, Put, Read, Store, 
 
 use super::Service;
 use super::embeddings::Computed;
+use super::priorities::Priorities;
+use super::versions::has_changed;
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
-pub(super) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
@@ -23,11 +25,11 @@ const EMBEDDING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) trait Transaction: Sync {
     type Error: From<StoreError> + Send;
 
-    /// Returns the store's answer, and the index of the value that it concerns. `metadata` has no conditions.
+    /// Returns the store's answer, and the index of the put that it concerns, counting `others` after `values`.
     fn commit(
         &self,
         values: &[Put<'_>],
-        metadata: &[Put<'_>],
+        others: &[Put<'_>],
     ) -> impl Future<Output = Result<(usize, KeyedWrite), Self::Error>> + Send;
 
     /// The result of an earlier send, if one was applied.
@@ -65,8 +67,10 @@ pub(crate) struct Write<'a, T> {
     /// The embeddings of the first value, if the handler has computed them. If the store rejects them, the write
     /// fails.
     pub(crate) computed: Option<Computed>,
-    /// How long to wait for a reserved key, up to [`MAX_RESERVATION_WAIT`].
+    /// How long to wait for a reserved key or another update's priority, up to [`MAX_RESERVATION_WAIT`].
     pub(crate) wait: Duration,
+    /// The name of the [turns](super::turns) that this write ends.
+    pub(crate) turn: Option<&'a [u8]>,
 }
 
 /// The result of a write, as far as the client may see it.
@@ -93,15 +97,28 @@ pub(crate) enum WriteOutcome<'a> {
 }
 
 impl<'a, T: Transaction> Write<'a, T> {
+    /// For a write without a turn.
+    #[cfg(feature = "mcp")]
     pub(crate) async fn commit(&self, fence: Option<&Fence>) -> Result<WriteOutcome<'a>, T::Error> {
+        Ok(self.commit_in_turn(fence).await?.expect("only a write with a turn is postponed"))
+    }
+
+    /// `None` if another update still has priority. That is no refusal: the client must resend the request.
+    pub(crate) async fn commit_in_turn(
+        &self,
+        fence: Option<&Fence>,
+    ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let optional = Box::pin(self.optional_embeddings()).await?;
         let (mut puts, mut metadata) = self.puts(fence, &optional);
         let clock = &self.service.clock;
         let started = clock.now();
         let max_wait = self.wait.min(MAX_RESERVATION_WAIT);
-        let mut pause = FIRST_PAUSE;
+        let back_off =
+            |waited: Duration| clock.sleep(waited.clamp(FIRST_PAUSE, MAX_PAUSE).min(max_wait - waited));
+        let mut priorities = Priorities::of(self.store, if max_wait.is_zero() { &[] } else { &puts });
         let (index, written) = loop {
-            let (index, written) = match self.transaction.commit(&puts, &metadata).await {
+            let others: Vec<_> = metadata.iter().copied().chain(priorities.puts()).collect();
+            let (index, written) = match self.transaction.commit(&puts, &others).await {
                 Err(error)
                     if self.computed.is_none() && !metadata.is_empty() && rejects_embeddings::<T>(&error) =>
                 {
@@ -112,15 +129,26 @@ impl<'a, T: Transaction> Write<'a, T> {
                 other => other?,
             };
             let waited = clock.now().since(started);
+            let check = index.checked_sub(puts.len() + metadata.len()).filter(|_| !priorities.is_empty());
+            if let Some(check) = check {
+                let Some(blocked) = priorities.refused(check, &written, self.turn) else { continue };
+                if waited >= max_wait && self.turn.is_some() && self.wait >= MAX_RESERVATION_WAIT {
+                    return Ok(None);
+                }
+                // A priority refuses no write, and does not delay the news of a conflict.
+                if waited >= max_wait || self.is_outdated(&puts[blocked]).await {
+                    priorities.overtake();
+                } else {
+                    back_off(waited).await;
+                }
+                continue;
+            }
             match written {
                 // The value is absent, but a removed key keeps its version. Retry with that version.
                 KeyedWrite::Conflict { version, value: None } if self.parts[index].if_absent => {
                     puts[index].expected = Some(version);
                 }
-                KeyedWrite::Reserved if waited < max_wait => {
-                    clock.sleep(pause.min(max_wait - waited)).await;
-                    pause = MAX_PAUSE.min(pause * 2);
-                }
+                KeyedWrite::Reserved if waited < max_wait => back_off(waited).await,
                 _ if self.is_final(index, &written) => break (index, written),
                 _ => break (index, self.transaction.cancel().await?.unwrap_or(written)),
             }
@@ -128,7 +156,26 @@ impl<'a, T: Transaction> Write<'a, T> {
         if let (KeyedWrite::Applied { .. }, Some(fence)) = (&written, fence) {
             puts.iter().for_each(|put| self.service.reservations.end(put.key, fence));
         }
-        self.outcome(index, written).await
+        let is_applied = matches!(written, KeyedWrite::Applied { .. });
+        self.end_turns(|value| is_applied && priorities.covers(value)).await;
+        self.outcome(index, written).await.map(Some)
+    }
+
+    async fn is_outdated(&self, put: &Put<'_>) -> bool {
+        let expected = put.expected.expect("only a conditional write yields");
+        has_changed(&**self.service.memory.store(), put.key, expected).await.unwrap_or(false)
+    }
+
+    async fn end_turns(&self, has_no_priority: impl Fn(usize) -> bool) {
+        let Some(name) = self.turn else { return };
+        for (value, Part { put, .. }) in
+            self.parts.iter().enumerate().filter(|(_, part)| part.put.expected.is_some())
+        {
+            match has_no_priority(value) {
+                true => self.service.turns.end(put.key, name),
+                false => self.service.turns.give_up(put.key, name).await,
+            }
+        }
     }
 
     /// Gives each value the version that the client has read.

@@ -58,6 +58,7 @@ impl<'a> Writer<'a> {
             parts: vec![part],
             computed: None,
             wait: MAX_RESERVATION_WAIT,
+            turn: None,
         })
     }
 
@@ -71,6 +72,7 @@ impl<'a> Writer<'a> {
         let key = checked_client_key(self.key)?.to_owned();
         // A classic lock has no token to reserve with.
         let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
+        self.service.turns.give_way(&key).await;
         let read = self.store().fetch(&key, options.reserving(reservations::TTL)).await?;
         self.service.reservations.start_renewal(key, fence, &read, lost);
         Ok(read)
@@ -87,10 +89,10 @@ impl Transaction for OneValue<'_> {
     async fn commit(
         &self,
         values: &[Put<'_>],
-        metadata: &[Put<'_>],
+        others: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), StoreError> {
-        assert!(values.len() == 1 && metadata.len() <= 1, "the write has one value");
-        Ok((0, self.idempotency.commit_with(self.store, values[0], metadata.first().copied()).await?))
+        assert!(values.len() == 1, "the write has one value");
+        self.idempotency.commit_with(self.store, values[0], others).await
     }
 
     async fn recall(&self) -> Result<Option<KeyedWrite>, StoreError> {

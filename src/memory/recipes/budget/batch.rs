@@ -10,6 +10,7 @@ use tracing::Instrument;
 
 use super::super::json::to_json;
 use super::super::keyed_call::KeyedCall;
+use super::super::local;
 use super::super::transaction::{self, Rejection};
 use super::super::write::Write;
 use super::account::{Account, BudgetCall, Outcome};
@@ -28,7 +29,7 @@ pub(super) async fn submit(
     let (reply, received) = oneshot::channel();
     let pending = PendingCall { call, keyed, arrived_at: memory.clock.now(), reply };
     let driver =
-        memory.recipes.budget_calls.join(key, pending, || drive(memory.clone(), key.to_owned()).boxed());
+        local(memory).budget_calls.join(key, pending, || drive(memory.clone(), key.to_owned()).boxed());
     let received = match select(received, driver).instrument(span.clone()).await {
         Either::Left((received, _)) => received,
         Either::Right(((), received)) => received.await,
@@ -43,7 +44,7 @@ pub(super) async fn submit(
 }
 
 async fn drive(memory: SharedMemory, key: String) {
-    let budget_calls = &memory.recipes.budget_calls;
+    let budget_calls = &local(&memory).budget_calls;
     loop {
         let mut batch = budget_calls.take(&key);
         if let Err(error) = commit(&memory, &key, &mut batch).await

@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use tracing::Instrument;
 
 use super::super::keyed_call::KeyedCall;
+use super::super::local;
 use super::super::transaction::{self, Rejection};
 use super::record::ClaimAction;
 use super::request::{Outcome, Request};
@@ -78,7 +79,7 @@ impl TaskQueue {
             | Request::Retry { .. }
             | Request::Step { step: ClaimAction::GiveBack, .. } = request
             {
-                self.memory.recipes.waiters.wake(&self.name);
+                local(&self.memory).waiters.wake(&self.name);
             }
             result
         })

@@ -13,6 +13,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 use futures_util::future::BoxFuture;
 
+use super::super::local;
 use super::super::transaction::{has_transactions, read, with_retries};
 use super::super::write::Write;
 use super::migration_progress::AmbiguousTasks;
@@ -130,7 +131,7 @@ impl TaskQueue {
         if version < COMPLETED_VERSION {
             return Ok(false);
         }
-        let has_recorded_removals = &self.memory.recipes.migrations.has_recorded_removals;
+        let has_recorded_removals = &local(&self.memory).migrations.has_recorded_removals;
         if !has_recorded_removals.load(Ordering::Relaxed) {
             if !has_transactions(&self.memory) || !self.remembers_upgrade_id(&upgrade_marker()).await? {
                 // The store has not recorded which keys were removed before its upgrade. Treat every removed
@@ -154,7 +155,7 @@ impl TaskQueue {
     /// The built-in stores leave a marker when they upgrade their schema. A store without transactions is
     /// assumed to hold old tasks.
     async fn may_hold_old_tasks(&self) -> Result<bool, StoreError> {
-        let known = &self.memory.recipes.migrations.upgraded;
+        let known = &local(&self.memory).migrations.upgraded;
         if let Some(&upgraded) = known.get() {
             return Ok(upgraded);
         }
@@ -243,6 +244,6 @@ impl TaskQueue {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<String, Option<AmbiguousTasks>>> {
-        self.memory.recipes.migrations.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        local(&self.memory).migrations.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

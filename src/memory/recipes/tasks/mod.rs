@@ -5,6 +5,7 @@
 //! therefore has a larger number than the last, and a completion under an older number is rejected, however
 //! late it arrives. So is a write to the queue's memory through [`TaskQueue::fenced`].
 
+mod choices;
 mod completion;
 mod execution;
 mod fenced;
@@ -31,6 +32,7 @@ use super::json::FormError;
 use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
 use crate::proto::FencingToken;
 use crate::proto::session::LostReason;
+pub(super) use choices::Choices;
 pub use completion::Completion;
 pub use guard::ClaimGuard;
 pub use inspection::queue_names;

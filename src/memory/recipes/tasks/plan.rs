@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use super::super::local;
 use super::super::transaction::has_transactions;
 use super::super::write::Write;
+use super::choices::Choice;
 use super::floors::Shards;
 use super::index::IndexEntry;
 use super::record::{Index, Record, micros};
@@ -18,7 +20,8 @@ use crate::proto::memory::claims;
 /// Leaves room for the header of a record or a receipt.
 const MAX_PAYLOAD_BYTES: usize = MAX_VALUE_BYTES - (8 << 10);
 
-/// How many index entries a claim lists. After a conflict it lists more, and picks one at random.
+/// How many index entries a claim lists, besides those that other claims of this process have chosen. After a
+/// conflict it lists more, and picks one at random.
 const CLAIM_PAGE_SIZE: usize = 8;
 const CONTENDED_PAGE_SIZE: usize = 128;
 
@@ -33,11 +36,13 @@ pub(super) struct Plan {
     /// The payload of a claimed task.
     pub(super) payload: Vec<u8>,
     pub(super) writes: Vec<Write>,
+    /// Lasts until the claim has been committed.
+    _choice: Option<Choice>,
 }
 
 impl Plan {
     fn done(writes: Vec<Write>) -> Self {
-        Self { outcome: Outcome::Done, payload: Vec::new(), writes }
+        Self { outcome: Outcome::Done, writes, ..Self::default() }
     }
 }
 
@@ -103,8 +108,11 @@ impl TaskQueue {
         mut contended: bool,
     ) -> Result<Plan, TaskError> {
         let (mut skipped, mut after) = (BTreeSet::new(), None::<String>);
+        let choices = &local(&self.memory).choices;
+        let mut may_list_again = true;
         loop {
             let page_size = skipped.len()
+                + choices.count(&self.name)
                 + match (&after, contended) {
                     (Some(_), _) => BACKOFF_PAGE_SIZE,
                     (None, true) => CONTENDED_PAGE_SIZE,
@@ -119,14 +127,25 @@ impl TaskQueue {
                 after = next;
                 continue;
             }
-            let choice =
+            let start =
                 if contended { (self.memory.random_fraction() * free.len() as f64) as usize } else { 0 };
-            let Some(entry) = free.get(choice).or(free.first()) else { return Ok(Plan::default()) };
+            let mut candidates = free.iter().cycle().skip(start).take(free.len());
+            let chosen =
+                candidates.find_map(|entry| Some((entry, Some(choices.choose(&self.name, &entry.task)?))));
+            if chosen.is_none() && next.is_some() && std::mem::take(&mut may_list_again) {
+                // Other claims have chosen the whole page while it was being listed.
+                contended = true;
+                continue;
+            }
+            // The claim that has chosen a task may fail, so the queue must not appear to be empty.
+            let Some((entry, choice)) = chosen.or_else(|| Some((free.first()?, None))) else {
+                return Ok(Plan::default());
+            };
             if let Some((mut record, version)) = self.load_current_record(entry).await? {
                 record.claim(holder, lease, self.now());
                 let writes = self.writes_to_save(&entry.task, &mut record, version)?;
                 let outcome = Outcome::Claimed { task: entry.task.clone(), number: record.claims };
-                return Ok(Plan { outcome, payload: record.payload, writes });
+                return Ok(Plan { outcome, payload: record.payload, writes, _choice: choice });
             }
             skipped.insert(entry.id.clone());
             contended = true;
@@ -170,6 +189,6 @@ impl TaskQueue {
         } else if !self.try_commit(&shards.writes()?).await? {
             return Ok(Plan { outcome: Outcome::Purged { purged: 0, more: true }, ..Plan::default() });
         }
-        Ok(Plan { outcome: Outcome::Purged { purged, more }, payload: Vec::new(), writes })
+        Ok(Plan { outcome: Outcome::Purged { purged, more }, writes, ..Plan::default() })
     }
 }

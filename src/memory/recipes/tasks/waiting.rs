@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::super::POLL_INTERVAL;
+use super::super::local;
 use super::request::{Outcome, Request};
 use super::waiters::WaitOptions;
 use super::{Claim, TaskError, TaskQueue};
@@ -47,7 +48,7 @@ impl TaskQueue {
     ) -> Result<Option<(Claim, Duration)>, TaskError> {
         let WaitOptions { timeout, respects_backoff, cancelled } = self.wait.clone().unwrap_or_default();
         let respects_backoff = respects_backoff || !timeout.is_zero();
-        let (clock, poll) = (&self.memory.clock, self.memory.recipes.waiters.join(&self.name));
+        let (clock, poll) = (&self.memory.clock, local(&self.memory).waiters.join(&self.name));
         let (started, mut poller) = (clock.now(), None);
         while !cancelled.is_cancelled() {
             let waited = clock.now().since(started);

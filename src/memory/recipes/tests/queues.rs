@@ -11,6 +11,21 @@ async fn drain(queue: &TaskQueue) -> Vec<(String, u32)> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn concurrent_claims_of_a_process_choose_different_tasks() {
+    let store = FaultyStore::new();
+    let queue = TaskQueue::new(store.memory(true), "q");
+    for task in 0..200 {
+        queue.add(&task.to_string(), b"").await.unwrap();
+    }
+    store.inject(None);
+    let claims = join_all((0..100).map(|_| queue.claim("w", HOUR))).await;
+    assert!(claims.into_iter().all(|claim| claim.unwrap().is_some()));
+    // Three requests each, and a second listing for those that found the first page of eight chosen.
+    assert_eq!(store.requests.load(Relaxed), 3 * 100 + 92);
+    assert_eq!(drain(&queue).await.len(), 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_claim_takes_three_requests_beside_500_tasks_in_progress() {
     let store = FaultyStore::new();
     let queue = TaskQueue::new(store.memory(true), "q");

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Outcome, Retry, Step, Update};
+use super::{Outcome, QUICK, Retry, Step, Update};
 use crate::Timestamp;
 
 /// The bounds that keep a queue from starving its waiters and other processes.
@@ -40,7 +40,7 @@ impl Limits {
         lease_age: Duration::from_millis(250),
         stall: Duration::from_secs(1),
         suspension: Duration::from_secs(1),
-        quick: Duration::from_millis(5),
+        quick: QUICK,
     };
 }
 
@@ -78,6 +78,8 @@ pub struct Queue {
     step: Option<(Step, Timestamp)>,
     /// When the queue last wrote the key or acquired its lock.
     last_progress: Timestamp,
+    /// When a function last left the value as it is.
+    last_kept: Timestamp,
     acquired: Timestamp,
     /// The start of the current period in which every update has awaited or held the lock.
     locking_since: Option<Timestamp>,
@@ -100,6 +102,7 @@ impl Queue {
             next: Ticket(0),
             step: None,
             last_progress: now,
+            last_kept: now,
             acquired: now,
             locking_since: None,
             updates: 0,
@@ -147,6 +150,19 @@ impl Queue {
             Wait::Until(until)
         } else {
             Wait::Leave
+        }
+    }
+
+    /// Makes a new `update` that is about to leave begin with the lock, if it may lock and the first entry's
+    /// function has stalled the queue. Otherwise all who leave would run their functions at once, for one write.
+    /// Functions that keep the value do not conflict, so a stall that follows one asks for no lock.
+    pub fn lock_if_stalled(&self, update: &mut Update, now: Timestamp) {
+        let is_computing = matches!(self.step, Some((Step::Compute, _)));
+        let is_stalled =
+            now >= self.last_progress + self.limits.stall && self.last_kept <= self.last_progress;
+        if is_computing && is_stalled && update.step == Step::Read && update.bounds.lock_after.is_some() {
+            update.step = Step::Acquire;
+            update.is_lock_optional = true;
         }
     }
 
@@ -215,7 +231,10 @@ impl Queue {
     fn end(&mut self, update: &mut Update, outcome: Outcome, usable: Handover, now: Timestamp) -> Handover {
         match outcome {
             Outcome::Applied(version) => (self.version, self.last_progress) = (version, now),
-            Outcome::Kept(version) => self.version = version,
+            Outcome::Kept(version) => {
+                self.version = version;
+                self.last_kept = now;
+            }
             _ => return Handover::default(),
         }
         self.updates = self.updates.saturating_add(1);

@@ -3,6 +3,7 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use crate::serve::headers::single_header;
 use crate::serve::problem::Problem;
 use crate::service::content::Condition;
 
@@ -53,15 +54,6 @@ pub(super) fn refuse_all(headers: &HeaderMap) -> Result<(), Problem> {
 
 pub(super) fn refuse_dates(headers: &HeaderMap) -> Result<(), Problem> {
     refuse(headers, &["If-Modified-Since", "If-Unmodified-Since", "If-Range"])
-}
-
-/// The value of a header that must not be repeated.
-pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, Problem> {
-    let mut values = headers.get_all(name).into_iter();
-    match (values.next(), values.next()) {
-        (value, None) => Ok(value.map(|value| value.as_bytes())),
-        _ => Err(Problem::invalid(format_args!("{name}: send this header once"))),
-    }
 }
 
 pub(super) fn etag(version: u64) -> String {

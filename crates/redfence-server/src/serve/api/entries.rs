@@ -78,6 +78,9 @@ pub(super) struct ReadOptions {
         ("key" = String, Path, description = "Name of the value"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
+        ("redfence-turn" = Option<String>, Header, description = "A random name of 1 to 64 bytes for one update. The read waits until the updates ahead of it have written, or have had 250 ms"),
+        ("redfence-priority-ms" = Option<u64>, Header, description = "With `Redfence-Turn`, after a conflict: the turn lasts this long, and also delays the updates of other servers"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long the read waits for its turn; by default, and at most, 5,000"),
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
     ), responses(
@@ -86,7 +89,7 @@ pub(super) struct ReadOptions {
     (status = 304, description = "`If-None-Match` names the current version"),
     (status = 412, description = "`conflict`: `If-Match` names another version", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 404, description = "`missing`: no value; send `version` in `If-Match` to create one", body = ProblemDocument, content_type = "application/problem+json"),
-    (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 409, description = "`fenced`: the store has seen a newer fencing token. `contended`: it is not yet this read's turn", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn read(
@@ -149,6 +152,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
+        ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),

@@ -12,27 +12,27 @@ use redfence::memory::{Entry, Fetch, Read, StoreError, UpdateError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::conditions::{self, etag, single_header};
+use super::conditions::{self, etag};
 use super::schemas::RawValue;
 use super::writes::{IDEMPOTENCY_KEY, Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
+use crate::serve::headers::{number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, ServerState, StateExtractor};
+use crate::serve::turn::turn_name;
 use crate::service::client::Client;
 use crate::service::content::Content;
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
+use crate::service::versions::version_of;
 use crate::service::write::WriteOutcome;
 
 /// On a read under a lease, makes optimistic writers wait.
 const RESERVE_HEADER: &str = "redfence-reserve";
 
-/// On a conditional write, shortens the wait for a reserved key.
-const WAIT_HEADER: &str = "redfence-wait-ms";
-
 /// On a write without a condition, the version that it must still find.
-pub(super) const READ_VERSION_HEADER: &str = "redfence-read-version";
+pub(super) const READ_VERSION_HEADER: &str = "Redfence-Read-Version";
 
 /// How often the lease behind a reservation is checked.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,6 +57,9 @@ pub(super) struct Stored {
         ("key" = String, Path, description = "Name of the value"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
+        ("redfence-turn" = Option<String>, Header, description = "A random name of 1 to 64 bytes for one update. The read waits until the updates ahead of it have written, or have had 250 ms"),
+        ("redfence-priority-ms" = Option<u64>, Header, description = "With `Redfence-Turn`, after a conflict: the turn lasts this long, and also delays the updates of other servers"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long the read waits for its turn; by default, and at most, 5,000"),
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
     ), responses(
@@ -65,7 +68,7 @@ pub(super) struct Stored {
     (status = 304, description = "`If-None-Match` names the current version"),
     (status = 412, description = "`conflict`: `If-Match` names another version", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 404, description = "`missing`: no value; send `version` in `If-Match` to create one", body = ProblemDocument, content_type = "application/problem+json"),
-    (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
+    (status = 409, description = "`fenced`: the store has seen a newer fencing token. `contended`: it is not yet this read's turn", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 410, description = "`lost`: the lease has ended", body = ProblemDocument, content_type = "application/problem+json"),
 ))]
 pub(super) async fn read(
@@ -95,6 +98,7 @@ pub(super) async fn read(
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
+        ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
     (status = 200, description = "Written, by this request or an earlier one with the same idempotency key", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -121,6 +125,7 @@ pub(super) async fn write(
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
         ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
+        ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
     (status = 200, description = "The value was deleted", body = Stored),
     (status = 409, description = "`fenced`: the store has seen a newer fencing token", body = ProblemDocument, content_type = "application/problem+json"),
@@ -165,7 +170,11 @@ pub(super) async fn fetch(
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
-    match read.map_err(|error| store_problem(&error))? {
+    let read = read.map_err(|error| store_problem(&error))?;
+    if let Some((name, version)) = turn_name(headers)?.zip(version_of(&read)) {
+        server.turns.note_version(key, name, version);
+    }
+    match read {
         Read::Value { value, .. } => Ok(value),
         Read::Missing { version } => {
             let missing = Problem::new(StatusCode::NOT_FOUND, "missing", "there is no value at this key");
@@ -186,22 +195,6 @@ async fn lease_lost(server: Arc<ServerState>, client: Client, headers: HeaderMap
     }
 }
 
-fn requested_wait(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
-    let Some(text) = single_header(headers, WAIT_HEADER)? else { return Ok(None) };
-    match String::from_utf8_lossy(text).parse() {
-        Ok(wait_ms) => Ok(Some(Duration::from_millis(wait_ms))),
-        Err(_) => Err(Problem::invalid("Redfence-Wait-Ms: use a whole number of milliseconds")),
-    }
-}
-
-fn read_version(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(text) = single_header(headers, READ_VERSION_HEADER)? else { return Ok(None) };
-    match String::from_utf8_lossy(text).parse() {
-        Ok(version) => Ok(Some(version)),
-        Err(_) => Err(Problem::invalid("Redfence-Read-Version: use a version, as in 7")),
-    }
-}
-
 pub(super) async fn write_value(
     server: &ServerState,
     client: &Client,
@@ -217,7 +210,8 @@ pub(super) async fn write_value(
     let write = writer.write(&operation_id, lease, conditions::of_write(headers)?, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
-    write.set_read_version(read_version(headers)?);
+    write.turn = turn_name(headers)?;
+    write.set_read_version(number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?);
     let response = match submit(server, client, headers, &write).await {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),

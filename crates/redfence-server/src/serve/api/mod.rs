@@ -22,6 +22,7 @@ mod statuses;
 mod tasks;
 #[cfg(feature = "mcp")]
 mod tools;
+mod turns;
 mod writes;
 
 use std::sync::Arc;
@@ -98,6 +99,7 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .routes(routes!(search::search))
         .routes(routes!(entries::read, entries::write))
         .routes(routes!(memory::read, memory::write, memory::remove))
+        .routes(routes!(turns::end))
         .routes(routes!(budgets::open, budgets::account))
         .routes(routes!(budgets::reserve))
         .routes(routes!(budgets::settle))

@@ -9,16 +9,18 @@ use redfence::memory::recipes::TaskError;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::conditions::{self, single_header};
+use super::conditions;
 use super::memory::{READ_VERSION_HEADER, idempotency_key};
 use super::tasks::{claim_of, task_problem};
 use super::writes::{Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
+use crate::serve::headers::{requested_wait, single_header};
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, LeaseHeader, StateExtractor};
+use crate::serve::turn::turn_name;
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
-use crate::service::write::WriteOutcome;
+use crate::service::write::{MAX_RESERVATION_WAIT, WriteOutcome};
 
 /// A claim, and the results of its task.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -49,6 +51,8 @@ struct NewResult {
         ("queue" = String, Path),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes, new for each call. For 10 minutes, repeating the request returns its first result, and a different request fails with `idempotency_key_reused`, unless the first was refused"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of the lock under which the results' keys were read"),
+        ("redfence-turn" = Option<String>, Header, description = "The name of the turns in which the results' keys were read. With `Idempotency-Key`, the request then waits for a reserved key"),
+        ("redfence-wait-ms" = Option<u64>, Header, description = "How long it waits; by default, and at most, 5,000"),
     ), request_body = Completion, responses(
     (status = 204, description = "The results are written, and the task is completed"),
     (status = 409, description = "`stale`: the claim is no longer current. `fenced`: the store has rejected the lease's token at `key`. Nothing was written", body = ProblemDocument, content_type = "application/problem+json"),
@@ -79,7 +83,12 @@ pub(super) async fn complete(
         allowed.push(TaskResult { read_version, ..result });
     }
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
-    let write = server.completion(&queue, &claim, &allowed, lease).map_err(task_problem)?;
+    let mut write = server.completion(&queue, &claim, &allowed, lease).map_err(task_problem)?;
+    write.turn = turn_name(&headers)?;
+    // A priority makes the server repeat its commit, which only a receipt ties to the earlier ones.
+    if write.turn.is_some() && idempotency_key(&headers)?.is_some() {
+        write.wait = requested_wait(&headers)?.unwrap_or(MAX_RESERVATION_WAIT);
+    }
     let response = match submit(&server, &client, &headers, &write).await.map_err(task_problem)? {
         Submitted::Answered(WriteOutcome::Applied { .. }) => StatusCode::NO_CONTENT.into_response(),
         Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. }) => {

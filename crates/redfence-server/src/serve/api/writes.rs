@@ -32,7 +32,7 @@ pub(super) enum Submitted<'a> {
     Answered(WriteOutcome<'a>),
     /// The lease has ended, and no copy of the request will be applied.
     Lost(Problem),
-    /// This request was not sent to the store. An earlier one may have been.
+    /// This request was not applied. An earlier one may have been.
     Inconclusive(Problem),
 }
 
@@ -45,7 +45,14 @@ pub(super) async fn submit<'a, T: Transaction>(
 ) -> Result<Submitted<'a>, T::Error> {
     let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
     Ok(match server.fence(client, headers).await {
-        Ok(fence) => Submitted::Answered(write.commit(fence.as_ref()).await?),
+        Ok(fence) => match write.commit_in_turn(fence.as_ref()).await? {
+            Some(outcome) => Submitted::Answered(outcome),
+            None => {
+                let detail =
+                    "another update has priority: send this request again, with the same Idempotency-Key";
+                Submitted::Inconclusive(Problem::new(StatusCode::CONFLICT, "contended", detail))
+            }
+        },
         // An earlier send may have been applied while the lease was held, or may still be in flight.
         Err(lost) if lost.is_lost() && is_keyed => {
             write.cancel().await?.map_or(Submitted::Lost(lost), Submitted::Answered)

@@ -1,0 +1,102 @@
+//! Two servers on one store, in virtual time.
+
+#![expect(clippy::disallowed_methods, reason = "Tokio's clock is paused")]
+
+use std::pin::pin;
+use std::task::{Context, Waker};
+
+use redfence::FencingToken;
+use redfence::memory::{BackendId, Change, Fence, Fetch, InProcessStore};
+use tokio::time::Instant;
+
+use super::*;
+
+const KEY: &str = "k";
+const WAIT: Duration = Duration::from_secs(5);
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+struct VirtualClock(Instant);
+
+impl Clock for VirtualClock {
+    fn now(&self) -> Timestamp {
+        Timestamp::ORIGIN + self.0.elapsed()
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.now().as_micros()
+    }
+}
+
+fn servers() -> (Turns, Turns) {
+    let store: Arc<dyn Store> = Arc::new(InProcessStore::default());
+    let server = || Turns::new(Arc::clone(&store), Arc::new(VirtualClock(Instant::now())));
+    (server(), server())
+}
+
+fn is_ready(work: impl Future) -> bool {
+    pin!(work).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+async fn duration_of(work: impl Future) -> Duration {
+    let begun = Instant::now();
+    work.await;
+    begun.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn turns_begin_in_order_when_the_previous_one_ends() {
+    let (turns, _) = servers();
+    turns.begin(KEY, b"a", None, WAIT).await;
+    let mut second = Box::pin(turns.begin(KEY, b"b", None, WAIT));
+    let mut third = Box::pin(turns.begin(KEY, b"c", None, WAIT));
+    turns.end(KEY, b"c");
+    assert!(!is_ready(&mut second) && !is_ready(&mut third));
+    assert!(is_ready(turns.begin(KEY, b"a", None, WAIT)), "a resent read has its turn");
+    assert!(is_ready(turns.begin("other", b"d", None, WAIT)));
+    turns.end(KEY, b"a");
+    assert!(!is_ready(&mut third));
+    assert!(is_ready(second));
+    assert_eq!(duration_of(third).await, SHORT_TURN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_through_another_server_ends_the_turn() {
+    let (turns, other) = servers();
+    turns.begin(KEY, b"a", None, WAIT).await;
+    turns.note_version(KEY, b"a", 0);
+    other.store.write(KEY, Change::set(b"1")).await.unwrap();
+    assert_eq!(duration_of(turns.begin(KEY, b"b", None, WAIT)).await, FIRST_PAUSE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_update_has_the_priority_until_it_gives_it_up() {
+    let (turns, other) = servers();
+    turns.begin(KEY, b"a", Some(HOUR), WAIT).await;
+    other.give_up(KEY, b"b").await;
+    assert!(!turns.begin(KEY, b"b", None, WAIT).await);
+    assert!(!other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+    other.give_up(KEY, b"a").await;
+    assert!(other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_priority_yields_to_a_lock_holder() {
+    let (turns, other) = servers();
+    turns.begin(KEY, b"a", Some(HOUR), WAIT).await;
+    assert_eq!(duration_of(turns.give_way(KEY)).await, SHORT_TURN);
+    turns.give_up(KEY, b"a").await;
+    let fence = Fence::new(BackendId::new("test"), FencingToken::from_wire(1));
+    turns.store.fetch(KEY, Fetch::default().under(&fence).reserving(HOUR)).await.unwrap();
+    assert!(!other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_turns_do_not_accumulate() {
+    let (turns, _) = servers();
+    for number in 0..1000 {
+        turns.begin(&number.to_string(), b"a", None, WAIT).await;
+        tokio::time::advance(SHORT_TURN).await;
+    }
+    assert!(turns.queues().len() < 10);
+}
