@@ -23,9 +23,11 @@ RULES = [
     (r"\b__a(enter|exit)__\b", r"__\1__"),
     (r"from \.entering import enterable\n| *@enterable\n", ""),
     (r" \| Awaitable\[\w+\]", ""),
+    (r"\bAwaitable\[(\w+)\]", r"\1"),
     (r"\bAwaitable, ", ""),
     (r"from \.settled import settled\n", ""),
     (r"\bsettled\((.+)\)\n", r"\1\n"),
+    (r"\bimport Iterator, Callable\n", "import Callable, Iterator\n"),
     # Parentheses that only an await needed.
     (r"\((self\._transport\.call_again\([^()]*(?:\([^()]*\)[^()]*)*\))\)\.json", r"\1.json"),
 ]

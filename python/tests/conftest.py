@@ -27,9 +27,13 @@ def nodes() -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
-def server(nodes: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[redfence.Server]:
-    store = tmp_path_factory.mktemp("store") / "memory.sqlite"
-    server = redfence.Server(nodes=nodes, store=f"sqlite:{store}")
+def store_url(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return f"sqlite:{tmp_path_factory.mktemp('store') / 'memory.sqlite'}"
+
+
+@pytest.fixture(scope="session")
+def server(nodes: str, store_url: str) -> Iterator[redfence.Server]:
+    server = redfence.Server(nodes=nodes, store=store_url)
     yield server
     server.stop()
 

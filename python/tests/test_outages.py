@@ -106,19 +106,6 @@ async def test_an_expired_claim_is_still_completed(either, proxy, key):
     assert await done(either.tasks(key).open_tasks()) == 0
 
 
-async def test_the_end_of_an_optional_lock_does_not_end_its_update(either, proxy, key):
-    def end_lock(forward):
-        for tenure in either.transport.heartbeats.get().tenures.copy():
-            tenure.end("max_hold")
-        return SILENCE
-
-    either.transport.phases.get().lock(key)
-    proxy.once("POST /v1/leases ", lambda forward: forward())
-    for _ in range(2):
-        proxy.once("PUT", end_lock)
-    assert await done(either.memory.update(key, lambda _: 1)) == 1
-
-
 @pytest.mark.parametrize("failure", [NoQuorum, Unavailable, Unknown])
 @pytest.mark.parametrize("ends", ["before", "after"])
 async def test_lead_campaigns_again_if_the_term_ends_around_a_failure(either, proxy, key, failure, ends):

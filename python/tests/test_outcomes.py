@@ -124,9 +124,12 @@ def test_a_keyed_update_that_is_overtaken(rf, key, rival, result):
     assert rf.memory.update(key, overtaken, idempotency_key="same") == rf.memory.get(key) == result
 
 
-def test_a_keyed_update_takes_the_lock_after_a_reservation_refused_it(flaky, proxy, key):
+def test_a_keyed_update_is_repeated_under_a_lock_of_its_own_after_a_refusal(flaky, proxy, key):
     proxy.once("PUT", refusal(412, "conflict", version=0))
-    assert flaky.memory.update(key, lambda _: flaky.locked(key), idempotency_key="k") is True
+    locked = []
+    names = [key, f"{key}/redfence-retry"]
+    proxy.once("PUT", lambda forward: locked.extend(map(flaky.locked, names)) or forward())
+    assert (flaky.memory.update(key, increment, idempotency_key="k"), locked) == (1, [False, True])
 
 
 def test_a_release_with_a_lost_response_is_not_a_lost_lock(rf, flaky, proxy, key):

@@ -1,4 +1,4 @@
-"""Contended updates: how often the function runs, and that the optional lock never decides an outcome."""
+"""Contended updates: how often the function runs, and that a turn never decides an outcome."""
 
 import asyncio
 import json
@@ -6,17 +6,18 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from unittest import mock
+from urllib.parse import quote
 
 import pytest
 from proxy import response
-from support import LIMIT, eventually, lose, waiters
+from support import LIMIT, eventually
 
 import redfence
-from redfence import _turns
-from redfence._async import contention as async_contention
-from redfence._sync import contention
+from redfence._async import turn as async_turn
+from redfence._sync import turn
 from redfence._threads import in_own_thread
+
+HOUR_MS = 3_600_000
 
 
 def increment(count):
@@ -29,11 +30,6 @@ def refusal(status, code, **fields):
 
 def leases(client):
     return [tenure._lease() for tenure in client.transport.heartbeats.get().tenures.copy()]
-
-
-def queued(client, key):
-    queue = client.transport.turns.get()._queues.get(key)
-    return len(queue.turns) if queue else 0
 
 
 def reserve(lease, key):
@@ -57,14 +53,44 @@ def update(request):
 
 
 @pytest.fixture
-def endless_turns(monkeypatch):
-    monkeypatch.setattr(_turns, "LONGEST_TURN", 10 * LIMIT)
+def endless_priority(monkeypatch):
+    """Only a write, or giving it up, then ends a priority."""
+    for module in (turn, async_turn):
+        monkeypatch.setattr(module, "SHORT_TURN", 10 * LIMIT)
+
+
+@pytest.fixture(scope="module")
+def second_server(nodes, store_url):
+    server = redfence.Server(nodes=nodes, store=store_url)
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def far(second_server):
+    """A client of another server on the same store."""
+    with redfence.Client(second_server.url) as client:
+        yield client
+
+
+def take_priority(client, key, name="other"):
+    """Whether another update gets the key's priority at once. It keeps it for an hour."""
+    headers = {"redfence-turn": name, "redfence-priority-ms": str(HOUR_MS), "redfence-wait-ms": "0"}
+    try:
+        client.memory._read(key, headers, None)
+    except redfence.Busy:
+        return False
+    return True
+
+
+def give_up(client, key, name="other"):
+    client.transport.call("DELETE", f"/v1/turns/{quote(key, '')}", headers={"redfence-turn": name})
 
 
 class Overtaken:
     """An increment that another writer overtakes in its first runs. Later runs call `then`."""
 
-    def __init__(self, rival, key, times=3, then=lambda: None):
+    def __init__(self, rival, key, times=1, then=lambda: None):
         self.rival, self.key, self.times, self.then, self.runs = rival, key, times, then, 0
 
     def __call__(self, count):
@@ -76,47 +102,75 @@ class Overtaken:
         return increment(count)
 
 
-def test_a_key_is_locked_after_three_conflicts_until_it_is_calm(rf, key, update):
-    locked = []
-    assert update(rf, key, Overtaken(rf, key, 2, lambda: locked.append(len(leases(rf))))) == 3
-    assert update(rf, key, Overtaken(rf, key, 3, lambda: locked.append(len(leases(rf))))) == 7
-    assert locked == [0, 1]
-    assert [update(rf, key, lambda _: len(leases(rf))) for _ in range(17)] == [1] * 16 + [0]
+def test_an_update_has_priority_on_all_servers_from_its_conflict_to_its_write(rf, far, key, update, endless_priority):
+    def probe():
+        assert not any([take_priority(rf, key), take_priority(far, key), rf.locked(key), leases(rf)])
+
+    change = Overtaken(rf, key, then=probe)
+    assert (update(rf, key, change), change.runs) == (2, 2)
+    assert take_priority(far, key)
 
 
-def test_a_slow_function_beside_a_quick_writer_is_written(rf, flaky, key, update):
-    runs = []
-
-    def slow(count):
-        runs.append(count)
-        assert len(runs) <= 4
-        try:
-            with ThreadPoolExecutor(1) as writer:
-                writer.submit(flaky.memory.update, key, increment, wait=0).result()
-        except redfence.Busy:
-            return "slow"
-
-    assert update(rf, key, slow) == rf.memory.get(key) == "slow"
+def test_the_client_remembers_no_conflict(rf, far, key, update, endless_priority):
+    update(rf, key, Overtaken(rf, key, 4))
+    assert update(rf, key, lambda _: [take_priority(far, key), give_up(far, key)]) == [True, None]
 
 
-def test_many_clients_run_a_function_at_most_four_times(rf, key, update):
-    def work(_):
-        with redfence.Client(rf.url) as client:
-            changes = [Overtaken(rf, key, 0, lambda: rf.memory.get(key)) for _ in range(3)]
-            for change in changes:
-                update(client, key, change)
-            return max(change.runs for change in changes)
+@pytest.mark.parametrize("other", ["rf", "far"])
+def test_a_quick_update_waits_for_a_slow_one(request, rf, key, update, endless_priority, other):
+    quick, computed = request.getfixturevalue(other), threading.Event()
+
+    def start_quick():
+        waiting.append(pool.submit(quick.memory.update, key, lambda old: computed.set() or [old]))
+        # On the same server, the quick function does not even run.
+        assert computed.wait(LIMIT if other == "far" else 0.3) == (other == "far")
+
+    waiting = []
+    with ThreadPoolExecutor(1) as pool:
+        change = Overtaken(rf, key, then=start_quick)
+        assert (update(rf, key, change), change.runs) == (2, 2)
+    assert waiting[0].result() == [2]
+
+
+def test_the_priority_follows_the_typical_run(rf, flaky, key, monkeypatch):
+    clock, lengths, read = [0], [], flaky.memory._read
+    monkeypatch.setattr("redfence._sync.updating.now", lambda: clock[0])
+    monkeypatch.setattr("redfence._sync.turn.now", lambda: 0)
+    monkeypatch.setattr(flaky.memory, "_read", lambda *args: lengths.append(args[1]) or read(*args))
+    durations = [1, 50, 2, 2]
+
+    def change(count):
+        clock[0] += durations.pop(0)
+        return rf.memory.write(key, 0) if durations else 0
+
+    flaky.memory.update(key, change)
+    assert [headers.get("redfence-priority-ms") for headers in lengths] == [None, "3250", "3250", "6250"]
+
+
+def test_many_clients_of_two_servers_lose_no_update(rf, far, key, update):
+    def work(index):
+        with redfence.Client([rf, far][index % 2].url) as client:
+            for _ in range(3):
+                update(client, key, increment)
 
     with ThreadPoolExecutor(12) as pool:
-        assert max(pool.map(work, range(12))) <= 4
+        list(pool.map(work, range(12)))
     assert rf.memory.get(key) == 36
 
 
-def test_threads_and_tasks_of_one_client_take_turns(rf, key, endless_turns):
-    change = Overtaken(rf, key, 0)
-    with ThreadPoolExecutor(30) as pool:
-        list(pool.map(lambda update: update(rf, key, change), [blocking, asynchronous] * 30))
-    assert (rf.memory.get(key), change.runs, queued(rf, key)) == (60, 60, 0)
+@pytest.mark.anyio
+async def test_more_tasks_than_connections_take_turns(arf, key):
+    runs = []
+
+    async def change(count):
+        runs.append(count)
+        await asyncio.sleep(0)
+        return increment(count)
+
+    await asyncio.gather(*(arf.memory.update(f"{key}/{index % 2}", change) for index in range(200)))
+    assert [await arf.memory.get(f"{key}/{index}") for index in range(2)] == [100, 100]
+    # Without turns, there are thousands. A busy machine lets some turns expire.
+    assert len(runs) < 400
 
 
 def test_functions_can_wait_for_each_other(rf, key, update):
@@ -132,67 +186,88 @@ def test_functions_can_wait_for_each_other(rf, key, update):
 
 
 @pytest.mark.anyio
-async def test_cancelled_updates_leave_neither_a_turn_nor_a_lock(rf, arf, key, endless_turns):
-    await arf.memory.update(key, Overtaken(rf, key))
+async def test_a_cancelled_update_gives_up_its_priority(rf, arf, far, key, endless_priority):
     inside = asyncio.Event()
-    changes = [lambda _: inside.set() or asyncio.Future(), pytest.fail, increment]
-    working, waiting, last = [asyncio.create_task(arf.memory.update(key, change)) for change in changes]
+
+    def change(count):
+        return rf.memory.write(key, 1) if count is None else inside.set() or asyncio.Future()
+
+    working = asyncio.create_task(arf.memory.update(key, change))
     await inside.wait()
-    assert (queued(arf, key), len(leases(arf))) == (3, 1)
-    waiting.cancel()
     working.cancel()
-    assert await asyncio.wait_for(last, LIMIT) == 5
-    assert (queued(arf, key), leases(arf)) == (0, [])
+    await asyncio.wait([working])
+    assert take_priority(far, key)
 
 
-@pytest.mark.anyio
-async def test_a_blocking_update_does_not_wait_for_a_task_of_its_thread(rf, arf, key, endless_turns):
-    await arf.memory.update(key, Overtaken(rf, key))
-    inside, resume = asyncio.Event(), asyncio.Event()
-
-    async def change(count):
-        inside.set()
-        await resume.wait()
-        return count + 1
-
-    task = asyncio.create_task(arf.memory.update(key, change))
-    await inside.wait()
-    [lease] = leases(arf)
-    assert arf.blocking.memory.update(key, increment) == 5
-    assert lease.lost_reason == "released"
-    resume.set()
-    assert await task == 6
+def test_an_error_of_the_function_is_raised_once_and_frees_the_key(rf, key, update, endless_priority):
+    change = Overtaken(rf, key, then=lambda: rf.memory.write(f"{key}/other", 0, expected=9))
+    with pytest.raises(redfence.Conflict):
+        update(rf, key, change)
+    assert (change.runs, take_priority(rf, key)) == (2, True)
 
 
-@pytest.mark.parametrize(
-    ("request_line", "status", "code"),
-    [
-        ("POST /v1/leases ", 503, "no_quorum"),
-        ("POST /v1/leases ", 403, "forbidden"),
-        ("POST /v1/leases ", 422, "invalid"),
-        ("POST /v1/leases ", 429, "too_many_leases"),
-        ("POST /v1/leases ", 500, "internal"),
-        ("GET /v1/memory", 409, "fenced"),
-        ("GET /v1/memory", 502, "store"),
-        ("PUT /v1/memory", 409, "fenced"),
-        ("PUT /v1/memory", 410, "lost"),
-    ],
-)
-def test_an_update_continues_without_an_unusable_lock(rf, flaky, proxy, key, update, request_line, status, code):
-    update(flaky, key, Overtaken(rf, key))
-    proxy.once(request_line, refusal(status, code))
+@pytest.mark.parametrize("other", ["rf", "far"])
+@pytest.mark.parametrize("options", [{"wait": 0}, {"wait": 0.2}, {"wait": 0.2, "idempotency_key": "k"}, {"lock": True}])
+def test_a_priority_makes_no_other_update_fail(request, rf, key, update, other, options):
+    assert take_priority(request.getfixturevalue(other), key)
     change = Overtaken(rf, key, 0)
-    assert (update(flaky, key, change), change.runs) == (5, 1)
-    assert update(flaky, key, lambda _: len(leases(flaky))) == 0
+    assert (update(rf, key, change, **options), change.runs) == (1, 1)
 
 
-def test_an_unknown_write_under_the_lock_is_not_repeated(rf, flaky, proxy, key, update):
-    update(flaky, key, Overtaken(rf, key))
+def test_a_write_behind_a_long_priority_is_resent_and_not_refused(rf, far, flaky, proxy, key, update):
+    statuses = []
+
+    def end_priority_afterwards(forward):
+        answer = forward()
+        statuses.append(answer.split()[1])
+        give_up(far, key)
+        return answer
+
+    assert take_priority(far, key)
+    proxy.once("PUT", end_priority_afterwards)
+    change = Overtaken(rf, key, 0)
+    # With a refusal, this would need a lock, which its caller holds.
+    with flaky.lock(key):
+        assert update(flaky, key, change, idempotency_key="k") == 1
+    assert (statuses, change.runs) == ([b"409"], 1)
+
+
+def test_a_priority_fails_no_lock_and_no_write(rf, key):
+    assert take_priority(rf, key)
+    with rf.lock(key, wait=0) as lease:
+        assert rf.memory.write(key, 1, lease=lease) == 1
+    with pytest.raises(redfence.Conflict):
+        rf.memory.write(key, 2, expected=0)
+    assert rf.memory.write(key, 2, expected=1) == 2
+
+
+def test_an_update_with_priority_yields_to_a_locked_one(rf, far, key, update, endless_priority):
+    inside, resume, runs = threading.Event(), threading.Event(), []
+
+    def locked(count):
+        runs.append(count)
+        inside.set()
+        assert resume.wait(LIMIT)
+        return count + 10
+
+    def start_locked():
+        holders.append(pool.submit(far.memory.update, key, locked, lock=True))
+        assert inside.wait(LIMIT)
+
+    holders = []
+    with ThreadPoolExecutor(1) as pool:
+        with pytest.raises(redfence.Busy):
+            update(rf, key, Overtaken(rf, key, then=start_locked), wait=1)
+        resume.set()
+    assert (holders[0].result(), runs) == (11, [1])
+
+
+def test_an_unknown_write_is_not_repeated(rf, flaky, proxy, key, update):
     proxy.lose_response("PUT")
     proxy.once("PUT", refusal(410, "lost"))
     with pytest.raises(redfence.Unknown):
         update(flaky, key, increment)
-    assert rf.memory.get(key) == 5
+    assert rf.memory.get(key) == 1
 
 
 @pytest.mark.parametrize("name", ["redfence:{}", "a/redfence:lock:{}", "{}\n", "{}" + "x" * 440], ids=range(4))
@@ -201,220 +276,95 @@ def test_a_key_need_not_be_a_lock_name(rf, key, update, name):
     assert update(rf, key, Overtaken(rf, key, 4)) == 5
 
 
-def test_a_key_can_be_bytes(rf, key, update):
-    assert update(rf, key.encode(), Overtaken(rf, key)) == 4
-
-
 @pytest.mark.parametrize("own", [False, True])
 def test_a_lock_that_is_held_for_another_reason_does_not_stop_an_update(rf, flaky, key, update, own):
     with (rf if own else flaky).lock(key, ttl=300):
         assert update(rf, key, Overtaken(rf, key, 4)) == 5
 
 
-@pytest.mark.parametrize(("grants", "locked"), [([1, 2, 3], 1), ([1, 2, 2], 0), ([None, None], 1)])
-def test_an_update_waits_while_the_lock_changes_hands(rf, flaky, proxy, key, update, grants, locked):
-    update(flaky, key, Overtaken(rf, key))
-    for since in grants:
-        proxy.once("POST /v1/leases ", refusal(409, "contended", holder="other"))
-        proxy.once("GET /v1/locks", refusal(200, "", since_unix_ms=since))
-    # Each acquisition then makes one request.
-    with mock.patch("redfence._grant.Wanted.pause_after", return_value=None):
-        assert update(flaky, key, lambda _: len(leases(flaky))) == locked
+def test_a_key_can_be_bytes(rf, key, update):
+    assert update(rf, key.encode(), Overtaken(rf, key)) == 2
 
 
+@pytest.mark.parametrize("run", [1, 2])
 @pytest.mark.parametrize(
-    ("inner", "result"),
+    ("inner", "writes"),
     [
-        (lambda rf, key: rf.memory.update(key, increment), 5),
-        (lambda rf, key: rf.memory.update(key, increment, lock=True), 5),
-        (lambda rf, key: rf.memory.write(key, 4, expected=3), 5),
-        (lambda rf, key: rf.acquire(key).release(), 4),
+        (lambda rf, key: rf.memory.update(key, increment), 1),
+        (lambda rf, key: rf.memory.update(key, increment, lock=True), 1),
+        (lambda rf, key: rf.acquire(key, wait=0).release(), 0),
     ],
 )
-def test_a_function_can_use_its_own_key_and_lock(rf, key, update, endless_turns, inner, result):
-    def once():
-        if change.runs == 4:
-            [lease] = leases(rf)
-            inner(rf, key)
-            assert lease.lost_reason == "released"
-
-    change = Overtaken(rf, key, then=once)
-    assert update(rf, key, change) == result
+def test_a_function_can_use_its_own_key_and_lock(rf, key, update, inner, writes, run):
+    change = Overtaken(rf, key, run - 1, then=lambda: change.runs == run and inner(rf, key))
+    assert update(rf, key, change) == run + writes
 
 
-@pytest.fixture(autouse=True)
-def endless_holds(request, monkeypatch):
-    """Keeps the maximum hold from ending a deadlock that the client should see."""
-    for module in () if "default_holds" in request.fixturenames else (contention, async_contention):
-        monkeypatch.setattr(module, "MIN_HOLD", 10 * LIMIT)
-
-
-@pytest.fixture
-def default_holds():
-    """Disables `endless_holds`."""
-
-
-def test_a_function_can_wait_for_another_thread_that_needs_the_lock(rf, flaky, key, update, default_holds):
-    with ThreadPoolExecutor(1) as pool:
-        change = Overtaken(rf, key, then=lambda: pool.submit(lambda: flaky.acquire(key, wait=20).release()).result())
-        assert update(rf, key, change) == 4
-
-
-def test_a_function_can_wait_for_anything_that_another_writer_does_later(rf, flaky, key, update, default_holds):
-    written = threading.Event()
-    change = Overtaken(rf, key, then=lambda: written.wait(LIMIT))
-    with ThreadPoolExecutor(1) as pool:
-        result = pool.submit(update, rf, key, change)
-        eventually(lambda: change.runs == 4)
-        assert flaky.memory.update(key, increment, wait=20) == 4
-        written.set()
-    assert result.result() == 5
-
-
-def test_a_deadlock_that_recurs_ends_the_use_of_turns_and_of_the_lock(rf, key, default_holds, monkeypatch):
-    monkeypatch.setattr(contention, "UNBLOCKING", LIMIT)
-    with ThreadPoolExecutor(1) as pool:
-
-        def once():
-            if change.runs == 4:
-                locked.append(len(leases(rf)))
-                pool.submit(rf.memory.update, key, increment).result(LIMIT)
-
-        locked = []
-        for attempt in range(3):
-            if attempt == 2:
-                monkeypatch.setattr(_turns, "LONGEST_TURN", 10 * LIMIT)
-            rf.memory.update(key, change := Overtaken(rf, key, then=once))
-    assert locked == [1, 1, 0]
-    assert rf.memory.get(key) == 15
-    rf.memory.update(key, Overtaken(rf, key, 30, then=lambda: locked.append(len(leases(rf)))))
-    assert locked[-1] == 1
-
-
-def test_two_runs_that_continue_long_after_their_holds_are_no_deadlock(rf, key, default_holds, monkeypatch):
-    slow_runs = []
-    monkeypatch.setattr("redfence._sync.updating.now", lambda: 100 * len(slow_runs))
-
-    def slow():
-        [lease] = leases(rf)
-        lease._end("max_hold")
-        rf.transport.call("DELETE", lease._tenure.path)
-        slow_runs.append(lease)
-
-    for _ in range(3):
-        rf.memory.update(key, Overtaken(rf, key, then=slow))
-    assert len(slow_runs) == 3
-
-
-def test_one_blocked_run_does_not_lengthen_the_maximum_hold(rf, key, default_holds, monkeypatch):
-    monkeypatch.setattr("redfence._sync.updating.now", partial(next, iter([0, 0, 0]), 20))
-    with mock.patch.object(rf, "lock", wraps=rf.lock) as lock:
-        rf.memory.update(key, Overtaken(rf, key))
-    assert lock.call_args.kwargs["max_hold"] == 2
-
-
-def test_the_maximum_hold_follows_earlier_updates_of_the_key(rf, key, default_holds, monkeypatch):
-    monkeypatch.setattr("redfence._sync.updating.now", partial(next, iter(range(0, 1000, 5))))
-    with mock.patch.object(rf, "lock", wraps=rf.lock) as lock:
-        rf.memory.update(key, Overtaken(rf, key))
-        rf.memory.update(key, increment)
-    assert [call.kwargs["max_hold"] for call in lock.call_args_list] == [20, 20]
-
-
-def test_a_function_can_wait_for_another_client_that_needs_the_lock(rf, flaky, key, update):
-    assert update(rf, key, Overtaken(rf, key, then=lambda: flaky.acquire(key, wait=0).release())) == 4
-
-
-@pytest.mark.parametrize("one_client", [False, True])
-def test_two_functions_can_update_each_others_keys(rf, flaky, key, update, endless_turns, one_client):
-    both_locked = threading.Barrier(2)
+def test_two_functions_can_update_each_others_keys(rf, far, key, update):
+    both_have_priority = threading.Barrier(2)
 
     def work(client, own, other):
         def once():
-            if change.runs == 4:
-                both_locked.wait(LIMIT)
-                client.memory.update(other, increment, wait=LIMIT)
+            if change.runs == 2:
+                both_have_priority.wait(LIMIT)
+                client.memory.update(other, increment)
 
         change = Overtaken(rf, own, then=once)
         update(client, own, change)
 
     keys = [f"{key}/a", f"{key}/b"]
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(work, [rf, rf if one_client else flaky], keys, reversed(keys)))
-    assert [rf.memory.get(name) for name in keys] == [5, 5]
+        list(pool.map(work, [rf, far], keys, reversed(keys)))
+    assert [rf.memory.get(name) for name in keys] == [3, 3]
 
 
-@pytest.mark.parametrize("polls", [False, True])
-def test_a_function_can_wait_for_a_lock_whose_holder_updates_the_key(rf, flaky, key, update, polls):
-    name = f"{key}/lock"
-
-    def take():
-        lease = rf.try_acquire(name) if polls else rf.acquire(name, wait=LIMIT)
-        return lease and lease.release()
-
-    change = Overtaken(rf, key, then=lambda: eventually(take))
-    with ThreadPoolExecutor(1) as pool, flaky.lock(name, ttl=300):
-        result = pool.submit(update, rf, key, change)
-        eventually(lambda: change.runs == 4)
-        assert flaky.memory.update(key, increment, wait=LIMIT) == 4
-    assert result.result() == 5
-
-
-def test_a_function_with_a_short_wait_gives_up_its_turn(rf, key, update, endless_turns):
-    name = f"{key}/lock"
-    change = Overtaken(rf, key, 0, then=lambda: rf.acquire(name, wait=LIMIT).release())
-    with ThreadPoolExecutor(1) as pool, rf.lock(name, ttl=300):
-        result = pool.submit(update, rf, key, change)
-        eventually(lambda: change.runs)
-        assert rf.memory.update(key, increment) == 1
-    assert result.result() == 2
-
-
-def test_a_function_that_need_not_wait_keeps_the_lock(rf, key, update, monkeypatch):
-    monkeypatch.setattr("redfence._deadlocks.DEADLOCK_TIMEOUT", LIMIT)
-
-    def nested():
-        rf.memory.update(f"{key}/other", increment)
-        rf.acquire(f"{key}/lock").release()
-        assert [lease.resource for lease in leases(rf)] == [key]
-
-    assert update(rf, key, Overtaken(rf, key, then=nested)) == 4
-
-
-def test_the_loss_of_the_lock_does_not_discard_a_valid_result(rf, key, update):
-    change = Overtaken(rf, key, then=lambda: lose(*leases(rf)))
-    assert (update(rf, key, change), change.runs) == (4, 4)
-
-
-def test_an_update_locks_again_after_one_attempt_without_its_lost_lock(rf, key, update):
-    locked = []
-
-    def change(count):
-        locked.append(len(leases(rf)))
-        if len(locked) == 4:
-            lose(*leases(rf))
-        if len(locked) < 6:
-            rf.memory.write(key, 0)
-
-    update(rf, key, change)
-    assert locked == [0, 0, 0, 1, 0, 1]
-
-
-def test_a_claim_still_fences_an_update_that_took_the_lock(rf, key, update):
+def test_a_claim_still_fences_an_update_with_priority(rf, key, update):
     tasks = rf.tasks(f"{key}/tasks")
     tasks.add("one")
     claim = tasks.claim("worker", LIMIT)
     with pytest.raises(redfence.ClaimLost):
         update(rf, key, Overtaken(rf, key, then=claim.complete), lease=claim)
-    assert rf.memory.get(key) == 3
+    assert rf.memory.get(key) == 1
 
 
-def test_an_error_of_the_function_is_raised_once_and_frees_the_key(rf, flaky, key, update):
-    change = Overtaken(rf, key, then=lambda: rf.memory.write(f"{key}/other", 0, expected=9))
-    with pytest.raises(redfence.Conflict):
-        update(rf, key, change)
-    assert change.runs == 4
-    assert update(flaky, key, increment, wait=0) == 4
+def test_the_updates_of_a_completion_get_priority(rf, far, key, endless_priority):
+    tasks, keys = rf.tasks(f"{key}/tasks"), [f"{key}/b", f"{key}/a"]
+    tasks.add("one")
+
+    def probe():
+        assert [take_priority(far, name) for name in keys] == [False, False]
+
+    change = Overtaken(rf, keys[0], then=probe)
+    tasks.claim("worker", LIMIT).complete(updates={keys[0]: change, keys[1]: increment})
+    assert [(rf.memory.get(name), take_priority(far, name)) for name in keys] == [(2, True), (1, True)]
+
+
+def test_a_completion_needs_no_result(rf, key):
+    tasks = rf.tasks(key)
+    tasks.add("one")
+    tasks.claim("worker", LIMIT).complete({}, updates={})
+    assert tasks.open_tasks() == 0
+
+
+def test_a_completion_within_a_locked_update_of_its_key_is_rejected(flaky, proxy, key):
+    tasks = flaky.tasks(key)
+    tasks.add("one")
+    claim = tasks.claim("worker", LIMIT)
+    flaky.memory.write(key, 1)
+    # As a server of 0.5.0 answers.
+    proxy.once("/results", refusal(412, "conflict", key=key, reason="reserved"))
+    with pytest.raises(redfence.Rejected, match="would wait for itself"):
+        flaky.memory.update(key, lambda _: claim.complete(updates={key: increment}), lock=True)
+
+
+def test_a_completion_keeps_its_result_behind_a_reservation(rf, flaky, proxy, key):
+    tasks = flaky.tasks(f"{key}/tasks")
+    tasks.add("one")
+    claim, change = tasks.claim("worker", LIMIT), Overtaken(rf, key, 0)
+    for _ in range(3):
+        proxy.once("/results", refusal(412, "conflict", key=key, version=0, reason="reserved"))
+    claim.complete(updates={key: change})
+    assert (rf.memory.get(key), change.runs) == (1, 1)
 
 
 def test_waiting_for_a_reservation_repeats_neither_change_nor_embed(rf, flaky, proxy, key, update):
@@ -425,12 +375,13 @@ def test_waiting_for_a_reservation_repeats_neither_change_nor_embed(rf, flaky, p
     assert (change.runs, embedded) == (1, [1])
 
 
-def test_a_keyed_update_keeps_its_result_behind_a_reservation(rf, key, update):
-    change = Overtaken(rf, key, 0)
+def test_a_keyed_update_keeps_its_result_behind_a_reservation(rf, flaky, proxy, key, update):
+    change, refused = Overtaken(rf, key, 0), threading.Event()
+    proxy.once("PUT", lambda forward: (forward(), refused.set())[0])
     with ThreadPoolExecutor(1) as pool, rf.lock(key, ttl=300) as lease:
         reserve(lease, key)
-        result = pool.submit(update, rf, key, change, idempotency_key="k")
-        eventually(lambda: waiters(rf, key))
+        result = pool.submit(update, flaky, key, change, idempotency_key="k")
+        eventually(refused.is_set)
     assert (result.result(), change.runs) == (1, 1)
 
 
@@ -445,7 +396,7 @@ def test_a_keyed_update_that_may_not_lock_waits_for_a_new_version(rf, flaky, pro
 def test_a_keyed_update_that_may_not_lock_outlasts_its_refusal(flaky, proxy, key, update, monkeypatch):
     clock, forbidden, change = [0], refusal(403, "forbidden"), Overtaken(flaky, key, 0)
     for flavor in ("_async", "_sync"):
-        monkeypatch.setattr(f"redfence.{flavor}.updating.now", lambda: clock[-1])
+        monkeypatch.setattr(f"redfence.{flavor}.value_update.now", lambda: clock[-1])
     proxy.once("PUT", refusal(412, "conflict", version=0, reason="reserved"))
     proxy.once("POST", lambda forward: clock.append(100) or forbidden(forward))
     proxy.once("POST", lambda forward: clock.append(601) or forbidden(forward))

@@ -12,13 +12,12 @@
 
 from __future__ import annotations
 
-from ._async.client import AsyncClient
 from ._async.leases import AsyncLease
 from ._claim import ClaimLost
+from ._clients import AsyncClient, Client
 from ._leader import Leader
 from ._paths import path_name
 from ._start import local, local_async, shared, shared_async
-from ._sync.client import Client
 from ._sync.leases import Lease
 from .errors import (
     AboveReservation,

@@ -119,9 +119,6 @@ class Grant:
     _loss_seen = False
     """For a claim, whether its work has been told of a loss."""
 
-    _optional = False
-    """True for the lock that an update takes unasked. Its end does not end the update."""
-
     _companions: tuple[Tenure, ...] = ()
     """All leases of an open `lock_in_order` block. The loss of one counts for each."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from ._blocks import current_worker
@@ -11,14 +11,15 @@ _held: list[tuple[object, str, object]] = []
 
 
 @contextmanager
-def holding(transport: object, key: str) -> Iterator[None]:
+def holding(transport: object, keys: Iterable[str]) -> Iterator[None]:
     """Surrounds the function of a locked update."""
-    entry = (transport, key, current_worker())
-    _held.append(entry)
+    entries = [(transport, key, current_worker()) for key in keys]
+    _held.extend(entries)
     try:
         yield
     finally:
-        _held.remove(entry)
+        for entry in entries:
+            _held.remove(entry)
 
 
 def is_own(transport: object, key: str) -> bool:

@@ -8,10 +8,9 @@ import warnings
 import weakref
 from pathlib import Path
 
-from ._async.client import AsyncClient
+from ._clients import AsyncClient, Client
 from ._deadline import now
 from ._settings import Nodes, Settings, warn_of_ignored_name
-from ._sync.client import Client
 from .errors import Rejected, SharingWarning, Unsupported
 from .server import Server
 

@@ -1,16 +1,15 @@
-"""The client."""
+"""The methods of the client."""
 
 from __future__ import annotations
 
 import os
 import socket
+from abc import abstractmethod
 from collections.abc import Iterable
 from functools import cached_property
-from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from .._deadline import now
-from .._twins import Twins
 from ..errors import NoQuorum, Rejected
 from ..server import Server
 from .election import AsyncElection
@@ -24,8 +23,8 @@ if TYPE_CHECKING:
     from .._shared import SharedServer
 
 
-class AsyncClient(Twins):
-    """Locks and shared memory of one `redfence serve`."""
+class AsyncBaseClient:
+    """One form of the client. `_clients` ties it to the other."""
 
     def __init__(
         self,
@@ -56,6 +55,16 @@ class AsyncClient(Twins):
     @name.setter
     def name(self, name: str) -> None:
         self._name = name
+
+    @property
+    @abstractmethod
+    def blocking(self) -> Any:
+        """This client with blocking methods."""
+
+    @property
+    @abstractmethod
+    def asynchronous(self) -> Any:
+        """This client with async methods, for any event loop."""
 
     @property
     def url(self) -> str:
@@ -226,11 +235,3 @@ class AsyncClient(Twins):
         await self.transport.aclose()
         if self._server is not None:
             self._server.stop()
-
-    async def __aenter__(self) -> AsyncClient:
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self.aclose()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, TypeVar
 
 from .._deadline import now
 from .._decorator import F, locking
@@ -13,15 +13,11 @@ from .._exchange import TIMEOUT
 from .._leader import Leader
 from .._tenure import VOLUNTARY
 from ..errors import LeaseLost, RedfenceError, _is_transient
+from .client_like import AsyncClientLike
 from .leases import AsyncLease, AsyncLock, _Granted
 from .settled import settled
 from .transport import path
 from .waiting import sleep
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from .client import AsyncClient
 
 T = TypeVar("T")
 
@@ -48,7 +44,7 @@ class AsyncCampaign(AsyncLock):
 class AsyncElection:
     """At most one candidate leads at a time. A term is a lease with a fencing token."""
 
-    def __init__(self, client: AsyncClient, name: str, ttl: float) -> None:
+    def __init__(self, client: AsyncClientLike, name: str, ttl: float) -> None:
         self._client = client
         self._name = name
         self._ttl = ttl

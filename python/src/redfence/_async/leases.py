@@ -8,24 +8,20 @@ from asyncio import CancelledError
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._blocks import OpenBlocks, Site
 from .._deadline import now
-from .._deadlocks import releasing_if_blocked
 from .._decorator import F, locking
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._nesting import Nesting
 from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
-from .contention import make_way
+from .client_like import AsyncClientLike
 from .min_hold import AsyncMinHold
 from .queues import turn
-from .waiting import BLOCKING, AsyncBlock, AsyncWaitable, sleep
-
-if TYPE_CHECKING:
-    from .client import AsyncClient
+from .waiting import AsyncBlock, AsyncWaitable, sleep
 
 # How long a release waits for a server that is restarting.
 RELEASE_FOR = 5.0
@@ -40,7 +36,7 @@ MAX_BATCH = 100
 class AsyncLease(AsyncWaitable):
     """A lock that is held, and extended in the background until it is released."""
 
-    def __init__(self, client: AsyncClient, resource: str, sent: float, answer: dict[str, Any]) -> None:
+    def __init__(self, client: AsyncClientLike, resource: str, sent: float, answer: dict[str, Any]) -> None:
         super().__init__(client.transport.heartbeats.get(), resource, sent, answer)
         self._client = client
 
@@ -111,7 +107,7 @@ class AsyncLease(AsyncWaitable):
 class AsyncScope(ABC):
     """Holds a lease for the duration of each `async with` block."""
 
-    def __init__(self, client: AsyncClient, resource: str) -> None:
+    def __init__(self, client: AsyncClientLike, resource: str) -> None:
         self._client = client
         self._resource = resource
         self._blocks: OpenBlocks[tuple[AsyncLease, AsyncBlock]] = OpenBlocks()
@@ -162,7 +158,7 @@ class AsyncScope(ABC):
 class AsyncLock(AsyncScope):
     """A lock for an `async with` block, or for each call of a function that it decorates."""
 
-    def __init__(self, client: AsyncClient, resource: str, *, renew: bool = True, **terms: Any) -> None:
+    def __init__(self, client: AsyncClientLike, resource: str, *, renew: bool = True, **terms: Any) -> None:
         super().__init__(client, resource)
         self._renew = renew
         self._terms = terms
@@ -201,18 +197,21 @@ class AsyncLock(AsyncScope):
 
 
 async def _acquired(
-    client: AsyncClient, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool, hold: AsyncMinHold
+    client: AsyncClientLike,
+    wanted: Wanted,
+    names: list[Nesting],
+    terms: dict[str, Any],
+    renew: bool,
+    hold: AsyncMinHold,
 ) -> list[AsyncLease]:
     """One lease for each of `names`. If the caller is interrupted, it has none."""
     leases: list[AsyncLease] = []
     answer = None
-    for name in names:
-        await make_way(name.resource)
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
     for name in names if wait != 0 else ():
         name.warn()
     try:
-        with releasing_if_blocked(wait, BLOCKING), hold.acquiring():
+        with hold.acquiring():
             async with turn(client.transport.endpoint, names[0].resource, wait):
                 sent, answer = await request(client.transport, wanted, names)
                 grants = answer.json()
@@ -269,7 +268,7 @@ class AsyncReadWriteLock(AsyncLock):
 class AsyncHandover(AsyncScope):
     """A lease that its previous holder detached."""
 
-    def __init__(self, client: AsyncClient, ticket: str) -> None:
+    def __init__(self, client: AsyncClientLike, ticket: str) -> None:
         resource, self._grant = read_ticket(ticket)
         super().__init__(client, resource)
 
@@ -286,7 +285,7 @@ class AsyncHandover(AsyncScope):
 class _Granted(AsyncScope):
     """The block of a lease that is already held."""
 
-    def __init__(self, client: AsyncClient, lease: AsyncLease) -> None:
+    def __init__(self, client: AsyncClientLike, lease: AsyncLease) -> None:
         super().__init__(client, lease.resource)
         self._lease = lease
 
@@ -297,7 +296,7 @@ class _Granted(AsyncScope):
 class AsyncLocks:
     """Several locks for an `async with` block: all of them, or none."""
 
-    def __init__(self, client: AsyncClient, resources: Iterable[str], **terms: Any) -> None:
+    def __init__(self, client: AsyncClientLike, resources: Iterable[str], **terms: Any) -> None:
         if isinstance(resources, str):
             advice = f"lock_in_order({resources!r}) locks each character; to lock that name, pass [{resources!r}]"
             warnings.warn(advice, RuntimeWarning, stacklevel=3)
@@ -321,7 +320,7 @@ class AsyncLocks:
                     leases[lease.resource] = await held.enter_async_context(_Granted(self._client, lease))
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
-                    lock = self._client.lock(resource, wait=left, **terms)
+                    lock = AsyncLock(self._client, resource, wait=left, max_hold=None, **terms)
                     with hold.acquiring():
                         leases[resource] = await held.enter_async_context(lock)
                     for lease in leases.values():

@@ -4,18 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from .._deadline import now
 from .._grant import milliseconds
+from .._heartbeats import Heartbeats
+from .._tenure import Tenure
 from ..errors import RedfenceError, Rejected, Unsupported
-
-if TYPE_CHECKING:
-    from .leases import AsyncLease
 
 # The server and the client each deduct 1% and a few milliseconds from a TTL for clock drift.
 DRIFT_FACTOR = 1.03
 DRIFT_SECONDS = 0.05
+
+
+class AsyncLeaseLike(Protocol):
+    """See the lease for these members."""
+
+    backend_id: str
+    _heartbeats: Heartbeats
+    _tenure: Tenure
+
+    @property
+    def remaining(self) -> float: ...
+
+    async def extend(self) -> float: ...
+
+    async def release(self) -> str: ...
 
 
 class AsyncMinHold:
@@ -42,7 +56,7 @@ class AsyncMinHold:
             needs = f"min_hold={self._seconds} needs a TTL of {self.ttl:.1f} s"
             raise Unsupported(f"{needs}; raise the server's --max-ttl ({error})", error.problem) from None
 
-    async def store(self, leases: Collection[AsyncLease]) -> None:
+    async def store(self, leases: Collection[AsyncLeaseLike]) -> None:
         """Starts the hold of new leases, or releases them all and raises."""
         if not self._seconds:
             return
@@ -59,7 +73,7 @@ class AsyncMinHold:
             lease._tenure.keep(end, self._renewal_ms)
             lease._heartbeats.watch(lease._tenure)
 
-    async def _extend_until(self, lease: AsyncLease, end: float) -> None:
+    async def _extend_until(self, lease: AsyncLeaseLike, end: float) -> None:
         if lease.backend_id == "zookeeper":
             raise Unsupported("ZooKeeper cannot store min_hold, because its locks end with the server's session")
         deadline = lease._tenure.deadline

@@ -18,6 +18,7 @@ from .._fencing import Leases, under
 from .._fork import this_process
 from .._grant import milliseconds
 from .._losses import combined
+from .._read_versions import changed
 from .._tenure import VOLUNTARY
 from ..errors import (
     AboveReservation,
@@ -35,8 +36,9 @@ from ..errors import (
 )
 from .entering import enterable
 from .long_polls import AsyncLongPoll
-from .results import AsyncResults, Reader
-from .transport import AsyncTransport, path
+from .results import AsyncResultsUpdate, Result, given_results
+from .transport import AsyncTransport, TurnHeaders, path
+from .values import AsyncValues
 from .waiting import AsyncBlock, AsyncWaitable
 
 
@@ -178,7 +180,7 @@ class AsyncTasks:
     Repeating a call with its `idempotency_key` within 10 minutes returns the first result.
     """
 
-    def __init__(self, transport: AsyncTransport, name: str, memory: Reader | None = None) -> None:
+    def __init__(self, transport: AsyncTransport, name: str, memory: AsyncValues[Any] | None = None) -> None:
         self.transport = transport
         self.name = name
         self._memory = memory
@@ -331,7 +333,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._tried_to_decide = False
         self._completed_by_block = False
         # By idempotency key, the computed results of the calls that ended as `Unknown`.
-        self._in_doubt: dict[str | None, list[dict[str, Any]]] = {}
+        self._in_doubt: dict[str | None, list[Result]] = {}
 
     async def complete(
         self,
@@ -345,7 +347,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
 
         The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
         values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
-        are called again after a conflict, and `Conflict` is raised after a minute. With `updates`, `idempotency_key`
+        take turns with other updates, and are called again after a conflict. With `updates`, `idempotency_key`
         must be that of an `Unknown` which this claim has raised.
 
         If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
@@ -358,26 +360,44 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._tried_to_decide = True
         if updates and idempotency_key is not None and idempotency_key not in self._in_doubt:
             raise Rejected("updates cannot be combined with a new idempotency_key, because a repetition would differ")
-        pending = AsyncResults(self._tasks._memory, results, updates, lease)
-        while True:
-            is_repetition = updates and idempotency_key is not None
-            computed = self._in_doubt[idempotency_key] if is_repetition else await pending.compute()
-            try:
-                return await self._finish("results", idempotency_key, lease, results=computed)
-            except Unknown as doubt:
-                self._in_doubt[doubt.idempotency_key] = computed
+        for name, mapping in (("results", results), ("updates", updates)):
+            if mapping is not None and not isinstance(mapping, Mapping):
+                raise TypeError(f"{name} must be a dict by memory key, not {type(mapping).__name__}")
+        given = given_results(results or {}, lease)
+        if not updates:
+            return await self._send_results(given, idempotency_key, lease, None)
+        if self._tasks._memory is None:
+            raise Rejected("updates need a queue from client.tasks()")
+        if idempotency_key is not None:
+            with suppress(Conflict):
+                return await self._send_results(self._in_doubt[idempotency_key], idempotency_key, lease, None)
+        await AsyncResultsUpdate(
+            self._tasks._memory,
+            updates,
+            lease,
+            lambda computed, in_turn: self._send_results(given + computed, None, lease, in_turn),
+        ).run()
+
+    async def _send_results(
+        self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
+    ) -> None:
+        try:
+            await self._finish("results", key, lease, in_turn, results=results)
+        except Unknown as doubt:
+            self._in_doubt[doubt.idempotency_key] = results
+            raise
+        except Conflict as conflict:
+            for result in results:
+                # This value cannot be computed again.
+                if "read_version" in result and result["key"] == conflict.problem.get("key"):
+                    raise changed(result["key"], conflict) from None
+            raise
+        except Rejected as error:
+            if "do not support the header redfence-lease" in str(error):
+                raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None
+            if error.problem.get("code") != "no_such_call":
                 raise
-            except Conflict as conflict:
-                if not await pending.may_retry(conflict):
-                    raise
-                if updates:
-                    idempotency_key = None
-            except Rejected as error:
-                if "do not support the header redfence-lease" in str(error):
-                    raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None
-                if error.problem.get("code") != "no_such_call":
-                    raise
-                raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
+            raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
 
     async def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
@@ -444,12 +464,14 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         if key is None:
             self._extended(sent, ms, revive=self._block is None)
 
-    async def _finish(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
+    async def _finish(
+        self, what: str, key: str | None, lease: Leases | None = None, in_turn: TurnHeaders | None = None, **more: Any
+    ) -> None:
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
             try:
-                await self._say(what, key, lease, **more)
+                await self._say(what, key, lease, in_turn, **more)
             except (Rejected, Conflict, LeaseLost) as refusal:
                 if not isinstance(refusal, StaleClaim):
                     self._decided = was_decided
@@ -457,7 +479,9 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             self._tenure.reason = "released"
             self._end("released")
 
-    async def _say(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
+    async def _say(
+        self, what: str, key: str | None, lease: Leases | None = None, in_turn: TurnHeaders | None = None, **more: Any
+    ) -> None:
         body = {"task": self.task, "number": self.number, **more}
         try:
             with under(lease, writing=True) as headers:
@@ -466,6 +490,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
                     path("tasks", self._tasks.name, what),
                     json=body,
                     headers=headers,
+                    in_turn=in_turn,
                     mutation=_outcomes.recipe(key),
                     leases=lease,
                 )

@@ -2,71 +2,55 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
 
-from .._deadline import now
 from .._entries import encoded
 from .._fencing import Leases, read_versions
-from .._read_versions import changed
-from ..errors import Conflict, Rejected, to_blob
+from ..errors import to_blob
 from .settled import settled
-from .waiting import sleep
+from .transport import TurnHeaders
+from .updating import AsyncUpdate
+from .values import AsyncItem, AsyncValues
 
-# How long updates are computed again after conflicts.
-RETRY_FOR = 60.0
-
-
-class Reader(Protocol):
-    """The part of `client.memory` that updates need."""
-
-    async def read(self, key: str, *, lease: Leases | None = None) -> Any: ...
+Result = dict[str, Any]
 
 
-class AsyncResults:
-    """The arguments of one call of `complete`."""
+class AsyncResultsUpdate(AsyncUpdate[Any]):
+    """The `updates` of one call of `complete`. `send` completes the task with their results."""
 
     def __init__(
         self,
-        memory: Reader | None,
-        values: Mapping[str, Any] | None,
-        updates: Mapping[str, Callable[[Any], Any]] | None,
+        values: AsyncValues[Any],
+        updates: Mapping[str, Callable[[Any], Any]],
         lease: Leases | None,
+        send: Callable[[list[Result], TurnHeaders | None], Awaitable[None]],
     ) -> None:
-        for name, given in (("results", values), ("updates", updates)):
-            if given is not None and not isinstance(given, Mapping):
-                raise TypeError(f"{name} must be a dict by memory key, not {type(given).__name__}")
-        self._memory = memory
-        self._lease = lease
-        self._values = [_result(key, value) for key, value in (values or {}).items()]
-        seen = read_versions(lease)
-        for result in self._values:
-            if (version := seen.required(result["key"])) is not None:
-                result["read_version"] = version
-        self._updates = updates or {}
-        self._until, self._pause = now() + RETRY_FOR, 0.005
+        super().__init__(values, updates, None, lease)
+        self._updates = updates
+        self._send = send
+        self._results: list[Result] = []
 
-    async def compute(self) -> list[dict[str, Any]]:
-        """The field `results` of a request."""
-        results = list(self._values)
+    async def compute(self, items: Mapping[str, AsyncItem[Any]]) -> None:
+        self._results = []
         for key, change in self._updates.items():
-            if self._memory is None:
-                raise Rejected("updates need a queue from client.tasks()")
-            item = await self._memory.read(key, lease=self._lease)
-            value = await settled(change(item.value))
-            results.append({**_result(key, value), "expected_version": item.version})
-        return results
+            value = await settled(change(items[key].value))
+            self._results.append({**_result(key, value), "expected_version": items[key].version})
 
-    async def may_retry(self, conflict: Conflict) -> bool:
-        """Backs off after a conflict. Raises `Fenced` if it concerns a value, which cannot be computed again."""
-        for result in self._values:
-            if "read_version" in result and result["key"] == conflict.problem.get("key"):
-                raise changed(result["key"], conflict) from None
-        self._pause = min(2 * self._pause, 0.5)
-        await sleep(random.uniform(0, self._pause))
-        return now() < self._until
+    async def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+        await self._send(self._results, in_turn)
+        return True
 
 
-def _result(key: str, value: Any) -> dict[str, Any]:
+def given_results(values: Mapping[str, Any], lease: Leases | None) -> list[Result]:
+    """The results that the caller has computed itself."""
+    results = [_result(key, value) for key, value in values.items()]
+    seen = read_versions(lease)
+    for result in results:
+        if (version := seen.required(result["key"])) is not None:
+            result["read_version"] = version
+    return results
+
+
+def _result(key: str, value: Any) -> Result:
     return {"key": key, "value": to_blob(bytes(value) if isinstance(value, (bytes, bytearray)) else encoded(value))}

@@ -14,27 +14,7 @@ from .._polling import ready
 from .._tenure import VOLUNTARY
 from .._threads import in_own_thread
 
-__all__ = ["BLOCKING", "AsyncBlock", "AsyncSignal", "AsyncWaitable", "complete", "sleep"]
-
-# Whether a wait stops everything else on its thread.
-BLOCKING = False
-
-
-class AsyncSignal:
-    """Wakes one task, from any thread."""
-
-    def __init__(self) -> None:
-        self._event = asyncio.Event()
-        self.set = _on_this_loop(self._event.set)
-
-    async def wait(self, timeout: float) -> None:
-        """Returns after `set` or the timeout."""
-        timer = asyncio.get_running_loop().call_later(timeout, self._event.set)
-        try:
-            await self._event.wait()
-        finally:
-            timer.cancel()
-            self._event.clear()
+__all__ = ["AsyncBlock", "AsyncWaitable", "complete", "sleep"]
 
 
 async def complete(exchange: Exchange) -> None:

@@ -1,4 +1,4 @@
-"""The client."""
+"""The methods of the client."""
 
 # Written by make_sync.py from _async: change that.
 
@@ -6,13 +6,12 @@ from __future__ import annotations
 
 import os
 import socket
+from abc import abstractmethod
 from collections.abc import Iterable
 from functools import cached_property
-from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from .._deadline import now
-from .._twins import Twins
 from ..errors import NoQuorum, Rejected
 from ..server import Server
 from .election import Election
@@ -26,8 +25,8 @@ if TYPE_CHECKING:
     from .._shared import SharedServer
 
 
-class Client(Twins):
-    """Locks and shared memory of one `redfence serve`."""
+class BaseClient:
+    """One form of the client. `_clients` ties it to the other."""
 
     def __init__(
         self,
@@ -58,6 +57,16 @@ class Client(Twins):
     @name.setter
     def name(self, name: str) -> None:
         self._name = name
+
+    @property
+    @abstractmethod
+    def blocking(self) -> Any:
+        """This client with blocking methods."""
+
+    @property
+    @abstractmethod
+    def asynchronous(self) -> Any:
+        """This client with async methods, for any event loop."""
 
     @property
     def url(self) -> str:
@@ -228,11 +237,3 @@ class Client(Twins):
         self.transport.close()
         if self._server is not None:
             self._server.stop()
-
-    def __enter__(self) -> Client:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()

@@ -6,8 +6,8 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
 from .._deadline import now
 from .._decorator import F, locking
@@ -15,14 +15,10 @@ from .._exchange import TIMEOUT
 from .._leader import Leader
 from .._tenure import VOLUNTARY
 from ..errors import LeaseLost, RedfenceError, _is_transient
+from .client_like import ClientLike
 from .leases import Lease, Lock, _Granted
 from .transport import path
 from .waiting import sleep
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from .client import Client
 
 T = TypeVar("T")
 
@@ -49,7 +45,7 @@ class Campaign(Lock):
 class Election:
     """At most one candidate leads at a time. A term is a lease with a fencing token."""
 
-    def __init__(self, client: Client, name: str, ttl: float) -> None:
+    def __init__(self, client: ClientLike, name: str, ttl: float) -> None:
         self._client = client
         self._name = name
         self._ttl = ttl

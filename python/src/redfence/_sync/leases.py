@@ -10,24 +10,20 @@ from asyncio import CancelledError
 from collections.abc import Iterable
 from contextlib import ExitStack
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._blocks import OpenBlocks, Site
 from .._deadline import now
-from .._deadlocks import releasing_if_blocked
 from .._decorator import F, locking
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._nesting import Nesting
 from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
-from .contention import make_way
+from .client_like import ClientLike
 from .min_hold import MinHold
 from .queues import turn
-from .waiting import BLOCKING, Block, Waitable, sleep
-
-if TYPE_CHECKING:
-    from .client import Client
+from .waiting import Block, Waitable, sleep
 
 # How long a release waits for a server that is restarting.
 RELEASE_FOR = 5.0
@@ -42,7 +38,7 @@ MAX_BATCH = 100
 class Lease(Waitable):
     """A lock that is held, and extended in the background until it is released."""
 
-    def __init__(self, client: Client, resource: str, sent: float, answer: dict[str, Any]) -> None:
+    def __init__(self, client: ClientLike, resource: str, sent: float, answer: dict[str, Any]) -> None:
         super().__init__(client.transport.heartbeats.get(), resource, sent, answer)
         self._client = client
 
@@ -113,7 +109,7 @@ class Lease(Waitable):
 class Scope(ABC):
     """Holds a lease for the duration of each `with` block."""
 
-    def __init__(self, client: Client, resource: str) -> None:
+    def __init__(self, client: ClientLike, resource: str) -> None:
         self._client = client
         self._resource = resource
         self._blocks: OpenBlocks[tuple[Lease, Block]] = OpenBlocks()
@@ -164,7 +160,7 @@ class Scope(ABC):
 class Lock(Scope):
     """A lock for a `with` block, or for each call of a function that it decorates."""
 
-    def __init__(self, client: Client, resource: str, *, renew: bool = True, **terms: Any) -> None:
+    def __init__(self, client: ClientLike, resource: str, *, renew: bool = True, **terms: Any) -> None:
         super().__init__(client, resource)
         self._renew = renew
         self._terms = terms
@@ -203,18 +199,21 @@ class Lock(Scope):
 
 
 def _acquired(
-    client: Client, wanted: Wanted, names: list[Nesting], terms: dict[str, Any], renew: bool, hold: MinHold
+    client: ClientLike,
+    wanted: Wanted,
+    names: list[Nesting],
+    terms: dict[str, Any],
+    renew: bool,
+    hold: MinHold,
 ) -> list[Lease]:
     """One lease for each of `names`. If the caller is interrupted, it has none."""
     leases: list[Lease] = []
     answer = None
-    for name in names:
-        make_way(name.resource)
     wait = 0 if any(name.is_deadlock() for name in names) else terms["wait"]
     for name in names if wait != 0 else ():
         name.warn()
     try:
-        with releasing_if_blocked(wait, BLOCKING), hold.acquiring():
+        with hold.acquiring():
             with turn(client.transport.endpoint, names[0].resource, wait):
                 sent, answer = request(client.transport, wanted, names)
                 grants = answer.json()
@@ -271,7 +270,7 @@ class ReadWriteLock(Lock):
 class Handover(Scope):
     """A lease that its previous holder detached."""
 
-    def __init__(self, client: Client, ticket: str) -> None:
+    def __init__(self, client: ClientLike, ticket: str) -> None:
         resource, self._grant = read_ticket(ticket)
         super().__init__(client, resource)
 
@@ -288,7 +287,7 @@ class Handover(Scope):
 class _Granted(Scope):
     """The block of a lease that is already held."""
 
-    def __init__(self, client: Client, lease: Lease) -> None:
+    def __init__(self, client: ClientLike, lease: Lease) -> None:
         super().__init__(client, lease.resource)
         self._lease = lease
 
@@ -299,7 +298,7 @@ class _Granted(Scope):
 class Locks:
     """Several locks for a `with` block: all of them, or none."""
 
-    def __init__(self, client: Client, resources: Iterable[str], **terms: Any) -> None:
+    def __init__(self, client: ClientLike, resources: Iterable[str], **terms: Any) -> None:
         if isinstance(resources, str):
             advice = f"lock_in_order({resources!r}) locks each character; to lock that name, pass [{resources!r}]"
             warnings.warn(advice, RuntimeWarning, stacklevel=3)
@@ -323,7 +322,7 @@ class Locks:
                     leases[lease.resource] = held.enter_context(_Granted(self._client, lease))
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
-                    lock = self._client.lock(resource, wait=left, **terms)
+                    lock = Lock(self._client, resource, wait=left, max_hold=None, **terms)
                     with hold.acquiring():
                         leases[resource] = held.enter_context(lock)
                     for lease in leases.values():

@@ -6,60 +6,25 @@ from __future__ import annotations
 
 import json
 import logging
-import math
 from collections.abc import Iterator, Callable, Mapping
-from dataclasses import dataclass, field
-from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
-from .. import _outcomes
-from .._deadlocks import releasing_if_blocked
-from .._entries import Embedding, Vector, attributes, encoded, vector
-from .._fencing import Leases, has_lock, lock_name, read_versions, under
+from .._entries import Embedding, Vector, encoded, vector
+from .._fencing import Leases, has_lock, under
 from .._patience import DefaultWait
-from .._read_versions import changed
-from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
-from .contention import make_way
-from .transport import Transport, path
-from .updating import Update
-from .waiting import BLOCKING
-
-if TYPE_CHECKING:
-    from .client import Client
+from ..errors import NotJSON, Rejected, from_blob
+from .client_like import ClientLike
+from .transport import path
+from .value_update import ValueUpdate
+from .values import Item, Values
 
 T = TypeVar("T")
-
-# The server waits no longer than this for a reserved key.
-_SERVER_WAIT = 5.0
 
 log = logging.getLogger("redfence")
 
 
-@dataclass(frozen=True)
-class Item(Generic[T]):
-    """A value, and how often its key has been written."""
-
-    key: str
-    value: T | None
-    """`None` if there is no value."""
-    version: int
-    """What to expect when writing; 0 if there never was a value."""
-    score: float | None = field(default=None, compare=False)
-    """The cosine similarity to the vector of a query."""
-    exists: bool = field(default=True, compare=False, repr=False)
-    """Distinguishes a stored `None` from a missing value."""
-
-
-class Memory(Generic[T]):
+class Memory(Values[T]):
     """Values by key. `client.memory` holds JSON values, `client.memory.raw` the same ones as bytes."""
-
-    def __init__(
-        self, client: Client, load: Callable[[bytes], T], dump: Callable[[T], bytes]
-    ) -> None:
-        self._client = client
-        self._transport: Transport = client.transport
-        self._load = load
-        self._dump = dump
 
     @property
     def raw(self) -> Memory[bytes]:
@@ -80,38 +45,6 @@ class Memory(Generic[T]):
         """
         with under(lease) as headers:
             return self._read(key, headers, lease, refresh_ttl)
-
-    def _read(
-        self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
-    ) -> Item[T]:
-        target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
-        seen = read_versions(leases if "redfence-lease" in headers else None)
-        try:
-            answer = self._transport.call_again(
-                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.note_unanswered, key)
-            )
-        except Rejected as error:
-            if error.problem.get("code") != "missing":
-                raise
-            version = int(error.problem["version"])
-            seen.note_read(key, version)
-            return Item(key, None, version, exists=False)
-        if refresh_ttl:
-            entry = answer.json()
-            content = from_blob(entry["value"])
-            version = entry["version"]
-        else:
-            content = answer.content
-            version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
-        seen.note_read(key, version)
-        return Item(key, self._decode(key, content), version)
-
-    def _decode(self, key: str, content: bytes) -> T:
-        try:
-            return self._load(content)
-        except (json.JSONDecodeError, UnicodeDecodeError) as error:
-            message = f"the value of {key!r} is not JSON; read it through memory.raw"
-            raise NotJSON(message, content.decode(errors="replace"), getattr(error, "pos", 0)) from error
 
     def write(
         self,
@@ -138,55 +71,11 @@ class Memory(Generic[T]):
         target, body = self._request(key, value, embedding, ttl)
         return self._change("PUT", key, target, expected, lease, idempotency_key, **body)
 
-    def _request(
-        self, key: str, value: T, embedding: Embedding | None, ttl: float | None
-    ) -> tuple[str, dict[str, Any]]:
-        content = self._dump(value)
-        if more := attributes(embedding, ttl):
-            return path("entries", key), {"json": {"value": to_blob(content), **more}}
-        return path("memory", key), {"content": content}
-
     def remove(
         self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None
     ) -> int:
         """Removes a value, under the same conditions. The version goes on counting."""
         return self._change("DELETE", key, path("memory", key), expected, lease, idempotency_key)
-
-    def _change(
-        self,
-        method: str,
-        key: str,
-        target: str,
-        expected: int | None,
-        lease: Leases | None,
-        idempotency_key: str | None,
-        wait: float = math.inf,
-        **body: Any,
-    ) -> int:
-        mutation = _outcomes.write(idempotency_key, expected)
-        seen = read_versions(lease)
-        read_version = seen.required(key) if expected is None else None
-        yields = expected is not None and not has_lock(lease)
-        if yields:
-            make_way(lock_name(key))
-        with under(lease, writing=True) as headers, releasing_if_blocked(wait if yields else 0, BLOCKING):
-            if wait < _SERVER_WAIT:
-                headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
-            if expected is not None:
-                headers["if-match"] = f'"{expected}"'
-            if read_version is not None:
-                headers["redfence-read-version"] = str(read_version)
-            try:
-                answer = self._transport.call_again(
-                    method, target, mutation=mutation, leases=lease, headers=headers, **body
-                )
-            except Conflict as conflict:
-                if read_version is None:
-                    raise
-                raise changed(key, conflict) from None
-        version = int(answer.json()["version"])
-        seen.note_write(key, version)
-        return version
 
     def update(
         self,
@@ -207,17 +96,17 @@ class Memory(Generic[T]):
         pass its `lease`. `embed` computes the embedding of the new value; without it or `ttl`, the current one is kept.
         With a claim as `lease`, the update is refused once the claim has ended, and `lock` still takes the lock.
 
-        Without `lock`, a client's updates of a key take turns. After three conflicts an update takes the lock if it
-        can, and otherwise backs off. It waits for a locked update without a limit, unless you pass `wait`: it then
-        raises `Busy` after that many seconds.
+        Without `lock`, the updates of a key take turns, and one that has met a conflict gets priority. It waits
+        without a limit, unless you pass `wait`. After that many seconds it goes ahead of other such updates, and
+        raises `Busy` if a locked update is in its way.
 
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
         `idempotency_key` makes the call safe to repeat for 10 minutes, from any process. If a write of `key` has used
         it, `change` is not applied again, and the result is the current value, which later writes may have changed or
-        removed. Such a call takes the lock if a holder keeps it waiting.
+        removed.
         """
-        return Update(self, key, change, wait, lease, embed, ttl, idempotency_key).run(lock)
+        return ValueUpdate(self, key, change, wait, lease, embed, ttl, idempotency_key).apply(lock)
 
     # The default still equals 60, but can be told from an explicit `wait=60`.
     cast(Any, update).__kwdefaults__["wait"] = DefaultWait(60)
@@ -240,8 +129,8 @@ class Memory(Generic[T]):
             there = self.read(key, lease=lease)
             if there.exists:
                 return cast(T, there.value)
-        filling = Update(self, key, lambda _: fill(), wait, lease, embed, ttl, only_if_missing=True)
-        return filling.run(lock=True)
+        filling = ValueUpdate(self, key, lambda _: fill(), wait, lease, embed, ttl, only_if_missing=True)
+        return filling.apply(lock=True)
 
     def query(
         self,
@@ -323,6 +212,6 @@ class Memory(Generic[T]):
             params["after"] = found["next"]
 
 
-def json_memory(client: Client) -> Memory[Any]:
+def json_memory(client: ClientLike) -> Memory[Any]:
     """Values as JSON."""
     return Memory(client, json.loads, encoded)

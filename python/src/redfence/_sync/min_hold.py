@@ -6,18 +6,32 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from .._deadline import now
 from .._grant import milliseconds
+from .._heartbeats import Heartbeats
+from .._tenure import Tenure
 from ..errors import RedfenceError, Rejected, Unsupported
-
-if TYPE_CHECKING:
-    from .leases import Lease
 
 # The server and the client each deduct 1% and a few milliseconds from a TTL for clock drift.
 DRIFT_FACTOR = 1.03
 DRIFT_SECONDS = 0.05
+
+
+class LeaseLike(Protocol):
+    """See the lease for these members."""
+
+    backend_id: str
+    _heartbeats: Heartbeats
+    _tenure: Tenure
+
+    @property
+    def remaining(self) -> float: ...
+
+    def extend(self) -> float: ...
+
+    def release(self) -> str: ...
 
 
 class MinHold:
@@ -44,7 +58,7 @@ class MinHold:
             needs = f"min_hold={self._seconds} needs a TTL of {self.ttl:.1f} s"
             raise Unsupported(f"{needs}; raise the server's --max-ttl ({error})", error.problem) from None
 
-    def store(self, leases: Collection[Lease]) -> None:
+    def store(self, leases: Collection[LeaseLike]) -> None:
         """Starts the hold of new leases, or releases them all and raises."""
         if not self._seconds:
             return
@@ -61,7 +75,7 @@ class MinHold:
             lease._tenure.keep(end, self._renewal_ms)
             lease._heartbeats.watch(lease._tenure)
 
-    def _extend_until(self, lease: Lease, end: float) -> None:
+    def _extend_until(self, lease: LeaseLike, end: float) -> None:
         if lease.backend_id == "zookeeper":
             raise Unsupported("ZooKeeper cannot store min_hold, because its locks end with the server's session")
         deadline = lease._tenure.deadline

@@ -20,6 +20,7 @@ from .._fencing import Leases, under
 from .._fork import this_process
 from .._grant import milliseconds
 from .._losses import combined
+from .._read_versions import changed
 from .._tenure import VOLUNTARY
 from ..errors import (
     AboveReservation,
@@ -36,8 +37,9 @@ from ..errors import (
     to_blob,
 )
 from .long_polls import LongPoll
-from .results import Results, Reader
-from .transport import Transport, path
+from .results import ResultsUpdate, Result, given_results
+from .transport import Transport, TurnHeaders, path
+from .values import Values
 from .waiting import Block, Waitable
 
 
@@ -178,7 +180,7 @@ class Tasks:
     Repeating a call with its `idempotency_key` within 10 minutes returns the first result.
     """
 
-    def __init__(self, transport: Transport, name: str, memory: Reader | None = None) -> None:
+    def __init__(self, transport: Transport, name: str, memory: Values[Any] | None = None) -> None:
         self.transport = transport
         self.name = name
         self._memory = memory
@@ -328,7 +330,7 @@ class Claim(ClaimGrant, Waitable):
         self._tried_to_decide = False
         self._completed_by_block = False
         # By idempotency key, the computed results of the calls that ended as `Unknown`.
-        self._in_doubt: dict[str | None, list[dict[str, Any]]] = {}
+        self._in_doubt: dict[str | None, list[Result]] = {}
 
     def complete(
         self,
@@ -342,7 +344,7 @@ class Claim(ClaimGrant, Waitable):
 
         The same transaction writes `results` to shared memory, by key; `bytes` are stored as they are, and other
         values as JSON. `updates` has a function for each key that other tasks write too, as in `memory.update`. They
-        are called again after a conflict, and `Conflict` is raised after a minute. With `updates`, `idempotency_key`
+        take turns with other updates, and are called again after a conflict. With `updates`, `idempotency_key`
         must be that of an `Unknown` which this claim has raised.
 
         If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
@@ -355,26 +357,44 @@ class Claim(ClaimGrant, Waitable):
         self._tried_to_decide = True
         if updates and idempotency_key is not None and idempotency_key not in self._in_doubt:
             raise Rejected("updates cannot be combined with a new idempotency_key, because a repetition would differ")
-        pending = Results(self._tasks._memory, results, updates, lease)
-        while True:
-            is_repetition = updates and idempotency_key is not None
-            computed = self._in_doubt[idempotency_key] if is_repetition else pending.compute()
-            try:
-                return self._finish("results", idempotency_key, lease, results=computed)
-            except Unknown as doubt:
-                self._in_doubt[doubt.idempotency_key] = computed
+        for name, mapping in (("results", results), ("updates", updates)):
+            if mapping is not None and not isinstance(mapping, Mapping):
+                raise TypeError(f"{name} must be a dict by memory key, not {type(mapping).__name__}")
+        given = given_results(results or {}, lease)
+        if not updates:
+            return self._send_results(given, idempotency_key, lease, None)
+        if self._tasks._memory is None:
+            raise Rejected("updates need a queue from client.tasks()")
+        if idempotency_key is not None:
+            with suppress(Conflict):
+                return self._send_results(self._in_doubt[idempotency_key], idempotency_key, lease, None)
+        ResultsUpdate(
+            self._tasks._memory,
+            updates,
+            lease,
+            lambda computed, in_turn: self._send_results(given + computed, None, lease, in_turn),
+        ).run()
+
+    def _send_results(
+        self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
+    ) -> None:
+        try:
+            self._finish("results", key, lease, in_turn, results=results)
+        except Unknown as doubt:
+            self._in_doubt[doubt.idempotency_key] = results
+            raise
+        except Conflict as conflict:
+            for result in results:
+                # This value cannot be computed again.
+                if "read_version" in result and result["key"] == conflict.problem.get("key"):
+                    raise changed(result["key"], conflict) from None
+            raise
+        except Rejected as error:
+            if "do not support the header redfence-lease" in str(error):
+                raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None
+            if error.problem.get("code") != "no_such_call":
                 raise
-            except Conflict as conflict:
-                if not pending.may_retry(conflict):
-                    raise
-                if updates:
-                    idempotency_key = None
-            except Rejected as error:
-                if "do not support the header redfence-lease" in str(error):
-                    raise Unsupported("results under a lease need a server of version 0.6.0 or later") from None
-                if error.problem.get("code") != "no_such_call":
-                    raise
-                raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
+            raise Unsupported("results need a server of version 0.5.0 or later; nothing was written") from None
 
     def give_back(self, *, delay: float = 0, idempotency_key: str | None = None) -> None:
         """Lets others claim the task, after `delay` seconds."""
@@ -441,12 +461,14 @@ class Claim(ClaimGrant, Waitable):
         if key is None:
             self._extended(sent, ms, revive=self._block is None)
 
-    def _finish(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
+    def _finish(
+        self, what: str, key: str | None, lease: Leases | None = None, in_turn: TurnHeaders | None = None, **more: Any
+    ) -> None:
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
         with self._writing():
             try:
-                self._say(what, key, lease, **more)
+                self._say(what, key, lease, in_turn, **more)
             except (Rejected, Conflict, LeaseLost) as refusal:
                 if not isinstance(refusal, StaleClaim):
                     self._decided = was_decided
@@ -454,7 +476,9 @@ class Claim(ClaimGrant, Waitable):
             self._tenure.reason = "released"
             self._end("released")
 
-    def _say(self, what: str, key: str | None, lease: Leases | None = None, **more: Any) -> None:
+    def _say(
+        self, what: str, key: str | None, lease: Leases | None = None, in_turn: TurnHeaders | None = None, **more: Any
+    ) -> None:
         body = {"task": self.task, "number": self.number, **more}
         try:
             with under(lease, writing=True) as headers:
@@ -463,6 +487,7 @@ class Claim(ClaimGrant, Waitable):
                     path("tasks", self._tasks.name, what),
                     json=body,
                     headers=headers,
+                    in_turn=in_turn,
                     mutation=_outcomes.recipe(key),
                     leases=lease,
                 )

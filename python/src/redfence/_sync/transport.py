@@ -10,7 +10,6 @@ from json import JSONEncoder
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from .._adaptive import Phases
 from .._deadline import now
 from .._endpoint import Endpoint
 from .._exchange import TIMEOUT, Exchange, Response
@@ -19,13 +18,15 @@ from .._fork import PerProcess
 from .._heartbeats import Heartbeats
 from .._losses import combined, first_loss
 from .._outcomes import Mutation
-from .._turns import Turns
-from ..errors import RedfenceError, Rejected, Unavailable, Unknown, _is_transient
+from ..errors import Busy, RedfenceError, Rejected, Unavailable, Unknown, _is_transient
 from .queues import slot
 from .waiting import complete, sleep
 
 # How long a request is sent again after its first failure.
 RETRY_FOR = 15.0
+
+# Returns the headers that name an update's turn, and what is left of its wait.
+TurnHeaders = Callable[[], Mapping[str, str]]
 
 _to_json = JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
@@ -41,6 +42,9 @@ def _lane(method: str, path: str, headers: Mapping[str, str] | None) -> str | No
     """A holder must not queue behind requests that wait for it. Acquires have their own queues, extensions none."""
     if path.startswith(("/v1/leases", "/v1/leaders")):
         return "release" if method == "DELETE" else None
+    if headers and "redfence-turn" in headers:
+        # The reads have their own queues too.
+        return None if method == "GET" else "turn"
     return "fenced" if headers and "redfence-lease" in headers else "plain"
 
 
@@ -50,8 +54,6 @@ class Transport:
     def __init__(self, url: str | None, token: str | None, verify: Any) -> None:
         self.endpoint = Endpoint(url, token, verify)
         self.heartbeats = PerProcess(partial(Heartbeats, self.endpoint))
-        self.turns = PerProcess(Turns)
-        self.phases = PerProcess(Phases)
         self.waiting: PerProcess[set[object]] = PerProcess(set)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
@@ -98,13 +100,15 @@ class Transport:
         leases: Leases | None = None,
         read_only: bool = False,
         unanswered: Callable[[], None] = lambda: None,
+        in_turn: TurnHeaders | None = None,
         **request: Any,
     ) -> Response:
         """Resends a request until it is answered. Without `mutation`, repeating it must be harmless.
 
         Once a mutation has gone unanswered, any error that does not prove its outcome becomes `Unknown`.
         The end of one of `leases` ends the retries, except that such a mutation is resent once to learn its outcome.
-        `unanswered` is called for each send that may still reach the store.
+        `unanswered` is called for each send that may still reach the store. A mutation `in_turn` is also resent while
+        another update has priority.
         """
         if mutation is not None:
             request["headers"] = {**request.get("headers", {}), "idempotency-key": mutation.key}
@@ -116,8 +120,12 @@ class Transport:
             try:
                 if doubt and mutation and mutation.needs_receipts:
                     self._require_receipts()
+                if in_turn:
+                    request["headers"].update(in_turn())
                 return self.call(method, path, **request)
             except RedfenceError as error:
+                if in_turn and isinstance(error, Busy):
+                    continue
                 if _is_transient(error):
                     unanswered()
                 if mutation and not doubt and isinstance(error, Unknown):

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import threading
-from threading import Event as Signal
 from time import sleep
 
 from .._exchange import Exchange
 from .._grant import Grant
 from .._polling import ready
 
-__all__ = ["BLOCKING", "Block", "Signal", "Waitable", "complete", "sleep"]
-
-# Whether a wait stops everything else on its thread.
-BLOCKING = True
+__all__ = ["Block", "Waitable", "complete", "sleep"]
 
 
 def complete(exchange: Exchange) -> None:

@@ -1,0 +1,167 @@
+"""The update of one value, for `update` and `get_or_fill`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeVar, cast
+
+from .. import _outcomes
+from .._blocks import current_worker
+from .._deadline import now
+from .._entries import Embedding
+from .._fencing import Leases, each, has_lock, lock_name
+from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
+from .leases import AsyncLease, AsyncLock
+from .settled import settled
+from .transport import TurnHeaders, path
+from .updating import AsyncUpdate
+from .values import AsyncItem, AsyncValues
+
+T = TypeVar("T")
+
+# No key reaches this version, so a write that expects it changes nothing.
+_UNREACHABLE = 2**63 - 1
+
+# How long the server repeats its refusal of a request with an idempotency key, in seconds.
+REFUSAL_TTL = 600.0
+
+# Names the lock whose lease makes a refused request a new attempt. No application waits for that lock.
+RETRY_LOCK_SUFFIX = "/redfence-retry"
+
+
+@dataclass
+class AsyncValueUpdate(AsyncUpdate[T]):
+    """One call. See the memory's `update` for the fields."""
+
+    values: AsyncValues[T]
+    key: str
+    change: Callable[[T | None], T | Awaitable[T]]
+    wait: float | None
+    lease: Leases | None
+    embed: Callable[[T], Embedding | Awaitable[Embedding]] | None
+    ttl: float | None
+    idempotency_key: str | None = None
+    only_if_missing: bool = False
+
+    def __post_init__(self) -> None:
+        super().__init__(self.values, [self.key], self.wait, self.lease)
+        # A fill writes nothing if the value exists, and so would not end its reservation.
+        self.reserves = not self.only_if_missing
+        self._value: T | None = None
+        self._request: tuple[str, dict[str, Any]] | None = None
+        # The version at which the server refuses this idempotency key without a lease, and since when.
+        self._barred: int | None = None
+        self._barred_at = 0.0
+
+    async def apply(self, lock: bool) -> T:
+        """Applies the update, and returns the value."""
+        if lock and not has_lock(self.lease):
+            await self._run_locked()
+        else:
+            await self.run()
+        return cast(T, self._value)
+
+    async def is_done(self, items: Mapping[str, AsyncItem[T]]) -> bool:
+        item = items[self.key]
+        # Checked after the read, so that `change` never sees its own result.
+        if self.idempotency_key is not None and await self._is_used(self.idempotency_key):
+            item = await self.values._read(self.key, {}, self.lease)
+        elif not (self.only_if_missing and item.exists):
+            return False
+        self._value = item.value
+        return True
+
+    async def compute(self, items: Mapping[str, AsyncItem[T]]) -> None:
+        if self._request is None or not self.only_if_missing:
+            value = await settled(self.change(items[self.key].value))
+            embedding: Any = None if self.embed is None else await settled(self.embed(value))
+            self._request = self.values._request(self.key, value, embedding, self.ttl)
+            self._value = value
+
+    async def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+        expected = versions[self.key]
+        if expected == self._barred and now() - self._barred_at <= REFUSAL_TTL:
+            return await self._write_barred(expected, in_turn)
+        try:
+            return await self._send(expected, self.lease, in_turn)
+        except Conflict as conflict:
+            if self.idempotency_key is not None and super().is_reserved(conflict, expected):
+                self._barred = expected
+                self._barred_at = now()
+            raise
+
+    def is_reserved(self, conflict: Conflict, expected: int | None) -> bool:
+        # Otherwise the server is older, or the refusal may be that of an earlier call with the same idempotency key.
+        is_certain = self.idempotency_key is None or conflict.problem.get("reason") == "reserved"
+        return is_certain and super().is_reserved(conflict, expected)
+
+    async def _run_locked(self) -> None:
+        self._refuse_own_lock()
+        is_applied = False
+        try:
+            async with self._lock(lock_name(self.key), self.wait) as lease:
+                self.lease = (lease, *each(self.lease))
+                await self.run()
+                is_applied = True
+        except LeaseLost:
+            # A write that the store accepted counts, even if the lock was lost afterwards.
+            if not is_applied:
+                raise
+
+    async def _send(self, expected: int, leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
+        assert self._request is not None
+        target, body = self._request
+        try:
+            await self.values._change("PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body)
+        except Rejected as error:
+            if not _outcomes.is_reuse(error):
+                raise
+            return False
+        return True
+
+    async def _write_barred(self, expected: int, in_turn: TurnHeaders | None) -> bool:
+        """Repeats a write that the server has refused for good. Under a lease, it counts as another attempt."""
+        self._refuse_own_lock()
+        name = lock_name(self.key)
+        obstacle: RedfenceError = self.busy(self.key)
+        lease: AsyncLease | None = None
+        try:
+            lease = await self._lock(name + RETRY_LOCK_SUFFIX, 0).acquire(expire_if_dropped=True)
+            # A write under a lease would not wait for the holder.
+            if not await self.values._client.locked(name):
+                return await self._send(expected, (lease, *each(self.lease)), in_turn)
+        except RedfenceError as error:
+            if isinstance(error, (Conflict, StaleClaim)) or (lease is not None and isinstance(error, Unknown)):
+                raise
+            obstacle = error
+        finally:
+            if lease is not None:
+                await lease.release()
+        if self.patience.left <= 0:
+            raise obstacle
+        return False
+
+    def _lock(self, name: str, wait: float | None) -> AsyncLock:
+        client = self.values._client
+        return AsyncLock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=each(self.lease))
+
+    def _refuse_own_lock(self) -> None:
+        name = lock_name(self.key)
+        for held in self.values._transport.heartbeats.get().tenures.copy():
+            if held.resource == name and held.in_generator is False and held.worker() is current_worker():
+                raise Rejected(f"the caller already holds the lock on {name!r} and would wait for itself; pass lease=")
+
+    async def _is_used(self, idempotency_key: str) -> bool:
+        """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
+        headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
+        try:
+            await self.values._transport.call_again(
+                "DELETE", path("memory", self.key), headers=headers, leases=self.lease, read_only=True
+            )
+        except Conflict:
+            return False
+        except Rejected as error:
+            if not _outcomes.is_reuse(error):
+                raise
+        return True

@@ -1,0 +1,115 @@
+"""The requests that read and write one value."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+from .. import _outcomes
+from .._entries import Embedding, attributes
+from .._fencing import Leases, read_versions, under
+from .._read_versions import changed
+from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
+from .client_like import AsyncClientLike
+from .transport import AsyncTransport, TurnHeaders, path
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class AsyncItem(Generic[T]):
+    """A value, and how often its key has been written."""
+
+    key: str
+    value: T | None
+    """`None` if there is no value."""
+    version: int
+    """What to expect when writing; 0 if there never was a value."""
+    score: float | None = field(default=None, compare=False)
+    """The cosine similarity to the vector of a query."""
+    exists: bool = field(default=True, compare=False, repr=False)
+    """Distinguishes a stored `None` from a missing value."""
+
+
+class AsyncValues(Generic[T]):
+    """The values of one client, in one encoding."""
+
+    def __init__(self, client: AsyncClientLike, load: Callable[[bytes], T], dump: Callable[[T], bytes]) -> None:
+        self._client = client
+        self._transport: AsyncTransport = client.transport
+        self._load = load
+        self._dump = dump
+
+    async def _read(
+        self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
+    ) -> AsyncItem[T]:
+        target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
+        seen = read_versions(leases if "redfence-lease" in headers else None)
+        try:
+            answer = await self._transport.call_again(
+                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.note_unanswered, key)
+            )
+        except Rejected as error:
+            if error.problem.get("code") != "missing":
+                raise
+            version = int(error.problem["version"])
+            seen.note_read(key, version)
+            return AsyncItem(key, None, version, exists=False)
+        if refresh_ttl:
+            entry = answer.json()
+            content = from_blob(entry["value"])
+            version = entry["version"]
+        else:
+            content = answer.content
+            version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
+        seen.note_read(key, version)
+        return AsyncItem(key, self._decode(key, content), version)
+
+    def _decode(self, key: str, content: bytes) -> T:
+        try:
+            return self._load(content)
+        except (json.JSONDecodeError, UnicodeDecodeError) as error:
+            message = f"the value of {key!r} is not JSON; read it through memory.raw"
+            raise NotJSON(message, content.decode(errors="replace"), getattr(error, "pos", 0)) from error
+
+    def _request(
+        self, key: str, value: T, embedding: Embedding | None, ttl: float | None
+    ) -> tuple[str, dict[str, Any]]:
+        content = self._dump(value)
+        if more := attributes(embedding, ttl):
+            return path("entries", key), {"json": {"value": to_blob(content), **more}}
+        return path("memory", key), {"content": content}
+
+    async def _change(
+        self,
+        method: str,
+        key: str,
+        target: str,
+        expected: int | None,
+        lease: Leases | None,
+        idempotency_key: str | None,
+        in_turn: TurnHeaders | None = None,
+        **body: Any,
+    ) -> int:
+        mutation = _outcomes.write(idempotency_key, expected)
+        seen = read_versions(lease)
+        read_version = seen.required(key) if expected is None else None
+        with under(lease, writing=True) as headers:
+            if expected is not None:
+                headers["if-match"] = f'"{expected}"'
+            if read_version is not None:
+                headers["redfence-read-version"] = str(read_version)
+            try:
+                answer = await self._transport.call_again(
+                    method, target, mutation=mutation, leases=lease, headers=headers, in_turn=in_turn, **body
+                )
+            except Conflict as conflict:
+                if read_version is None:
+                    raise
+                raise changed(key, conflict) from None
+        version = int(answer.json()["version"])
+        seen.note_write(key, version)
+        return version
