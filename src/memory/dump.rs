@@ -17,8 +17,8 @@
 //!
 //! [`Import`] reads a dump of any size. [`import`] always uses one transaction.
 //!
-//! Recorded tokens, operation IDs and removed keys are not exported, and an export is not a snapshot.
-//! Stop all writers before moving a store.
+//! Recorded tokens, operation IDs, removed keys and the priorities of updates are not exported, and an export is
+//! not a snapshot. Stop all writers before moving a store.
 
 mod error;
 mod importer;
@@ -28,6 +28,7 @@ mod unfinished;
 
 use std::io::{self, BufRead, Write};
 
+use super::priority::is_priority;
 use super::{Query, RESERVED, Store};
 pub use error::DumpError;
 pub use importer::Import;
@@ -54,7 +55,7 @@ pub async fn export(
         let mut query = Query { complete: true, ..Query::prefix(prefix).limit(1000).with_embeddings() };
         loop {
             let page = store.search(&query).await?;
-            for entry in &page.entries {
+            for entry in page.entries.iter().filter(|entry| !is_priority(&entry.key)) {
                 if let Some(import) = UnfinishedImport::from_key(&entry.key) {
                     return Err(DumpError::Unfinished(import));
                 }

@@ -13,6 +13,13 @@ use super::{Committed, Expiry, Put, RESERVED, Read, Store, StoreError, new_opera
 /// The namespace of the digests of keys. Never change it: running processes must agree on it.
 const DIGEST_NAMESPACE: Uuid = Uuid::from_u128(0x8c0f_52d7_61b3_4a9e_b7c4_0e3a_d91f_27c6);
 
+/// Follows [`RESERVED`] in the key of a priority. PostgreSQL's `redfence_commit` knows it too.
+const FOLDER: &str = "priorities/";
+
+pub(super) fn is_priority(key: &str) -> bool {
+    key.strip_prefix(RESERVED).is_some_and(|rest| rest.starts_with(FOLDER))
+}
+
 /// For the HTTP and MCP servers: the priority of one key.
 #[derive(Clone, Debug)]
 pub struct Priority {
@@ -23,7 +30,7 @@ impl Priority {
     /// `None` if the store has no transactions, and so no priorities.
     pub fn of(store: &dyn Store, key: &str) -> Option<Self> {
         let record =
-            || format!("{RESERVED}priorities/{}", Uuid::new_v5(&DIGEST_NAMESPACE, key.as_bytes()).simple());
+            || format!("{RESERVED}{FOLDER}{}", Uuid::new_v5(&DIGEST_NAMESPACE, key.as_bytes()).simple());
         store.capabilities().transactions.then(|| Self { record: record() })
     }
 

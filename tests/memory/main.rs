@@ -25,6 +25,7 @@ mod outages;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod postgres_addons;
+mod priorities;
 mod race;
 mod random_histories;
 mod redis_server;

@@ -1,6 +1,6 @@
 //! PostgreSQL's URLs, TLS, schemas, permissions and row locks.
 
-use redfence::memory::{PostgresStore, Query, Read, Store, StoreError};
+use redfence::memory::{PostgresStore, Priority, Put, Query, Read, Store, StoreError, new_operation};
 
 use crate::case::{
     applied, assert_concurrent_opens_succeed, assert_permanent_error, error_chain, fence_of, passwords, read,
@@ -356,4 +356,17 @@ async fn a_latin1_database_migrates_and_conforms(kind: StoreKind) {
     let fresh =
         PostgresStore::open_within(&format!("{url}?options=-csearch_path%3Dfresh"), STORE_TIMEOUT).await;
     redfence::memory::conformance::run(&fresh.expect("the store opens")).await.expect("it conforms");
+}
+
+#[live(multi_thread, on = StoreKind::POSTGRES)]
+async fn the_check_for_a_priority_creates_no_row(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
+    let priority = Priority::of(&*store, "k").expect("the store has transactions");
+    for _ in 0..3 {
+        store.commit(&[priority.check(), Put::set("k", b"x")], new_operation()).await.expect("no fault");
+    }
+    let last_id = "SELECT id FROM pg_sequence_last_value(pg_get_serial_sequence('redfence_value', 'id')) id";
+    let row = admin_client(&fixture).await.query_one(last_id, &[]).await.expect("a row");
+    assert_eq!(row.get::<_, i64>(0), 1);
 }

@@ -28,6 +28,10 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "true-outcome" => "an update reports truthfully whether it was applied",
         "no-stale-read" => "the function of an update receives a value that was current during its call",
         "lock-released" => "the lock is free once all updates have ended",
+        "locked-function" => {
+            "a function runs under the lock if its update is locked, or has left a stalled queue"
+        }
+        "quick-function-unlocked" => "only a slow function makes later updates begin with the lock",
         "one-vote" => "no round counts one server for two nodes",
         "no-deadlock" => "no clients wait for each other in a cycle",
         "all-or-none" => "a caller receives its leases only if all were valid after its last wait",

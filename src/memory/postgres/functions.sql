@@ -130,6 +130,12 @@ BEGIN
   END IF;
   -- Locking in key order prevents deadlocks between commits.
   FOR step IN SELECT k.n FROM unnest(keys) WITH ORDINALITY k (key, n) ORDER BY k.key COLLATE "C" LOOP
+    -- A priority only saves work, so the check for one does not create a row to lock.
+    IF kinds[step] = 'check'
+      AND substr(convert_to(keys[step], 'UTF8'), 1, 19) = decode('f48fbfbff48fbfbf', 'hex') || 'priorities/'::bytea
+    THEN
+      CONTINUE WHEN NOT EXISTS (SELECT FROM redfence_value v WHERE v.key = keys[step]);
+    END IF;
     entry := redfence_hold(keys[step]);
     ids[step] := entry.id;
     found_versions[step] := entry.version;

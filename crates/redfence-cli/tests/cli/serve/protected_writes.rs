@@ -113,5 +113,8 @@ fn a_read_version_is_honored_or_refused() {
     let result = json!({ "key": "doc", "value": "result", "read_version": 0 });
     complete(&daemon, &number, &result, &outdated).expect_problem(422, "invalid");
     complete(&daemon, &number, &result, &[]).expect_problem(412, "conflict");
+    daemon.put("doc", &[outdated[0], ("if-match", "\"1\"")], b"both").expect_problem(422, "invalid");
+    let both = json!({ "key": "doc", "value": "result", "read_version": 0, "expected_version": 1 });
+    complete(&daemon, &number, &both, &[]).expect_problem(422, "invalid");
     assert_eq!(daemon.read("doc", &[]).bytes, b"first");
 }

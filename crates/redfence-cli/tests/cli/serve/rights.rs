@@ -39,6 +39,7 @@ const PROTECTED: &[(&str, &str, u16, &str)] = &[
     ("PUT /v1/memory/{key}", "write", 412, "x"),
     ("DELETE /v1/memory/{key}", "write", 200, ""),
     ("DELETE /v1/memory/{key}", "write", 412, ""),
+    ("DELETE /v1/turns/{key}", "write", 200, ""),
     ("GET /v1/entries/{key}", "read", 200, ""),
     ("PUT /v1/entries/{key}", "write", 200, r#"{"value": "x"}"#),
     ("PUT /v1/entries/{key}", "write", 412, r#"{"value": "x"}"#),
@@ -103,6 +104,7 @@ impl Caller {
         let bearer = format!("Bearer {}", self.token());
         let mut headers = vec![("authorization", bearer.as_str()), ("content-type", "application/json")];
         headers.extend(outdated.then_some(("if-match", "\"0\"")));
+        headers.extend(line.contains("/turns/").then_some(("redfence-turn", "a")));
         let (method, path) = line.split_once(' ').expect("a method");
         daemon.call(method, path, &headers, body.as_bytes())
     }

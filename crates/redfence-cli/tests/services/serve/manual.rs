@@ -37,7 +37,8 @@ fn the_documented_writes_are_refused_when_they_are_late() {
 
     let codes: Vec<_> =
         printed.split("\"code\":\"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
-    assert_eq!(codes, ["conflict", "lost"], "{printed}");
+    assert_eq!(codes, ["conflict", "missing", "lost"], "{printed}");
+    assert_eq!(server.get("/v1/memory/visits").expect(200).bytes, b"1");
     assert!(printed.contains("etag: \"1\""), "{printed}");
     assert_eq!(server.get("/v1/memory/plan").expect(200).bytes, b"final");
     assert_eq!(server.get("/v1/memory/report").expect(200).bytes, b"summary");

@@ -22,7 +22,7 @@ use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, ServerState, StateExtractor};
 use crate::serve::turn::turn_name;
 use crate::service::client::Client;
-use crate::service::content::Content;
+use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
 use crate::service::versions::version_of;
@@ -211,7 +211,11 @@ pub(super) async fn write_value(
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
     write.turn = turn_name(headers)?;
-    write.set_read_version(number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?);
+    let read_version = number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?;
+    if read_version.is_some() && conditions::of_write(headers)? != Condition::Always {
+        return Err(Problem::invalid("Redfence-Read-Version: send it without If-Match and If-None-Match"));
+    }
+    write.set_read_version(read_version);
     let response = match submit(server, client, headers, &write).await {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),

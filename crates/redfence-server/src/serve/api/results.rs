@@ -79,6 +79,11 @@ pub(super) async fn complete(
     let queue = server.queue_for_call(&client, &name, idempotency_key(&headers)?)?;
     let mut allowed = Vec::new();
     for NewResult { key, value, expected_version, read_version } in results {
+        if expected_version.and(read_version).is_some() {
+            return Err(Problem::invalid(
+                "results: give a result expected_version or read_version, not both",
+            ));
+        }
         let result = TaskResult::new(&client, key, value.try_into()?, expected_version)?;
         allowed.push(TaskResult { read_version, ..result });
     }
