@@ -74,21 +74,9 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
+    use crate::service::virtual_clock::VirtualClock;
 
     const MINUTE: Duration = Duration::from_secs(60);
-
-    #[derive(Debug)]
-    struct VirtualClock(Instant);
-
-    impl Clock for VirtualClock {
-        fn now(&self) -> Timestamp {
-            Timestamp::ORIGIN + self.0.elapsed()
-        }
-
-        fn unix_micros(&self) -> u64 {
-            self.now().as_micros()
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     #[expect(clippy::disallowed_methods, reason = "virtual time")]

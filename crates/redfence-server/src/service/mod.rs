@@ -20,6 +20,8 @@ pub(crate) mod results;
 pub(crate) mod search;
 mod turns;
 pub(crate) mod versions;
+#[cfg(test)]
+pub(crate) mod virtual_clock;
 mod workers;
 pub(crate) mod write;
 mod writer;

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Any, TypeVar, cast
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar, cast
 
 from .._entries import Embedding, Vector, encoded, vector
 from .._fencing import Leases, has_lock, under
@@ -14,11 +15,26 @@ from ..errors import NotJSON, Rejected, from_blob
 from .client_like import AsyncClientLike
 from .transport import path
 from .value_update import AsyncValueUpdate
-from .values import AsyncItem, AsyncValues
+from .values import AsyncValues
 
 T = TypeVar("T")
 
 log = logging.getLogger("redfence")
+
+
+@dataclass(frozen=True)
+class AsyncItem(Generic[T]):
+    """A value, and how often its key has been written."""
+
+    key: str
+    value: T | None
+    """`None` if there is no value."""
+    version: int
+    """What to expect when writing; 0 if there never was a value."""
+    score: float | None = field(default=None, compare=False)
+    """The cosine similarity to the vector of a query."""
+    exists: bool = field(default=True, compare=False, repr=False)
+    """Distinguishes a stored `None` from a missing value."""
 
 
 class AsyncMemory(AsyncValues[T]):
@@ -42,7 +58,8 @@ class AsyncMemory(AsyncValues[T]):
         restarts the TTL of a value that has one.
         """
         with under(lease) as headers:
-            return await self._read(key, headers, lease, refresh_ttl)
+            read = await self._read(key, headers, lease, refresh_ttl)
+        return AsyncItem(key, read.value, read.version, exists=read.exists)
 
     async def write(
         self,

@@ -11,7 +11,7 @@ from ..errors import to_blob
 from .settled import settled
 from .transport import TurnHeaders
 from .updating import AsyncUpdate
-from .values import AsyncItem, AsyncValues
+from .values import AsyncValues, VersionedValue
 
 Result = dict[str, Any]
 
@@ -31,7 +31,7 @@ class AsyncResultsUpdate(AsyncUpdate[Any]):
         self._send = send
         self._results: list[Result] = []
 
-    async def compute(self, items: Mapping[str, AsyncItem[Any]]) -> None:
+    async def compute(self, items: Mapping[str, VersionedValue[Any]]) -> None:
         self._results = []
         for key, change in self._updates.items():
             value = await settled(change(items[key].value))

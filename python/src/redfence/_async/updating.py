@@ -14,7 +14,7 @@ from .._patience import Patience
 from ..errors import Busy, Conflict, RedfenceError, Rejected, _is_transient
 from .transport import TurnHeaders
 from .turn import AsyncTurn, jitter
-from .values import AsyncItem, AsyncValues
+from .values import AsyncValues, VersionedValue
 from .waiting import sleep
 
 T = TypeVar("T")
@@ -39,12 +39,12 @@ class AsyncUpdate(ABC, Generic[T]):
         self._keys = sorted(keys)
         self._turn = AsyncTurn(values._transport, self.patience)
 
-    async def is_done(self, items: Mapping[str, AsyncItem[T]]) -> bool:
+    async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         """Whether the call ends without a write."""
         return False
 
     @abstractmethod
-    async def compute(self, items: Mapping[str, AsyncItem[T]]) -> None:
+    async def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         """Calls the caller's functions, and keeps their results."""
 
     @abstractmethod
@@ -84,7 +84,7 @@ class AsyncUpdate(ABC, Generic[T]):
                 await sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
-    async def _read(self, key: str) -> AsyncItem[T]:
+    async def _read(self, key: str) -> VersionedValue[T]:
         with under(self.lease) as headers:
             if not has_lock(self.lease):
                 return await self._turn.read(key, lambda more: self.values._read(key, headers | more, self.lease))
@@ -92,7 +92,7 @@ class AsyncUpdate(ABC, Generic[T]):
                 headers["redfence-reserve"] = "true"
             return await self.values._read(key, headers, self.lease)
 
-    async def _compute(self, items: Mapping[str, AsyncItem[T]]) -> None:
+    async def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
         with _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext():

@@ -16,7 +16,7 @@ from .leases import AsyncLease, AsyncLock
 from .settled import settled
 from .transport import TurnHeaders, path
 from .updating import AsyncUpdate
-from .values import AsyncItem, AsyncValues
+from .values import AsyncValues, VersionedValue
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
             await self.run()
         return cast(T, self._value)
 
-    async def is_done(self, items: Mapping[str, AsyncItem[T]]) -> bool:
+    async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         item = items[self.key]
         # Checked after the read, so that `change` never sees its own result.
         if self.idempotency_key is not None and await self._is_used(self.idempotency_key):
@@ -72,7 +72,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         self._value = item.value
         return True
 
-    async def compute(self, items: Mapping[str, AsyncItem[T]]) -> None:
+    async def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._request is None or not self.only_if_missing:
             value = await settled(self.change(items[self.key].value))
             embedding: Any = None if self.embed is None else await settled(self.embed(value))

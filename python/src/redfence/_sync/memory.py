@@ -7,7 +7,8 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator, Callable, Mapping
-from typing import Any, TypeVar, cast
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar, cast
 
 from .._entries import Embedding, Vector, encoded, vector
 from .._fencing import Leases, has_lock, under
@@ -16,11 +17,26 @@ from ..errors import NotJSON, Rejected, from_blob
 from .client_like import ClientLike
 from .transport import path
 from .value_update import ValueUpdate
-from .values import Item, Values
+from .values import Values
 
 T = TypeVar("T")
 
 log = logging.getLogger("redfence")
+
+
+@dataclass(frozen=True)
+class Item(Generic[T]):
+    """A value, and how often its key has been written."""
+
+    key: str
+    value: T | None
+    """`None` if there is no value."""
+    version: int
+    """What to expect when writing; 0 if there never was a value."""
+    score: float | None = field(default=None, compare=False)
+    """The cosine similarity to the vector of a query."""
+    exists: bool = field(default=True, compare=False, repr=False)
+    """Distinguishes a stored `None` from a missing value."""
 
 
 class Memory(Values[T]):
@@ -44,7 +60,8 @@ class Memory(Values[T]):
         restarts the TTL of a value that has one.
         """
         with under(lease) as headers:
-            return self._read(key, headers, lease, refresh_ttl)
+            read = self._read(key, headers, lease, refresh_ttl)
+        return Item(key, read.value, read.version, exists=read.exists)
 
     def write(
         self,

@@ -12,7 +12,7 @@ from .._fencing import Leases, read_versions
 from ..errors import to_blob
 from .transport import TurnHeaders
 from .updating import Update
-from .values import Item, Values
+from .values import Values, VersionedValue
 
 Result = dict[str, Any]
 
@@ -32,7 +32,7 @@ class ResultsUpdate(Update[Any]):
         self._send = send
         self._results: list[Result] = []
 
-    def compute(self, items: Mapping[str, Item[Any]]) -> None:
+    def compute(self, items: Mapping[str, VersionedValue[Any]]) -> None:
         self._results = []
         for key, change in self._updates.items():
             value = change(items[key].value)

@@ -16,7 +16,7 @@ from .._patience import Patience
 from ..errors import Busy, Conflict, RedfenceError, Rejected, _is_transient
 from .transport import TurnHeaders
 from .turn import Turn, jitter
-from .values import Item, Values
+from .values import Values, VersionedValue
 from .waiting import sleep
 
 T = TypeVar("T")
@@ -41,12 +41,12 @@ class Update(ABC, Generic[T]):
         self._keys = sorted(keys)
         self._turn = Turn(values._transport, self.patience)
 
-    def is_done(self, items: Mapping[str, Item[T]]) -> bool:
+    def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         """Whether the call ends without a write."""
         return False
 
     @abstractmethod
-    def compute(self, items: Mapping[str, Item[T]]) -> None:
+    def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         """Calls the caller's functions, and keeps their results."""
 
     @abstractmethod
@@ -86,7 +86,7 @@ class Update(ABC, Generic[T]):
                 sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
-    def _read(self, key: str) -> Item[T]:
+    def _read(self, key: str) -> VersionedValue[T]:
         with under(self.lease) as headers:
             if not has_lock(self.lease):
                 return self._turn.read(key, lambda more: self.values._read(key, headers | more, self.lease))
@@ -94,7 +94,7 @@ class Update(ABC, Generic[T]):
                 headers["redfence-reserve"] = "true"
             return self.values._read(key, headers, self.lease)
 
-    def _compute(self, items: Mapping[str, Item[T]]) -> None:
+    def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
         with _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext():

@@ -17,7 +17,7 @@ from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, U
 from .leases import Lease, Lock
 from .transport import TurnHeaders, path
 from .updating import Update
-from .values import Item, Values
+from .values import Values, VersionedValue
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ class ValueUpdate(Update[T]):
             self.run()
         return cast(T, self._value)
 
-    def is_done(self, items: Mapping[str, Item[T]]) -> bool:
+    def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         item = items[self.key]
         # Checked after the read, so that `change` never sees its own result.
         if self.idempotency_key is not None and self._is_used(self.idempotency_key):
@@ -73,7 +73,7 @@ class ValueUpdate(Update[T]):
         self._value = item.value
         return True
 
-    def compute(self, items: Mapping[str, Item[T]]) -> None:
+    def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._request is None or not self.only_if_missing:
             value = self.change(items[self.key].value)
             embedding: Any = None if self.embed is None else self.embed(value)

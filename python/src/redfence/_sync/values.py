@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -22,18 +22,12 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Item(Generic[T]):
-    """A value, and how often its key has been written."""
+class VersionedValue(Generic[T]):
+    """The reply to a read."""
 
-    key: str
     value: T | None
-    """`None` if there is no value."""
     version: int
-    """What to expect when writing; 0 if there never was a value."""
-    score: float | None = field(default=None, compare=False)
-    """The cosine similarity to the vector of a query."""
-    exists: bool = field(default=True, compare=False, repr=False)
-    """Distinguishes a stored `None` from a missing value."""
+    exists: bool = True
 
 
 class Values(Generic[T]):
@@ -47,7 +41,7 @@ class Values(Generic[T]):
 
     def _read(
         self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
-    ) -> Item[T]:
+    ) -> VersionedValue[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
         seen = read_versions(leases if "redfence-lease" in headers else None)
         try:
@@ -59,7 +53,7 @@ class Values(Generic[T]):
                 raise
             version = int(error.problem["version"])
             seen.note_read(key, version)
-            return Item(key, None, version, exists=False)
+            return VersionedValue(None, version, exists=False)
         if refresh_ttl:
             entry = answer.json()
             content = from_blob(entry["value"])
@@ -68,7 +62,7 @@ class Values(Generic[T]):
             content = answer.content
             version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
         seen.note_read(key, version)
-        return Item(key, self._decode(key, content), version)
+        return VersionedValue(self._decode(key, content), version)
 
     def _decode(self, key: str, content: bytes) -> T:
         try:

@@ -10,23 +10,11 @@ use redfence::memory::{BackendId, Change, Fence, Fetch, InProcessStore};
 use tokio::time::Instant;
 
 use super::*;
+use crate::service::virtual_clock::VirtualClock;
 
 const KEY: &str = "k";
 const WAIT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(3600);
-
-#[derive(Debug)]
-struct VirtualClock(Instant);
-
-impl Clock for VirtualClock {
-    fn now(&self) -> Timestamp {
-        Timestamp::ORIGIN + self.0.elapsed()
-    }
-
-    fn unix_micros(&self) -> u64 {
-        self.now().as_micros()
-    }
-}
 
 fn servers() -> (Turns, Turns) {
     let store: Arc<dyn Store> = Arc::new(InProcessStore::default());
