@@ -373,7 +373,7 @@ impl<'a> UpdateDriver<'a> {
         let check =
             self.priority.as_ref().filter(|_| put.yields && self.lease.is_none()).map(Priority::check);
         let (index, written) = match self.idempotency {
-            Some(idempotency) => idempotency.commit_with(store, put, check.as_slice()).await?,
+            Some(idempotency) => idempotency.commit_all(store, put, check.as_slice()).await?,
             None => {
                 let committed = store.commit(&[check.as_slice(), &[put]].concat(), self.operation_id).await?;
                 (committed.refusing_put(check.iter().len()), KeyedWrite::of(committed))

@@ -92,7 +92,7 @@ impl Transaction for OneValue<'_> {
         others: &[Put<'_>],
     ) -> Result<(usize, KeyedWrite), StoreError> {
         assert!(values.len() == 1, "the write has one value");
-        self.idempotency.commit_with(self.store, values[0], others).await
+        self.idempotency.commit_all(self.store, values[0], others).await
     }
 
     async fn recall(&self) -> Result<Option<KeyedWrite>, StoreError> {
