@@ -3,7 +3,7 @@
 import asyncio
 import json
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from functools import partial
 from urllib.parse import quote
@@ -337,6 +337,19 @@ def test_the_updates_of_a_completion_get_priority(rf, far, key, endless_priority
     change = Overtaken(rf, keys[0], then=probe)
     tasks.claim("worker", LIMIT).complete(updates={keys[0]: change, keys[1]: increment})
     assert [(rf.memory.get(name), take_priority(far, name)) for name in keys] == [(2, True), (1, True)]
+
+
+def test_results_without_a_turn_wait_for_a_priority(rf, far, key):
+    rf.tasks(key).add("one")
+    claim = rf.tasks(key).claim("worker", LIMIT)
+    body = {"task": claim.task, "number": claim.number, "results": [{"key": key, "value": "1", "expected_version": 0}]}
+    send = partial(rf.transport.call, "POST", f"/v1/tasks/{quote(key, '')}/results", headers={"idempotency-key": key})
+    assert take_priority(far, key)
+    with ThreadPoolExecutor(1) as pool:
+        completion = pool.submit(send, json=body)
+        assert wait([completion], 0.3).not_done
+        give_up(far, key)
+    assert (completion.result().status_code, rf.memory.get(key)) == (204, 1)
 
 
 def test_a_completion_needs_no_result(rf, key):

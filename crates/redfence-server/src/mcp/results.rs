@@ -40,8 +40,13 @@ impl Session {
         }
         // Without results, a lock has nothing to protect.
         let lock_id = lock_id.filter(|_| !results.is_empty());
-        let write =
-            self.service.completion(queue, claim, &results, lock_id.unwrap_or_default().as_bytes())?;
+        let write = self.service.completion(
+            queue,
+            claim,
+            &results,
+            lock_id.unwrap_or_default().as_bytes(),
+            is_keyed,
+        )?;
         Ok(match self.submit(&write, lock_id, is_keyed).await? {
             Ok(WriteOutcome::Applied { .. }) => {
                 self.note_own_results(writer, &results).await;

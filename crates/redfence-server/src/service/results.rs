@@ -9,7 +9,7 @@ use super::Service;
 use super::client::{Client, Forbidden, Right};
 use super::content::{Condition, Content};
 use super::keys::checked_client_key;
-use super::write::{Part, Transaction, Write};
+use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
 
 /// A task's results are limited because the store writes them in one transaction, which can block other
 /// writers.
@@ -43,13 +43,15 @@ impl TaskResult {
 
 impl Service {
     /// `lease` is no part of the request's digest, as for a single value. By default, the write does not wait for a
-    /// reserved key.
+    /// reserved key. It waits for a priority only if `is_keyed`: the server then repeats its commit, which only a
+    /// receipt ties to the earlier ones.
     pub(crate) fn completion<'a>(
         &'a self,
         queue: &'a TaskQueue,
         claim: &'a Claim,
         results: &'a [TaskResult],
         lease: &[u8],
+        is_keyed: bool,
     ) -> Result<Write<'a, Completion<'a>>, TaskError> {
         if results.len() > MAX_RESULTS {
             let problem = format!("a task can have at most {MAX_RESULTS} results");
@@ -70,7 +72,8 @@ impl Service {
             transaction,
             parts: requested.into_iter().zip(results).map(part).collect(),
             computed: None,
-            wait: Duration::ZERO,
+            wait: if is_keyed { MAX_RESERVATION_WAIT } else { Duration::ZERO },
+            waits_if_reserved: false,
             turn: None,
         })
     }

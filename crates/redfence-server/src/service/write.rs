@@ -69,6 +69,8 @@ pub(crate) struct Write<'a, T> {
     pub(crate) computed: Option<Computed>,
     /// How long to wait for a reserved key or another update's priority, up to [`MAX_RESERVATION_WAIT`].
     pub(crate) wait: Duration,
+    /// Otherwise a reserved key refuses the write at once.
+    pub(crate) waits_if_reserved: bool,
     /// The name of the [turns](super::turns) that this write ends.
     pub(crate) turn: Option<&'a [u8]>,
 }
@@ -148,7 +150,7 @@ impl<'a, T: Transaction> Write<'a, T> {
                 KeyedWrite::Conflict { version, value: None } if self.parts[index].if_absent => {
                     puts[index].expected = Some(version);
                 }
-                KeyedWrite::Reserved if waited < max_wait => back_off(waited).await,
+                KeyedWrite::Reserved if self.waits_if_reserved && waited < max_wait => back_off(waited).await,
                 _ if self.is_final(index, &written) => break (index, written),
                 _ => break (index, self.transaction.cancel().await?.unwrap_or(written)),
             }

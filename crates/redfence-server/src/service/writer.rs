@@ -58,6 +58,7 @@ impl<'a> Writer<'a> {
             parts: vec![part],
             computed: None,
             wait: MAX_RESERVATION_WAIT,
+            waits_if_reserved: true,
             turn: None,
         })
     }

@@ -20,7 +20,7 @@ use crate::serve::state::{LEASE_HEADER, LeaseHeader, StateExtractor};
 use crate::serve::turn::turn_name;
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
-use crate::service::write::{MAX_RESERVATION_WAIT, WriteOutcome};
+use crate::service::write::WriteOutcome;
 
 /// A claim, and the results of its task.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -88,12 +88,11 @@ pub(super) async fn complete(
         allowed.push(TaskResult { read_version, ..result });
     }
     let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
-    let mut write = server.completion(&queue, &claim, &allowed, lease).map_err(task_problem)?;
+    let is_keyed = idempotency_key(&headers)?.is_some();
+    let mut write = server.completion(&queue, &claim, &allowed, lease, is_keyed).map_err(task_problem)?;
     write.turn = turn_name(&headers)?;
-    // A priority makes the server repeat its commit, which only a receipt ties to the earlier ones.
-    if write.turn.is_some() && idempotency_key(&headers)?.is_some() {
-        write.wait = requested_wait(&headers)?.unwrap_or(MAX_RESERVATION_WAIT);
-    }
+    write.waits_if_reserved = write.turn.is_some();
+    write.wait = requested_wait(&headers)?.map_or(write.wait, |requested| requested.min(write.wait));
     let response = match submit(&server, &client, &headers, &write).await.map_err(task_problem)? {
         Submitted::Answered(WriteOutcome::Applied { .. }) => StatusCode::NO_CONTENT.into_response(),
         Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. }) => {
