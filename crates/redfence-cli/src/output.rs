@@ -55,9 +55,8 @@ pub(crate) fn printable(text: &str) -> String {
 /// `DEVNULL` and `daemon(3)` look the same as `>&-`, so only output that must be read may depend on this.
 #[cfg(unix)]
 fn is_stdout_closed() -> bool {
-    use rustix::fs::{OFlags, fcntl_getfl, fstat};
-    use std::os::unix::fs::MetadataExt;
-    let null = std::fs::metadata("/dev/null").map(|null| null.rdev());
+    use rustix::fs::{OFlags, fcntl_getfl, fstat, stat};
+    let null = stat("/dev/null").map(|null| null.st_rdev);
     let stdout = std::io::stdout();
     let is_null = fstat(&stdout).is_ok_and(|stdout| null.is_ok_and(|null| stdout.st_rdev == null));
     is_null && fcntl_getfl(&stdout).is_ok_and(|flags| flags.contains(OFlags::RDWR))
