@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use nix::libc;
 use rustix::process::{Signal, WaitOptions, kill_current_process_group, wait};
 use tokio::signal::unix::{self, SignalKind};
 
@@ -43,10 +44,7 @@ impl Signals {
     /// Installs the handlers. A signal that was ignored at startup (`nohup`, `&` in a script) stays ignored,
     /// by the command as well.
     pub(super) fn listen() -> io::Result<Self> {
-        let ignored = ignored();
-        let handled = HANDLED
-            .iter()
-            .filter(|signal| **signal == Signal::CHILD || ignored >> (signal.as_raw() - 1) & 1 == 0);
+        let handled = HANDLED.iter().filter(|signal| **signal == Signal::CHILD || !is_ignored(**signal));
         let listen = |signal: &Signal| Ok((*signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         let listeners = handled.map(listen).collect::<io::Result<_>>()?;
         Ok(Self { listeners, interrupted: false, missed_ctrl_c: false })
@@ -94,9 +92,12 @@ impl Signals {
     }
 }
 
-/// The signals that this process ignores, as a bit mask. Empty without `/proc`.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0)
+#[allow(unsafe_code, reason = "the safe wrappers of sigaction cannot read an action without replacing it")]
+fn is_ignored(signal: Signal) -> bool {
+    // SAFETY: all zeros are a valid `sigaction`. With a null new action, the call only fills in the current one.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        let status = libc::sigaction(signal.as_raw(), std::ptr::null(), &raw mut current);
+        status == 0 && current.sa_sigaction == libc::SIG_IGN
+    }
 }
