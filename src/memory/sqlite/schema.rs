@@ -70,6 +70,8 @@ fn prepare(mut connection: Connection, store: &str, options: &StoreOptions) -> R
     extension::load(&connection)?;
     // Acknowledged writes must survive a power loss: losing a recorded token would admit a stale holder.
     connection.pragma_update(None, "synchronous", "FULL")?;
+    // On macOS, `fsync` leaves the data in the drive's cache. Other systems ignore this setting.
+    connection.pragma_update(None, "fullfsync", true)?;
     // When two connections create the file at once, SQLite avoids a deadlock by failing one as busy without
     // waiting. So retry here.
     let (tries, pause) = (200, TIMEOUT / 200);
@@ -154,4 +156,18 @@ fn enable_wal(connection: &Connection, store: &str) -> Result<(), JobError> {
 
 fn refused(store: &str, why: &str) -> JobError {
     StoreError::Refused { store: store.to_owned(), source: why.into() }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_are_synced_past_the_cache_of_the_drive() {
+        let folder = tempfile::tempdir().unwrap();
+        let opened = open(&folder.path().join("store"), "store", &StoreOptions::default());
+        let connection = opened.ok().expect("a store");
+        let setting = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0)).unwrap();
+        assert_eq!((setting("synchronous"), setting("fullfsync")), (2, 1));
+    }
 }
