@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Mapping
 from typing import Any
 
-_BOOT_TIME = getattr(time, "CLOCK_BOOTTIME", None)
+# On macOS, time.monotonic() stops while the machine sleeps, and CLOCK_MONOTONIC does not.
+_CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
 
 def now() -> float:
     """Seconds on a clock that never runs backwards and, where there is one, counts suspended time."""
-    return time.monotonic() if _BOOT_TIME is None else time.clock_gettime(_BOOT_TIME)
+    if sys.platform == "win32":
+        # This counts sleep too. Before Python 3.13, time.monotonic() can lag by 16 ms.
+        return time.perf_counter()
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
 
 
 class Deadline:

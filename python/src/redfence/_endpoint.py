@@ -62,6 +62,10 @@ class Endpoint:
         if parts.username:
             credentials = unquote(f"{parts.username}:{parts.password or ''}")
             headers["authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
+        elif parts.password:
+            # The form http://:TOKEN@HOST lets the URL of a private server admit other processes.
+            self.token = unquote(parts.password)
+            headers["authorization"] = f"Bearer {self.token}"
         elif self.token:
             headers["authorization"] = f"Bearer {self.token.strip()}"
         self._headers = _header_lines(headers)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import atexit
+import json
 import os
+import secrets
 import shutil
 import subprocess
 import sys
@@ -47,6 +49,13 @@ def binary() -> str:
     return found
 
 
+def _admitting_only(token: str, file: Path) -> list[str]:
+    """Writes a token file, and returns the options that give its client all that a server without tokens allows."""
+    rights = ["lock", "read", "write", "overview", "admin"]
+    file.write_text(json.dumps([{"name": "local", "token": token, "rights": rights}]))
+    return ["--tokens", str(file), "--unlimited-terms"]
+
+
 class Server:
     """A server of this process alone. It ends with it, also when the process is killed."""
 
@@ -62,8 +71,9 @@ class Server:
         """Starts it with these Redis nodes and this store; see `redfence serve --help`.
 
         Without nodes it starts three of its own, and nobody else shares its locks. It listens on a socket that only
-        this user can open, unless `listen` names another address. The defaults come from the environment
-        unless `use_environment` is false, as for `redfence.local`.
+        this user can open, unless `listen` names another address. On Windows, that is a loopback port, and `url`
+        contains its token. The defaults come from the environment unless `use_environment` is false,
+        as for `redfence.local`.
         """
         settings = Settings.of(nodes, store, restart_after_total_loss, use_environment)
         program = binary()
@@ -72,6 +82,9 @@ class Server:
         private = "127.0.0.1:0" if sys.platform == "win32" else f"unix:{self._folder}/socket"
         command = [program, "serve", "--stop-with-stdin", "--listen", listen or private]
         command += settings.arguments() + ([] if settings.has_locks else ["--embedded", "3"])
+        token = secrets.token_hex(16) if sys.platform == "win32" and not listen else None
+        if token:
+            command += _admitting_only(token, Path(self._folder, "tokens.json"))
         messages = Path(self._folder, "messages")
         with messages.open("wb") as errors:
             # Unbuffered pipes have no mutex that a fork could leave locked.
@@ -96,6 +109,8 @@ class Server:
             said = messages.read_text(errors="replace").strip()
             self.stop()
             raise RedfenceError(f"redfence serve did not start: {said}")
+        if token:
+            self.url = self.url.replace("://", f"://:{token}@", 1)
         log_migrations(messages.read_text(errors="replace"))
 
     def stop(self) -> None:

@@ -1,0 +1,39 @@
+"""What the client does on macOS and Windows, with their names and clocks imitated."""
+
+import runpy
+import sys
+import time
+from types import SimpleNamespace
+
+import pytest
+
+import redfence
+from redfence import _deadline, server
+
+
+def test_on_macos_a_deadline_passes_while_the_machine_sleeps(monkeypatch):
+    clocks = {time.CLOCK_MONOTONIC: 100.0}
+    with monkeypatch.context() as macos:
+        macos.setattr(sys, "platform", "darwin")
+        macos.delattr(time, "CLOCK_BOOTTIME", raising=False)
+        module = runpy.run_path(_deadline.__file__)
+    # Only this copy of the module sees the imitated clocks.
+    module["now"].__globals__["time"] = SimpleNamespace(monotonic=lambda: 100.0, clock_gettime=clocks.get)
+    deadline = module["Deadline"](module["now"](), {"elapsed_ms": 0, "validity_ms": 6000})
+    assert deadline.remaining() > 5
+    clocks[time.CLOCK_MONOTONIC] += 6
+    assert deadline.remaining() == 0
+
+
+def test_on_windows_only_the_url_of_a_local_server_admits_a_client(monkeypatch):
+    monkeypatch.setenv("REDFENCE_BIN", server.binary())
+    monkeypatch.setenv("REDFENCE_AUTH_TOKEN", "that of another server")
+    monkeypatch.setattr(server, "sys", SimpleNamespace(platform="win32"))
+    with redfence.local(use_environment=False) as rf:
+        assert rf.memory.update("count", lambda n: (n or 0) + 1, lock=True) == 1
+        with redfence.Client(rf.url) as invited:
+            assert invited.memory.get("count") == 1
+        port = rf.url.rpartition(":")[2]
+        with redfence.Client(f"http://127.0.0.1:{port}") as stranger, pytest.raises(redfence.RedfenceError) as refused:
+            stranger.memory.get("count")
+        assert refused.value.problem["code"] == "unauthorized"
