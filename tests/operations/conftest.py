@@ -3,7 +3,7 @@
 
 import pytest
 
-pytest.register_assert_rewrite("host", "pods")
+pytest.register_assert_rewrite("api_server", "host", "pods")
 
 
 @pytest.fixture

@@ -1,19 +1,22 @@
-"""The shipped manifests: their schema, and their pods as plain processes."""
+"""The shipped manifests: on an API server, and their pods as plain processes."""
 
-import subprocess
+import copy
 
-import pytest
-from harness.programs import CHECKOUT, require
+from api_server import ApiServer
 from host import until
-from pods import FILES, OBJECTS, Cluster
+from pods import OBJECTS, Cluster
 
 
-@pytest.mark.parametrize("version", ["1.30", "1.37"])
-def test_the_manifests_match_the_schema(host, version):
-    validate = [require(CHECKOUT / "target/kubernetes-schema/bin/kubernetes-validate"), "--strict", "-k", version]
-    assert subprocess.check_output([*validate, *FILES], text=True).count(" passed for ") == len(OBJECTS)
-    host.write("wrong.yaml", FILES[0].read_text().replace("restartPolicy", "restart"))
-    assert subprocess.run([*validate, host.folder / "wrong.yaml"]).returncode != 0
+def test_an_api_server_accepts_the_manifests_as_restricted_workloads(host):
+    server = ApiServer(host)
+    assert {name: server.objections(item) for name, item in OBJECTS.items()} == dict.fromkeys(OBJECTS, [])
+
+    wrong = copy.deepcopy(OBJECTS["Deployment", "redfence"])
+    pod = wrong["spec"]["template"]["spec"]
+    pod["hostPID"] = True
+    assert "would violate PodSecurity" in str(server.objections(wrong))
+    pod["restart"] = "Always"
+    assert "restart: field not declared" in str(server.objections(wrong))
 
 
 def test_each_selector_matches_one_workload():
