@@ -99,7 +99,7 @@ def _shared(
             warn_of_ignored_name(name, "give each its own server in REDFENCE_URL", stacklevel=4)
         return Client()
     if os.name != "posix":
-        raise Unsupported("shared() needs Linux or macOS; on Windows, use WSL, or run redfence serve and set REDFENCE_URL")
+        raise Unsupported("shared() needs Linux or macOS; on Windows, use WSL, or set REDFENCE_URL to a server")
     from ._shared import SharedServer
 
     settings = Settings.of(nodes, store, restart)
