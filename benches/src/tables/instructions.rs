@@ -41,7 +41,7 @@ async fn updates() {
         })
         .await;
     }
-    // The requests of `redfence serve` for a read and a conditional write.
+    // The requests of `redfence serve` for a read and a conditional write that waits for no priority.
     update_row(&server, "with a receipt", async |version| {
         store.read("keyed", None).await.expect("a read");
         let mut put = Put::set("keyed", b"value").keeping().expecting(version);
