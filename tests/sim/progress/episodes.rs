@@ -32,6 +32,11 @@ pub(crate) enum Episode {
     StaleHost,
 }
 
+/// Seeds with schedules that few others draw: a conflict, an original at a cached address, a conflict that outlives
+/// its owners under a mutant, a key whose grant had no reply, and a crash of all nodes between a release and its
+/// tombstones. A new episode must leave them as they are.
+pub(super) const RARE_SEEDS: [u64; 5] = [29, 66, 305, 1_387, 2_560];
+
 impl Episode {
     pub(crate) const ALL: [Self; 11] = [
         Self::SlowRelease,
@@ -65,6 +70,7 @@ impl Episode {
         episodes.extend((rng.u8(..5) == 0).then_some(Self::DifferentNodes));
         // Chosen without a draw, which would change the runs of pinned seeds.
         match seed % 16 {
+            _ if RARE_SEEDS.contains(&seed) => {}
             4 | 12 => episodes.insert(0, Self::Misroute),
             1 => {
                 // A node may be moved only while the others vote.

@@ -105,11 +105,9 @@ fn one_progress_run() {
     assert_eq!(run.errors, Vec::<String>::new());
 }
 
-/// Schedules that few seeds draw: a conflict, an original at a cached address, a key whose grant had no
-/// reply, and a crash of all nodes between a release and its tombstones.
 #[test]
 fn rare_progress_runs() {
-    for seed in [29, 66, 1_387, 2_560] {
+    for seed in episodes::RARE_SEEDS {
         assert_eq!(run(seed, Mutants::NONE).errors, Vec::<String>::new(), "{}", replay_command(seed));
     }
 }
