@@ -166,7 +166,7 @@ mod tests {
     fn commits_are_synced_past_the_cache_of_the_drive() {
         let folder = tempfile::tempdir().unwrap();
         let opened = open(&folder.path().join("store"), "store", &StoreOptions::default());
-        let connection = opened.ok().expect("a store");
+        let connection = opened.expect("a store");
         let setting = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i32>(0)).unwrap();
         assert_eq!((setting("synchronous"), setting("fullfsync")), (2, 1));
     }
