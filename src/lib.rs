@@ -92,6 +92,11 @@
 //! | `metrics` | `redfence::metrics`: measurements for any recorder of the `metrics` crate |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![warn(
+    clippy::exhaustive_enums,
+    clippy::exhaustive_structs,
+    reason = "a released type must be able to grow"
+)]
 
 #[cfg(doctest)]
 mod manual;

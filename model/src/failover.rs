@@ -9,11 +9,15 @@ use std::time::Duration;
 
 use redfence_proto::memory::{Guarded, Operation, Read, Written};
 use redfence_proto::message::Terms;
-use redfence_proto::node::{NodeState, execute};
+use redfence_proto::mutant::Mutants;
+use redfence_proto::node::{NodeState, join};
+use redfence_proto::redlock::{self, Reply};
 use redfence_proto::replication::{Replication, Verdict, Wait};
 use redfence_proto::validity::valid_until;
-use redfence_proto::{Drift, FencingToken, Owner, Reply, Request, Timestamp, Ttl};
+use redfence_proto::{Drift, FencingToken, Owner, Request, Timestamp, Ttl};
 use stateright::{Model, Property};
+
+use crate::world::apply_to_state;
 
 const TTL: Ttl = Ttl::from_millis(2).expect("a valid TTL");
 const LAST_TICK: Timestamp = Timestamp::from_millis(3);
@@ -161,17 +165,18 @@ impl FailoverModel {
     fn acquire(&self, state: &mut State, client: usize, server: usize) -> Option<Effect> {
         let (now, clock) = (state.now, state.clock());
         let node = &mut state.nodes[server];
-        execute(node, Request::Greet { longest: TTL }).ok()?;
+        join(node, Request::Greet { longest: TTL }, Mutants::NONE).ok()?;
         if node.record.epoch.is_none()
             && *state.non_voting_since.get_or_insert(now) + TTL.as_duration() <= now
         {
             let terms = Terms { cluster: 1, nodes: 1, longest: TTL.as_millis(), trusts_restarts: false };
-            execute(node, Request::Claim { epoch: 2 }).ok()?;
-            execute(node, Request::Admit { epoch: 2, floor: clock.max(node.number), terms }).ok()?;
+            join(node, Request::Claim { epoch: 2 }, Mutants::NONE).ok()?;
+            join(node, Request::Admit { epoch: 2, floor: clock.max(node.number), terms }, Mutants::NONE)
+                .ok()?;
         }
         let hint = if self.sight == Sight::ClockBound { clock } else { 0 };
-        let Ok(Reply::Mine(vote)) = execute(node, Request::Acquire { owner: owner(client), ttl: TTL, hint })
-        else {
+        let grant = redlock::Operation::Acquire { owner: owner(client), ttl: TTL, hint };
+        let Reply::Vote(vote) = apply_to_state(node, grant, Mutants::NONE) else {
             return None;
         };
         state.grants.push((client, vote.number));
@@ -346,13 +351,14 @@ impl Model for FailoverModel {
             Action::Request(client) => self.request(&mut next, client)?,
             Action::Extend => {
                 let (client, until) = (&mut next.clients[0], valid_until(state.now, TTL, Drift::NONE));
-                let reply = execute(
+                let reply = apply_to_state(
                     &mut next.nodes[client.connection?.0],
-                    Request::Extend { owner: owner(0), ttl: TTL },
+                    redlock::Operation::Extend { owner: owner(0), ttl: TTL },
+                    Mutants::NONE,
                 );
                 let effect = Effect::Lease { token: client.lease?.0, until };
                 (client.extended, client.pending) =
-                    (true, (reply == Ok(Reply::Extended)).then_some((effect, false)));
+                    (true, (reply == Reply::Extended).then_some((effect, false)));
             }
             Action::Settle(client) => self.finish_wait(&mut next, client)?,
         }

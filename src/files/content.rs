@@ -25,6 +25,7 @@ impl<T: Serialize + DeserializeOwned> Content for Json<T> {}
 /// What the function does not change keeps its text and its order. A file with a field that `T` would drop is refused;
 /// use `#[serde(flatten)]` or `serde_json::Value` for those.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "only a wrapper")]
 pub struct Json<T>(pub T);
 
 impl<T> Deref for Json<T> {

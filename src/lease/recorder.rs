@@ -2,21 +2,35 @@
 
 use std::fmt;
 
+#[allow(deprecated)]
+pub use crate::deprecated::recorder::Step;
+use crate::proto::redlock::{Input, Output};
 use crate::proto::session::Config;
-use crate::proto::{Input, Output, Owner, Timestamp, queue};
+use crate::proto::{Owner, Timestamp, queue};
 
 /// Receives every step of every attempt. Install one with
 /// [`LockBuilder::recorder`](crate::LockBuilder::recorder).
 ///
 /// The state machine is deterministic: given the recorded inputs, a new
-/// [`Session`](crate::proto::Session) produces the same outputs. Use this to diagnose an incident, or
+/// [`Session`](crate::proto::redlock::Session) produces the same outputs. Use this to diagnose an incident, or
 /// to check a driver against the state machine.
 ///
 /// The task that drives an attempt calls the recorder synchronously and in order, so its methods must
 /// return quickly.
 pub trait Recorder: Send + Sync + fmt::Debug {
     /// Records one step of an attempt on Redis nodes. `owner` identifies the attempt.
-    fn record(&self, owner: Owner, step: Step<'_>);
+    ///
+    /// The default converts the step, and calls [`record`](Self::record).
+    fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
+        crate::deprecated::recorder::record(self, owner, step);
+    }
+
+    /// Like [`record_session`](Self::record_session), with the types of release 0.5.0. The default does nothing.
+    #[deprecated(since = "0.6.0", note = "implement `record_session`")]
+    #[allow(deprecated)]
+    fn record(&self, owner: Owner, step: Step<'_>) {
+        let _ = (owner, step);
+    }
 
     /// Records one step of an acquisition on PostgreSQL, etcd or ZooKeeper, whose state machine is
     /// [`Campaign`](queue::Campaign). The default does nothing.
@@ -27,11 +41,12 @@ pub trait Recorder: Send + Sync + fmt::Debug {
 
 /// One step of an attempt on Redis nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step<'a> {
+#[non_exhaustive]
+pub enum SessionStep<'a> {
     /// The attempt begins.
     Start {
         /// The lock name.
-        resource: &'a str,
+        lock_name: &'a str,
         /// The state machine's settings.
         config: &'a Config,
         /// The lower bound that the client proposes for the token counter, or 0 if it knows none.
@@ -52,6 +67,7 @@ pub enum Step<'a> {
 
 /// One step of an acquisition on PostgreSQL, etcd or ZooKeeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum QueueStep<'a> {
     /// The acquisition begins.
     Start {

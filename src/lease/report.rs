@@ -177,6 +177,7 @@ impl fmt::Display for NodeAnswer {
 
 /// One node's entry in a [`Report`].
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeReport<A = NodeAnswer> {
     /// The node's position in the configured list.
     pub node: NodeId,

@@ -14,6 +14,7 @@ const MAX_LAG_SECONDS: u64 = 10;
 
 /// A condition that a server does not meet.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Risk {
     /// The name of the rule, for scripts.
     pub check: &'static str,
@@ -54,6 +55,7 @@ impl Risk {
 
 /// What a Redis server has revealed. A rule finds nothing if a value that it needs is missing.
 #[derive(Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct RedisSettings {
     /// The reply to `INFO`.
     pub info: Option<String>,

@@ -37,7 +37,7 @@ impl Admin<'_> {
         node: NodeId,
         timeout: Duration,
     ) -> Result<Box<dyn ByteStream>, NodeError> {
-        self.locks.inner.backend.connect_timeout(node, None, timeout).await
+        self.connect_to_member(node, None, timeout).await
     }
 
     /// The addresses of an etcd or ZooKeeper name that has several members, and otherwise none.

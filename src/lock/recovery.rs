@@ -11,6 +11,7 @@ use crate::proto::message::MAX_NUMBER;
 
 /// An operator's settings for bootstrapping the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct FirstStart {
     /// Tokens start above this number. Use 0 for a new cluster, and at least the largest token ever issued
     /// for one that replaces an older cluster.

@@ -18,6 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 ///
 /// Locked and optimistic updates both check versions, so they can safely share a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AdaptiveRule {
     /// The number of consecutive conflicts after which the lock is taken; at least one. Default: 3.
     pub persist: u32,

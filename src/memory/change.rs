@@ -5,6 +5,7 @@ use super::{Fence, Operation};
 /// A write or removal of one key, with its conditions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "a change does nothing before it is written"]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Change<'a> {
     /// The new value; `None` removes it.
     pub value: Option<&'a [u8]>,

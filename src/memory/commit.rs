@@ -63,6 +63,7 @@ pub(super) struct ImportMetadata {
 
 /// What a [`Put`] does to its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Action<'a> {
     /// Stores a value.
     Set(&'a [u8]),
@@ -76,6 +77,7 @@ pub enum Action<'a> {
 
 /// The embeddings of a written value.
 #[derive(Clone, Copy, PartialEq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Embeddings<'a> {
     /// Keeps the previous value's embeddings.
     Keep,
@@ -88,6 +90,7 @@ pub enum Embeddings<'a> {
 /// Expiry counts as a removal, so it increments the version. An expired
 /// [reserved](super::RESERVED) key is forgotten instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Expiry {
     /// It does not expire.
     #[default]
@@ -220,6 +223,7 @@ impl<'a> Put<'a> {
 
 /// The outcome of a [`commit`](super::Store::commit). Only `Applied` changes any value.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Committed {
     /// Every put was applied, now or earlier with the same operation ID.
     Applied {

@@ -28,6 +28,7 @@ pub struct Finding {
 
 /// How serious a [`Finding`] is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Severity {
     /// A limitation that puts no data at risk.
     Info,

@@ -32,6 +32,7 @@ pub struct Idempotency {
 
 /// The result of a write with an [`Idempotency`] key.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum KeyedWrite {
     /// Applied once, now or earlier.
     Applied {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use redfence::lock::recorder::{QueueStep, Recorder, Step};
+use redfence::lock::recorder::{QueueStep, Recorder};
 use redfence::{DistributedLock, LockBuilder};
 use redfence_proto::Owner;
 use redfence_proto::queue::Input;
@@ -28,8 +28,6 @@ impl InputRecorder {
 }
 
 impl Recorder for InputRecorder {
-    fn record(&self, _: Owner, _: Step<'_>) {}
-
     fn record_queue(&self, _: Owner, step: QueueStep<'_>) {
         if let QueueStep::Input { input, .. } = step {
             self.0.lock().expect("no panic").push(input);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use redfence::lock::recorder::{QueueStep, Recorder, Step};
+use redfence::lock::recorder::{QueueStep, Recorder, SessionStep};
 use redfence_proto::Owner;
 
 use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
@@ -14,7 +14,7 @@ use crate::backends::support::{CampaignReplay, DEADLINE, SHORT_DEADLINE, live};
 struct ReplayRecorder(CampaignReplay);
 
 impl Recorder for ReplayRecorder {
-    fn record(&self, _: Owner, step: Step<'_>) {
+    fn record_session(&self, _: Owner, step: SessionStep<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
 

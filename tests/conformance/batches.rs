@@ -1,9 +1,9 @@
 //! A batch has the effect and the answers of its members run singly, on Redis and on the embedded node.
 
 use fastrand::Rng;
-use redfence_proto::batch::{DECLINED, MAX_MEMBERS};
 use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
 use redfence_proto::namespace::Namespace;
+use redfence_proto::redlock::batch::{DECLINED, MAX_MEMBERS};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
 use redfence_proto::waitlist::scripts::{LIST_PREFIX, TURN_PREFIX};
 

@@ -2,14 +2,15 @@
 
 use fastrand::Rng;
 use redfence_proto::lua::{INDEX, QUARANTINE, Script, TOMBSTONE_PREFIX};
-use redfence_proto::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Record, Stand, Terms};
+use redfence_proto::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Record, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::Obstacle;
 use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Lineage, Probe, Response, Server};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
-use redfence_proto::{Operation, Owner, Reply, Request, Ttl};
+use redfence_proto::{Owner, Request, Stand, Ttl};
 
 use crate::calls::{Call, Contents, Row, SendMode, TTL_UNIT, compare_call, rounded, words};
 use crate::pair::ServerPair;
@@ -75,19 +76,22 @@ fn draw_counter(rng: &mut Rng) -> u64 {
 fn draw_operation(rng: &mut Rng, epoch: u64) -> Operation {
     let (owner, number) = (Owner::from_bits(pick(rng, &OWNERS)), draw_counter(rng));
     let ttl = Ttl::from_millis(rng.u64(1..4) * TTL_UNIT).expect("a TTL");
-    Operation::Request(match rng.u8(0..22) {
-        0..6 => Request::Acquire { owner, ttl, hint: number },
-        6 => Request::AcquireClassic { owner, ttl },
-        7..10 => Request::Confirm { owner, number },
-        10 => Request::Extend { owner, ttl },
-        11..14 => Request::Release { owner },
-        14 | 15 => return Operation::Restore { owner, ttl },
-        16..20 => return Operation::Renew { owner, ttl: pick(rng, &[ttl, ttl, Ttl::MIN]) },
+    match rng.u8(0..22) {
+        0..6 => Operation::Acquire { owner, ttl, hint: number },
+        6 => Operation::AcquireClassic { owner, ttl },
+        7..10 => Operation::Confirm { owner, counter: number },
+        10 => Operation::Extend { owner, ttl },
+        11..14 => Operation::Release { owner },
+        14 | 15 => Operation::Restore { owner, ttl },
+        16..20 => pick(
+            rng,
+            &[Operation::Renew { owner, ttl }, Operation::Renew { owner, ttl }, Operation::Check { owner }],
+        ),
         _ => {
             let (ending, unless) = (pick(rng, &ENDINGS), rng.bool().then_some(epoch));
-            return Operation::End { owner, tombstone: Tombstone { ending, ttl, unless } };
+            Operation::End { owner, tombstone: Tombstone { ending, ttl, unless } }
         }
-    })
+    }
 }
 
 fn draw_entry(rng: &mut Rng) -> Entry {
@@ -163,7 +167,7 @@ impl Step {
     pub(crate) fn calls(&self) -> Vec<Call> {
         match self {
             // The specification has every lock key in its index.
-            Self::Perform(Operation::Request(Request::AcquireClassic { owner, ttl }), _) => vec![
+            Self::Perform(Operation::AcquireClassic { owner, ttl }, _) => vec![
                 Call::command(&format!("ZADD {INDEX} 0 {NAME}")),
                 Call::command(&format!("SET {NAME} {owner} NX PX {}", ttl.as_millis())),
             ],
@@ -187,26 +191,25 @@ impl Step {
 
 fn operation_call(operation: Operation, send_mode: SendMode) -> Call {
     let Keys { slot, channel, .. } = Keys::new("", NAME);
-    let owner = operation.owner().expect("an operation on a lock");
+    let owner = operation.owner();
     let (lock_args, lock_and_record_args) =
         (format!("1 {NAME} {owner}"), format!("2 {NAME} {NODE_RECORD} {owner}"));
     let (script, line) = match operation {
-        Operation::Request(Request::Acquire { ttl, hint, .. }) => {
+        Operation::Acquire { ttl, hint, .. } => {
             (Script::Acquire, format!("{lock_and_record_args} {} {slot} {hint}", ttl.as_millis()))
         }
         Operation::Restore { ttl, .. } => {
             (Script::Acquire, format!("{lock_and_record_args} {} {slot} -1", ttl.as_millis()))
         }
-        Operation::Request(Request::Confirm { number, .. }) => {
+        Operation::Confirm { counter: number, .. } => {
             (Script::Confirm, format!("{lock_and_record_args} {number} {slot}"))
         }
-        Operation::Request(Request::Extend { ttl, .. }) => {
-            (Script::Extend, format!("{lock_args} {}", ttl.as_millis()))
-        }
+        Operation::Extend { ttl, .. } => (Script::Extend, format!("{lock_args} {}", ttl.as_millis())),
         Operation::Renew { ttl, .. } => {
             (Script::Renew, format!("{lock_and_record_args} {}", ttl.as_millis()))
         }
-        Operation::Request(Request::Release { .. }) => (Script::Release, format!("{lock_args} {channel} 7")),
+        Operation::Check { .. } => (Script::Renew, format!("{lock_and_record_args} 1")),
+        Operation::Release { .. } => (Script::Release, format!("{lock_args} {channel} 7")),
         Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } => {
             let unless = unless.map_or("always".to_owned(), |epoch| epoch.to_string());
             (
@@ -218,7 +221,7 @@ fn operation_call(operation: Operation, send_mode: SendMode) -> Call {
                 ),
             )
         }
-        Operation::Request(request) => unreachable!("{request} is no script on a lock"),
+        _ => unreachable!("{operation} is no script"),
     };
     Call::Script(script, send_mode, words(&line))
 }
@@ -285,7 +288,7 @@ fn apply(node: &mut Server, step: &Step) -> Option<RedisReply> {
     let before = node.state;
     match step {
         Step::Perform(operation, _) => {
-            let outcome = node.perform(*operation, Mutants::NONE);
+            let outcome = node.apply(*operation, Mutants::NONE);
             // A server records the upper bound of its counters further ahead than the model does.
             let high = &mut node.state.record.high;
             if *high > before.record.high {
@@ -310,26 +313,27 @@ fn apply(node: &mut Server, step: &Step) -> Option<RedisReply> {
 
 fn encode_reply(node: &Server, operation: Operation, outcome: Result<Reply, Obstacle>) -> RedisReply {
     let array = |number| RedisReply::Array(vec![RedisReply::Int(number)]);
+    let pair = |number: u64, epoch: Option<u64>| bulk(Some(format!("{number} {}", epoch.unwrap_or(0))));
     match (operation, outcome) {
         (_, Err(Obstacle::Exhausted)) => RedisReply::Error("EXHAUSTED the numbers end at 2^53 - 1".into()),
-        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Mine(_))) => {
-            RedisReply::Status("OK".into())
+        (Operation::AcquireClassic { .. }, Ok(Reply::Vote(_))) => RedisReply::Status("OK".into()),
+        (Operation::AcquireClassic { .. }, Ok(Reply::Taken { .. })) => RedisReply::Null,
+        (_, Ok(Reply::Vote(Stand { number, epoch }))) => pair(number, Some(epoch)),
+        (_, Ok(Reply::Held { remaining_ttl, epoch })) => pair(remaining_ttl, epoch),
+        (_, Ok(Reply::Ended { remaining_ttl, epoch })) => pair(remaining_ttl.unwrap_or(0), epoch),
+        (Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. }, Ok(reply)) => {
+            RedisReply::Int((reply != Reply::NotMine).into())
         }
-        (Operation::Request(Request::AcquireClassic { .. }), Ok(Reply::Taken { .. })) => RedisReply::Null,
-        (_, Ok(Reply::Mine(Stand { number, epoch }))) => bulk(Some(format!("{number} {epoch}"))),
-        (
-            Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. },
-            Ok(reply),
-        ) => RedisReply::Int((reply != Reply::NotMine).into()),
-        (_, Ok(Reply::Taken { number })) => {
+        (_, Ok(Reply::Taken { counter: number })) => {
             let (holder, remaining_ttl) = node.state.lock.expect("a holder");
             RedisReply::Array(
-                [0, number, remaining_ttl, (Some(holder) == operation.owner()).into()].map(int).into(),
+                [0, number, remaining_ttl, (holder == operation.owner()).into()].map(int).into(),
             )
         }
         (_, Ok(Reply::NotMine)) => array(0),
-        (_, Ok(Reply::Empty)) => array(-1),
-        (_, Ok(Reply::Released)) => array(-2),
+        (_, Ok(Reply::NoVote)) => array(-1),
+        (Operation::Acquire { .. } | Operation::Restore { .. }, Ok(Reply::Tombstone)) => array(0),
+        (_, Ok(Reply::Tombstone)) => array(-2),
         _ => unreachable!("{operation:?} led to {outcome:?}"),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use redfence::lock::recorder::{Recorder, Step};
+use redfence::lock::recorder::{Recorder, SessionStep};
 use redfence::lock::{ByteStream, ConnectFuture, Connector, LostReason, ReleaseOutcome};
 use redfence_proto::Owner;
 use tokio::net::TcpStream;
@@ -69,7 +69,7 @@ async fn a_connector_that_panics_fails_only_its_node() {
 struct PanickingRecorder(OnceLock<Owner>);
 
 impl Recorder for PanickingRecorder {
-    fn record(&self, owner: Owner, _: Step<'_>) {
+    fn record_session(&self, owner: Owner, _: SessionStep<'_>) {
         assert!(self.0.get() != Some(&owner), "on purpose: the recorder panics");
     }
 }

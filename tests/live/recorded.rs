@@ -1,5 +1,9 @@
 //! Replaying the recorded inputs of real attempts reproduces their outputs. This shows that the driver runs
 //! the state machine that the model checks.
+//!
+//! The recorder and the replay use the types of release 0.5.0, so this also tests their conversions.
+
+#![allow(deprecated)]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

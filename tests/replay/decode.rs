@@ -1,8 +1,9 @@
 //! Selects the commands that are steps of a trace, and decodes and labels their replies.
 
+use redfence_proto::Stand;
 use redfence_proto::lua::Script;
-use redfence_proto::{Operation, Reply, Request, Stand};
-use redfence_testing::call::{self, NodeCall};
+use redfence_proto::redlock::{Operation, Reply};
+use redfence_testing::call;
 use redfence_testing::resp::Frame;
 
 /// Whether this command carries several lock requests.
@@ -12,61 +13,72 @@ pub(crate) fn is_batch(words: &[String]) -> bool {
 
 /// Decodes a command that operates on one lock. Unlike a handshake or a probe, it is a step of a trace.
 pub(crate) fn decode_operation(words: &[String]) -> Option<Operation> {
-    match call::parse(words)?.pop()?.call {
-        NodeCall::Operation(operation) if operation.owner().is_some() && !is_batch(words) => Some(operation),
-        _ => None,
-    }
+    call::parse(words)?.pop()?.call.operation().filter(|_| !is_batch(words))
 }
 
 /// Removes the key's exact remaining TTL from a reply, because the specification does not count it down here.
-pub(crate) fn without_remaining_ttl(request: Request, reply: Reply) -> Reply {
-    match (request, reply) {
-        (Request::Extend { .. } | Request::Release { .. }, Reply::Mine(vote)) => {
-            Reply::Mine(Stand { number: vote.number.min(1), ..vote })
+pub(crate) fn without_remaining_ttl(reply: Reply) -> Reply {
+    match reply {
+        Reply::Held { epoch, .. } => Reply::Held { remaining_ttl: 1, epoch },
+        Reply::Ended { remaining_ttl, epoch } => {
+            Reply::Ended { remaining_ttl: remaining_ttl.map(|_| 1), epoch }
         }
         _ => reply,
     }
 }
 
-/// Decodes a node's reply to `request`.
-pub(crate) fn decode_reply(request: Request, frame: &Frame) -> Result<Reply, String> {
-    let unexpected = || format!("{request:?} was answered with {frame:?}");
+/// Decodes a node's reply to `operation`.
+pub(crate) fn decode_reply(operation: Operation, frame: &Frame) -> Result<Reply, String> {
+    let unexpected = || format!("{operation:?} was answered with {frame:?}");
     let unsigned = |number: i64| u64::try_from(number).map_err(|_| unexpected());
-    match (request, frame) {
-        (_, Frame::Bulk(data)) => {
-            let text = std::str::from_utf8(data).ok().and_then(|text| text.split_once(' '));
-            let vote = text.and_then(|(number, epoch)| {
-                Some(Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? })
-            });
-            vote.map(Reply::Mine).ok_or_else(unexpected)
-        }
-        (Request::AcquireClassic { .. }, Frame::Null) => Ok(Reply::Taken { number: 0 }),
-        (Request::AcquireClassic { .. }, Frame::Simple(text)) if text == "OK" => {
-            Ok(Reply::Mine(Stand::CLASSIC))
+    let is_grant = matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. });
+    match (operation, frame) {
+        (_, Frame::Bulk(data)) => decode_pair(operation, data).ok_or_else(unexpected),
+        (Operation::AcquireClassic { .. }, Frame::Null) => Ok(Reply::Taken { counter: 0 }),
+        (Operation::AcquireClassic { .. }, Frame::Simple(text)) if text == "OK" => {
+            Ok(Reply::Vote(Stand::CLASSIC))
         }
         (_, Frame::Array(items)) => match items[..] {
-            [Frame::Int(0), Frame::Int(number), Frame::Int(_), Frame::Int(_)] => {
-                Ok(Reply::Taken { number: unsigned(number)? })
+            [Frame::Int(0), Frame::Int(counter), Frame::Int(_), Frame::Int(_)] => {
+                Ok(Reply::Taken { counter: unsigned(counter)? })
             }
+            [Frame::Int(0)] if is_grant => Ok(Reply::Tombstone),
             [Frame::Int(0)] => Ok(Reply::NotMine),
-            [Frame::Int(-1)] => Ok(Reply::Empty),
-            [Frame::Int(-2)] => Ok(Reply::Released),
+            [Frame::Int(-1)] => Ok(Reply::NoVote),
+            [Frame::Int(-2)] => Ok(Reply::Tombstone),
             _ => Err(unexpected()),
         },
-        (Request::Extend { .. }, Frame::Int(1)) => Ok(Reply::Extended),
-        (Request::Release { .. }, Frame::Int(1)) => Ok(Reply::Released),
-        (Request::Extend { .. } | Request::Release { .. }, Frame::Int(0)) => Ok(Reply::NotMine),
+        (Operation::Extend { .. }, Frame::Int(1)) => Ok(Reply::Extended),
+        (Operation::Release { .. } | Operation::End { .. }, Frame::Int(1)) => Ok(Reply::Released),
+        (Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. }, Frame::Int(0)) => {
+            Ok(Reply::NotMine)
+        }
         _ => Err(unexpected()),
     }
 }
 
+/// Decodes a counter or a remaining TTL, and an epoch.
+fn decode_pair(operation: Operation, data: &[u8]) -> Option<Reply> {
+    let (number, epoch) = std::str::from_utf8(data).ok()?.split_once(' ')?;
+    let number: u64 = number.parse().ok()?;
+    let epoch: u64 = epoch.parse().ok()?;
+    let nonzero = |value: u64| (value > 0).then_some(value);
+    Some(match operation {
+        Operation::Renew { .. } | Operation::Check { .. } => {
+            Reply::Held { remaining_ttl: number, epoch: nonzero(epoch) }
+        }
+        Operation::End { .. } => Reply::Ended { remaining_ttl: nonzero(number), epoch: nonzero(epoch) },
+        _ => Reply::Vote(Stand { number, epoch }),
+    })
+}
+
 /// A short label for a request, as in the model's traces.
-pub(crate) fn request_label(request: Request) -> &'static str {
-    match request {
-        Request::Acquire { .. } | Request::AcquireClassic { .. } => "lock?",
-        Request::Confirm { .. } => "confirm?",
-        Request::Extend { .. } => "extend?",
-        Request::Release { .. } => "release",
+pub(crate) fn request_label(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Acquire { .. } | Operation::AcquireClassic { .. } | Operation::Restore { .. } => "lock?",
+        Operation::Confirm { .. } => "confirm?",
+        Operation::Renew { .. } | Operation::Extend { .. } => "extend?",
+        Operation::Release { .. } | Operation::End { .. } => "release",
         _ => "look",
     }
 }
@@ -74,13 +86,11 @@ pub(crate) fn request_label(request: Request) -> &'static str {
 /// A short label for a reply.
 pub(crate) fn reply_label(reply: Reply) -> String {
     match reply {
-        Reply::Mine(Stand::CLASSIC) => "granted".into(),
-        Reply::Mine(vote) => format!("granted, counter {}", vote.number),
+        Reply::Vote(Stand::CLASSIC) => "granted".into(),
+        Reply::Vote(vote) => format!("granted, counter {}", vote.number),
         Reply::Taken { .. } => "taken".into(),
         Reply::NotMine => "not owner".into(),
-        Reply::Empty => "non-voting".into(),
-        Reply::Released => "released".into(),
-        Reply::Extended => "extended".into(),
-        other => format!("{other:?}"),
+        Reply::NoVote => "non-voting".into(),
+        other => other.to_string(),
     }
 }

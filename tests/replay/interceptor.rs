@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use redfence_proto::batch::DECLINED;
+use redfence_proto::redlock::batch::DECLINED;
 use redfence_testing::resp::Frame;
 
 use crate::replay::decode::{decode_operation, is_batch};

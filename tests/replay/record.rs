@@ -3,8 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::scripts::{Keys, NODE_RECORD};
-use redfence_proto::{FencingToken, Owner, Reply, Request};
+use redfence_proto::{FencingToken, Owner};
 use redfence_testing::recording::{add_message, add_step};
 use redfence_testing::trace::{
     Assumption, Client, Clock, Key, Mark, MarkKind, Moment, Node, Resource, SCHEMA, Trace, Unit,
@@ -23,7 +24,7 @@ pub(crate) struct StepReport {
     sentence: String,
     marks: Vec<Mark>,
     started_client: Option<usize>,
-    executed: Option<(Link, Request, Reply)>,
+    executed: Option<(Link, Operation, Reply)>,
     /// The link on which a reply was delivered.
     delivered: Option<Link>,
 }
@@ -45,12 +46,12 @@ impl StepReport {
         self,
         client: usize,
         node: usize,
-        request: Request,
+        operation: Operation,
         reply: Reply,
         was_delivered: bool,
     ) -> Self {
         let link = (client, node);
-        Self { executed: Some((link, request, reply)), delivered: was_delivered.then_some(link), ..self }
+        Self { executed: Some((link, operation, reply)), delivered: was_delivered.then_some(link), ..self }
     }
 
     pub(crate) fn fault(self, node: usize, text: &str) -> Self {

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use redfence::DistributedLock;
 use redfence::lock::{FirstStart, JoinOutcome, Mode};
-use redfence_proto::invariants::{Violation, exclusion, release_safety, token_order};
+use redfence_proto::invariants::{Violation, exclusion, operation_safety, token_order};
 use redfence_proto::lua::Script;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, perform};
+use redfence_proto::node::{NodeState, apply};
+use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::scripts::NODE_RECORD;
-use redfence_proto::{Drift, FencingToken, Operation, Owner, Request};
-use redfence_testing::call::request_of;
+use redfence_proto::{Drift, FencingToken, Owner};
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::trace::{Fence, Moment, Protocol, Trace, Unit};
 
@@ -245,7 +245,7 @@ impl<'a> Replayer<'a> {
                 self.clients[client].begin();
                 for interceptor in &self.interceptors[client] {
                     let owner = decode_operation(&interceptor.next_request())
-                        .and_then(Operation::owner)
+                        .map(Operation::owner)
                         .expect("a request for the lock");
                     self.recorder.register_owner(owner, client);
                 }
@@ -328,40 +328,40 @@ impl<'a> Replayer<'a> {
         }
         let words = interceptor.next_request();
         let operation = decode_operation(&words).expect("a request about the lock");
-        let request = request_of(operation);
         let lane = &self.model.start.clients[client].lane;
         let before = key_owner(&self.nodes[node]);
         if before.is_none() {
             self.specification[node].state.expire();
         }
-        let plain = self.options.plain_delete && matches!(request, Request::Release { .. });
+        let plain = self.options.plain_delete
+            && matches!(operation, Operation::Release { .. } | Operation::End { .. });
         let exchange = interceptor.execute(plain.then_some(["DEL", LOCK_NAME].as_slice()));
         assert_eq!(exchange.words, words, "the request that was looked at");
-        let reply = decode_reply(request, &exchange.reply).unwrap_or_else(|error| panic!("{error}"));
+        let reply = decode_reply(operation, &exchange.reply).unwrap_or_else(|error| panic!("{error}"));
         if plain {
             self.specification[node].state.expire();
         } else {
-            let expected = perform(&mut self.specification[node], operation, Mutants::NONE)
+            let expected = apply(&mut self.specification[node], operation, Mutants::NONE)
                 .expect("a request without an obstacle");
             assert_eq!(
-                without_remaining_ttl(request, reply),
-                without_remaining_ttl(request, expected),
+                without_remaining_ttl(reply),
+                without_remaining_ttl(expected),
                 "node {node} answers {operation:?} otherwise than the reference"
             );
             self.replies_compared += 1;
         }
         let after = key_owner(&self.nodes[node]);
-        if let Err(violation) = release_safety(request, before, after) {
+        if let Err(violation) = operation_safety(operation, before, after) {
             self.record_violation(violation);
         }
         let sentence = format!(
             "node {node} executes {lane}'s {}: {}",
-            request_label(request).trim_end_matches('?'),
+            request_label(operation).trim_end_matches('?'),
             reply_label(reply)
         );
-        let deletes_foreign_key = before.is_some() && before != request.owner() && after.is_none();
+        let deletes_foreign_key = before.is_some() && before != Some(operation.owner()) && after.is_none();
         StepReport::new(sentence)
-            .executed(client, node, request, reply, was_delivered)
+            .executed(client, node, operation, reply, was_delivered)
             .lost_key(deletes_foreign_key, node)
     }
 

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use redfence_proto::invariants;
-use redfence_proto::{Event, Input, Output, Owner, Reply, Request};
+use redfence_proto::redlock::{Input, Output, Reply};
+use redfence_proto::{Event, Owner};
 use redfence_testing::recording::{add_message, add_step};
 use redfence_testing::resp::Frame;
 use redfence_testing::trace::{
@@ -108,8 +109,8 @@ struct Exporter<'a> {
     /// Whether the exported part of the log has been reached.
     is_exporting: bool,
     trace: Trace,
-    /// The index in the trace of each request in flight.
-    requests_in_flight: BTreeMap<(Owner, Host, Request), usize>,
+    /// The index in the trace of each request in flight, by its label.
+    requests_in_flight: BTreeMap<(Owner, Host, String), usize>,
     /// The index in the trace of each reply in flight.
     replies_in_flight: BTreeMap<(Owner, Host), usize>,
     open_step: Option<OpenStep>,
@@ -220,6 +221,7 @@ impl Exporter<'_> {
                 self.step(at, format!("{host} releases"), marks);
             }
             Input::Extend { .. } => self.step(at, format!("{host} requests an extension"), Vec::new()),
+            _ => self.step(at, format!("{host} notes: {input}"), Vec::new()),
         }
         self.open_step = Some(OpenStep::Session(owner));
     }
@@ -232,7 +234,7 @@ impl Exporter<'_> {
                 .requests_in_flight
                 .keys()
                 .find(|(sender, at, _)| (*sender, *at) == (owner, node))
-                .copied();
+                .cloned();
             in_flight.or_else(|| self.requests_in_flight.remove(&request?))
         } else {
             in_flight
@@ -254,11 +256,11 @@ impl Exporter<'_> {
         });
         self.extend_step(at, &format!("; {}", text.join("; ")), marks.collect());
         for output in outputs {
-            if let Output::Send { to, request, .. } = output {
+            if let Output::Send { to, operation, .. } = output {
                 for node in to.iter() {
                     let node = self.world_config.node(host, node);
-                    let message = self.send(host, node, request.to_string(), false);
-                    self.requests_in_flight.insert((owner, node, *request), message);
+                    let message = self.send(host, node, operation.to_string(), false);
+                    self.requests_in_flight.insert((owner, node, operation.to_string()), message);
                 }
             }
         }
@@ -269,13 +271,14 @@ impl Exporter<'_> {
     }
 
     fn served(&mut self, at: u64, node: Host, served: &ServedRequest, before: Option<OpenStep>) {
-        let (Some(owner), Some(request)) = (served.owner(), served.call.request()) else { return };
+        let Some(request) = served.call.operation() else { return };
+        let owner = request.owner();
         let Some((worker, _)) = self.timeline.attempt(owner) else { return };
         let this_step = OpenStep::Node(node, served.id);
         let Some(reply) = &served.reply else {
             self.step(at, format!("{node} reads from {worker}: {request}"), Vec::new());
             let number = self.step_number();
-            if let Some(message) = self.requests_in_flight.remove(&(owner, node, request)) {
+            if let Some(message) = self.requests_in_flight.remove(&(owner, node, request.to_string())) {
                 self.trace.messages[message].arrives = Some(number);
             }
             self.open_step = Some(this_step);

@@ -3,7 +3,8 @@
 //! In each run, the attempt would win with the grant of X. It must fail instead, and remove its keys.
 
 use futures_util::future::join;
-use redfence_proto::{Event, Input, NodeId, Output, Owner, Reply, Round};
+use redfence_proto::redlock::{Input, Output, Reply};
+use redfence_proto::{Event, NodeId, Owner, Round};
 
 use crate::harness::{Client, Harness, PendingCall, SECOND};
 use crate::world::Host;

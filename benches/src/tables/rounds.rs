@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join_all;
-use redfence::lock::recorder::{Recorder, Step};
+use redfence::lock::recorder::{Recorder, SessionStep};
 use redfence::{DistributedLock, Owner};
-use redfence_proto::session::{Event, Output, Round};
+use redfence_proto::redlock::Output;
+use redfence_proto::session::{Event, Round};
 
 use crate::candidates::{NODES, TTL};
 use crate::support::{Cluster, Options};
@@ -24,8 +25,8 @@ struct RoundCounter {
 }
 
 impl Recorder for RoundCounter {
-    fn record(&self, owner: Owner, step: Step<'_>) {
-        let Step::Outputs(outputs) = step else { return };
+    fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
+        let SessionStep::Outputs(outputs) = step else { return };
         for output in outputs {
             let mut confirming = self.confirming.lock().unwrap_or_else(PoisonError::into_inner);
             match output {

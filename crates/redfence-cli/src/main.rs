@@ -8,6 +8,8 @@
 //! modules of their own.
 
 mod agents;
+#[cfg(all(unix, feature = "serve"))]
+mod announcement;
 mod args;
 mod clock;
 mod commands;

@@ -9,6 +9,7 @@ use crate::session::AcquireFailure;
 
 /// A failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Failure {
     /// Why the session failed.
     pub reason: AcquireFailure,
@@ -30,6 +31,7 @@ pub struct Failure {
 
 /// What follows a failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Next {
     /// Another attempt at once, with a new owner value.
     Repeat,

@@ -10,6 +10,7 @@ use crate::{Quorum, Refusals, Verdict};
 
 /// Whether a lease of 0.3.0 exists, on one node or in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum OlderLease {
     /// The node has such a key. For the cluster: a quorum of nodes has one, though possibly of different
     /// locks.

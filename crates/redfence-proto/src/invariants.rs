@@ -6,10 +6,14 @@
 
 use core::fmt;
 
-use crate::{FencingToken, Owner, Request, Timestamp};
+#[allow(deprecated)]
+pub use crate::deprecated::node::release_safety;
+use crate::redlock::Operation;
+use crate::{FencingToken, Owner, Timestamp};
 
 /// A violation of a safety property.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Violation {
     /// Two leases were valid at the same time (`mutual-exclusion`).
     TwoHolders(Owner, Owner),
@@ -80,14 +84,21 @@ pub fn no_lost_update(base: u64, current: u64) -> Result<(), Violation> {
     if base == current { Ok(()) } else { Err(Violation::LostUpdate { base, current }) }
 }
 
-/// Checks that a request removes no other owner's key, and that an extension creates no key.
-pub fn release_safety(
-    request: Request,
+/// Checks that an operation removes no other owner's key, and that an extension creates no key.
+pub fn operation_safety(
+    operation: Operation,
     before: Option<Owner>,
     after: Option<Owner>,
 ) -> Result<(), Violation> {
-    let Some(by) = request.owner() else { return Ok(()) };
-    if matches!(request, Request::Extend { .. }) && before.is_none() && after.is_some() {
+    let by = operation.owner();
+    let extends = matches!(
+        operation,
+        Operation::Renew { .. }
+            | Operation::Extend { .. }
+            | Operation::Check { .. }
+            | Operation::CheckClassic { .. }
+    );
+    if extends && before.is_none() && after.is_some() {
         return Err(Violation::KeyCreated { by });
     }
     match before {
@@ -103,6 +114,7 @@ pub fn no_orphan(left: u64, ttl: u64) -> Result<(), Violation> {
 
 /// One successful acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Acquisition {
     /// The owner value.
     pub owner: Owner,
@@ -118,6 +130,7 @@ pub struct Acquisition {
 
 /// One write that the guarded resource accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Write {
     /// The version it was computed from.
     pub base: u64,
@@ -127,6 +140,7 @@ pub struct Write {
 
 /// The history of one lock and its resource, timed by one observer's clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct History {
     /// All acquisitions that were won.
     pub acquisitions: Vec<Acquisition>,
@@ -269,16 +283,16 @@ mod tests {
     #[test]
     fn a_request_may_delete_only_its_owners_key() {
         let (mine, other) = (Owner::from_bits(1), Owner::from_bits(2));
-        let release = Request::Release { owner: mine };
-        assert_eq!(release_safety(release, Some(mine), None), Ok(()));
-        assert_eq!(release_safety(release, Some(other), Some(other)), Ok(()));
+        let release = Operation::Release { owner: mine };
+        assert_eq!(operation_safety(release, Some(mine), None), Ok(()));
+        assert_eq!(operation_safety(release, Some(other), Some(other)), Ok(()));
         let foreign = Violation::ForeignKeyEnded { by: mine, of: other };
-        assert_eq!(release_safety(release, Some(other), None), Err(foreign));
-        assert_eq!(release_safety(release, Some(other), Some(mine)), Err(foreign));
+        assert_eq!(operation_safety(release, Some(other), None), Err(foreign));
+        assert_eq!(operation_safety(release, Some(other), Some(mine)), Err(foreign));
         let ttl = crate::Ttl::MAX;
-        let extend = Request::Extend { owner: mine, ttl };
-        assert_eq!(release_safety(extend, Some(mine), Some(mine)), Ok(()));
+        let extend = Operation::Extend { owner: mine, ttl };
+        assert_eq!(operation_safety(extend, Some(mine), Some(mine)), Ok(()));
         let created = Violation::KeyCreated { by: mine };
-        assert_eq!(release_safety(extend, None, Some(mine)), Err(created));
+        assert_eq!(operation_safety(extend, None, Some(mine)), Err(created));
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | Machine | Decides |
 //! |---|---|
-//! | [`Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
+//! | [`redlock::Session`] | One attempt on Redis nodes: acquiring, holding, extending and releasing a lock |
 //! | [`rejoin::Rejoin`] | How a new or restarted node receives the held leases and gets its vote |
 //! | [`attempt::Retries`] | Whether a failed attempt is repeated before its caller learns of it |
 //! | [`servers::Servers`] | For which node a server counts, if several addresses reach it |
@@ -21,21 +21,21 @@
 //!
 //! ```text
 //!  Input                              Session                         Output
-//!  Reply{node, round, reply}   ->     Acquiring -> Held -> Lost   ->  Send{to, round, request}
+//!  Reply{node, round, reply}   ->     Acquiring -> Held -> Lost   ->  Send{to, round, operation}
 //!  Wake                        ->         |         |       |     ->  Event(Acquired, Lost, ..)
 //!  Extend, Release             ->         `---> Releasing <-' -> Done
 //! ```
 //!
 //! A host must follow these rules:
 //!
-//! 1. Pass each reply, timer and call to [`Session::handle`], with a time that never decreases.
-//! 2. Perform every [`Output`] in order. [`Session::operation`] returns what a node must execute for a
-//!    request.
+//! 1. Pass each reply, timer and call to [`handle`](redlock::Session::handle), with a time that never decreases.
+//! 2. Perform every [`Output`](redlock::Output) in order.
 //! 3. Send a request to a node only after the previous one has been answered or abandoned. A release may
 //!    be sent earlier if it follows that request on the same connection.
 //! 4. Deliver the remaining requests even after the session is done.
-//! 5. After each input, call [`Session::poll_timeout`], and pass [`Input::Wake`] at that time.
-//! 6. Report a request that was sent twice with [`Input::resent`], and a new epoch with [`Input::new_epoch`].
+//! 5. After each input, call [`poll_timeout`](redlock::Session::poll_timeout), and pass `Wake` at that time.
+//! 6. Report a request that was sent twice with [`Resent`](redlock::Input::Resent), a vote that must not count
+//!    with [`Voided`](redlock::Input::Voided), and a new epoch with [`NewEpoch`](redlock::Input::NewEpoch).
 //!
 //! A session allocates only in the output list, and does not know the name of its lock.
 //!
@@ -45,11 +45,12 @@
 //! use std::time::Duration;
 //!
 //! use redfence_proto::mutant::Mutants;
-//! use redfence_proto::node::{NodeState, perform};
+//! use redfence_proto::node::{NodeState, apply};
+//! use redfence_proto::redlock::{Input, Output, Session};
 //! use redfence_proto::rejoin::node::Node;
 //! use redfence_proto::retry::Backoff;
 //! use redfence_proto::session::{Config, Event, Mode};
-//! use redfence_proto::{Drift, Input, Output, Owner, Quorum, Session, Timestamp, Ttl};
+//! use redfence_proto::{Drift, Owner, Quorum, Timestamp, Ttl};
 //!
 //! let config = Config {
 //!     quorum: Quorum::of(3),
@@ -73,16 +74,15 @@
 //! while !outputs.is_empty() {
 //!     for output in std::mem::take(&mut outputs) {
 //!         match output {
-//!             Output::Send { to, round, request } => {
-//!                 let operation = session.operation(&config, round, request);
+//!             Output::Send { to, round, operation } => {
 //!                 for node in to.iter() {
-//!                     let reply = perform(&mut nodes[node.index()], operation, config.mutants);
+//!                     let reply = apply(&mut nodes[node.index()], operation, config.mutants);
 //!                     let reply = reply.expect("nothing is damaged");
 //!                     session.handle(&config, now, Input::Reply { node, round, reply }, &mut outputs);
 //!                 }
 //!             }
 //!             Output::Event(Event::Acquired { token: won, .. }) => token = won,
-//!             Output::Event(_) => {}
+//!             _ => {}
 //!         }
 //!     }
 //! }
@@ -93,8 +93,17 @@
 //!
 //! Every released item stays compatible, except those of the feature `mutants`, which exists for tests.
 
+#![warn(
+    clippy::exhaustive_enums,
+    clippy::exhaustive_structs,
+    reason = "a released type must be able to grow"
+)]
+
 pub mod acquisition;
 pub mod attempt;
+#[cfg_attr(not(test), deprecated(since = "0.6.0", note = "use `redlock::batch`"))]
+#[allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]
+#[path = "deprecated/batch.rs"]
 pub mod batch;
 pub mod conversion;
 mod deprecated;
@@ -121,15 +130,19 @@ pub mod queue;
     not(test),
     deprecated(since = "0.4.0", note = "admits two holders in rare schedules; use `rejoin`")
 )]
-#[allow(deprecated)]
+#[allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]
 #[path = "deprecated/recovery/mod.rs"]
 pub mod recovery;
+pub mod redlock;
 pub mod rejoin;
 #[cfg_attr(
     not(test),
-    deprecated(since = "0.4.0", note = "admits two holders in rare schedules; use `Session::renew`")
+    deprecated(
+        since = "0.4.0",
+        note = "admits two holders in rare schedules; use `redlock::Session::renew`"
+    )
 )]
-#[allow(deprecated)]
+#[allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]
 #[path = "deprecated/renewal.rs"]
 pub mod renewal;
 pub mod replication;
@@ -147,17 +160,21 @@ pub mod tally;
 pub mod time;
 pub mod validity;
 #[cfg_attr(not(test), deprecated(since = "0.4.0", note = "use `acquisition`"))]
-#[allow(deprecated)]
+#[allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]
 #[path = "deprecated/waiting.rs"]
 pub mod waiting;
 pub mod waitlist;
 
+#[allow(deprecated)]
+pub use deprecated::{
+    message::{Operation, Reply},
+    session::{Input, Output, Session},
+};
 pub use diagnosis::{Diagnosis, Refusals};
 #[allow(deprecated)]
 pub use join::Join;
-pub use message::{FencingToken, Owner, Reply, Request, Stand};
-pub use operation::Operation;
-pub use session::{Event, Input, Output, Round, Session};
+pub use message::{FencingToken, Owner, Request, Stand};
+pub use session::{Event, Round};
 pub use symmetry::ByNode;
 pub use tally::{NodeId, NodeSet, Quorum, Verdict};
 pub use time::Timestamp;

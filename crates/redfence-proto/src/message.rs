@@ -1,9 +1,11 @@
-//! The requests to one node, and its replies.
+//! The values that clients and nodes exchange, and the steps of a join.
 
 use core::fmt;
 use core::str::FromStr;
 
 use super::validity::Ttl;
+#[allow(deprecated)]
+pub use crate::deprecated::message::Reply;
 
 /// The 128-bit value of a lock key, which identifies one attempt.
 ///
@@ -61,6 +63,7 @@ impl FromStr for Owner {
 
 /// The text is not an owner value: 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct ParseOwnerError;
 
 impl fmt::Display for ParseOwnerError {
@@ -133,6 +136,7 @@ pub const MAX_HINT_LEAD: u64 = 1 << 32;
 ///
 /// A counter becomes the token when a quorum has returned equal votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Stand {
     /// The node's counter for the lock.
     pub number: u64,
@@ -150,6 +154,7 @@ pub const HIGH_LEAD: u64 = 4_096;
 
 /// The node record: the reply to a handshake and to every step of a join (`R10`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Record {
     /// The node's epoch. `None` for a non-voting node, which is new, has restarted or has lost its data.
     pub epoch: Option<u64>,
@@ -163,6 +168,7 @@ pub struct Record {
 
 /// The settings that all nodes of a cluster record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Terms {
     /// The cluster's ID: the epoch of its first bootstrap.
     pub cluster: u64,
@@ -175,10 +181,14 @@ pub struct Terms {
     pub trusts_restarts: bool,
 }
 
-/// A request to one node, which executes it atomically.
+/// The handshake, or a step of a join. A node executes it atomically, and returns its [`Record`].
+///
+/// A request about a lock is an [`Operation`](crate::redlock::Operation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Request {
     /// Set the key if it is absent, and raise the counter.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
     Acquire {
         /// The owner value to store in the lock key.
         owner: Owner,
@@ -188,6 +198,7 @@ pub enum Request {
         hint: u64,
     },
     /// Classic Redlock: set the key if it is absent.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
     AcquireClassic {
         /// The owner value to store in the lock key.
         owner: Owner,
@@ -195,6 +206,7 @@ pub enum Request {
         ttl: Ttl,
     },
     /// If the owner has the key, raise the counter to at least `number`, and return it.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
     Confirm {
         /// The value that the key must have.
         owner: Owner,
@@ -202,6 +214,7 @@ pub enum Request {
         number: u64,
     },
     /// If the owner has the key, raise its remaining TTL to `ttl`. Never creates a key or shortens a TTL.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
     Extend {
         /// The value that the key must have.
         owner: Owner,
@@ -209,6 +222,7 @@ pub enum Request {
         ttl: Ttl,
     },
     /// If the owner has the key, delete it.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
     Release {
         /// The value that the key must have.
         owner: Owner,
@@ -250,50 +264,4 @@ pub enum Request {
         /// The node's epoch at the join's probe.
         from: u64,
     },
-}
-
-impl Request {
-    /// The owner value. `None` if the request concerns the node itself, and not a lock.
-    #[must_use]
-    pub const fn owner(self) -> Option<Owner> {
-        match self {
-            Self::Acquire { owner, .. }
-            | Self::AcquireClassic { owner, .. }
-            | Self::Confirm { owner, .. }
-            | Self::Extend { owner, .. }
-            | Self::Release { owner } => Some(owner),
-            Self::Greet { .. }
-            | Self::Claim { .. }
-            | Self::Begin { .. }
-            | Self::Raise { .. }
-            | Self::Admit { .. }
-            | Self::Forget { .. } => None,
-        }
-    }
-}
-
-/// One node's reply.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Reply {
-    /// To an acquire or a confirm: the owner has the key, and this is the node's vote.
-    Mine(Stand),
-    /// To an acquire: the key already exists. The counter is 0 if the node did not report it.
-    Taken {
-        /// The node's counter for the lock.
-        number: u64,
-    },
-    /// To a confirm, extend or release: the key is absent or has another owner.
-    NotMine,
-    /// To an acquire or a confirm: the node has no epoch and does not vote.
-    Empty,
-    /// To an extend: the owner has the key, with at least the requested TTL.
-    Extended,
-    /// To a release: the owner's key was deleted.
-    Released,
-    /// To a handshake or a step of a join: the resulting node record.
-    Record(Record),
-    /// The request was not executed and never will be: the node returned an error, or it was not sent.
-    Refused,
-    /// No reply. Unlike after a refusal, the node may have executed the request, or may still do so.
-    Unknown,
 }

@@ -1,8 +1,8 @@
 //! The executable specification of one Redis node.
 //!
-//! [`perform`] is the Rust equivalent of the [`lua`](crate::lua) scripts, and [`execute`] is the part that
-//! concerns only the lock key and the node record. It runs on any [`Store`], such as the model's
-//! [`NodeState`] or the embedded node's keyspace. `tests/conformance` compares each reply with that of Redis.
+//! [`apply`] and [`join`] are the Rust equivalent of the [`lua`](crate::lua) scripts. They run on any [`Store`],
+//! such as the model's node or the embedded node's keyspace. `tests/conformance` compares each reply with
+//! that of Redis.
 //!
 //! The node record holds the epoch, a counter for each hash slot, an upper bound on all counters, and the
 //! server's incarnation. It is one key, so a node cannot lose its counters and keep its vote.
@@ -10,15 +10,22 @@
 //! This module reads no clock. The host that owns the store expires the keys.
 
 mod entries;
+#[cfg(test)]
+mod tests;
 
-pub use entries::{Entries, perform};
+pub use entries::{Entries, apply};
 
-use super::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Reply, Request, Stand, Terms};
+#[allow(deprecated)]
+pub use crate::deprecated::node::{execute, execute_mutated, perform};
+
+use super::message::{HIGH_LEAD, MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Request, Stand, Terms};
 use super::mutant::{Mutants, mutated};
+use super::redlock::Reply;
 use super::validity::Ttl;
 
 /// Why a node could not execute a request. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Obstacle {
     /// The lock key or the node record holds another type.
     WrongType,
@@ -62,61 +69,50 @@ pub trait Store {
     fn delete_lock(&mut self);
 }
 
-/// Executes one request at a node. An `Err` has changed nothing.
-pub fn execute<S: Store>(store: &mut S, request: Request) -> Result<Reply, Obstacle> {
-    execute_mutated(store, request, Mutants::NONE)
-}
-
-/// Like [`execute`], with a mutant enabled.
-pub fn execute_mutated<S: Store>(
+pub(crate) fn acquire_classic<S: Store>(
     store: &mut S,
-    request: Request,
+    owner: Owner,
+    ttl: Ttl,
     mutants: Mutants,
 ) -> Result<Reply, Obstacle> {
-    match request {
-        Request::Acquire { owner, ttl, hint } => acquire(store, owner, ttl, hint, mutants),
-        Request::AcquireClassic { owner, ttl } => {
-            if store.is_locked() && !mutated!(mutants, SetOverwrites) {
-                store.lock_obstacle()?;
-                return Ok(Reply::Taken { number: 0 });
-            }
-            store.set_lock(owner, ttl);
-            Ok(Reply::Mine(Stand::CLASSIC))
-        }
-        Request::Confirm { owner, number: counter } => confirm(store, owner, counter, mutants),
-        Request::Extend { owner, ttl } => {
-            if mutated!(mutants, ExtendCreates) && !store.is_locked() {
-                store.set_lock(owner, ttl);
-            }
-            let is_owner =
-                store.is_signed_by(owner)? || (mutated!(mutants, ExtendAnyKey) && store.is_locked());
-            if !is_owner {
-                return Ok(Reply::NotMine);
-            }
-            if mutated!(mutants, ExtendShortens) {
-                store.delete_lock();
-                store.set_lock(owner, ttl);
-            }
-            store.extend_lock(ttl);
-            Ok(Reply::Extended)
-        }
-        Request::Release { owner } => {
-            if !store.is_signed_by(owner)? && !mutated!(mutants, PlainDelete) {
-                return Ok(Reply::NotMine);
-            }
-            store.delete_lock();
-            Ok(Reply::Released)
-        }
-        Request::Greet { longest } => handshake(store, longest.as_millis(), mutants).map(Reply::Record),
-        Request::Claim { .. }
-        | Request::Begin { .. }
-        | Request::Raise { .. }
-        | Request::Admit { .. }
-        | Request::Forget { .. } => join(store, request, mutants).map(Reply::Record),
+    if store.is_locked() && !mutated!(mutants, SetOverwrites) {
+        store.lock_obstacle()?;
+        return Ok(Reply::Taken { counter: 0 });
     }
+    store.set_lock(owner, ttl);
+    Ok(Reply::Vote(Stand::CLASSIC))
 }
 
-fn acquire<S: Store>(
+pub(crate) fn extend<S: Store>(
+    store: &mut S,
+    owner: Owner,
+    ttl: Ttl,
+    mutants: Mutants,
+) -> Result<Reply, Obstacle> {
+    if mutated!(mutants, ExtendCreates) && !store.is_locked() {
+        store.set_lock(owner, ttl);
+    }
+    let is_owner = store.is_signed_by(owner)? || (mutated!(mutants, ExtendAnyKey) && store.is_locked());
+    if !is_owner {
+        return Ok(Reply::NotMine);
+    }
+    if mutated!(mutants, ExtendShortens) {
+        store.delete_lock();
+        store.set_lock(owner, ttl);
+    }
+    store.extend_lock(ttl);
+    Ok(Reply::Extended)
+}
+
+pub(crate) fn release<S: Store>(store: &mut S, owner: Owner, mutants: Mutants) -> Result<Reply, Obstacle> {
+    if !store.is_signed_by(owner)? && !mutated!(mutants, PlainDelete) {
+        return Ok(Reply::NotMine);
+    }
+    store.delete_lock();
+    Ok(Reply::Released)
+}
+
+pub(crate) fn acquire<S: Store>(
     store: &mut S,
     owner: Owner,
     ttl: Ttl,
@@ -125,13 +121,13 @@ fn acquire<S: Store>(
 ) -> Result<Reply, Obstacle> {
     let record = store.record()?;
     let Some(epoch) = record.epoch.or(mutated!(mutants, EmptyVotes).then_some(1)) else {
-        return Ok(Reply::Empty);
+        return Ok(Reply::NoVote);
     };
     let ended = mutated!(mutants, NumberEndsWithKey) && !store.is_locked();
     let counter = if ended { 0 } else { store.number() };
     if store.is_locked() && !mutated!(mutants, SetOverwrites) {
         store.lock_obstacle()?;
-        return Ok(Reply::Taken { number: counter });
+        return Ok(Reply::Taken { counter });
     }
     // The hint lets a lagging node catch up, so that a quorum agrees without a confirm round. A hint that is
     // far ahead is ignored, so that one faulty client cannot exhaust the tokens.
@@ -153,13 +149,18 @@ fn acquire<S: Store>(
     }
     store.set_lock(owner, ttl);
     raise_counter(store, record, raised, mutants);
-    Ok(Reply::Mine(Stand { number: raised, epoch }))
+    Ok(Reply::Vote(Stand { number: raised, epoch }))
 }
 
-fn confirm<S: Store>(store: &mut S, owner: Owner, counter: u64, mutants: Mutants) -> Result<Reply, Obstacle> {
+pub(crate) fn confirm<S: Store>(
+    store: &mut S,
+    owner: Owner,
+    counter: u64,
+    mutants: Mutants,
+) -> Result<Reply, Obstacle> {
     let record = store.record()?;
     let Some(epoch) = record.epoch.or(mutated!(mutants, EmptyVotes).then_some(1)) else {
-        return Ok(Reply::Empty);
+        return Ok(Reply::NoVote);
     };
     let unchecked =
         mutated!(mutants, ConfirmAnyKey) || (mutated!(mutants, ConfirmAbsentKey) && !store.is_locked());
@@ -179,7 +180,7 @@ fn confirm<S: Store>(store: &mut S, owner: Owner, counter: u64, mutants: Mutants
     } else if raised != own && !mutated!(mutants, ConfirmDoesNotRaise) {
         raise_counter(store, record, raised, mutants);
     }
-    Ok(Reply::Mine(Stand { number: raised, epoch }))
+    Ok(Reply::Vote(Stand { number: raised, epoch }))
 }
 
 fn raise_counter<S: Store>(store: &mut S, record: Record, counter: u64, mutants: Mutants) {
@@ -216,10 +217,12 @@ fn handshake<S: Store>(store: &mut S, longest: u64, mutants: Mutants) -> Result<
     Ok(record)
 }
 
-/// Executes one step of a join if its precondition holds, and returns the node record.
-fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<Record, Obstacle> {
+/// Executes the handshake, or one step of a join if its precondition holds. Returns the node record. An `Err`
+/// has changed nothing.
+pub fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<Record, Obstacle> {
+    let longest = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
     // Each step includes the handshake, because it may be the first request to a new incarnation.
-    let record = handshake(store, 0, mutants)?;
+    let record = handshake(store, longest, mutants)?;
     match request {
         Request::Claim { epoch } if record.epoch.is_none() => {
             store.set_record(Record { joining: Some(epoch), ..record });
@@ -258,6 +261,7 @@ fn join<S: Store>(store: &mut S, request: Request, mutants: Mutants) -> Result<R
 /// [`NodeState::advance`] counts the key's TTL down in whole milliseconds. An untimed model calls
 /// [`NodeState::expire`] instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeState {
     /// The node record.
     pub record: Record,
@@ -349,151 +353,5 @@ impl Store for NodeState {
 
     fn delete_lock(&mut self) {
         self.lock = None;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const A: Owner = Owner::from_bits(0xA);
-    const B: Owner = Owner::from_bits(0xB);
-
-    fn ttl(millis: u64) -> Ttl {
-        Ttl::from_millis(millis).unwrap()
-    }
-
-    fn vote(counter: u64) -> Result<Reply, Obstacle> {
-        Ok(Reply::Mine(Stand { number: counter, epoch: 1 }))
-    }
-
-    #[test]
-    fn a_grant_raises_the_counter_which_outlives_the_key() {
-        let mut node = NodeState::member(1, 0);
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 0 }), vote(1));
-        let taken = execute(&mut node, Request::Acquire { owner: B, ttl: ttl(9), hint: 0 });
-        assert_eq!(taken, Ok(Reply::Taken { number: 1 }));
-        assert_eq!(execute(&mut node, Request::Release { owner: B }), Ok(Reply::NotMine));
-        assert_eq!(execute(&mut node, Request::Release { owner: A }), Ok(Reply::Released));
-        assert_eq!(execute(&mut node, Request::Acquire { owner: B, ttl: ttl(9), hint: 7 }), vote(7));
-        node.advance(9);
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 3 }), vote(8));
-        assert_eq!(node.record.high, Some(8));
-    }
-
-    #[test]
-    fn a_confirm_never_lowers_and_needs_the_key() {
-        let mut node = NodeState::member(1, 4);
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 9 }), Ok(Reply::NotMine));
-        execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: 0 }).unwrap();
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 3 }), vote(5));
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 9 }), vote(9));
-        assert_eq!(execute(&mut node, Request::Confirm { owner: B, number: 99 }), Ok(Reply::NotMine));
-        assert_eq!(node.number, 9);
-    }
-
-    const TERMS: Terms = Terms { cluster: 9, nodes: 3, longest: 50, trusts_restarts: false };
-
-    fn record_after(node: &mut NodeState, request: Request) -> Record {
-        match execute(node, request) {
-            Ok(Reply::Record(record)) => record,
-            other => panic!("{request:?}: {other:?}"),
-        }
-    }
-
-    #[test]
-    fn a_new_node_does_not_vote_until_it_is_admitted() {
-        let mut node = NodeState::default();
-        let acquire = Request::Acquire { owner: A, ttl: ttl(9), hint: 0 };
-        assert_eq!(execute(&mut node, acquire), Ok(Reply::Empty));
-        assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 1 }), Ok(Reply::Empty));
-        assert_eq!(record_after(&mut node, Request::Greet { longest: ttl(9) }), Record::default());
-        let admit = |epoch| Request::Admit { epoch, floor: 5, terms: TERMS };
-        assert_eq!(record_after(&mut node, admit(1)), Record::default(), "nobody has claimed it");
-        assert_eq!(node, NodeState::default(), "nothing was changed");
-        assert_eq!(record_after(&mut node, Request::Claim { epoch: 7 }).joining, Some(7));
-        assert_eq!(
-            record_after(&mut node, Request::Claim { epoch: 1 }).joining,
-            Some(1),
-            "the last claim stands"
-        );
-        assert_eq!(record_after(&mut node, Request::Begin { epoch: 7 }).high, None, "claimed by another run");
-        assert_eq!(record_after(&mut node, Request::Begin { epoch: 1 }).high, Some(0));
-        assert_eq!(record_after(&mut node, admit(7)).epoch, None, "claimed by another run");
-        let taken = Record { epoch: Some(1), joining: None, high: Some(5), terms: Some(TERMS) };
-        assert_eq!(record_after(&mut node, admit(1)), taken);
-        assert_eq!(execute(&mut node, acquire), vote(6));
-        assert_eq!(record_after(&mut node, admit(1)).high, Some(6), "a second time it changes nothing");
-    }
-
-    #[test]
-    fn a_node_leaves_only_the_epoch_that_is_named() {
-        let mut node = NodeState::member(1, 6);
-        assert_eq!(record_after(&mut node, Request::Claim { epoch: 4 }), node.record, "it is not empty");
-        assert_eq!(record_after(&mut node, Request::Raise { from: 2, epoch: 4 }).epoch, Some(1));
-        assert_eq!(record_after(&mut node, Request::Raise { from: 1, epoch: 4 }).epoch, Some(4));
-        assert_eq!(record_after(&mut node, Request::Forget { from: 1 }).epoch, Some(4));
-        assert_eq!(record_after(&mut node, Request::Begin { epoch: 4 }).high, Some(6));
-        let left = record_after(&mut node, Request::Forget { from: 4 });
-        assert_eq!((left.epoch, left.high), (None, Some(6)), "its numbers stay known");
-        record_after(&mut node, Request::Claim { epoch: 5 });
-        assert_eq!(
-            record_after(&mut node, Request::Begin { epoch: 5 }).high,
-            Some(6),
-            "they stay known here, too"
-        );
-    }
-
-    #[test]
-    fn a_server_in_a_new_incarnation_has_no_vote() {
-        let restarted = NodeState { restarted: true, ..NodeState::member(1, 6) };
-        for request in [Request::Greet { longest: ttl(9) }, Request::Raise { from: 1, epoch: 4 }] {
-            let mut node = restarted;
-            assert_eq!(record_after(&mut node, request).epoch, None, "{request:?}");
-            assert_eq!(execute(&mut node, Request::Confirm { owner: A, number: 1 }), Ok(Reply::Empty));
-        }
-        let mut trusted = restarted;
-        trusted.record.terms = Some(Terms { trusts_restarts: true, ..TERMS });
-        let record = record_after(&mut trusted, Request::Greet { longest: ttl(99) });
-        assert_eq!((record.epoch, record.terms.map(|terms| terms.longest)), (Some(1), Some(99)));
-        let mut claimed = NodeState { restarted: true, ..NodeState::default() };
-        claimed.record.joining = Some(4);
-        let admit = Request::Admit { epoch: 4, floor: 5, terms: TERMS };
-        assert_eq!(record_after(&mut claimed, admit), Record::default(), "the claim was of another life");
-    }
-
-    #[test]
-    fn neither_a_hint_nor_a_confirm_exhausts_the_counter() {
-        let mut node = NodeState::member(1, 4);
-        let far = MAX_NUMBER - 1;
-        assert_eq!(execute(&mut node, Request::Acquire { owner: A, ttl: ttl(9), hint: far }), vote(5));
-        let confirmed = execute(&mut node, Request::Confirm { owner: A, number: far });
-        assert_eq!(confirmed, vote(5 + MAX_HINT_LEAD));
-    }
-
-    #[test]
-    fn an_extension_lengthens_and_never_creates() {
-        let mut node = NodeState::member(1, 0);
-        let extend = |millis| Request::Extend { owner: A, ttl: ttl(millis) };
-        assert_eq!(execute(&mut node, extend(50)), Ok(Reply::NotMine));
-        assert_eq!(node.lock, None);
-        execute(&mut node, Request::AcquireClassic { owner: A, ttl: ttl(10) }).unwrap();
-        assert_eq!(execute(&mut node, extend(50)), Ok(Reply::Extended));
-        assert_eq!(execute(&mut node, extend(20)), Ok(Reply::Extended));
-        assert_eq!(node.lock, Some((A, 50)), "an extension that comes late must not shorten a key's life");
-    }
-
-    #[test]
-    fn an_exhausted_counter_gives_an_error_and_never_repeats() {
-        // The hint is too far ahead, so it is ignored.
-        let mut node = NodeState::member(1, MAX_NUMBER - 1);
-        let acquire = Request::Acquire { owner: A, ttl: ttl(9), hint: u64::MAX };
-        assert_eq!(execute(&mut node, acquire), vote(MAX_NUMBER));
-        node.expire();
-        let before = node;
-        assert_eq!(execute(&mut node, acquire), Err(Obstacle::Exhausted));
-        assert_eq!(node, before, "an error changes nothing");
-        let mut absurd = NodeState::member(1, u64::MAX);
-        assert_eq!(execute(&mut absurd, acquire), Err(Obstacle::Exhausted));
     }
 }

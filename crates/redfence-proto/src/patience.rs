@@ -26,6 +26,7 @@ pub struct Traffic {
 
 /// Whether to send a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Admission {
     /// Send the request.
     Send,

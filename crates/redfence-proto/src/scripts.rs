@@ -5,6 +5,7 @@ pub use crate::deprecated::{AMEND, CLOCK_BOUND, PEEK, RECOVERY, RESTORE, STOPWAT
 
 /// The key, counter slot and release channel of one lock (`R14`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Keys {
     /// The lock key: the configured prefix and the lock name, so that this client and other Redlock clients
     /// on the same nodes exclude each other.

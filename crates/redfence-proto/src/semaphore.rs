@@ -67,6 +67,7 @@ pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
 
 /// One lock at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Sighting {
     /// There is no key, and no waiter has the turn.
     Free,

@@ -11,6 +11,7 @@ use crate::{NodeSet, Quorum};
 
 /// The lock key at one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Sighting {
     /// The node did not respond, or has neither a key nor a vote. It may be part of a holder's quorum.
     Unknown,
@@ -24,6 +25,7 @@ pub enum Sighting {
 
 /// What to do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Next {
     /// Report that the lock is held.
     Held,
@@ -37,6 +39,7 @@ pub enum Next {
 
 /// The responses to an attempt that reached no quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Votes {
     /// Nodes that granted the lock.
     pub granted: usize,
@@ -50,6 +53,7 @@ pub struct Votes {
 
 /// What to do after an attempt that reached no quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Shortfall {
     /// Report the failure.
     Final,
@@ -85,6 +89,7 @@ impl Votes {
 
 /// A client's connections at the start of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Connections {
     /// The connections are already open, so the first attempt does not wait for them.
     pub are_open: bool,

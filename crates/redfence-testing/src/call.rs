@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use redfence_proto::batch;
 use redfence_proto::lua::{Script, TOMBSTONE_PREFIX};
 use redfence_proto::message::Terms;
-use redfence_proto::operation::{Ending, Operation, Tombstone};
+use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::redlock::Operation;
+use redfence_proto::redlock::batch;
 use redfence_proto::rejoin::{Entry, Kind};
 use redfence_proto::{Owner, Request, Ttl};
 
 /// A command that reads or changes what the protocol keeps at a node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum NodeCall {
-    /// An operation on a lock, the handshake, or a step of a join.
+    /// An operation on a lock.
     Operation(Operation),
+    /// The handshake, or a step of a join.
+    Join(Request),
     /// A handshake that writes nothing.
     ReadOnlyHandshake,
     /// A rejoin reads the entries whose keys follow `after`, at a node that it has claimed or raised.
@@ -45,20 +48,9 @@ static DIGESTS: LazyLock<BTreeMap<String, Script>> = LazyLock::new(|| {
 });
 
 impl NodeCall {
-    /// The session's or join's request that this call carries out.
-    pub const fn request(&self) -> Option<Request> {
-        let Self::Operation(operation) = *self else { return None };
-        Some(request_of(operation))
-    }
-}
-
-/// The session's or join's request that an operation carries out.
-pub const fn request_of(operation: Operation) -> Request {
-    match operation {
-        Operation::Request(request) => request,
-        Operation::Restore { owner, ttl } => Request::Acquire { owner, ttl, hint: 0 },
-        Operation::Renew { owner, ttl } => Request::Extend { owner, ttl },
-        Operation::End { owner, .. } => Request::Release { owner },
+    /// The operation, if the call is about a lock.
+    pub const fn operation(&self) -> Option<Operation> {
+        if let Self::Operation(operation) = *self { Some(operation) } else { None }
     }
 }
 
@@ -110,36 +102,35 @@ pub fn parse(words: &[String]) -> Option<Vec<ParsedCall>> {
 
 fn parse_lock_operation(script: Script, argv: &[&str]) -> Option<Operation> {
     let owner: Owner = argv.first()?.parse().ok()?;
-    Some(Operation::Request(match (script, &argv[1..]) {
+    Some(match (script, &argv[1..]) {
         (Script::Acquire, &[ttl_millis, _, "-1", ..]) => {
-            return Some(Operation::Restore { owner, ttl: parse_ttl(ttl_millis)? });
+            Operation::Restore { owner, ttl: parse_ttl(ttl_millis)? }
         }
         (Script::Acquire, &[ttl_millis, _, hint, ..]) => {
-            Request::Acquire { owner, ttl: parse_ttl(ttl_millis)?, hint: parse_number(hint)? }
+            Operation::Acquire { owner, ttl: parse_ttl(ttl_millis)?, hint: parse_number(hint)? }
         }
         (Script::AcquireClassic, &[ttl_millis, ..]) => {
-            Request::AcquireClassic { owner, ttl: parse_ttl(ttl_millis)? }
+            Operation::AcquireClassic { owner, ttl: parse_ttl(ttl_millis)? }
         }
-        (Script::Confirm, &[counter, _]) => Request::Confirm { owner, number: parse_number(counter)? },
-        (Script::Extend, &[ttl_millis]) => Request::Extend { owner, ttl: parse_ttl(ttl_millis)? },
-        (Script::Renew, &[ttl_millis]) => {
-            return Some(Operation::Renew { owner, ttl: parse_ttl(ttl_millis)? });
-        }
-        (Script::Release, _) => Request::Release { owner },
+        (Script::Confirm, &[counter, _]) => Operation::Confirm { owner, counter: parse_number(counter)? },
+        (Script::Extend, &[ttl_millis]) => Operation::Extend { owner, ttl: parse_ttl(ttl_millis)? },
+        (Script::Renew, &["1"]) => Operation::Check { owner },
+        (Script::Renew, &[ttl_millis]) => Operation::Renew { owner, ttl: parse_ttl(ttl_millis)? },
+        (Script::Release, _) => Operation::Release { owner },
         (Script::End, &[_, _, ttl_millis, reason, unless]) => {
             let tombstone = Tombstone {
                 ending: parse_ending(reason)?,
                 ttl: parse_ttl(ttl_millis)?,
                 unless: parse_number(unless),
             };
-            return Some(Operation::End { owner, tombstone });
+            Operation::End { owner, tombstone }
         }
         _ => return None,
-    }))
+    })
 }
 
 fn parse_node_call(argv: &[&str]) -> Option<NodeCall> {
-    Some(NodeCall::Operation(Operation::Request(match *argv {
+    Some(NodeCall::Join(match *argv {
         ["peek"] | ["peek", "history"] => return Some(NodeCall::ReadOnlyHandshake),
         [_] | [_, "history"] => Request::Greet { longest: Ttl::MIN },
         [_, "claim", epoch, ..] => Request::Claim { epoch: parse_number(epoch)? },
@@ -173,7 +164,7 @@ fn parse_node_call(argv: &[&str]) -> Option<NodeCall> {
             });
         }
         _ => return None,
-    })))
+    }))
 }
 
 fn parse_entry(words: &[&str]) -> Option<Entry> {

@@ -27,12 +27,12 @@ mod order;
 mod settings;
 mod state;
 
-use redfence_proto::node::execute_mutated;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::Command;
-use redfence_proto::{Quorum, Reply, Request, Stand, Ttl};
+use redfence_proto::{Quorum, Stand, Ttl};
 
 use crate::check::System;
-use crate::world::{self, Joiner, JoinerAction, Node, Reduction, Signer, Time};
+use crate::world::{self, Joiner, JoinerAction, Node, Reduction, Signer, Time, apply_to_state};
 pub use order::Property;
 pub use settings::{Clock, MAX_NUMBER, Rejoin, Rule, Settings, Twice};
 pub use state::State;
@@ -121,18 +121,18 @@ impl<const N: usize, const A: usize> General<N, A> {
     fn execute(&self, node: &Node, attempt: u8, action: Action) -> Option<(Node, Stand)> {
         let owner = Signer::new(attempt, 0).owner();
         let mut specification = node.reference();
-        let request = match action {
+        let operation = match action {
             Action::Grant { hint, .. } | Action::Other { hint, .. } => {
                 if !self.settings.ends {
                     specification.expire();
                 }
-                Request::Acquire { owner, ttl: Ttl::MAX, hint: u64::from(hint) }
+                Operation::Acquire { owner, ttl: Ttl::MIN, hint: u64::from(hint) }
             }
-            Action::Confirm { number, .. } => Request::Confirm { owner, number: u64::from(number) },
+            Action::Confirm { number, .. } => Operation::Confirm { owner, counter: u64::from(number) },
             _ => return None,
         };
-        let result = execute_mutated(&mut specification, request, self.settings.mutants);
-        let Ok(Reply::Mine(vote)) = result else { return None };
+        let reply = apply_to_state(&mut specification, operation, self.settings.mutants);
+        let Reply::Vote(vote) = reply else { return None };
         let mut after = *node;
         after.take(&specification, Time::Untimed);
         (vote.number <= u64::from(self.settings.max)).then_some((after, vote))

@@ -1,8 +1,8 @@
 //! Drives a client's [`Session`], and queues its requests.
 
-use redfence_proto::operation::Operation;
+use redfence_proto::redlock::{Input, Operation, Output, Session};
 use redfence_proto::session::{Config, Event};
-use redfence_proto::{FencingToken, Input, Output, Round, Session, Timestamp};
+use redfence_proto::{FencingToken, Round, Timestamp};
 
 use super::setup::{MAX_NODES, TTL};
 
@@ -60,19 +60,19 @@ impl Attempt {
     pub(super) fn handle(&mut self, config: &Config, input: Input) -> Vec<Event> {
         let mut outputs = Vec::new();
         self.session.handle(config, self.now, input, &mut outputs);
-        self.send(config, outputs)
+        self.send(outputs)
     }
 
     /// Queues the requests, and returns the events.
-    pub(super) fn send(&mut self, config: &Config, outputs: Vec<Output>) -> Vec<Event> {
+    pub(super) fn send(&mut self, outputs: Vec<Output>) -> Vec<Event> {
         let mut events = Vec::new();
         for output in outputs {
             match output {
-                Output::Send { to, round, request } => {
-                    let operation = self.session.operation(config, round, request);
+                Output::Send { to, round, operation } => {
                     self.requests.extend(to.iter().map(|node| (node.index(), round, operation)));
                 }
                 Output::Event(event) => events.push(event),
+                _ => unreachable!("the model does not know {output:?}"),
             }
         }
         self.requests.sort_by_key(|request| request.0);

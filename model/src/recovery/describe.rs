@@ -1,6 +1,7 @@
 //! The sentences of a trace.
 
-use redfence_proto::operation::{Operation, Tombstone};
+use redfence_proto::operation::Tombstone;
+use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::Command;
 use redfence_proto::{NodeSet, Owner, Request};
 
@@ -63,12 +64,12 @@ fn client_step(before: &State, client: usize, action: ClientAction) -> String {
 
 fn request(operation: Operation) -> &'static str {
     match operation {
-        Operation::Request(Request::Confirm { .. }) => "confirmation",
+        Operation::Confirm { .. } => "confirmation",
         Operation::End { tombstone: Tombstone { unless: None, .. }, .. } => "release with tombstone",
-        Operation::End { .. } | Operation::Request(Request::Release { .. }) => "release",
+        Operation::End { .. } | Operation::Release { .. } => "release",
         Operation::Restore { .. } => "restoration",
         Operation::Renew { .. } => "extension",
-        Operation::Request(_) => "grant",
+        _ => "grant",
     }
 }
 

@@ -3,8 +3,8 @@
 //! Progress is stated as two invariants with explicit bounds. stateright's `eventually` would miss an
 //! execution that ends in a cycle.
 
-use redfence_proto::operation::Operation;
-use redfence_proto::{Request, invariants};
+use redfence_proto::invariants;
+use redfence_proto::redlock::Operation;
 use stateright::Property;
 
 use super::server::Server;
@@ -88,7 +88,7 @@ fn has_tombstones(model: &RecoveryModel, state: &State) -> bool {
 }
 
 fn has_late_grant(model: &RecoveryModel, state: &State) -> bool {
-    let is_grant = |late: &Operation| matches!(late, Operation::Request(Request::Acquire { .. }));
+    let is_grant = |late: &Operation| matches!(late, Operation::Acquire { .. });
     let has_grant = |server: &Server| server.late.iter().any(is_grant);
     is_idle(model, state) && state.servers.iter().any(|server| has_grant(server))
 }

@@ -1,8 +1,7 @@
 //! One server: the executable specification of a node, with its connections.
 
-use redfence_proto::Reply;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::operation::Operation;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::{self, Command, Lineage, Response};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -20,7 +19,7 @@ impl Server {
     }
 
     pub(super) fn perform(&mut self, operation: Operation, mutants: Mutants) -> Reply {
-        self.node.perform(operation, mutants).unwrap_or(Reply::Refused)
+        self.node.apply(operation, mutants).unwrap_or(Reply::Refused)
     }
 
     pub(super) fn execute(

@@ -2,11 +2,10 @@
 
 use std::hash::Hash;
 
+use redfence_proto::redlock::{Input, Reply, Session};
 use redfence_proto::rejoin::{Command, History, Rejoin};
 use redfence_proto::session::Event;
-use redfence_proto::{
-    FencingToken, Input, NodeId, NodeSet, Owner, Reply, Round, Session, Timestamp, invariants,
-};
+use redfence_proto::{FencingToken, NodeId, NodeSet, Owner, Round, Timestamp, invariants};
 
 use super::attempt::{Attempt, Delivery};
 use super::hashed::Hashed;
@@ -159,7 +158,7 @@ impl State {
         let overlaps_join = model.checks == CheckedProperties::Release && self.is_joining();
         let mut attempt =
             Attempt { session, now, requests: Vec::new(), max_earlier_token: before, overlaps_join };
-        attempt.send(&config, outputs);
+        attempt.send(outputs);
         self.attempts[client] = Some(Hashed::new(attempt));
     }
 
@@ -198,7 +197,7 @@ impl State {
             })
         });
         if delivery == Delivery::Resent {
-            self.drive(model, client, |_| Input::resent(NodeId::new(node)));
+            self.drive(model, client, |_| Input::Resent(NodeId::new(node)));
         }
         // Tell the session that the node's epoch is new if the attempt has overlapped a join. This replaces
         // the real driver's rule, under which an epoch is new for a fixed time.
@@ -206,7 +205,7 @@ impl State {
             attempt.session.asks_for_new_epoch(&model.config()) && attempt.overlaps_join
         });
         if round == Round::Release && needs_new_epoch {
-            self.drive(model, client, |_| Input::new_epoch(NodeId::new(node)));
+            self.drive(model, client, |_| Input::NewEpoch(NodeId::new(node)));
         }
         let overlaps =
             round == Round::Grant && model.checks == CheckedProperties::Release && self.is_joining();

@@ -4,8 +4,9 @@
 //! flight. A client therefore receives several replies in one step, of which only the last has a visible
 //! effect.
 
+use redfence_proto::NodeId;
+use redfence_proto::redlock::{Input, Output, Session};
 use redfence_proto::session::Config;
-use redfence_proto::{Input, NodeId, Output, Session};
 
 use super::link::{Link, Slot};
 use super::state::Client;

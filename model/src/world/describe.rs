@@ -352,21 +352,21 @@ fn describe_execution(before: &Snapshot, after: &Snapshot, client: u8, node: u8,
 /// Describes a reply.
 pub fn heard(packet: Packet, answer: Answer) -> String {
     match (packet.ask, answer) {
-        (Ask::Grant, Answer::Mine(0, _)) => "granted".into(),
-        (Ask::Grant, Answer::Mine(number, _)) => format!("granted, counter {number}"),
-        (Ask::Restore, Answer::Mine(..)) => "restored".into(),
-        (Ask::Extend, Answer::Mine(life, epoch)) if packet.is_check() => {
+        (Ask::Grant, Answer::Vote(0, _)) => "granted".into(),
+        (Ask::Grant, Answer::Vote(number, _)) => format!("granted, counter {number}"),
+        (Ask::Restore, Answer::Vote(..)) => "restored".into(),
+        (_, Answer::Held(life, epoch)) if packet.is_check() => {
             format!("key for {life}, epoch {epoch}")
         }
-        (Ask::Extend, Answer::Mine(_, epoch)) => format!("extended, epoch {epoch}"),
-        (Ask::Extend, Answer::Released) => "tombstone".into(),
-        (Ask::End, Answer::Mine(_, 0)) => "tombstone left, non-voting".into(),
-        (Ask::End, Answer::Mine(_, epoch)) => format!("tombstone left, epoch {epoch}"),
-        (_, Answer::Mine(number, _)) => format!("confirmed, counter {number}"),
+        (_, Answer::Held(_, epoch)) => format!("extended, epoch {epoch}"),
+        (_, Answer::Tombstone) => "tombstone".into(),
+        (_, Answer::Ended(_, 0)) => "tombstone left, non-voting".into(),
+        (_, Answer::Ended(_, epoch)) => format!("tombstone left, epoch {epoch}"),
+        (_, Answer::Vote(number, _)) => format!("confirmed, counter {number}"),
         (_, Answer::Taken(0)) => "taken".into(),
         (_, Answer::Taken(number)) => format!("taken, counter {number}"),
         (_, Answer::NotMine) => "not owner".into(),
-        (_, Answer::Empty) => "non-voting".into(),
+        (_, Answer::NoVote) => "non-voting".into(),
         (_, Answer::Extended) => "extended".into(),
         (_, Answer::Released) => "released".into(),
         (_, Answer::Refused) => "no connection".into(),

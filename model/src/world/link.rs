@@ -3,10 +3,11 @@
 //! At most one request is in flight. The next is sent after a reply or a timeout, as `redfence_proto`
 //! requires of its drivers. An abandoned request may still arrive on its old connection, after any delay.
 
-use redfence_proto::message::{MAX_NUMBER, Record};
-use redfence_proto::operation::{Ending, Operation, Tombstone};
+use redfence_proto::message::MAX_NUMBER;
+use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::session::Mode;
-use redfence_proto::{Owner, Reply, Request, Round, Stand, Ttl};
+use redfence_proto::{Owner, Round, Stand, Ttl};
 
 /// The number of bits in a packed request.
 const PACKET_BITS: u32 = 15;
@@ -46,14 +47,20 @@ pub struct Packet {
 /// A compact reply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Answer {
-    /// The sender owns the key. Carries the node's counter, or the remaining TTL for a check, and its epoch.
-    Mine(u8, u8),
+    /// The sender owns the key. Carries the node's counter and its epoch.
+    Vote(u8, u8),
+    /// The sender owns the key. Carries its remaining TTL, and the node's epoch or 0.
+    Held(u8, u8),
+    /// The node has written a tombstone. Carries the deleted key's remaining TTL or 0, and the epoch or 0.
+    Ended(u8, u8),
     /// Another owner has the key. Carries the node's counter.
     Taken(u8),
     /// The sender does not own the key.
     NotMine,
-    /// The node is non-voting.
-    Empty,
+    /// The node has the sender's tombstone.
+    Tombstone,
+    /// The node is non-voting, or in quarantine.
+    NoVote,
     /// The key was extended.
     Extended,
     /// The key was released.
@@ -103,43 +110,40 @@ impl Packet {
         };
         let (ask, number, ttl) = match operation {
             Operation::Restore { ttl, .. } => (Ask::Restore, count, ttl.as_millis()),
-            Operation::Renew { ttl, .. } | Operation::Request(Request::Extend { ttl, .. }) => {
+            Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. } => {
                 (Ask::Extend, count, ttl.as_millis())
             }
+            Operation::Check { .. } | Operation::CheckClassic { .. } => (Ask::Extend, count, 1),
             Operation::End { tombstone, .. } => (Ask::End, tombstone.unless.unwrap_or(0), 0),
-            Operation::Request(Request::Acquire { hint, .. }) => (Ask::Grant, hint, 0),
-            Operation::Request(Request::Confirm { number, .. }) => (Ask::Confirm, number, 0),
-            Operation::Request(Request::Release { .. }) => (Ask::Release, 0, 0),
-            Operation::Request(_) => (Ask::Grant, 0, 0),
+            Operation::Acquire { hint, .. } => (Ask::Grant, hint, 0),
+            Operation::Confirm { counter, .. } => (Ask::Confirm, counter, 0),
+            Operation::Release { .. } => (Ask::Release, 0, 0),
+            Operation::AcquireClassic { .. } => (Ask::Grant, 0, 0),
+            _ => unreachable!("the model does not know {operation:?}"),
         };
         assert!(ttl < 16 && count < 16, "{operation:?} of {round:?} does not fit a packet");
         Self { attempt, ask, number: to_u8(number), ttl: to_u8(ttl) }
     }
 
-    /// Reconstructs the session's request. `ttl` is that of an acquisition.
-    pub fn request(self, owner: Owner, mode: Mode, ttl: Ttl) -> Request {
-        let (number, ttl) = (u64::from(self.number), Ttl::from_millis(self.ttl.into()).unwrap_or(ttl));
-        match (self.ask, mode) {
-            (Ask::Grant, Mode::Fenced) => Request::Acquire { owner, ttl, hint: number },
-            (Ask::Grant, Mode::Classic) => Request::AcquireClassic { owner, ttl },
-            (Ask::Confirm, _) => Request::Confirm { owner, number },
-            (Ask::Extend, _) => Request::Extend { owner, ttl },
-            (Ask::Release | Ask::End, _) => Request::Release { owner },
-            (Ask::Restore, _) => Request::Acquire { owner, ttl, hint: 0 },
-        }
-    }
-
     /// Reconstructs the original operation, except for a tombstone's TTL and cause, which
-    /// [`Entries`](super::Entries) does not keep.
+    /// [`Entries`](super::Entries) does not keep. `ttl` is that of an acquisition.
     pub fn operation(self, owner: Owner, mode: Mode, ttl: Ttl) -> Operation {
-        match (self.ask, self.request(owner, mode, ttl)) {
-            (Ask::Restore, Request::Acquire { ttl, .. }) => Operation::Restore { owner, ttl },
-            (_, Request::Extend { ttl, .. }) if mode == Mode::Fenced => Operation::Renew { owner, ttl },
+        let number = u64::from(self.number);
+        let ttl = Ttl::from_millis(self.ttl.into()).unwrap_or(ttl);
+        match (self.ask, mode) {
+            (Ask::Grant, Mode::Fenced) => Operation::Acquire { owner, ttl, hint: number },
+            (Ask::Grant, Mode::Classic) => Operation::AcquireClassic { owner, ttl },
+            (Ask::Confirm, _) => Operation::Confirm { owner, counter: number },
+            (Ask::Extend, Mode::Fenced) if self.is_check() => Operation::Check { owner },
+            (Ask::Extend, Mode::Classic) if self.is_check() => Operation::CheckClassic { owner },
+            (Ask::Extend, Mode::Fenced) => Operation::Renew { owner, ttl },
+            (Ask::Extend, Mode::Classic) => Operation::Extend { owner, ttl },
+            (Ask::Restore, _) => Operation::Restore { owner, ttl },
+            (Ask::Release, _) => Operation::Release { owner },
             (Ask::End, _) => {
-                let unless = (self.number > 0).then_some(self.number.into());
+                let unless = (number > 0).then_some(number);
                 Operation::End { owner, tombstone: Tombstone { ending: Ending::Released, ttl, unless } }
             }
-            (_, request) => Operation::Request(request),
         }
     }
 
@@ -184,40 +188,54 @@ impl Packet {
 impl Answer {
     /// Compacts a node's reply.
     pub fn new(reply: Reply) -> Self {
+        let or_zero = |number: Option<u64>| number.map_or(0, to_u8);
         match reply {
-            Reply::Mine(Stand { number, epoch }) => Self::Mine(to_u8(number), to_u8(epoch)),
-            Reply::Taken { number } => Self::Taken(to_u8(number)),
+            Reply::Vote(Stand { number, epoch }) => Self::Vote(to_u8(number), to_u8(epoch)),
+            Reply::Held { remaining_ttl, epoch } => Self::Held(to_u8(remaining_ttl), or_zero(epoch)),
+            Reply::Ended { remaining_ttl, epoch } => Self::Ended(or_zero(remaining_ttl), or_zero(epoch)),
+            Reply::Taken { counter } => Self::Taken(to_u8(counter)),
             Reply::NotMine => Self::NotMine,
-            Reply::Empty => Self::Empty,
+            Reply::Tombstone => Self::Tombstone,
+            Reply::NoVote => Self::NoVote,
             Reply::Extended => Self::Extended,
             Reply::Released => Self::Released,
-            Reply::Record(Record { .. }) | Reply::Refused | Reply::Unknown => Self::Refused,
+            Reply::Refused => Self::Refused,
+            _ => unreachable!("no node of the model replies {reply:?}"),
         }
     }
 
     /// Reconstructs the reply for the session.
     pub fn reply(self) -> Reply {
+        let nonzero = |number: u8| (number > 0).then_some(u64::from(number));
         match self {
-            Self::Mine(number, epoch) => {
-                Reply::Mine(Stand { number: u64::from(number), epoch: u64::from(epoch) })
+            Self::Vote(counter, epoch) => Reply::Vote(Stand { number: counter.into(), epoch: epoch.into() }),
+            Self::Held(remaining_ttl, epoch) => {
+                Reply::Held { remaining_ttl: remaining_ttl.into(), epoch: nonzero(epoch) }
             }
-            Self::Taken(number) => Reply::Taken { number: u64::from(number) },
+            Self::Ended(remaining_ttl, epoch) => {
+                Reply::Ended { remaining_ttl: nonzero(remaining_ttl), epoch: nonzero(epoch) }
+            }
+            Self::Taken(counter) => Reply::Taken { counter: counter.into() },
             Self::NotMine => Reply::NotMine,
-            Self::Empty => Reply::Empty,
+            Self::Tombstone => Reply::Tombstone,
+            Self::NoVote => Reply::NoVote,
             Self::Extended => Reply::Extended,
             Self::Released => Reply::Released,
             Self::Refused => Reply::Refused,
         }
     }
 
+    /// The word also holds the request, so replies that never answer the same request can share a code.
     fn pack_word(self) -> u64 {
         match self {
-            Self::Mine(number, epoch) => 1 | u64::from(number) << 3 | u64::from(epoch) << 11,
-            Self::Taken(number) => 2 | u64::from(number) << 3,
+            Self::Vote(number, epoch) | Self::Held(number, epoch) | Self::Ended(number, epoch) => {
+                1 | u64::from(number) << 3 | u64::from(epoch) << 11
+            }
+            Self::Taken(counter) => 2 | u64::from(counter) << 3,
             Self::NotMine => 3,
-            Self::Empty => 4,
+            Self::NoVote => 4,
             Self::Extended => 5,
-            Self::Released => 6,
+            Self::Released | Self::Tombstone => 6,
             Self::Refused => 7,
         }
     }
@@ -355,7 +373,7 @@ mod tests {
         let mut links = 0;
         for first in packets {
             for second in packets {
-                for answer in [Answer::Mine(1, 1), Answer::Taken(1), Answer::NotMine, Answer::Refused] {
+                for answer in [Answer::Vote(1, 1), Answer::Taken(1), Answer::NotMine, Answer::Refused] {
                     for late in [None, Some(second)] {
                         let mut link = Link { slot: Slot::Answered(first, answer), ..Link::default() };
                         late.into_iter().for_each(|late| link.delay(late));

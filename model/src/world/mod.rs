@@ -37,6 +37,7 @@ pub use entries::Entries;
 pub use faults::{FAULTS, Fault, Faults, UNLIMITED};
 pub use joiner::Joiner;
 pub use link::{Answer, Ask, Link, Packet, Slot};
+pub(crate) use node::apply_to_state;
 pub use node::{Common, Node};
 pub use owner::Signer;
 pub use property::{Kind, Property};

@@ -2,10 +2,11 @@
 
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, perform};
-use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
+use redfence_proto::node::{NodeState, apply};
+use redfence_proto::operation::{Ending, TOMBSTONE_MARGIN};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::{self, Command, Response};
-use redfence_proto::{Owner, Reply, Request, Ttl};
+use redfence_proto::{Owner, Ttl};
 
 use super::entries::Entries;
 use super::link::to_u8;
@@ -123,7 +124,7 @@ impl Node {
     /// Executes a session's operation, using the node's executable specification.
     pub fn perform(&mut self, settings: &Settings, operation: Operation) -> Reply {
         self.with_specification(settings.time, |node| {
-            perform(node, operation, settings.mutants).unwrap_or(Reply::Refused)
+            apply(node, operation, settings.mutants).unwrap_or(Reply::Refused)
         })
     }
 
@@ -136,9 +137,9 @@ impl Node {
     /// The epoch in which the node would grant the lock to a new owner. This runs the specification, so that
     /// mutants take effect.
     pub(super) fn would_grant(&self, mutants: Mutants) -> Option<u64> {
-        let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
-        match perform(&mut self.specification_node(), Operation::Request(request), mutants) {
-            Ok(Reply::Mine(vote)) => Some(vote.epoch),
+        let grant = Operation::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
+        match apply(&mut self.specification_node(), grant, mutants) {
+            Ok(Reply::Vote(vote)) => Some(vote.epoch),
             _ => None,
         }
     }
@@ -159,4 +160,12 @@ impl Node {
         self.entries = Entries::from_node(&node, time);
         result
     }
+}
+
+/// Executes an operation at a node without tombstones or a quarantine.
+pub(crate) fn apply_to_state(state: &mut NodeState, operation: Operation, mutants: Mutants) -> Reply {
+    let mut node = rejoin::node::Node::new(*state);
+    let reply = apply(&mut node, operation, mutants);
+    *state = node.state;
+    reply.unwrap_or(Reply::Refused)
 }

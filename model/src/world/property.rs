@@ -265,7 +265,7 @@ impl Property {
             }),
             Self::Restored => (0..C).any(|index| {
                 state.links[index].iter().zip(&state.nodes).any(|(link, node)| match link.slot {
-                    Slot::Answered(packet, Answer::Mine(..)) => packet.ask == Ask::Restore,
+                    Slot::Answered(packet, Answer::Vote(..)) => packet.ask == Ask::Restore,
                     // Count a restoration that would succeed, because an agent's session does not wait for
                     // the reply.
                     Slot::Asked(packet) if packet.ask == Ask::Restore && state.is_agent(index) => {

@@ -1,7 +1,8 @@
 //! What a trace shows of a state, in types that do not depend on the size of the world.
 
+use redfence_proto::redlock::Session;
 use redfence_proto::rejoin::Command;
-use redfence_proto::{FencingToken, Session, Timestamp};
+use redfence_proto::{FencingToken, Timestamp};
 
 use super::{App, Client, Joiner, Lease, Link, Node, Pace, Resource, State};
 

@@ -1,6 +1,7 @@
 //! The global state of the main model.
 
-use redfence_proto::{Session, Timestamp};
+use redfence_proto::Timestamp;
+use redfence_proto::redlock::Session;
 
 use super::digests::Digests;
 use super::faults::FAULTS;

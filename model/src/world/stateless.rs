@@ -4,8 +4,9 @@
 //! concern client A's first lease. Each round is a new session.
 
 use redfence_proto::operation::Ending;
+use redfence_proto::redlock::{Output, Session};
 use redfence_proto::session::Config;
-use redfence_proto::{Output, Session, Timestamp, Ttl};
+use redfence_proto::{Timestamp, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::faults::Fault;

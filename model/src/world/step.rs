@@ -2,20 +2,18 @@
 
 use std::cell::RefCell;
 
-use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::operation::Operation;
+use redfence_proto::node::NodeState;
+use redfence_proto::redlock::{Input, Operation, Output, Reply, Session};
 use redfence_proto::rejoin::{Command, Response};
 use redfence_proto::session::{Config, Event, Mode, ReleaseOutcome};
-use redfence_proto::{
-    FencingToken, Input, NodeId, Output, Owner, Reply, Request, Round, Session, Timestamp, invariants,
-};
+use redfence_proto::{FencingToken, NodeId, Owner, Round, Timestamp, Ttl, invariants};
 
 use super::action::{Action, JoinerAction};
 use super::delivery::Deliveries;
 use super::entries::Entries;
 use super::faults::{Fault, UNLIMITED};
 use super::link::{Answer, Ask, Packet, Slot, to_u8};
-use super::node::{NO_TTL, Node};
+use super::node::{NO_TTL, Node, apply_to_state};
 use super::owner::Signer;
 use super::settings::{Guard, Hint, Owners, Reduction, Rejoin, Settings, Time, Workload};
 use super::state::{App, Client, Pace, State};
@@ -66,7 +64,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 self.spend_fault(Fault::Extend);
                 self.handle_input(client, Input::Extend { ttl: self.settings.extended_ttl() });
                 if self.settings.raises_ttl {
-                    self.handle_input(client, Input::raise_ttl());
+                    self.handle_input(client, Input::RaiseTtl);
                 }
             }
             Action::Read(client) => self.read(client),
@@ -168,13 +166,13 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     /// Acquires another lock at a node, either in the same hash slot or in the one with the largest counter.
     fn acquire_another(&mut self, node: u8, in_same_slot: bool) {
-        let (mutants, ttl) = (self.settings.mutants, self.config.ttl);
+        let mutants = self.settings.mutants;
         self.update_node(node, |node| {
             let number = if in_same_slot { node.number } else { node.record.high.unwrap_or(0) };
             let mut other = NodeState { number, lock: None, ..*node };
-            let request = Request::Acquire { owner: Owner::from_bits(u128::MAX), ttl, hint: 0 };
+            let grant = Operation::Acquire { owner: Owner::from_bits(u128::MAX), ttl: Ttl::MIN, hint: 0 };
             // Only the effect on the node matters.
-            let _ = execute_mutated(&mut other, request, mutants);
+            apply_to_state(&mut other, grant, mutants);
             // Always keep the record: hash slots share only its upper bound on all counters, above which a
             // joining node starts.
             node.record = other.record;
@@ -256,8 +254,8 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
             match output {
                 Output::Send { round: Round::Release, .. }
                     if self.settings.reduction >= Reduction::LoseReleases => {}
-                Output::Send { to, round, request } => {
-                    let packet = self.packet(id, round, request);
+                Output::Send { to, round, operation } => {
+                    let packet = self.packet(id, round, operation);
                     for node in to.iter().take(N) {
                         self.state.links[usize::from(id)][node.index()].send(packet);
                     }
@@ -272,6 +270,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                     self.state.breaches.finality |= self.state.clients[usize::from(id)].too_late;
                 }
                 Output::Event(Event::NotExtended { .. } | Event::Released(_)) => {}
+                _ => unreachable!("the model does not know {output:?}"),
             }
         }
         OUTPUTS.set(outputs);
@@ -281,10 +280,9 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     }
 
     /// Builds the packet for a session's request, and records what sending it means for the agents' lease.
-    fn packet(&mut self, id: u8, round: Round, request: Request) -> Packet {
+    fn packet(&mut self, id: u8, round: Round, operation: Operation) -> Packet {
         let (client, lease) = (&mut self.state.clients[usize::from(id)], &mut self.state.lease);
-        let session = client.session.as_ref().expect("the session that sends");
-        let (owner, operation) = (session.owner(), session.operation(self.config, round, request));
+        let owner = operation.owner();
         match round {
             Round::Extend(_) if owner == LEASE.owner() => client.too_late = lease.stage == Stage::Ended,
             Round::Release if owner == LEASE.owner() => lease.give_up(),
@@ -452,19 +450,16 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         }
         let key_owner = |node: &Node| node.signer.is_somebody().then(|| node.signer.owner());
         let (before, previous_ttl) = (key_owner(node), if node.signer == sender { node.left } else { 1 });
-        let reply = node.perform(self.settings, packet.operation(sender.owner(), mode, self.config.ttl));
-        let safe = invariants::release_safety(
-            packet.request(sender.owner(), mode, self.config.ttl),
-            before,
-            key_owner(node),
-        );
+        let operation = packet.operation(sender.owner(), mode, self.config.ttl);
+        let reply = node.perform(self.settings, operation);
+        let safe = invariants::operation_safety(operation, before, key_owner(node));
         self.state.breaches.release |= safe.is_err();
-        if let (Reply::Mine(_), Ask::Grant, Some(takeovers)) = (reply, packet.ask, &mut self.state.takeovers)
+        if let (Reply::Vote(_), Ask::Grant, Some(takeovers)) = (reply, packet.ask, &mut self.state.takeovers)
         {
             takeovers.granted(at, Signer::new(id, packet.attempt));
         }
         let sets_ttl = matches!(packet.ask, Ask::Grant | Ask::Restore | Ask::Extend) && !packet.is_check();
-        if matches!(reply, Reply::Mine(_) | Reply::Extended) && sets_ttl {
+        if matches!(reply, Reply::Vote(_) | Reply::Held { .. } | Reply::Extended) && sets_ttl {
             node.left = node.left.saturating_sub(early).max(previous_ttl.min(node.left));
             if self.settings.two_steps {
                 node.left = NO_TTL;

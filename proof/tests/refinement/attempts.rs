@@ -6,11 +6,10 @@ use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::mutant::Mutants;
+use redfence_proto::redlock::{Input, Operation, Output, Reply, Session};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{Config, Event, Mode};
-use redfence_proto::{
-    Drift, Input, NodeId, Output, Quorum, Reply, Request, Round, Session, Stand, Timestamp, Ttl,
-};
+use redfence_proto::{Drift, NodeId, Quorum, Round, Stand, Timestamp, Ttl};
 
 use crate::token_rules::{ensure, index, owner, to_i64};
 
@@ -83,11 +82,11 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
                     })?;
                     won = true;
                 }
-                Output::Send { round, request, .. } => {
-                    check_request(round, request)?;
+                Output::Send { round, operation, .. } => {
+                    check_operation(round, operation)?;
                     rounds.push(round);
                 }
-                Output::Event(_) => {}
+                _ => {}
             }
         }
         now += rng.u64(..2);
@@ -97,31 +96,36 @@ fn check_one(rules: &Rules, mutants: Mutants, rng: &mut Rng) -> Result<bool, Str
             continue;
         }
         let node = rng.usize(..quorum.nodes());
+        let round = rounds[rng.usize(..rounds.len())];
+        let epoch = EPOCHS[rng.usize(..6) / 5];
         let reply = match rng.u8(..16) {
-            0 => Reply::Taken { number: rng.u64(..4) },
+            0 => Reply::Taken { counter: rng.u64(..4) },
+            1 if round.sets_key() => Reply::Tombstone,
             1 => Reply::NotMine,
             2 => Reply::Unknown,
-            3 => Reply::Empty,
+            3 => Reply::NoVote,
             4 => Reply::Extended,
-            _ => Reply::Mine(Stand { number: 1 + rng.u64(..6) / 4, epoch: EPOCHS[rng.usize(..6) / 5] }),
+            _ if matches!(round, Round::Extend(_)) => Reply::Held { remaining_ttl: 50, epoch: Some(epoch) },
+            _ if round == Round::Release => Reply::Ended { remaining_ttl: Some(50), epoch: Some(epoch) },
+            _ => Reply::Vote(Stand { number: 1 + rng.u64(..6) / 4, epoch }),
         };
-        if let Reply::Mine(vote) = reply {
+        if let Reply::Vote(vote) = reply {
             world.set("said", &[0, index(node), to_i64(vote.number), to_i64(vote.epoch)], 1);
         }
-        let round = rounds[rng.usize(..rounds.len())];
         session.handle(&config, now, Input::Reply { node: NodeId::new(node), round, reply }, &mut out);
     }
     Ok(won)
 }
 
-/// Checks that a request has the attempt's owner, and is of the kind that belongs to its round.
-fn check_request(round: Round, request: Request) -> Result<(), String> {
+/// Checks that an operation has the attempt's owner, and is of the kind that belongs to its round.
+fn check_operation(round: Round, operation: Operation) -> Result<(), String> {
     let matches_round = matches!(
-        (round, request),
-        (Round::Grant | Round::Restore(_), Request::Acquire { .. })
-            | (Round::Confirm, Request::Confirm { .. })
-            | (Round::Extend(_), Request::Extend { .. })
-            | (Round::Release, Request::Release { .. })
+        (round, operation),
+        (Round::Grant, Operation::Acquire { .. })
+            | (Round::Restore(_), Operation::Restore { .. })
+            | (Round::Confirm, Operation::Confirm { .. })
+            | (Round::Extend(_), Operation::Renew { .. })
+            | (Round::Release, Operation::Release { .. } | Operation::End { .. })
     );
-    ensure(matches_round && request.owner() == Some(owner(0)), || format!("{round:?} asks {request:?}"))
+    ensure(matches_round && operation.owner() == owner(0), || format!("{round:?} asks {operation:?}"))
 }

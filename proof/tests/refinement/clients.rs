@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use redfence_proto::operation::Ending;
+use redfence_proto::redlock::{Input, Output, Session};
 use redfence_proto::session::{AutoExtend, Config, Event};
-use redfence_proto::{Input, Output, Owner, Session, Timestamp, Ttl};
+use redfence_proto::{Owner, Timestamp, Ttl};
 
 use crate::attempts::config;
 use crate::lists::HostList;
@@ -108,10 +109,9 @@ impl System<'_> {
 
     fn outputs(&mut self, client: usize, out: Vec<Output>) -> Result<(), String> {
         for output in out {
-            let Client { session, config, list, now, token, .. } = &mut self.clients[client];
+            let Client { list, now, token, .. } = &mut self.clients[client];
             let trace_event = match output {
-                Output::Send { to, round, request } => {
-                    let operation = session.operation(config, round, request);
+                Output::Send { to, round, operation } => {
                     let (from, payload) = (Sender::Client(client, round), Payload::Operation(operation));
                     let message = |node| Message::new(from, node, payload.clone());
                     self.in_flight.extend(to.iter().map(|node| message(list[node.index()])));
@@ -123,6 +123,7 @@ impl System<'_> {
                     }
                     TraceEvent::Reported { client, event, now: Timestamp::from_millis(*now) }
                 }
+                _ => return Err(format!("the rules do not know {output:?}")),
             };
             self.record(trace_event)?;
         }

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::lua::TOMBSTONE_PREFIX;
-use redfence_proto::operation::Operation;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Page, Response, Server, Settings};
 use redfence_proto::session::Event;
-use redfence_proto::{Owner, Quorum, Reply, Request, Round, Timestamp};
+use redfence_proto::{Owner, Quorum, Request, Round, Timestamp};
 
 use crate::rounds::{InferredRound, infer_rounds};
 use crate::token_rules::{attempt, ensure, index, owner, record_after_handshake, to_i64};
@@ -161,7 +161,7 @@ impl<'t> Replay<'t> {
     }
 
     fn on_send(&mut self, at: usize, operation: Operation) -> Result<(), String> {
-        if let Operation::Request(Request::Release { owner }) | Operation::End { owner, .. } = operation {
+        if let Operation::Release { owner } | Operation::End { owner, .. } = operation {
             self.released_leases(owner).try_for_each(|o| self.step("end", &[("O", o)]))?;
         }
         let Some((r, round)) = self.round(|round| round.start == at) else { return Ok(()) };
@@ -204,7 +204,7 @@ impl<'t> Replay<'t> {
     ) -> Result<(), String> {
         let n = index(executed.node);
         match (operation, reply) {
-            (Operation::Request(Request::Release { owner }) | Operation::End { owner, .. }, _) => {
+            (Operation::Release { owner } | Operation::End { owner, .. }, _) => {
                 for o in self.released_leases(owner).filter(|o| remaining_ttl(&executed.after, *o) == 0) {
                     if self.world.value("life", &[n, o]) > 0 {
                         self.step("erase", &[("N", n), ("O", o)])?;
@@ -215,10 +215,10 @@ impl<'t> Replay<'t> {
                 }
             }
             (
-                Operation::Request(Request::Acquire { ttl, .. })
+                Operation::Acquire { ttl, .. }
                 | Operation::Restore { ttl, .. }
                 | Operation::Renew { ttl, .. },
-                Reply::Mine(_),
+                Reply::Vote(_) | Reply::Held { .. },
             ) if ttl.as_millis() > 1 => {
                 self.max_ttls[executed.node] = self.max_ttls[executed.node].max(ttl.as_millis())
             }

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use redfence_proto::operation::{Operation, TOMBSTONE_MARGIN};
+use redfence_proto::operation::TOMBSTONE_MARGIN;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::session::{Event, ReleaseOutcome};
-use redfence_proto::{Owner, Quorum, Reply, Request, Round, Stand};
+use redfence_proto::{Owner, Quorum, Round};
 
 use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
 
@@ -41,8 +42,11 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
             TraceEvent::Sent { client, round, operation } if find(&rounds, client, round).is_none() => {
                 let (role, start) = (roles[client], at);
                 let (owner, ttl) = match operation {
-                    Operation::Request(Request::Acquire { owner, ttl, .. })
-                    | Operation::Renew { owner, ttl } => (owner, ttl.as_millis()),
+                    Operation::Acquire { owner, ttl, .. } | Operation::Renew { owner, ttl } => {
+                        (owner, ttl.as_millis())
+                    }
+                    // `choose_quorum` replaces this TTL if the check wins.
+                    Operation::Check { owner } => (owner, 1),
                     Operation::End { owner, tombstone } if role == Role::End && owner != Owner::CONFLICT => {
                         (owner, tombstone.ttl.as_millis() + TOMBSTONE_MARGIN)
                     }
@@ -80,6 +84,16 @@ pub(crate) fn infer_rounds(trace: &[TraceEvent], quorum: Quorum) -> Vec<Inferred
     rounds
 }
 
+/// The counter or the remaining TTL with which a voter accepted a round, and its epoch.
+fn acceptance(reply: Reply) -> Option<(u64, u64)> {
+    match reply {
+        Reply::Vote(vote) => Some((vote.number, vote.epoch)),
+        Reply::Held { remaining_ttl, epoch } => Some((remaining_ttl, epoch?)),
+        Reply::Ended { remaining_ttl, epoch } => Some((remaining_ttl.unwrap_or(0), epoch?)),
+        _ => None,
+    }
+}
+
 impl InferredRound {
     /// Sets the round's epoch, preferring one in which a quorum accepted it. If the session won, the
     /// accepting nodes become the round's quorum; otherwise that remains all nodes. Replies to a confirm
@@ -92,13 +106,12 @@ impl InferredRound {
             if let TraceEvent::Executed(ExecutedRequest {
                 node,
                 from,
-                exchange: Exchange::Operation(_, Ok(Reply::Mine(vote))),
+                exchange: Exchange::Operation(_, Ok(reply)),
                 ..
             }) = *trace_event
                 && from == Sender::Client(self.client, self.round)
-                && vote.epoch != 0
+                && let Some((number, epoch)) = acceptance(reply)
             {
-                let Stand { number, epoch } = vote;
                 let first = accepted.entry(epoch).or_default().entry(node).or_insert((at, number));
                 // If a check was executed twice, use the longer TTL, since the session may have
                 // received either.

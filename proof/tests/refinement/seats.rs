@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
-use redfence_proto::operation::Operation;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Response, Seating, Server};
-use redfence_proto::{Owner, Quorum, Reply, Request};
+use redfence_proto::{Owner, Quorum, Request};
 
 use crate::clients::MAX_ATTEMPTS;
 use crate::exclusion::StepCounts;
@@ -120,7 +120,7 @@ impl<'t> Replay<'t> {
                 self.step("begin", &[("O", owner(value))])?
             }
             TraceEvent::Sent {
-                operation: Operation::Request(Request::Release { owner }) | Operation::End { owner, .. },
+                operation: Operation::Release { owner } | Operation::End { owner, .. },
                 ..
             } => owners().filter(|o| covers(owner, *o)).try_for_each(|o| self.step("end", &[("O", o)]))?,
             TraceEvent::JoinClosed { run, is_bootstrap } => {
@@ -191,13 +191,10 @@ impl<'t> Replay<'t> {
         let counter = ("V", to_i64(after.state.number));
         match executed.exchange {
             Exchange::Operation(
-                Operation::Request(Request::Acquire { owner: value, .. })
-                | Operation::Restore { owner: value, .. },
-                Ok(Reply::Mine(_)),
+                Operation::Acquire { owner: value, .. } | Operation::Restore { owner: value, .. },
+                Ok(Reply::Vote(_)),
             ) => self.step("grant", &[("S", s), ("O", owner(value)), counter])?,
-            Exchange::Operation(Operation::Request(Request::Confirm { .. }), _) => {
-                self.step("count", &[("S", s), counter])?
-            }
+            Exchange::Operation(Operation::Confirm { .. }, _) => self.step("count", &[("S", s), counter])?,
             Exchange::Command(Command::Join { request: Request::Raise { .. }, .. }, _) => {
                 if self.world.value("epoch", &[s]) != j {
                     self.on_raise(j, s, after)?;

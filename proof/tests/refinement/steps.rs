@@ -5,7 +5,8 @@ use redfence_proof::rules::Rules;
 use redfence_proto::message::{MAX_NUMBER, Record, Terms};
 use redfence_proto::mutant::Mutants;
 use redfence_proto::node::NodeState;
-use redfence_proto::operation::{Ending, Operation, Tombstone};
+use redfence_proto::operation::{Ending, Tombstone};
+use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::node::NAME;
 use redfence_proto::rejoin::{Command, Entry, Kind, Server};
 use redfence_proto::{Owner, Quorum, Request, Ttl};
@@ -30,9 +31,7 @@ pub(crate) fn check(rules: &Rules, mutants: Mutants, seed: u64, steps: usize) ->
         let mut after = before.clone();
         let mut token_rules = initial_rules_state(rules, &before.state, &request);
         let exchange = match request {
-            Payload::Operation(operation) => {
-                Exchange::Operation(operation, after.perform(operation, mutants))
-            }
+            Payload::Operation(operation) => Exchange::Operation(operation, after.apply(operation, mutants)),
             Payload::Command(command) => {
                 Exchange::Command(command.clone(), after.execute(&command, 1, mutants))
             }
@@ -92,12 +91,12 @@ fn random_request(rng: &mut Rng) -> Payload {
     let tombstone = Tombstone { ending: Ending::Released, ttl, unless: rng.bool().then_some(from) };
     let value = if rng.u8(..4) == 0 { Owner::CONFLICT } else { owner };
     let entry = Entry { kind: Kind::Lease(NAME.into()), owner: value, life: rng.u64(..3) };
-    let plain = |request| Payload::Operation(Operation::Request(request));
     let join = |request| Payload::Command(Command::Join { request, seating: None });
     match rng.u8(..17) {
-        0..=2 => plain(Request::Acquire { owner, ttl, hint: number }),
-        3 | 4 => plain(Request::Confirm { owner, number }),
-        5 => plain(Request::Release { owner }),
+        0..=2 => Payload::Operation(Operation::Acquire { owner, ttl, hint: number }),
+        3 | 4 => Payload::Operation(Operation::Confirm { owner, counter: number }),
+        5 => Payload::Operation(Operation::Release { owner }),
+        6 if ttl == Ttl::MIN => Payload::Operation(Operation::Check { owner }),
         6 => Payload::Operation(Operation::Renew { owner, ttl }),
         7 => Payload::Operation(Operation::Restore { owner, ttl }),
         8 => Payload::Operation(Operation::End { owner, tombstone }),

@@ -8,10 +8,10 @@
 use fastrand::Rng;
 use redfence_proof::rules::Rules;
 use redfence_proto::mutant::{Mutant, Mutants};
-use redfence_proto::node::{NodeState, execute_mutated};
-use redfence_proto::operation::Operation;
+use redfence_proto::node::NodeState;
+use redfence_proto::redlock::{Input, Operation, Reply};
 use redfence_proto::rejoin::{Command, Lineage, Response, Server};
-use redfence_proto::{Input, Quorum, Reply, Request, Ttl};
+use redfence_proto::{Quorum, Request, Ttl};
 
 use crate::clients::{Client, MAX_ATTEMPTS};
 use crate::joins::{Joiner, MAX_JOINS};
@@ -129,7 +129,7 @@ impl<'r> System<'r> {
             0..20 => self.maybe_begin_attempt(),
             20..35 => self.start_round_by_owner(),
             35..53 => self.input_to_random_client(Input::Wake),
-            53..55 => self.input_to_random_client(Input::raise_ttl()),
+            53..55 => self.input_to_random_client(Input::RaiseTtl),
             55..59 => self.input_to_random_client(Input::Release),
             59..75 => {
                 let ttl = self.random_ttl();
@@ -274,12 +274,12 @@ impl<'r> System<'r> {
         }
         let same_slot = self.rng.bool();
         let other_counter = if same_slot { own.number } else { own.record.high.unwrap_or(0) };
-        let mut other = NodeState { lock: None, number: other_counter, ..own };
-        let request = Request::Acquire { owner: owner(MAX_ATTEMPTS), ttl: Ttl::MIN, hint: self.rng.u64(..9) };
-        let _ = execute_mutated(&mut other, request, self.mutants);
+        let mut other = Server::new(NodeState { lock: None, number: other_counter, ..own });
+        let grant = Operation::Acquire { owner: owner(MAX_ATTEMPTS), ttl: Ttl::MIN, hint: self.rng.u64(..9) };
+        let _ = other.apply(grant, self.mutants);
         let own = &mut self.nodes[node].state;
-        own.record = other.record;
-        own.number = if same_slot { other.number } else { own.number };
+        own.record = other.state.record;
+        own.number = if same_slot { other.state.number } else { own.number };
         self.record(TraceEvent::CountersRaised { node, after: self.nodes[node].clone() })
     }
 
@@ -316,7 +316,7 @@ impl<'r> System<'r> {
         if let (Delivery::Duplicated, Sender::Client(client, round)) = (delivery, from)
             && round.sets_key()
         {
-            self.handle_input(client, Input::resent(self.position(node)))?;
+            self.handle_input(client, Input::Resent(self.position(node)))?;
         }
         let is_claim =
             matches!(payload, Payload::Command(Command::Join { request: Request::Claim { .. }, .. }));
@@ -350,7 +350,7 @@ impl<'r> System<'r> {
         let mut after = self.nodes[node].clone();
         let (exchange, response_content) = match *request {
             Payload::Operation(operation) => {
-                let reply = after.perform(operation, self.mutants);
+                let reply = after.apply(operation, self.mutants);
                 (Exchange::Operation(operation, reply), Payload::Reply(reply.unwrap_or(Reply::Refused)))
             }
             Payload::Command(ref command) => {

@@ -6,10 +6,10 @@ use redfence_proof::rules::Rules;
 use redfence_proof::world::World;
 use redfence_proto::message::Record;
 use redfence_proto::node::NodeState;
-use redfence_proto::operation::Operation;
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::{Command, Kind, Response};
 use redfence_proto::session::Event;
-use redfence_proto::{Owner, Quorum, Reply, Request, Stand};
+use redfence_proto::{Owner, Quorum, Request, Stand};
 
 use crate::attempts::has_won;
 use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
@@ -177,15 +177,12 @@ impl<'r> TokenRules<'r> {
     ) -> Result<(), String> {
         let high = after.record.high.map_or(0, to_i64);
         match (operation, reply) {
-            (
-                Operation::Request(Request::Acquire { owner, .. }) | Operation::Restore { owner, .. },
-                Reply::Mine(vote),
-            ) => {
+            (Operation::Acquire { owner, .. } | Operation::Restore { owner, .. }, Reply::Vote(vote)) => {
                 self.check_vote_epoch(n, vote)?;
                 let reported = to_i64(vote.number);
                 self.step("grant", &[("A", attempt(owner)), ("N", n), ("V", reported), ("H", high)])?;
             }
-            (Operation::Request(Request::Confirm { owner, number: requested }), Reply::Mine(vote)) => {
+            (Operation::Confirm { owner, counter: requested }, Reply::Vote(vote)) => {
                 self.check_vote_epoch(n, vote)?;
                 // A node limits how far one request raises its counter, and replies with the value it
                 // reached.
@@ -196,10 +193,12 @@ impl<'r> TokenRules<'r> {
             }
             // Check that only the owner extends or deletes its key (R5). The token rules do not check that:
             // they let any client delete a key, and have no extension.
-            (Operation::Renew { owner, .. }, Reply::Mine(_)) => self.check_key_owner(n, owner)?,
+            (Operation::Renew { owner, .. } | Operation::Check { owner }, Reply::Held { .. }) => {
+                self.check_key_owner(n, owner)?
+            }
             (
-                Operation::Request(Request::Release { owner }) | Operation::End { owner, .. },
-                Reply::Released | Reply::Mine(Stand { number: 1.., .. }),
+                Operation::Release { owner } | Operation::End { owner, .. },
+                Reply::Released | Reply::Ended { remaining_ttl: Some(_), .. },
             ) => {
                 // Let any owner release a conflict value. The exclusion rules check which owners it
                 // stands for.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use redfence_proto::redlock::Reply;
 use redfence_proto::session::Event;
-use redfence_proto::{Owner, Quorum, Reply, Round};
+use redfence_proto::{Owner, Quorum, Round};
 
 use crate::rounds::{InferredRound, infer_rounds};
 use crate::trace::{Exchange, ExecutedRequest, Role, Sender, TraceEvent};
@@ -43,7 +44,7 @@ fn votes(trace: &[TraceEvent], client: usize, token: u64) -> Vec<usize> {
         if let TraceEvent::Executed(ExecutedRequest {
             node,
             from,
-            exchange: Exchange::Operation(_, Ok(Reply::Mine(vote))),
+            exchange: Exchange::Operation(_, Ok(Reply::Vote(vote))),
             ..
         }) = *trace_event
             && matches!(from, Sender::Client(sender, Round::Grant | Round::Confirm) if sender == client)

@@ -13,7 +13,7 @@ use crate::backend::{AcquireOptions, LatestError};
 use crate::lease::Label;
 use crate::lease::clock::{SleepFuture, SystemEntropy};
 use crate::lease::error::ExtendError;
-use crate::lease::recorder::{QueueStep, Step};
+use crate::lease::recorder::{QueueStep, SessionStep};
 use crate::lock::LockGuard;
 use crate::lock::{LostReason, ReleaseOutcome};
 use crate::proto::FencingToken;
@@ -166,7 +166,7 @@ impl Contender for ScriptedService {
 struct ReplayRecorder(CampaignReplay);
 
 impl Recorder for ReplayRecorder {
-    fn record(&self, _: Owner, step: Step<'_>) {
+    fn record_session(&self, _: Owner, step: SessionStep<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
 

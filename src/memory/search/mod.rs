@@ -177,6 +177,7 @@ impl Query {
 
 /// The result of a [`Query`].
 #[derive(Clone, PartialEq, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Page {
     /// The entries, in the query's order.
     pub entries: Vec<Entry>,

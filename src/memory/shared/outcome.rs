@@ -8,6 +8,7 @@ use crate::proto::FencingToken;
 
 /// The result of a successful update.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Updated {
     /// The version that the update wrote, or the current version if it wrote nothing.
     pub version: u64,

@@ -7,10 +7,9 @@ use super::store::{LockStore, parse_u64, tombstone};
 use crate::node::reply::Reply;
 use crate::node::state::State;
 use crate::node::wait_list::WaitList;
-use crate::proto::batch::{self, DECLINED, Member};
 use crate::proto::lua::Script;
-use crate::proto::message::{self, Request};
-use crate::proto::operation::Operation;
+use crate::proto::redlock::batch::{self, DECLINED, Member};
+use crate::proto::redlock::{self, Operation};
 use crate::proto::scripts::Keys;
 use crate::proto::waitlist::scripts::TURN_PREFIX;
 
@@ -44,7 +43,10 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
         let member_reply =
             execute(state, member, record).and_then(Result::ok).unwrap_or(Reply::Int(DECLINED));
         let usual = match batch::usual(member.operation, epoch) {
-            Some(message::Reply::Mine(granted)) => Reply::bulk(format!("{} {epoch}", granted.number)),
+            Some(redlock::Reply::Vote(vote)) => Reply::bulk(format!("{} {epoch}", vote.number)),
+            Some(redlock::Reply::Held { remaining_ttl, .. }) => {
+                Reply::bulk(format!("{remaining_ttl} {epoch}"))
+            }
             _ => Reply::Int(1),
         };
         if member_reply != usual {
@@ -59,7 +61,7 @@ fn execute(state: &mut State, member: &Member<'_, Bytes>, record: Option<&Bytes>
     let word = |value: &dyn ToString| Bytes::from(value.to_string());
     let keys: Vec<_> = [member.lock].into_iter().chain(record).cloned().collect();
     match member.operation {
-        Operation::Request(Request::Acquire { owner, ttl, hint }) => {
+        Operation::Acquire { owner, ttl, hint } => {
             let turn = [TURN_PREFIX.as_bytes(), member.lock].concat();
             if state.keyspace.contains(&turn) || state.keyspace.contains(&tombstone(owner)) {
                 return None;
@@ -76,7 +78,7 @@ fn execute(state: &mut State, member: &Member<'_, Bytes>, record: Option<&Bytes>
                 state,
                 Script::Release,
                 &keys,
-                &[word(&release.owner()?), channel.into(), member.detail?.clone()],
+                &[word(&release.owner()), channel.into(), member.detail?.clone()],
             )
         }
     }

@@ -8,7 +8,6 @@ use crate::node::state::State;
 use crate::proto::lua::QUARANTINE;
 use crate::proto::message::{MAX_NUMBER, Request, Terms};
 use crate::proto::node::Store;
-use crate::proto::operation::Operation;
 use crate::proto::validity::Ttl;
 
 /// Runs the join script. Returns `None`, which leaves it to Lua, for unusual arguments or while an older node
@@ -27,7 +26,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
 
     let voted = node.record().ok()?.epoch.is_some();
     let is_same_process = node.field(b"incarnation").is_some_and(|old| old.starts_with(process.as_bytes()));
-    node.perform(Operation::Request(Request::Greet { longest: Ttl::MIN })).ok()?;
+    node.join(Request::Greet { longest: Ttl::MIN }).ok()?;
     if node.field(b"version").is_some() {
         node.sign_life();
     }
@@ -44,7 +43,7 @@ pub(super) fn run(state: &mut State, record: &Bytes, step: &[Bytes]) -> Option<R
     if let Some((request, recorded)) = step {
         let progress = node.field(b"progress").map_or(&b"0"[..], |progress| progress);
         let has_conflict_lists = node.field(b"conflicts").is_some_and(|conflicts| conflicts == progress);
-        node.perform(Operation::Request(request)).ok()?;
+        node.join(request).ok()?;
         let epoch_changed = node.record().ok()?.epoch != before;
         let updates_seats =
             epoch_changed || matches!(request, Request::Raise { from, .. } if before == Some(from));

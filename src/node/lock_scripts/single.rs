@@ -8,8 +8,9 @@ use crate::node::reply::{ErrorReply, Reply};
 use crate::node::state::State;
 use crate::node::wait_list::WaitList;
 use crate::proto::lua::Script;
-use crate::proto::message::{self, Owner, Request};
-use crate::proto::operation::{Ending, Operation, Tombstone};
+use crate::proto::message::Owner;
+use crate::proto::operation::{Ending, Tombstone};
+use crate::proto::redlock::{self, Operation};
 use crate::proto::validity::Ttl;
 use crate::proto::waitlist;
 use crate::proto::waitlist::scripts::UNORDERED;
@@ -23,30 +24,28 @@ pub(super) fn run(state: &mut State, script: Script, keys: &[Bytes], argv: &[Byt
             let (owner, ttl) = (owner(owner_arg)?, ttl(ttl_arg)?);
             let operation = match &hint[..] {
                 b"-1" => Operation::Restore { owner, ttl },
-                hint => Operation::Request(Request::Acquire { owner, ttl, hint: parse_u64(hint)? }),
+                hint => Operation::Acquire { owner, ttl, hint: parse_u64(hint)? },
             };
             acquire(state, [lock, record, slot], operation, entry.first())
         }
-        (Script::Confirm, [lock, record], [owner_arg, number, slot]) => {
-            let request = Request::Confirm { owner: owner(owner_arg)?, number: parse_u64(number)? };
-            Some(perform_and_encode(
-                &mut LockStore::new(state, lock, Some(record), slot)?,
-                Operation::Request(request),
-            ))
+        (Script::Confirm, [lock, record], [owner_arg, counter, slot]) => {
+            let operation = Operation::Confirm { owner: owner(owner_arg)?, counter: parse_u64(counter)? };
+            Some(perform_and_encode(&mut LockStore::new(state, lock, Some(record), slot)?, operation))
         }
         (Script::Extend, [lock], [owner_arg, ttl_arg]) => {
-            let request = Request::Extend { owner: owner(owner_arg)?, ttl: ttl(ttl_arg)? };
-            Some(perform_and_encode(
-                &mut LockStore::new(state, lock, None, b"")?,
-                Operation::Request(request),
-            ))
+            let operation = Operation::Extend { owner: owner(owner_arg)?, ttl: ttl(ttl_arg)? };
+            Some(perform_and_encode(&mut LockStore::new(state, lock, None, b"")?, operation))
         }
         (Script::Renew, [lock, record], [owner_arg, ttl_arg]) => {
-            let operation = Operation::Renew { owner: owner(owner_arg)?, ttl: ttl(ttl_arg)? };
+            let owner = owner(owner_arg)?;
+            let operation = match ttl(ttl_arg)? {
+                Ttl::MIN => Operation::Check { owner },
+                ttl => Operation::Renew { owner, ttl },
+            };
             Some(perform_and_encode(&mut LockStore::new(state, lock, Some(record), b"")?, operation))
         }
         (Script::Release, [lock], [owner_arg, channel, notice]) => {
-            let operation = Operation::Request(Request::Release { owner: owner(owner_arg)? });
+            let operation = Operation::Release { owner: owner(owner_arg)? };
             release(state, lock, None, operation, [channel, notice])
         }
         (Script::End, [lock, record @ ..], [owner_arg, channel, notice, ttl_arg, ending, unless]) => {
@@ -115,22 +114,25 @@ fn release(
 /// Performs an operation, and encodes its reply as the script does.
 fn perform_and_encode(store: &mut LockStore<'_>, operation: Operation) -> Result<Reply, ErrorReply> {
     let ints = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Int).collect());
-    let replies_with_integer = matches!(
-        operation,
-        Operation::Request(Request::Extend { .. } | Request::Release { .. }) | Operation::End { .. }
-    );
+    let pair = |number: u64, epoch: Option<u64>| Reply::bulk(format!("{number} {}", epoch.unwrap_or(0)));
+    let replies_with_integer =
+        matches!(operation, Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. });
+    let is_grant = matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. });
     Ok(match store.perform(operation)? {
-        message::Reply::Mine(vote) => Reply::bulk(format!("{} {}", vote.number, vote.epoch)),
-        message::Reply::Taken { number } => {
-            let is_own = operation.owner().is_some_and(|owner| store.is_held_by(owner));
-            ints(&[0, i64::try_from(number).unwrap_or(i64::MAX), store.remaining_ttl(), is_own.into()])
+        redlock::Reply::Vote(vote) => pair(vote.number, Some(vote.epoch)),
+        redlock::Reply::Held { remaining_ttl, epoch } => pair(remaining_ttl, epoch),
+        redlock::Reply::Ended { remaining_ttl, epoch } => pair(remaining_ttl.unwrap_or(0), epoch),
+        redlock::Reply::Taken { counter } => {
+            let is_own = store.is_held_by(operation.owner());
+            ints(&[0, i64::try_from(counter).unwrap_or(i64::MAX), store.remaining_ttl(), is_own.into()])
         }
-        message::Reply::NotMine if replies_with_integer => Reply::Int(0),
-        message::Reply::Extended | message::Reply::Released if replies_with_integer => Reply::Int(1),
-        message::Reply::NotMine => ints(&[0]),
-        message::Reply::Empty => ints(&[-1]),
-        message::Reply::Released => ints(&[-2]),
-        // No operation on a lock has any other reply.
+        redlock::Reply::Extended | redlock::Reply::Released => Reply::Int(1),
+        redlock::Reply::NotMine if replies_with_integer => Reply::Int(0),
+        redlock::Reply::NotMine => ints(&[0]),
+        redlock::Reply::Tombstone if is_grant => ints(&[0]),
+        redlock::Reply::Tombstone => ints(&[-2]),
+        redlock::Reply::NoVote => ints(&[-1]),
+        // Only a host makes the other replies.
         _ => Reply::Null,
     })
 }

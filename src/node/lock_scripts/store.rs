@@ -5,10 +5,12 @@ use bytes::Bytes;
 use crate::node::keyspace::Keyspace;
 use crate::node::reply::ErrorReply;
 use crate::node::state::State;
+use crate::proto::Request;
 use crate::proto::lua::{CONFLICTS, INDEX, QUARANTINE, TOMBSTONE_PREFIX};
-use crate::proto::message::{MAX_NUMBER, Owner, Record, Reply, Terms};
-use crate::proto::node::{Entries, Obstacle, Store, perform};
-use crate::proto::operation::{Ending, Operation};
+use crate::proto::message::{MAX_NUMBER, Owner, Record, Terms};
+use crate::proto::node::{Entries, Obstacle, Store, apply, join};
+use crate::proto::operation::Ending;
+use crate::proto::redlock::{Operation, Reply};
 use crate::proto::scripts::RESERVED;
 use crate::proto::validity::Ttl;
 
@@ -59,11 +61,15 @@ impl<'a> LockStore<'a> {
     }
 
     pub(super) fn perform(&mut self, operation: Operation) -> Result<Reply, ErrorReply> {
-        perform(self, operation, self.keyspace.mutants).map_err(|obstacle| match obstacle {
+        apply(self, operation, self.keyspace.mutants).map_err(|obstacle| match obstacle {
             Obstacle::WrongType => ErrorReply::WRONG_TYPE,
             Obstacle::NoTtl => ErrorReply::new("NOTTL the key has no TTL: it is not a lock"),
             Obstacle::Exhausted => ErrorReply::new("EXHAUSTED the numbers end at 2^53 - 1"),
         })
+    }
+
+    pub(super) fn join(&mut self, request: Request) -> Result<Record, Obstacle> {
+        join(self, request, self.keyspace.mutants)
     }
 
     /// The remaining TTL of the lock key, as `PTTL` reports it.

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use redfence_proto::redlock::{Input, Operation, Output, Reply};
 use redfence_proto::session::{Config, Mode};
 use redfence_proto::validity::valid_until;
-use redfence_proto::{
-    Event, FencingToken, Input, NodeId, NodeSet, Output, Owner, Reply, Request, Round, Timestamp, Ttl,
-};
+use redfence_proto::{Event, FencingToken, NodeId, NodeSet, Owner, Round, Timestamp, Ttl};
 
 use super::Findings;
 use crate::world::log::LogEvent;
@@ -84,7 +83,7 @@ impl Attempt {
     /// The epoch and counter of each node whose latest reply is a vote.
     fn grants(&self) -> impl Iterator<Item = (u64, u64)> {
         self.replies.values().filter_map(|reply| match reply {
-            Reply::Mine(vote) => Some((vote.epoch, vote.number)),
+            Reply::Vote(vote) => Some((vote.epoch, vote.number)),
             _ => None,
         })
     }
@@ -113,7 +112,7 @@ impl Attempt {
         match input {
             // A confirmed key may be a rejoin's copy. It counts only after the node's grant in the same
             // epoch.
-            Input::Reply { node, round: Round::Confirm, reply: Reply::Mine(vote) } if !matches!(self.replies.get(&node), Some(Reply::Mine(last)) if last.epoch == vote.epoch) =>
+            Input::Reply { node, round: Round::Confirm, reply: Reply::Vote(vote) } if !matches!(self.replies.get(&node), Some(Reply::Vote(last)) if last.epoch == vote.epoch) =>
             {
                 self.replies.remove(&node);
             }
@@ -122,7 +121,7 @@ impl Attempt {
             }
             Input::Reply { node, round: Round::Extend(round), reply } => {
                 let epoch = match (reply, self.config.mode) {
-                    (Reply::Mine(vote), Mode::Fenced) => Some(vote.epoch),
+                    (Reply::Held { epoch, .. }, Mode::Fenced) => Some(epoch.unwrap_or(0)),
                     (Reply::Extended, Mode::Classic) => Some(0),
                     _ => None,
                 };
@@ -139,12 +138,16 @@ impl Attempt {
     /// Records an output, and returns an error if it breaks a rule.
     fn on_output(&mut self, output: &Output) -> Option<String> {
         match *output {
-            Output::Send { round: Round::Extend(round), request: Request::Extend { ttl, .. }, .. } => {
+            Output::Send {
+                round: Round::Extend(round),
+                operation: Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. },
+                ..
+            } => {
                 let extension = Extension { started_at: self.now, ttl, accepted_by: BTreeMap::new() };
                 self.extensions.insert(round, extension);
                 None
             }
-            Output::Send { request: Request::Confirm { number: counter, .. }, .. } => {
+            Output::Send { operation: Operation::Confirm { counter, .. }, .. } => {
                 self.max_confirmed = self.max_confirmed.max(counter);
                 None
             }

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redfence_proto::invariants::Violation;
+use redfence_proto::redlock::{Input, Operation, Output, Reply};
 use redfence_proto::session::{AcquireFailure, LostReason};
-use redfence_proto::{Event, Input, NodeSet, Output, Owner, Reply, Request, Round};
+use redfence_proto::{Event, NodeSet, Owner, Request, Round};
+use redfence_testing::call::NodeCall;
 use redfence_testing::marks::Mark;
 use redfence_testing::resp::Frame;
 
@@ -82,10 +84,10 @@ impl Coverage {
         let Some(attempt) = self.attempts.get_mut(&owner) else { return };
         match input {
             Input::Reply { reply: Reply::Unknown, .. } => self.mark(Mark::AnswerUnknown),
-            Input::Reply { round: Round::Restore(_), reply: Reply::Mine(_), .. } => {
+            Input::Reply { round: Round::Restore(_), reply: Reply::Vote(_), .. } => {
                 self.mark(Mark::KeyRestored);
             }
-            Input::Reply { node, round: Round::Grant | Round::Confirm, reply: Reply::Mine(_) }
+            Input::Reply { node, round: Round::Grant | Round::Confirm, reply: Reply::Vote(_) }
                 if attempt.has_ended =>
             {
                 attempt.late_grants.insert(node);
@@ -160,19 +162,26 @@ impl Coverage {
     }
 
     fn on_request(&mut self, served: &ServedRequest) {
-        let (Some(request), Some(reply)) = (served.call.request(), &served.reply) else { return };
-        match (request, reply) {
-            (Request::Acquire { .. }, Frame::Array(parts)) if parts[..] == [Frame::Int(-1)] => {
+        let Some(reply) = &served.reply else { return };
+        match (&served.call, reply) {
+            (
+                NodeCall::Operation(Operation::Acquire { .. } | Operation::Restore { .. }),
+                Frame::Array(parts),
+            ) if parts[..] == [Frame::Int(-1)] => {
                 self.mark(Mark::EmptyNodeRefused);
             }
-            (Request::Raise { epoch, .. }, Frame::Array(fields)) if fields.first() == Some(&text(epoch)) => {
+            (&NodeCall::Join(Request::Raise { epoch, .. }), Frame::Array(fields))
+                if fields.first() == Some(&text(epoch)) =>
+            {
                 self.raised.insert(epoch);
             }
-            (Request::Admit { epoch, .. }, Frame::Array(fields)) if fields.first() == Some(&text(epoch)) => {
+            (&NodeCall::Join(Request::Admit { epoch, .. }), Frame::Array(fields))
+                if fields.first() == Some(&text(epoch)) =>
+            {
                 let others_vote = self.raised.contains(&epoch);
                 self.mark(if others_vote { Mark::NodeJoined } else { Mark::FirstStart });
             }
-            (Request::Raise { .. } | Request::Admit { .. }, Frame::Array(_)) => {
+            (NodeCall::Join(Request::Raise { .. } | Request::Admit { .. }), Frame::Array(_)) => {
                 self.mark(Mark::JoinOvertaken);
             }
             _ => {}

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use redfence_proto::invariants::{Acquisition, History, Write};
-use redfence_proto::{Event, FencingToken, Input, Output, Owner, Timestamp};
+use redfence_proto::redlock::{Input, Output};
+use redfence_proto::{Event, FencingToken, Owner, Timestamp};
 
 use crate::world::counter_store::{StoreReply, StoreRequest};
 use crate::world::log::{LogEntry, LogEvent};

@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use redfence_proto::invariants::{no_orphan, release_safety};
+use redfence_proto::invariants::{no_orphan, operation_safety};
 use redfence_proto::lua::Script;
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, Obstacle, perform};
-use redfence_proto::operation::Operation;
+use redfence_proto::node::{NodeState, Obstacle, apply, join};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::scripts::Slot;
-use redfence_proto::{Quorum, Reply, Request, Stand, Ttl};
+use redfence_proto::{Quorum, Request, Stand, Ttl};
 use redfence_testing::ReferenceNode;
 use redfence_testing::call::NodeCall;
 use redfence_testing::marks::Mark;
@@ -21,12 +21,12 @@ use redfence_testing::resp::Frame;
 
 use super::Findings;
 use super::keyspace::{Key, Keyspace, LockView};
-use super::votes::{self, JoinChecker, NodeStep};
+use super::votes::{self, Exchange, JoinChecker, NodeStep};
 use crate::world::capture::{ServedRequest, is_deferral};
 use crate::world::log::{LogEntry, LogEvent};
 use crate::world::{Host, World};
 
-const HANDSHAKE: Operation = Operation::Request(Request::Greet { longest: Ttl::MIN });
+const HANDSHAKE: Request = Request::Greet { longest: Ttl::MIN };
 
 #[derive(Default)]
 struct NodeModel {
@@ -166,27 +166,27 @@ impl NodeModel {
         }
         self.scripts.extend(served.script);
         // A wait list may only refuse a lock that is free.
-        let acquires = match served.call.request() {
-            Some(Request::Acquire { .. }) => self.data.record.epoch.is_some(),
-            request => matches!(request, Some(Request::AcquireClassic { .. })),
+        let acquires = match served.call.operation() {
+            Some(Operation::Acquire { .. } | Operation::Restore { .. }) => self.data.record.epoch.is_some(),
+            operation => matches!(operation, Some(Operation::AcquireClassic { .. })),
         };
         if served.deferred && acquires && !self.data.keys.contains_key(&served.lock_name) {
             self.expected.insert(served.id, ExpectedReply::Deferral);
             return None;
         }
-        let operation = if let NodeCall::Operation(operation) = served.call { operation } else { HANDSHAKE };
         let unchanged = (self.data.record, self.restarted, self.has_new_replication_id);
-        if includes_handshake(operation) {
+        // Every call that is not about a lock begins with the handshake.
+        if served.call.operation().is_none() {
             self.restarted |= std::mem::take(&mut self.has_new_replication_id);
         }
-        let Ok(step) = self.execute(operation, served, mutants, findings) else {
+        let Ok(step) = self.execute(served, mutants, findings) else {
             self.expected.insert(served.id, ExpectedReply::Error);
             return None;
         };
         let Record { epoch: vote, joining, .. } = self.data.record;
         let is_claimed = |epoch| vote.is_none() && joining == Some(epoch);
         let expected = match served.call {
-            NodeCall::Operation(_) => encode_reply(&step),
+            NodeCall::Operation(_) | NodeCall::Join(_) => encode_reply(&step),
             NodeCall::ReadOnlyHandshake => {
                 (self.data.record, self.restarted, self.has_new_replication_id) = unchanged;
                 encode_reply(&step)
@@ -212,15 +212,17 @@ impl NodeModel {
 
     fn execute(
         &mut self,
-        operation: Operation,
         served: &ServedRequest,
         mutants: Mutants,
         findings: &mut Findings,
     ) -> Result<NodeStep, Obstacle> {
         let (data, now) = (&mut self.data, served.millis);
         let mut key = data.keys.get(&served.lock_name).copied();
-        if let (Some(key), Some(owners)) = (&mut key, data.conflicts.get_mut(&served.lock_name)) {
-            owners.apply(operation, &mut key.owner);
+        let operation = served.call.operation();
+        if let Some(Operation::Release { owner } | Operation::End { owner, .. }) = operation
+            && let (Some(key), Some(owners)) = (&mut key, data.conflicts.get_mut(&served.lock_name))
+        {
+            owners.release(owner, &mut key.owner);
         }
         let before = NodeState {
             record: data.record,
@@ -228,15 +230,25 @@ impl NodeModel {
             lock: key.map(|key| (key.owner, key.expires_at - now)),
             restarted: self.restarted && data.record != Record::default(),
         };
-        let had_tombstone = operation.owner().is_some_and(|owner| data.tombstones.contains_key(&owner));
+        let had_tombstone =
+            operation.is_some_and(|operation| data.tombstones.contains_key(&operation.owner()));
         let was_quarantined = data.quarantine.is_some();
         let mut view = LockView { node: ReferenceNode(before), data, now };
-        let reply = perform(&mut view, operation, mutants)?;
+        let exchange = match served.call {
+            NodeCall::Operation(operation) => {
+                Exchange::Operation(operation, apply(&mut view, operation, mutants)?)
+            }
+            NodeCall::Join(request) => Exchange::Join(request, join(&mut view, request, mutants)?),
+            _ => Exchange::Join(HANDSHAKE, join(&mut view, HANDSHAKE, mutants)?),
+        };
         let after = view.node.0;
-        let request = NodeCall::Operation(operation).request().expect("an operation has a request");
         let owner = |state: &NodeState| state.lock.map(|(owner, _)| owner);
-        findings.violations.extend(release_safety(request, owner(&before), owner(&after)).err());
-        if matches!(request, Request::Admit { .. }) && after.record.epoch != before.record.epoch {
+        findings.violations.extend(
+            operation.and_then(|operation| operation_safety(operation, owner(&before), owner(&after)).err()),
+        );
+        if matches!(served.call, NodeCall::Join(Request::Admit { .. }))
+            && after.record.epoch != before.record.epoch
+        {
             data.counters.clear();
             data.floor = after.number;
         } else if after.number != before.number {
@@ -244,10 +256,14 @@ impl NodeModel {
         }
         (data.record, self.restarted) = (after.record, after.restarted);
         if let Some((owner, remaining)) = after.lock {
-            let requested_ttl = match request {
-                Request::Acquire { ttl, .. }
-                | Request::AcquireClassic { ttl, .. }
-                | Request::Extend { ttl, .. } => ttl.as_millis(),
+            let requested_ttl = match operation {
+                Some(
+                    Operation::Acquire { ttl, .. }
+                    | Operation::Restore { ttl, .. }
+                    | Operation::Renew { ttl, .. }
+                    | Operation::AcquireClassic { ttl, .. }
+                    | Operation::Extend { ttl, .. },
+                ) => ttl.as_millis(),
                 _ => 0,
             };
             let own = key.filter(|key| key.owner == owner);
@@ -259,7 +275,7 @@ impl NodeModel {
         } else {
             data.keys.remove(&served.lock_name);
         }
-        Ok(NodeStep { operation, request, before, after, reply, had_tombstone, was_quarantined })
+        Ok(NodeStep { exchange, before, after, had_tombstone, was_quarantined })
     }
 
     fn on_reply(
@@ -303,17 +319,6 @@ impl ExpectedReply {
     }
 }
 
-/// Whether the operation is a handshake, or a step of a join, which begins with one.
-fn includes_handshake(operation: Operation) -> bool {
-    use Request::{Admit, Begin, Claim, Forget, Greet, Raise};
-    matches!(
-        operation,
-        Operation::Request(
-            Greet { .. } | Claim { .. } | Begin { .. } | Raise { .. } | Forget { .. } | Admit { .. }
-        )
-    )
-}
-
 fn int(number: u64) -> Frame {
     Frame::Int(number.cast_signed())
 }
@@ -323,36 +328,52 @@ fn text(value: impl ToString) -> Frame {
 }
 
 /// Encodes the specification's reply as the node must send it.
-fn encode_reply(&NodeStep { operation, request, reply, before, .. }: &NodeStep) -> ExpectedReply {
+fn encode_reply(step: &NodeStep) -> ExpectedReply {
+    match step.exchange {
+        Exchange::Operation(operation, reply) => {
+            ExpectedReply::Exactly(encode_lock_reply(operation, reply, &step.before))
+        }
+        Exchange::Join(_, record) => ExpectedReply::Record(encode_record(record)),
+    }
+}
+
+fn encode_lock_reply(operation: Operation, reply: Reply, before: &NodeState) -> Frame {
     let code = |code| Frame::Array(vec![Frame::Int(code)]);
-    let is_renewal = matches!(operation, Operation::Renew { .. });
-    ExpectedReply::Exactly(match (request, reply) {
-        (Request::AcquireClassic { .. }, Reply::Mine(_)) => Frame::Simple("OK".to_owned()),
-        (Request::AcquireClassic { .. }, _) | (_, Reply::Refused | Reply::Unknown) => Frame::Null,
-        (_, Reply::Mine(Stand { number, epoch })) => text(format_args!("{number} {epoch}")),
-        (_, Reply::Taken { number }) => {
-            let own = before.lock.is_some_and(|(owner, _)| Some(owner) == request.owner());
+    let pair = |number: u64, epoch: Option<u64>| text(format_args!("{number} {}", epoch.unwrap_or(0)));
+    match (operation, reply) {
+        (Operation::AcquireClassic { .. }, Reply::Vote(_)) => Frame::Simple("OK".to_owned()),
+        (Operation::AcquireClassic { .. }, _) => Frame::Null,
+        (_, Reply::Vote(Stand { number, epoch })) => pair(number, Some(epoch)),
+        (_, Reply::Held { remaining_ttl, epoch }) => pair(remaining_ttl, epoch),
+        (_, Reply::Ended { remaining_ttl, epoch }) => pair(remaining_ttl.unwrap_or(0), epoch),
+        (_, Reply::Taken { counter }) => {
+            let own = before.lock.is_some_and(|(owner, _)| owner == operation.owner());
             let remaining = before.lock.map_or(Frame::Int(-2), |(_, remaining)| int(remaining));
-            Frame::Array(vec![Frame::Int(0), int(number), remaining, Frame::Int(own.into())])
+            Frame::Array(vec![Frame::Int(0), int(counter), remaining, Frame::Int(own.into())])
         }
-        (Request::Acquire { .. } | Request::Confirm { .. }, Reply::NotMine) => code(0),
-        (_, Reply::NotMine) if is_renewal => code(0),
-        (_, Reply::NotMine) => Frame::Int(0),
-        (_, Reply::Empty) => code(-1),
-        (_, Reply::Released) if is_renewal => code(-2),
+        (Operation::Extend { .. } | Operation::Release { .. } | Operation::End { .. }, Reply::NotMine) => {
+            Frame::Int(0)
+        }
+        (_, Reply::NotMine) | (Operation::Acquire { .. } | Operation::Restore { .. }, Reply::Tombstone) => {
+            code(0)
+        }
+        (_, Reply::NoVote) => code(-1),
+        (_, Reply::Tombstone) => code(-2),
         (_, Reply::Extended | Reply::Released) => Frame::Int(1),
-        (_, Reply::Record(Record { epoch, joining, high, terms })) => {
-            let or_null = |number: Option<u64>| number.map_or(Frame::Null, text);
-            let restarts = |terms: Terms| if terms.trusts_restarts { "trusted" } else { "checked" };
-            return ExpectedReply::Record(vec![
-                or_null(epoch),
-                or_null(joining),
-                or_null(high),
-                or_null(terms.map(|terms| terms.cluster)),
-                or_null(terms.map(|terms| terms.nodes.into())),
-                or_null(terms.map(|terms| terms.longest)),
-                terms.map(restarts).map_or(Frame::Null, text),
-            ]);
-        }
-    })
+        _ => unreachable!("{operation} led to {reply}"),
+    }
+}
+
+fn encode_record(Record { epoch, joining, high, terms }: Record) -> Vec<Frame> {
+    let or_null = |number: Option<u64>| number.map_or(Frame::Null, text);
+    let restarts = |terms: Terms| if terms.trusts_restarts { "trusted" } else { "checked" };
+    vec![
+        or_null(epoch),
+        or_null(joining),
+        or_null(high),
+        or_null(terms.map(|terms| terms.cluster)),
+        or_null(terms.map(|terms| terms.nodes.into())),
+        or_null(terms.map(|terms| terms.longest)),
+        terms.map(restarts).map_or(Frame::Null, text),
+    ]
 }

@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redfence_proto::operation::{Ending, Operation, TOMBSTONE_MARGIN};
-use redfence_proto::{Event, Input, Output, Owner, Quorum, Request, Timestamp};
+use redfence_proto::operation::{Ending, TOMBSTONE_MARGIN};
+use redfence_proto::redlock::{Input, Operation, Output};
+use redfence_proto::{Event, Owner, Quorum, Request, Timestamp};
 use redfence_testing::call::NodeCall;
 
 use super::Findings;
@@ -74,16 +75,16 @@ impl<'a> ProtectionChecker<'a> {
                 {
                     self.ended.insert(owner);
                 }
-                NodeCall::Operation(Operation::Request(Request::Claim { epoch })) => {
+                NodeCall::Join(Request::Claim { epoch }) => {
                     self.valid.retain(|owner, until| *until > entry.at && !self.ended.contains(owner));
                     self.runs.entry(epoch).or_insert_with(|| (false, self.valid.clone()));
                 }
-                NodeCall::Operation(Operation::Request(Request::Raise { epoch, .. })) => {
+                NodeCall::Join(Request::Raise { epoch, .. }) => {
                     if let Some(run @ (false, _)) = self.runs.get_mut(&epoch) {
                         *run = (true, self.valid.clone());
                     }
                 }
-                NodeCall::Operation(Operation::Request(Request::Admit { epoch, .. })) => {
+                NodeCall::Join(Request::Admit { epoch, .. }) => {
                     self.check_copy(entry, epoch, nodes, findings);
                     self.valid.keys().for_each(|owner| self.check_keys(entry.at, *owner, nodes, findings));
                     self.check_tombstones(entry.at, nodes, findings);

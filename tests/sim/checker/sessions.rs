@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use redfence_proto::redlock::{Operation, Output, Session};
 use redfence_proto::session::Config;
-use redfence_proto::{NodeSet, Output, Owner, Request, Round, Session, Timestamp, Ttl};
+use redfence_proto::{NodeSet, Owner, Round, Timestamp, Ttl};
 
 use super::Findings;
 use super::nodes::NodeChecker;
@@ -99,7 +100,10 @@ impl SessionReplay {
     fn record_requests(&mut self, now: Timestamp) {
         for output in &self.produced {
             match output {
-                Output::Send { request: Request::Extend { ttl, .. }, .. } => {
+                Output::Send {
+                    operation: Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. },
+                    ..
+                } => {
                     self.max_ttl = self.max_ttl.max(*ttl);
                 }
                 Output::Send { to, round: Round::Release, .. } => {

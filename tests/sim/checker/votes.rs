@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redfence_proto::Quorum;
+use redfence_proto::Request;
+use redfence_proto::message::Record;
 use redfence_proto::node::NodeState;
-use redfence_proto::operation::Operation;
-use redfence_proto::{Quorum, Reply, Request};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_testing::call::NodeCall;
 
 use crate::world::Host;
@@ -18,13 +20,18 @@ fn first_broken<const N: usize>(rules: [(bool, &'static str); N]) -> Option<&'st
     rules.into_iter().find_map(|(broken, text)| broken.then_some(text))
 }
 
-/// One operation at one node.
+/// A request, and the specification's reply.
+#[derive(Clone, Copy)]
+pub(super) enum Exchange {
+    Operation(Operation, Reply),
+    Join(Request, Record),
+}
+
+/// One request at one node.
 pub(super) struct NodeStep {
-    pub(super) operation: Operation,
-    pub(super) request: Request,
+    pub(super) exchange: Exchange,
     pub(super) before: NodeState,
     pub(super) after: NodeState,
-    pub(super) reply: Reply,
     /// The operation's owner had a tombstone.
     pub(super) had_tombstone: bool,
     pub(super) was_quarantined: bool,
@@ -32,15 +39,29 @@ pub(super) struct NodeStep {
 
 /// Checks R8, R10, R11, R15 and R21 at one node. Returns the first violation.
 pub(super) fn check_node_step(step: &NodeStep) -> Option<&'static str> {
-    let NodeStep { operation, request, ref before, ref after, reply, .. } = *step;
-    let (old, new) = (before.record, after.record);
-    let is_owned = |state: &NodeState| state.lock.map(|(owner, _)| owner) == request.owner();
+    let NodeStep { exchange, ref before, ref after, .. } = *step;
     // Data from an earlier incarnation may be stale. The node must drop its vote and its claim.
-    let is_stale = before.restarted && !old.terms.is_some_and(|terms| terms.trusts_restarts);
-    match request {
-        Request::Acquire { .. } | Request::Confirm { .. } => {
-            let Reply::Mine(vote) = reply else { return None };
-            let is_new = matches!(request, Request::Acquire { .. });
+    let is_stale = before.restarted && !before.record.terms.is_some_and(|terms| terms.trusts_restarts);
+    match exchange {
+        Exchange::Operation(operation, reply) => check_operation(step, operation, reply, is_stale),
+        Exchange::Join(request, _) => check_join_step(request, before.record, after.record, is_stale),
+    }
+}
+
+fn check_operation(
+    step: &NodeStep,
+    operation: Operation,
+    reply: Reply,
+    is_stale: bool,
+) -> Option<&'static str> {
+    let NodeStep { before, after, .. } = step;
+    let old = before.record;
+    let new = after.record;
+    let is_owned = |state: &NodeState| state.lock.is_some_and(|(owner, _)| owner == operation.owner());
+    match operation {
+        Operation::Acquire { .. } | Operation::Restore { .. } | Operation::Confirm { .. } => {
+            let Reply::Vote(vote) = reply else { return None };
+            let is_new = !matches!(operation, Operation::Confirm { .. });
             first_broken([
                 (old.epoch != Some(vote.epoch), "it has voted in an epoch that it is not in"),
                 (is_stale, "it has voted in a new life before it was greeted"),
@@ -57,27 +78,32 @@ pub(super) fn check_node_step(step: &NodeStep) -> Option<&'static str> {
                 ),
             ])
         }
-        Request::Extend { .. } if matches!(operation, Operation::Renew { .. }) => {
-            let Reply::Mine(vote) = reply else {
+        Operation::Renew { .. } | Operation::Check { .. } => {
+            let Reply::Held { epoch, .. } = reply else {
                 // If the reply only reported a missing key, the holder would restore it.
                 return first_broken([(
-                    step.had_tombstone && reply != Reply::Released,
+                    step.had_tombstone && reply != Reply::Tombstone,
                     "it has concealed a tombstone",
                 )]);
             };
             first_broken([
-                (old.epoch != Some(vote.epoch), "it has extended in an epoch that it is not in"),
+                (epoch.is_none() || old.epoch != epoch, "it has extended in an epoch that it is not in"),
                 (is_stale, "it has extended in a new life before it was greeted"),
                 (!is_owned(before), "it has extended a key that is another's"),
                 (step.had_tombstone, "it has extended a key beside its tombstone"),
                 (after.lock < before.lock, "it has shortened a key"),
             ])
         }
-        Request::Extend { .. } => first_broken([(
+        Operation::Extend { .. } => first_broken([(
             reply == Reply::Extended && !is_owned(before),
             "it has extended a key that is another's",
         )]),
-        Request::AcquireClassic { .. } | Request::Release { .. } => None,
+        _ => None,
+    }
+}
+
+fn check_join_step(request: Request, old: Record, new: Record, is_stale: bool) -> Option<&'static str> {
+    match request {
         _ if is_stale => {
             let claims = matches!(request, Request::Claim { epoch } if new.joining == Some(epoch));
             first_broken([
@@ -134,11 +160,11 @@ impl JoinChecker {
         quorum: Quorum,
         node: Host,
         served: &ServedRequest,
-        &NodeStep { request, ref before, ref after, .. }: &NodeStep,
+        NodeStep { before, after, .. }: &NodeStep,
     ) -> Option<&'static str> {
         let node_count = quorum.nodes();
+        let NodeCall::Join(request) = served.call else { return None };
         let epoch = match request {
-            _ if !matches!(served.call, NodeCall::Operation(_)) => return None,
             Request::Greet { .. } => {
                 let senders_runs = self.0.values_mut().filter(|run| run.from == served.from);
                 senders_runs

@@ -1,7 +1,8 @@
 //! Compares the simulation with the model after each step.
 
 use redfence_proto::mutant::Mutants;
-use redfence_proto::{Event, FencingToken, Output};
+use redfence_proto::redlock::Output;
+use redfence_proto::{Event, FencingToken};
 use redfence_testing::counterexample::Action;
 use redfence_testing::trace::Moment;
 

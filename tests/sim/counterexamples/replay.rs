@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::Mode;
+use redfence_proto::Drift;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::{Drift, Input};
+use redfence_proto::redlock::Input;
 use redfence_testing::counterexample::{Action, Counterexample};
 use redfence_testing::resp::Frame;
 use redfence_testing::trace::{Fence, Protocol, Trace, Unit};

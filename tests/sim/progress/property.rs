@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use redfence_proto::{Owner, Request};
+use redfence_proto::Owner;
+use redfence_proto::redlock::Operation;
 
 use super::Totals;
 use super::deployment::{CLIENTS, Deployment, QUARANTINE_CAP};
@@ -73,9 +74,10 @@ fn leftover(world: &World, servers: &[u8], name: &str) -> Option<String> {
 fn is_unreleased(deployment: &Deployment, name: &str) -> bool {
     let world = &deployment.harness.world;
     let is_misdirected = |(original, &server): (u8, &u8)| {
-        let release = Request::Release { owner: world.key(server, name)?.0 };
+        let holder = world.key(server, name)?.0;
+        let is_release = |operation| matches!(operation, Operation::Release { owner } | Operation::End { owner, .. } if owner == holder);
         let reached = world.log.collect(|entry| match &entry.event {
-            LogEvent::Served(served) if served.call.request() == Some(release) => Some(entry.host),
+            LogEvent::Served(served) if served.call.operation().is_some_and(is_release) => Some(entry.host),
             _ => None,
         });
         Some(reached.contains(&Host::Node(original)) && !reached.contains(&Host::Node(server)))

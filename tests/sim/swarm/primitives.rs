@@ -8,7 +8,8 @@ use futures_util::future::{OptionFuture, join_all, join3};
 use redfence::lock::clock::Clock;
 use redfence::{AcquireError, DistributedLock, Lease};
 use redfence_proto::Owner;
-use redfence_proto::operation::{Ending, Operation};
+use redfence_proto::operation::Ending;
+use redfence_proto::redlock::Operation;
 use redfence_proto::rwlock::{MAX_READERS, reader_name};
 use redfence_testing::call::NodeCall;
 

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use redfence_proto::batch::{self, DECLINED};
 use redfence_proto::lua::Script;
-use redfence_proto::{Owner, Reply, Request};
+use redfence_proto::redlock::batch::{self, DECLINED};
+use redfence_proto::redlock::{Operation, Reply};
+use redfence_proto::{Owner, Request};
 use redfence_testing::call::{self, NodeCall, ParsedCall};
 use redfence_testing::resp::{Frame, FrameDecoder};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -45,7 +46,7 @@ pub(crate) struct ServedRequest {
 impl ServedRequest {
     /// The request's owner value, or `None` for a handshake or a step of a join.
     pub(crate) fn owner(&self) -> Option<Owner> {
-        self.call.request()?.owner()
+        self.call.operation().map(Operation::owner)
     }
 
     /// Whether it is a member of a batch.
@@ -86,7 +87,10 @@ fn pair_replies(requests: &[ServedRequest], reply: Frame) -> Vec<(&ServedRequest
         let NodeCall::Operation(operation) = served.call else { unreachable!("a member is an operation") };
         match (listed.next_if(|pair| pair[0] == Frame::Int(index)), batch::usual(operation, epoch)) {
             (Some(pair), _) => pair[1].clone(),
-            (None, Some(Reply::Mine(vote))) => Frame::Bulk(format!("{} {epoch}", vote.number).into_bytes()),
+            (None, Some(Reply::Vote(vote))) => Frame::Bulk(format!("{} {epoch}", vote.number).into_bytes()),
+            (None, Some(Reply::Held { remaining_ttl, .. })) => {
+                Frame::Bulk(format!("{remaining_ttl} {epoch}").into_bytes())
+            }
             (None, _) => Frame::Int(1),
         }
     };
@@ -254,8 +258,10 @@ impl<S> CapturedStream<S> {
     /// Replaces the first of these replies with the injected error, if there is one and the request is a
     /// grant.
     fn inject_grant_error(&self, replies: &[u8]) -> Option<Vec<u8>> {
-        let request = self.pending.front()?.first()?.call.request()?;
-        if !matches!(request, Request::Acquire { .. }) || !matches!(replies.first(), Some(b'$' | b'*')) {
+        let operation = self.pending.front()?.first()?.call.operation()?;
+        if !matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. })
+            || !matches!(replies.first(), Some(b'$' | b'*'))
+        {
             return None;
         }
         let error = self
@@ -283,8 +289,8 @@ impl<S> CapturedStream<S> {
                 }
                 if matches!(served.call, NodeCall::Read { .. } | NodeCall::Write { .. })
                     || matches!(
-                        served.call.request(),
-                        Some(Request::Claim { .. } | Request::Begin { .. } | Request::Raise { .. })
+                        served.call,
+                        NodeCall::Join(Request::Claim { .. } | Request::Begin { .. } | Request::Raise { .. })
                     )
                 {
                     *self.context.joiner.lock().unwrap_or_else(PoisonError::into_inner) = served.from;

@@ -5,9 +5,10 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redfence::lock::recorder::{Recorder, Step};
+use redfence::lock::recorder::{Recorder, SessionStep};
+use redfence_proto::redlock::{Input, Output};
 use redfence_proto::session::Config;
-use redfence_proto::{Input, Output, Owner, Timestamp};
+use redfence_proto::{Owner, Timestamp};
 
 use super::Host;
 use super::capture::{NotificationFault, ServedRequest};
@@ -229,14 +230,15 @@ impl fmt::Debug for SessionRecorder {
 }
 
 impl Recorder for SessionRecorder {
-    fn record(&self, owner: Owner, step: Step<'_>) {
+    fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
         let event = match step {
-            Step::Start { resource: lock_name, config, hint, now } => {
+            SessionStep::Start { lock_name, config, hint, now } => {
                 let (lock_name, config) = (lock_name.to_owned(), Box::new(*config));
                 LogEvent::Start { owner, lock_name, config, hint, now }
             }
-            Step::Input { now, input } => LogEvent::Input { owner, now, input },
-            Step::Outputs(outputs) => LogEvent::Outputs { owner, outputs: outputs.to_vec() },
+            SessionStep::Input { now, input } => LogEvent::Input { owner, now, input },
+            SessionStep::Outputs(outputs) => LogEvent::Outputs { owner, outputs: outputs.to_vec() },
+            _ => unreachable!("the log does not know {step:?}"),
         };
         self.log.add(self.host, event);
     }

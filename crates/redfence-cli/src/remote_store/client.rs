@@ -131,10 +131,6 @@ impl Store for RemoteStore {
     }
 
     fn has_older_server(&self) -> bool {
-        self.pool.announcement().is_some_and(|server| {
-            server["version"]
-                .as_str()
-                .is_some_and(|version| version.starts_with("0.4.") || version.starts_with("0.5."))
-        })
+        self.pool.announcement().is_some_and(|server| server.precedes("0.6.0"))
     }
 }

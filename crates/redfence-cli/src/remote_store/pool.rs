@@ -14,6 +14,7 @@ use tokio::sync::OnceCell;
 use super::error::{SERVER_NAME, WireError};
 use super::service::StoreService;
 use super::wire::Request;
+use crate::announcement::Announcement;
 use crate::global::StoreServer;
 
 /// The pause between attempts while the server restarts.
@@ -103,12 +104,12 @@ impl ConnectionPool {
     }
 
     fn server_is_older(&self) -> bool {
-        self.announcement().is_some_and(|server| server["offers_store"] != true)
+        self.announcement().is_some_and(|server| !server.offers_store)
     }
 
     /// What the running server says about itself.
-    pub(super) fn announcement(&self) -> Option<serde_json::Value> {
-        serde_json::from_slice(&std::fs::read(&self.server.announcement).ok()?).ok()
+    pub(super) fn announcement(&self) -> Option<Announcement> {
+        Announcement::read(&self.server.announcement)
     }
 
     async fn connect_to_own_store(&self) -> io::Result<Connection> {

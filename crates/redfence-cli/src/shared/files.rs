@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
 
 pub(super) const CLIENTS: &str = "clients";
 pub(super) const HTTP_SOCKET: &str = "socket";
@@ -23,39 +22,6 @@ pub(super) const STORE: &str = "memory.sqlite";
 
 /// The files that the lock node and SQLite open.
 pub(super) const DATA_FILES: [&str; 4] = ["node.aof", STORE, "memory.sqlite-wal", "memory.sqlite-shm"];
-
-/// The first release whose server the commands of this build can use.
-const OLDEST_USABLE_SERVER: &str = "0.4.0";
-
-/// What a ready server writes to its lock file. A server of 0.3.0 writes its URL instead.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Announcement {
-    pub(super) version: String,
-    pub(super) prefix: String,
-    pub(super) namespace: String,
-    /// Whether it listens on [`STORE_SOCKET`], which release 0.4.0 does not.
-    #[serde(default)]
-    pub(super) offers_store: bool,
-}
-
-impl Announcement {
-    /// Whether an earlier release than this build runs the server.
-    pub(super) fn is_outdated(&self) -> bool {
-        self.precedes(env!("CARGO_PKG_VERSION"))
-    }
-
-    pub(super) fn is_usable(&self) -> bool {
-        !self.precedes(OLDEST_USABLE_SERVER)
-    }
-
-    fn precedes(&self, version: &str) -> bool {
-        numbers(&self.version).lt(numbers(version))
-    }
-}
-
-fn numbers(version: &str) -> impl Iterator<Item = u64> {
-    version.split(['.', '-', '+']).take(3).map_while(|part| part.parse().ok())
-}
 
 /// Identifies a file for as long as any process keeps it open.
 pub(super) fn inode(file: &Metadata) -> String {

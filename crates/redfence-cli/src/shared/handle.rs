@@ -12,9 +12,10 @@ use tokio::net::UnixStream;
 use tokio::time::sleep;
 
 use super::error::Error;
-use super::files::{self, Announcement};
+use super::files;
 use super::paths::ServerPaths;
 use super::settings::Settings;
+use crate::announcement::Announcement;
 
 /// How long to wait for a server to notice that its last client has left.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

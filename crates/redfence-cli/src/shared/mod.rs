@@ -101,7 +101,7 @@ async fn start(
     global: &mut GlobalArgs,
     paths: ServerPaths,
     settings: Settings,
-) -> Result<(ServerHandle, files::Announcement), Error> {
+) -> Result<(ServerHandle, crate::announcement::Announcement), Error> {
     let handle = ServerHandle::take(paths, settings, None).await?;
     let running = attach::find_or_start(&handle).await?;
     global.outdated_server = upgrade::advice(&handle, &running);

@@ -15,8 +15,9 @@ use rustix::io::ioctl_fionbio;
 use tokio::net::{UnixListener, UnixStream};
 
 use super::error::Error;
-use super::files::{self, Announcement};
+use super::files;
 use super::paths::ServerPaths;
+use crate::announcement::Announcement;
 use crate::failure::Failure;
 use crate::global::GlobalArgs;
 use crate::output::note;

@@ -14,10 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::error::Error;
-use super::files::{self, Announcement};
+use super::files;
 use super::handle::{RunningServer, ServerHandle, probe};
 use super::paths::ServerPaths;
 use super::settings::Settings;
+use crate::announcement::Announcement;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -6,6 +6,7 @@ use super::message::Tally;
 
 /// One agent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AgentReport {
     /// The name of the agent.
     pub name: String,
@@ -42,6 +43,7 @@ impl Documents {
 
 /// A document that a search found.
 #[derive(Clone, PartialEq, Debug, Serialize)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Hit {
     /// Its key.
     pub key: String,
@@ -54,6 +56,7 @@ pub struct Hit {
 
 /// The content of the store.
 #[derive(Clone, PartialEq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct StoreSummary {
     /// The document counts.
     pub documents: Documents,

@@ -26,6 +26,7 @@ use redfence::memory::{self, SharedMemory};
 
 /// The combinations to measure.
 #[derive(Clone, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Sweep {
     /// Nodes, memory, TTL, prefix and seed. Its workers, operations and runs are not used.
     pub experiment: Experiment,
@@ -43,6 +44,7 @@ pub struct Sweep {
 
 /// All cells of a sweep.
 #[derive(Clone, PartialEq, Debug, Serialize)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct SweepReport {
     /// `redfence.sweep/1`.
     pub schema: &'static str,

@@ -1,9 +1,13 @@
-//! Released items that no driver of this workspace uses. They serve hosts that were written for 0.3.0,
-//! on nodes that have record version 2.
+//! Released items that no driver of this workspace uses. The scripts in this file serve hosts that were
+//! written for 0.3.0, on nodes that have record version 2.
 
-#![allow(deprecated)]
+#![allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod display;
 pub(crate) mod join;
+pub(crate) mod message;
+pub(crate) mod node;
+pub(crate) mod session;
 
 /// Times the wait of a node that has no vote. The hash tag keeps it in the node record's slot.
 #[deprecated(since = "0.4.0", note = "for node record 2; use `lua::Script`")]

@@ -28,6 +28,7 @@ use crate::FencingToken;
 
 /// A token and the lock that issued it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct LockToken<'a> {
     /// The lock's name, or the empty string if it is not known.
     pub lock: &'a str,
@@ -50,6 +51,7 @@ impl<'a> From<&'a Fence> for LockToken<'a> {
 
 /// The smallest token of one lock that a key still admits.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Mark {
     /// The lock's name. It is empty for tokens without one.
     pub lock: String,
@@ -61,6 +63,7 @@ pub struct Mark {
 
 /// What a fenced read does to the reservation. A duration of zero ends it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Reading {
     /// The reservation is unchanged.
     Plain,
@@ -73,6 +76,7 @@ pub enum Reading {
 
 /// The conditions of one key in a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Conditions<'a> {
     /// The writer's token.
     pub fence: Option<LockToken<'a>>,
@@ -101,6 +105,7 @@ pub const fn successor(token: FencingToken) -> FencingToken {
 
 /// Why a commit was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Refusal {
     /// The token is below a mark, or is stale. The value is the mark that refuses it.
     Fenced(FencingToken),
@@ -112,6 +117,7 @@ pub enum Refusal {
 
 /// One key of a commit, as [`admit`] sees it.
 #[derive(Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Participant<'a> {
     /// The key's marks and reservation.
     pub fencing: &'a mut Fencing,

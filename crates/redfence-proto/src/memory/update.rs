@@ -32,6 +32,7 @@ pub fn may_have_expired(age: Duration) -> bool {
 
 /// The bounds of one update.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Bounds {
     /// The limit on conflicts, counted separately without the lock and under each lease. It also limits the
     /// number of leases that may be lost.
@@ -46,6 +47,7 @@ pub struct Bounds {
 
 /// What the driver must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Acquire the key's lock.
     Acquire,
@@ -82,6 +84,7 @@ impl Step {
 
 /// Why an update backs off.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Retry {
     /// Another writer came first.
     Conflict,
@@ -95,6 +98,7 @@ pub enum Retry {
 
 /// The result of a [`Step`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held. A classic lock has no token.
     Acquired(Option<FencingToken>),
@@ -124,6 +128,7 @@ pub enum Event {
 
 /// How an update ended. Except after `Applied` and `Unknown`, nothing was written or ever will be.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Outcome {
     /// The last computed value was written once, as this version.
     Applied(u64),

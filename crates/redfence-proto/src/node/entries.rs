@@ -1,9 +1,10 @@
 //! The rules of a node that concern its other entries: tombstones and the quarantine.
 
-use super::{Obstacle, Store, execute_mutated};
+use super::{Obstacle, Store, acquire, acquire_classic, confirm, extend, release};
 use crate::mutant::{Mutants, mutated};
-use crate::operation::{Ending, Operation, TOMBSTONE_MARGIN, Tombstone};
-use crate::{Owner, Reply, Request, Stand, Ttl};
+use crate::operation::{Ending, TOMBSTONE_MARGIN, Tombstone};
+use crate::redlock::{Operation, Reply};
+use crate::{Owner, Ttl};
 
 /// A [`Store`] that also has tombstones and a quarantine. It keeps its own index of them and of the lock key.
 pub trait Entries: Store {
@@ -19,18 +20,24 @@ pub trait Entries: Store {
 }
 
 /// Executes one operation at a node. An `Err` has changed no entry.
-pub fn perform<S: Entries>(store: &mut S, operation: Operation, mutants: Mutants) -> Result<Reply, Obstacle> {
+pub fn apply<S: Entries>(store: &mut S, operation: Operation, mutants: Mutants) -> Result<Reply, Obstacle> {
     match operation {
-        Operation::Request(Request::Acquire { .. })
-            if store.record()?.epoch.is_some() && store.is_quarantined() =>
-        {
-            Ok(Reply::Empty)
+        Operation::Acquire { .. } if store.record()?.epoch.is_some() && store.is_quarantined() => {
+            Ok(Reply::NoVote)
         }
-        Operation::Request(Request::Acquire { owner, ttl, hint }) => grant(store, owner, ttl, hint, mutants),
-        Operation::Request(request) => execute_mutated(store, request, mutants),
+        Operation::Acquire { owner, ttl, hint } => grant(store, owner, ttl, hint, mutants),
         Operation::Restore { owner, ttl } => grant(store, owner, ttl, 0, mutants),
-        Operation::Renew { owner, ttl } => renew(store, owner, ttl, mutants),
+        Operation::Confirm { owner, counter } => confirm(store, owner, counter, mutants),
+        Operation::Renew { owner, ttl } => renew(store, owner, Some(ttl), mutants),
+        Operation::Check { owner } => renew(store, owner, None, mutants),
+        Operation::Release { owner } => release(store, owner, mutants),
         Operation::End { owner, tombstone } => end(store, owner, tombstone, mutants),
+        Operation::AcquireClassic { owner, ttl } => acquire_classic(store, owner, ttl, mutants),
+        Operation::Extend { owner, ttl } => extend(store, owner, ttl, mutants),
+        Operation::CheckClassic { owner } => Ok(match remaining_ttl(store, owner)? {
+            Some(remaining_ttl) => Reply::Held { remaining_ttl, epoch: None },
+            None => Reply::NotMine,
+        }),
     }
 }
 
@@ -42,31 +49,40 @@ fn grant<S: Entries>(
     mutants: Mutants,
 ) -> Result<Reply, Obstacle> {
     if store.record()?.epoch.is_some() && store.is_ended(owner) && !mutated!(mutants, TombstoneIgnored) {
-        return Ok(Reply::NotMine);
+        return Ok(Reply::Tombstone);
     }
-    let reply = execute_mutated(store, Request::Acquire { owner, ttl, hint }, mutants)?;
-    if matches!(reply, Reply::Mine(_)) {
+    let reply = acquire(store, owner, ttl, hint, mutants)?;
+    if matches!(reply, Reply::Vote(_)) {
         record_ttl(store, ttl, mutants)?;
     }
     Ok(reply)
 }
 
-fn renew<S: Entries>(store: &mut S, owner: Owner, ttl: Ttl, mutants: Mutants) -> Result<Reply, Obstacle> {
+/// Without a TTL, this only checks.
+fn renew<S: Entries>(
+    store: &mut S,
+    owner: Owner,
+    ttl: Option<Ttl>,
+    mutants: Mutants,
+) -> Result<Reply, Obstacle> {
     if store.is_ended(owner) && !mutated!(mutants, TombstoneIgnored) {
-        return Ok(Reply::Released);
+        return Ok(Reply::Tombstone);
     }
-    let Some(epoch) = store.record()?.epoch.or(mutated!(mutants, ExtensionWithoutVote).then_some(0)) else {
-        return Ok(Reply::Empty);
-    };
+    let epoch = store.record()?.epoch;
+    if epoch.is_none() && !mutated!(mutants, ExtensionWithoutVote) {
+        return Ok(Reply::NoVote);
+    }
     let is_owner = match ttl {
-        Ttl::MIN => store.is_signed_by(owner)?,
-        _ => execute_mutated(store, Request::Extend { owner, ttl }, mutants)? == Reply::Extended,
+        Some(ttl) => extend(store, owner, ttl, mutants)? == Reply::Extended,
+        None => store.is_signed_by(owner)?,
     };
     if !is_owner {
-        return Ok(if store.is_locked() { Reply::Taken { number: 0 } } else { Reply::NotMine });
+        return Ok(if store.is_locked() { Reply::Taken { counter: 0 } } else { Reply::NotMine });
     }
-    record_ttl(store, ttl, mutants)?;
-    Ok(Reply::Mine(Stand { number: store.life().max(1), epoch }))
+    if let Some(ttl) = ttl {
+        record_ttl(store, ttl, mutants)?;
+    }
+    Ok(Reply::Held { remaining_ttl: store.life().max(1), epoch })
 }
 
 fn end<S: Entries>(
@@ -76,13 +92,19 @@ fn end<S: Entries>(
     mutants: Mutants,
 ) -> Result<Reply, Obstacle> {
     let epoch = store.record()?.epoch;
-    let remaining_ttl = if store.is_signed_by(owner)? { store.life().max(1) } else { 0 };
-    let reply = execute_mutated(store, Request::Release { owner }, mutants)?;
+    let remaining_ttl = remaining_ttl(store, owner)?;
+    let reply = release(store, owner, mutants)?;
     if epoch.is_some() && epoch == tombstone.unless {
         return Ok(reply);
     }
-    store.end(owner, tombstone.ending, remaining_ttl.max(tombstone.ttl.as_millis()) + TOMBSTONE_MARGIN);
-    Ok(Reply::Mine(Stand { number: remaining_ttl, epoch: epoch.unwrap_or(0) }))
+    let longest_ttl = remaining_ttl.unwrap_or(0).max(tombstone.ttl.as_millis());
+    store.end(owner, tombstone.ending, longest_ttl + TOMBSTONE_MARGIN);
+    Ok(Reply::Ended { remaining_ttl, epoch })
+}
+
+/// The remaining milliseconds of the owner's key, if the node has it.
+fn remaining_ttl<S: Entries>(store: &S, owner: Owner) -> Result<Option<u64>, Obstacle> {
+    Ok(store.is_signed_by(owner)?.then(|| store.life().max(1)))
 }
 
 /// Keeps the longest TTL in the node record, where it determines the quarantine of a later bootstrap.

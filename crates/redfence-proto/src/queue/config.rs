@@ -10,6 +10,7 @@ use crate::validity::{Drift, Ttl};
 
 /// The settings of a queued acquisition. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// Whether to wait behind other entries.
     pub wait: WaitMode,
@@ -44,6 +45,7 @@ impl Config {
 
 /// Whether to wait behind other entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum WaitMode {
     /// Queue behind the existing entries.
     Queue,
@@ -53,6 +55,7 @@ pub enum WaitMode {
 
 /// What keeps a queue entry from expiring.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Liveness {
     /// The entry has its own lease (etcd), and expires unless the machine renews it, also while it waits.
     Lease,

@@ -9,6 +9,7 @@ use crate::time::Timestamp;
 
 /// An input from the host to a queued acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// The reply to [`Output::Enter`]; `None` if [`WaitMode::OnlyIfFree`] found another entry.
     Entered(Result<Option<Enqueued>, Fault>),
@@ -40,6 +41,7 @@ pub enum Input {
 
 /// A queue entry that the service has created.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Enqueued {
     /// The entry's fencing token, which is larger than those of all earlier entries in this queue.
     pub token: FencingToken,
@@ -51,6 +53,7 @@ pub struct Enqueued {
 
 /// Why a request to the service failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Fault {
     /// The entry no longer exists: its lease or session has ended, or it was deleted.
     Gone,
@@ -60,6 +63,7 @@ pub enum Fault {
 
 /// An action that a queued acquisition requires of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Create the queue entry. Do not cancel this request: a partly created entry could not be removed.
     Enter(WaitMode),
@@ -82,6 +86,7 @@ pub enum Output {
 
 /// What happened to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held.
     Acquired {
@@ -121,6 +126,7 @@ pub enum Event {
 
 /// Why an acquisition failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum AcquireFailure {
     /// Another client holds the lock or is ahead in the queue. Waiting helps.
     Contended,
@@ -141,6 +147,7 @@ pub enum AcquireFailure {
 
 /// Why an extension did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum ExtendFailure {
     /// The service failed or did not reply. The earlier validity still holds.
     Unavailable,

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::message::{Entry, Kind};
-use crate::{Operation, Owner, Request};
+use crate::Owner;
 
 /// The owners whose leases one lock key protects. [`Owner::CONFLICT`] among them means every owner.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -56,15 +56,10 @@ impl Owners {
         })
     }
 
-    /// Updates the list for an operation on a key that has `value`. A release removes its owner
-    /// from the list. If that was the last owner, it also becomes the key's value, so that the
-    /// release then deletes the key.
-    pub fn apply(&mut self, operation: Operation, value: &mut Owner) {
-        if let Operation::Request(Request::Release { owner }) | Operation::End { owner, .. } = operation
-            && *value == Owner::CONFLICT
-            && self.0.remove(&owner)
-            && self.0.is_empty()
-        {
+    /// Removes an owner that releases a key with this `value`. If it was the last owner, it also becomes the
+    /// key's value, so that the release then deletes the key.
+    pub fn release(&mut self, owner: Owner, value: &mut Owner) {
+        if *value == Owner::CONFLICT && self.0.remove(&owner) && self.0.is_empty() {
             (*value, *self) = (owner, Self::default());
         }
     }

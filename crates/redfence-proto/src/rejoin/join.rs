@@ -22,7 +22,7 @@ use super::plan::{JoinOutcome, Plan, Start, Step};
 use crate::message::{MAX_NUMBER, Record, Terms};
 use crate::mutant::mutated;
 use crate::tally::MAX_NODES;
-use crate::{ByNode, NodeId, NodeSet, Quorum, Reply, Request};
+use crate::{ByNode, NodeId, NodeSet, Quorum, Request};
 
 /// One join, on up to `MAX` nodes. It never waits.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -113,14 +113,14 @@ impl<const MAX: usize> Join<MAX> {
         }
     }
 
-    /// Takes exactly one reply for each request. Anything but a record counts as no reply.
-    pub(crate) fn handle(&mut self, node: NodeId, reply: Reply) -> Option<Step> {
+    /// Takes exactly one reply for each request. It is `None` if the node failed or was silent.
+    pub(crate) fn handle(&mut self, node: NodeId, reply: Option<Record>) -> Option<Step> {
         if !self.asked.remove(node) {
             return None;
         }
         let (phase, mutants, status) = (self.phase, self.plan.mutants, &mut self.nodes[node.index()]);
         match (reply, phase) {
-            (Reply::Record(record), _) => {
+            (Some(record), _) => {
                 *status = Some(NodeStatus::of(&record, self.quorum));
                 self.merge_record(&record);
             }

@@ -6,6 +6,7 @@ use crate::operation::Ending;
 
 /// A rejoin's request to one node. It is executed atomically, and begins with the handshake.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Command {
     /// Perform the handshake, and return the node's state.
     Probe,
@@ -40,6 +41,7 @@ pub enum Command {
 
 /// The response to a [`Command`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Response {
     /// The response to a probe or a step of the join.
     Probed(Probe),
@@ -53,6 +55,7 @@ pub enum Response {
 
 /// A node's state, as a probe returns it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Probe {
     /// The node record.
     pub record: Record,
@@ -68,6 +71,7 @@ pub struct Probe {
 
 /// One page of a node's leases and tombstones.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Page {
     /// The entries.
     pub entries: Vec<Entry>,
@@ -79,6 +83,7 @@ pub struct Page {
 
 /// A lease or a tombstone at one node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// Whether it is a lease or a tombstone.
     pub kind: Kind,
@@ -90,6 +95,7 @@ pub struct Entry {
 
 /// The kind of an [`Entry`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Kind {
     /// The lock key of this full name.
     Lease(String),

@@ -59,9 +59,10 @@ pub use server::Server;
 pub use settings::{Settings, place};
 pub use survey::{Availability, Survey};
 
+use crate::message::Record;
 use crate::mutant::mutated;
 use crate::tally::MAX_NODES;
-use crate::{NodeId, NodeSet, Reply, Request, Timestamp, Ttl};
+use crate::{NodeId, NodeSet, Request, Timestamp, Ttl};
 use floor::Floor;
 use join::Join;
 use plan::{JoinOutcome, Plan, Step};
@@ -219,11 +220,7 @@ impl<const MAX: usize> Rejoin<MAX> {
             }
             (Phase::Preparing(_), _) => complete.then(|| self.probe(now, self.survey.settings.quorum.all())),
             (Phase::Joining, response) => {
-                let reply = if let Response::Probed(probe) = response {
-                    Reply::Record(probe.record)
-                } else {
-                    Reply::Unknown
-                };
+                let reply = if let Response::Probed(probe) = response { Some(probe.record) } else { None };
                 self.advance_join(now, [(node, reply)])
             }
             (Phase::Transferring(transfer, _), response) => {
@@ -347,7 +344,7 @@ impl<const MAX: usize> Rejoin<MAX> {
     fn advance_join(
         &mut self,
         now: Timestamp,
-        replies: impl IntoIterator<Item = (NodeId, Reply)>,
+        replies: impl IntoIterator<Item = (NodeId, Option<Record>)>,
     ) -> Option<Step> {
         let join = self.join.as_mut()?;
         let nodes = match replies.into_iter().find_map(|(node, reply)| join.handle(node, reply))? {
@@ -402,7 +399,7 @@ impl<const MAX: usize> Rejoin<MAX> {
             postponed.without(ready)
         };
         self.phase = Phase::Joining;
-        self.advance_join(now, failed.iter().map(|node| (node, Reply::Unknown)))
+        self.advance_join(now, failed.iter().map(|node| (node, None)))
             .or_else(|| Some(self.send_to(postponed.without(failed))))
     }
 

@@ -9,15 +9,16 @@ use super::message::{Command, Entry, Kind, Page, Probe, Response};
 use super::seat::Seating;
 use crate::message::Record;
 use crate::mutant::{Mutants, mutated};
-use crate::node::{Entries, NodeState, Obstacle, Store, execute_mutated};
+use crate::node::{Entries, NodeState, Obstacle, Store, join};
 use crate::operation::Ending;
-use crate::{Owner, Reply, Request, Ttl};
+use crate::{Owner, Request, Ttl};
 
 /// The name of the one lock key. In the index it sorts after the tombstones.
 pub const NAME: &str = "the-lock";
 
 /// A node with all its entries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Node {
     /// The node record and the lock key.
     pub state: NodeState,
@@ -48,14 +49,14 @@ impl Node {
     /// Executes a command. A page has at most `page` entries.
     pub fn execute(&mut self, command: &Command, page: usize, mutants: Mutants) -> Response {
         let handshake = Request::Greet { longest: Ttl::MIN };
-        let Ok(Reply::Record(before)) = execute_mutated(&mut self.state, handshake, mutants) else {
+        let Ok(before) = join(&mut self.state, handshake, mutants) else {
             return Response::Failed;
         };
         let is_claimed = |epoch| before.epoch.is_none() && before.joining == Some(epoch);
         match *command {
             Command::Probe => self.probe(),
             Command::Join { request, ref seating } => {
-                let _ = execute_mutated(&mut self.state, request, mutants);
+                let _ = join(&mut self.state, request, mutants);
                 if self.state.record.epoch != before.epoch {
                     self.seating = seating.clone().or(self.seating.take().filter(|_| before.epoch.is_some()));
                 } else if request == (Request::Forget { from: 0 })

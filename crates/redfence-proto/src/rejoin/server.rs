@@ -7,9 +7,10 @@ use super::conflict::Owners;
 use super::lineage::Lineage;
 use super::message::{Command, Entry, Kind, Response};
 use super::node::{NAME, Node};
+use crate::Owner;
 use crate::mutant::Mutants;
-use crate::node::{NodeState, Obstacle, perform};
-use crate::{Operation, Owner, Reply};
+use crate::node::{NodeState, Obstacle, apply};
+use crate::redlock::{Operation, Reply};
 
 /// A [`Node`] together with its lineage and the owners of its conflict value. A bare `Node` behaves as under release 0.4.0.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -38,11 +39,13 @@ impl Server {
     }
 
     /// Executes one operation on the lock.
-    pub fn perform(&mut self, operation: Operation, mutants: Mutants) -> Result<Reply, Obstacle> {
-        if let Some((value, _)) = &mut self.node.state.lock {
-            self.conflict.apply(operation, value);
+    pub fn apply(&mut self, operation: Operation, mutants: Mutants) -> Result<Reply, Obstacle> {
+        if let Operation::Release { owner } | Operation::End { owner, .. } = operation
+            && let Some((value, _)) = &mut self.node.state.lock
+        {
+            self.conflict.release(owner, value);
         }
-        perform(&mut self.node, operation, mutants)
+        apply(&mut self.node, operation, mutants)
     }
 
     /// Executes a command. A page has at most `page` keys.

@@ -1,6 +1,7 @@
 //! Noticing from ordinary replies that a rejoin is needed.
 
-use crate::{NodeId, NodeSet, Quorum, Reply};
+use crate::redlock::Reply;
+use crate::{NodeId, NodeSet, Quorum, Stand};
 
 /// Whether the replies to one round show that nodes must rejoin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -14,18 +15,20 @@ pub struct Signs {
 impl Signs {
     /// Records one reply. Returns whether the node has no vote, or its epoch differs from the
     /// previous vote's.
-    pub fn note(&mut self, node: NodeId, reply: Reply) -> bool {
+    pub fn observe(&mut self, node: NodeId, reply: Reply) -> bool {
         match reply {
-            Reply::Empty => {
+            Reply::NoVote | Reply::Held { epoch: None, .. } | Reply::Ended { epoch: None, .. } => {
                 self.non_voting.insert(node);
                 self.saw_non_voting = true;
                 true
             }
-            Reply::Mine(vote) => {
+            Reply::Vote(Stand { epoch, .. })
+            | Reply::Held { epoch: Some(epoch), .. }
+            | Reply::Ended { epoch: Some(epoch), .. } => {
                 self.non_voting.remove(node);
-                let epochs_differ = self.epoch.is_some_and(|epoch| epoch != vote.epoch);
+                let epochs_differ = self.epoch.is_some_and(|earlier| earlier != epoch);
                 self.epochs_differ |= epochs_differ;
-                self.epoch = Some(vote.epoch);
+                self.epoch = Some(epoch);
                 epochs_differ
             }
             _ => false,
@@ -46,25 +49,25 @@ impl Signs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Stand;
 
     #[test]
     fn a_non_voting_node_or_a_second_epoch_calls_for_a_rejoin() {
         let signs = |replies: &[Reply]| {
             let mut signs = Signs::default();
             let needs_rejoin =
-                replies.iter().enumerate().map(|(node, reply)| signs.note(NodeId::new(node), *reply));
+                replies.iter().enumerate().map(|(node, reply)| signs.observe(NodeId::new(node), *reply));
             (needs_rejoin.collect::<Vec<_>>().contains(&true), signs.forbid_a_win(Quorum::of(3)))
         };
-        let mine = |epoch| Reply::Mine(Stand { number: 1, epoch });
-        assert_eq!(signs(&[mine(1), mine(1), Reply::Taken { number: 1 }]), (false, false));
-        assert_eq!(signs(&[mine(1), mine(1), Reply::Empty]), (true, false));
-        assert_eq!(signs(&[mine(1), Reply::Empty, Reply::Empty]), (true, true));
+        let mine = |epoch| Reply::Vote(Stand { number: 1, epoch });
+        assert_eq!(signs(&[mine(1), mine(1), Reply::Taken { counter: 1 }]), (false, false));
+        assert_eq!(signs(&[mine(1), mine(1), Reply::NoVote]), (true, false));
+        assert_eq!(signs(&[mine(1), Reply::NoVote, Reply::NoVote]), (true, true));
         assert_eq!(signs(&[mine(1), mine(2), Reply::Unknown]), (true, true));
         // A change of epoch is reported once, and not with every later reply.
         let mut signs = Signs::default();
         let node = NodeId::new(0);
-        let needs_rejoin = [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.note(node, reply));
+        let needs_rejoin =
+            [mine(1), mine(2), mine(2), Reply::Extended].map(|reply| signs.observe(node, reply));
         assert_eq!(needs_rejoin, [false, true, false, false]);
     }
 }

@@ -10,8 +10,9 @@ use super::plan::{JoinOutcome, Start, Step};
 use super::roster::Roster;
 use super::seat::Seating;
 use super::settings::Settings;
+use crate::message::Record;
 use crate::mutant::mutated;
-use crate::{NodeId, NodeSet, Reply, Request, Ttl};
+use crate::{NodeId, NodeSet, Request, Ttl};
 
 /// Whether the nodes can grant locks, and if not, what that depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -227,9 +228,9 @@ impl Survey {
     }
 
     /// This node's probe, as a reply for the join.
-    pub(super) fn reply(&self, node: NodeId) -> Reply {
+    pub(super) fn reply(&self, node: NodeId) -> Option<Record> {
         let probe = self.probes[node.index()].as_ref().filter(|_| !self.roster.displaced.contains(node));
-        probe.map_or(Reply::Unknown, |probe| Reply::Record(probe.record))
+        probe.map(|probe| probe.record)
     }
 
     /// The join sees a replaced server as unresponsive. Reports it as replaced instead, so that the operator

@@ -14,6 +14,7 @@ const MAX_UNCHANGED: u32 = 8;
 
 /// The holder of the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum GateHolder {
     /// The gate is passing to the next waiter.
     Nobody,

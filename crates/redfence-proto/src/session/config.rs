@@ -10,6 +10,7 @@ use crate::validity::{Drift, Ttl, valid_until};
 
 /// The settings of a session. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// The size of the cluster.
     pub quorum: Quorum,
@@ -36,23 +37,23 @@ pub struct Config {
 
 impl Config {
     /// The end of validity of keys that were requested at `start` with this TTL.
-    pub(super) fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
+    pub(crate) fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
         let drift = if mutated!(self.mutants, NoDrift) { Drift::NONE } else { self.drift };
         valid_until(start, ttl, drift)
     }
 
     /// Whether a release must check for a rejoin. Keys are copied only in fenced mode, with several nodes.
-    pub(super) fn compares_epochs(&self) -> bool {
+    pub(crate) fn compares_epochs(&self) -> bool {
         self.mode == Mode::Fenced && self.quorum.nodes() > 1 && !mutated!(self.mutants, ReleaseIgnoresEpoch)
     }
 
     /// The time within which every healthy node replies to an acquisition.
-    pub(super) fn reply_window(&self) -> Duration {
+    pub(crate) fn reply_window(&self) -> Duration {
         self.node_timeout.min(Duration::from_secs(1))
     }
 
     /// When the next automatic extension is due, if the previous round began at `before`.
-    pub(super) fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn next_extension(&self, before: Timestamp) -> Option<Timestamp> {
         let interval = self.extend?.interval;
         let at = before + interval;
         let slack = u64::try_from(self.extend_slack.min(interval).as_micros()).unwrap_or(u64::MAX);
@@ -63,6 +64,7 @@ impl Config {
 
 /// The variant of the lock protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Mode {
     /// Redlock with fencing tokens.
     #[default]
@@ -74,6 +76,7 @@ pub enum Mode {
 
 /// The settings of automatic extension.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AutoExtend {
     /// Time from the beginning of one extension to that of the next.
     pub interval: Duration,

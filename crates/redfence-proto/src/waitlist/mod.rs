@@ -30,6 +30,7 @@ pub use waiter::{Config, Input, Output, Reply, Waiter};
 
 /// A waiter's state in one node's list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Standing {
     /// The waiter's ticket at this node.
     pub ticket: u64,
@@ -41,6 +42,7 @@ pub struct Standing {
 
 /// Why a node would refuse a waiter, and for how long at most unless something changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Obstacle {
     /// The lock key exists.
     Held(Duration),
@@ -50,6 +52,7 @@ pub enum Obstacle {
 
 /// What a node publishes to one waiter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Notice {
     /// It is this waiter's turn.
     Go,

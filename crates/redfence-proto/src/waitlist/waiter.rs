@@ -23,6 +23,7 @@ const MAX_STALLED_ADVANCE: u32 = 2;
 
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// The size of the cluster.
     pub quorum: Quorum,
@@ -46,6 +47,7 @@ impl Config {
 
 /// A node's reply to [`Output::Enter`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Reply {
     /// The waiter is listed.
     Listed(Standing),
@@ -81,6 +83,7 @@ pub enum Input {
 
 /// What a [`Waiter`] asks of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Enter the list at these nodes. Repeating it is how a waiter polls.
     Enter {

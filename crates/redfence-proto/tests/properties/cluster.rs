@@ -10,14 +10,13 @@ use std::time::Duration;
 use proptest::prelude::*;
 use redfence_proto::join::{JoinOutcome, Step};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, perform};
+use redfence_proto::node::{NodeState, apply};
+use redfence_proto::redlock::{Input, Operation, Output, Reply};
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Command, Response};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Event, Mode};
-use redfence_proto::{
-    Drift, Input, NodeId, NodeSet, Operation, Output, Owner, Quorum, Reply, Round, Timestamp, Ttl,
-};
+use redfence_proto::{Drift, NodeId, NodeSet, Owner, Quorum, Round, Timestamp, Ttl};
 
 use super::pump::{Pump, settings};
 use super::rules::Monitor;
@@ -225,8 +224,8 @@ impl World {
         match due {
             Scheduled::Begin { client } => self.begin(client),
             Scheduled::RequestArrives { session, node, request, reply_lost } => {
-                let reply = perform(&mut self.nodes[node], request.operation, Mutants::NONE)
-                    .unwrap_or(Reply::Refused);
+                let reply =
+                    apply(&mut self.nodes[node], request.operation, Mutants::NONE).unwrap_or(Reply::Refused);
                 let at = self.now + self.random.below(4);
                 if !reply_lost {
                     self.due.push((at, Scheduled::ReplyArrives { session, node, request, reply }));
@@ -341,9 +340,7 @@ impl World {
             self.max_counters[client].max(self.sessions[session].monitor.session.best());
         for output in outputs {
             match output {
-                Output::Send { to, round, request } => {
-                    let Monitor { session: machine, config, .. } = &self.sessions[session].monitor;
-                    let operation = machine.operation(config, round, request);
+                Output::Send { to, round, operation } => {
                     for node in to.iter().map(NodeId::index) {
                         self.last_id += 1;
                         let queue = &mut self.sessions[session].queues[node];
@@ -354,6 +351,7 @@ impl World {
                     }
                 }
                 Output::Event(event) => self.on_event(session, event),
+                _ => unreachable!("the test does not know {output:?}"),
             }
         }
     }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use proptest::prelude::*;
 use redfence_proto::join::{JoinOutcome, Plan, Start, Step};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute, perform};
+use redfence_proto::node::{NodeState, apply};
+use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Command, Response};
-use redfence_proto::{NodeId, Operation, Owner, Quorum, Reply, Request, Timestamp, Ttl};
+use redfence_proto::{NodeId, Owner, Quorum, Request, Timestamp, Ttl};
 
 use super::pump::{Pump, settings};
 
@@ -88,11 +89,7 @@ impl NodeEvent {
             Self::Grant(_) => {
                 node.state.expire();
                 let (owner, ttl) = (Owner::from_bits(0xA), Ttl::from_millis(900).expect("a TTL"));
-                let _ = perform(
-                    node,
-                    Operation::Request(Request::Acquire { owner, ttl, hint: 0 }),
-                    Mutants::NONE,
-                );
+                let _ = apply(node, Operation::Acquire { owner, ttl, hint: 0 }, Mutants::NONE);
             }
         }
     }
@@ -173,6 +170,9 @@ proptest! {
     fn a_bare_join_waits_for_the_longest_ttl_that_any_node_recorded(
         size in 3usize..=5, max_ttl in 1u64..500, lost in 0usize..5, offset in 1usize..5,
     ) {
+        use redfence_proto::Reply;
+        use redfence_proto::node::execute;
+
         let mut nodes = vec![NodeState::member(1, 3); size];
         let longest = Ttl::from_millis(max_ttl).expect("a TTL");
         let handshake = execute(&mut nodes[(lost + offset) % size], Request::Greet { longest });

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redfence_proto::message::Stand;
+use redfence_proto::redlock::{Input, Reply};
 use redfence_proto::session::{AcquireFailure, Config, Event, ExtendFailure, LostReason, Mode};
-use redfence_proto::{FencingToken, Input, NodeId, Reply, Round, Timestamp, Ttl};
+use redfence_proto::{FencingToken, NodeId, Round, Stand, Timestamp, Ttl};
 
 pub(crate) struct NaiveSession<'a> {
     pub config: &'a Config,
@@ -88,8 +88,8 @@ impl NaiveSession<'_> {
             };
             // A confirm only repeats a grant of the same epoch.
             let latest = match (round, reply, latest_replies.get(&node)) {
-                (Round::Confirm, Reply::Mine(new), Some(Reply::Mine(old))) if new.epoch == old.epoch => reply,
-                (Round::Confirm, Reply::Mine(_), _) => Reply::Refused,
+                (Round::Confirm, Reply::Vote(new), Some(Reply::Vote(old))) if new.epoch == old.epoch => reply,
+                (Round::Confirm, Reply::Vote(_), _) => Reply::Refused,
                 _ => reply,
             };
             latest_replies.insert(node, latest);
@@ -98,7 +98,7 @@ impl NaiveSession<'_> {
     }
 
     fn latest_votes(&self, k: usize) -> Vec<Stand> {
-        let vote = |latest: Reply| if let Reply::Mine(vote) = latest { Some(vote) } else { None };
+        let vote = |latest: Reply| if let Reply::Vote(vote) = latest { Some(vote) } else { None };
         self.latest_replies(k).into_iter().filter_map(vote).collect()
     }
 
@@ -115,7 +115,7 @@ impl NaiveSession<'_> {
             Input::Reply { node, round, .. } => {
                 !self.is_node(node) || matches!(round, Round::Grant | Round::Confirm)
             }
-            Input::Extend { .. } | Input::Release => false,
+            _ => false,
         }
     }
 
@@ -137,9 +137,10 @@ impl NaiveSession<'_> {
         }
         let latest_replies = self.latest_replies(k);
         let refused: Vec<_> =
-            latest_replies.iter().filter(|latest| !matches!(latest, Reply::Mine(_))).collect();
+            latest_replies.iter().filter(|latest| !matches!(latest, Reply::Vote(_))).collect();
         if refused.len() > self.spare() {
-            let held_by_another = |latest: &&&Reply| matches!(latest, Reply::Taken { .. } | Reply::NotMine);
+            let held_by_another =
+                |latest: &&&Reply| matches!(latest, Reply::Taken { .. } | Reply::NotMine | Reply::Tombstone);
             let failed = refused.len() - refused.iter().filter(held_by_another).count();
             let hopeless = failed > self.spare();
             let reason = if hopeless { AcquireFailure::NoQuorum } else { AcquireFailure::Contended };
@@ -216,7 +217,7 @@ impl NaiveSession<'_> {
                     .len()
             };
             let denied =
-                nodes(|reply| matches!(reply, Reply::NotMine | Reply::Taken { .. } | Reply::Released));
+                nodes(|reply| matches!(reply, Reply::NotMine | Reply::Taken { .. } | Reply::Tombstone));
             let silent = self.config.quorum.nodes() - nodes(|_| true);
             let has_won = |count| (0..=count).any(|count| in_one_epoch(&replies[..count]) >= self.needed());
             if has_won(replies.len()) && !has_won(self.extension_replies(first..k, round).len()) {
@@ -239,10 +240,7 @@ impl NaiveSession<'_> {
     /// Whether one of the first `k + 1` inputs reports a tombstone of this owner.
     fn has_met_a_tombstone(&self, k: usize) -> bool {
         let reports = |(_, input): &(Timestamp, Input)| match *input {
-            Input::Reply { node, round: Round::Extend(_), reply: Reply::Released }
-            | Input::Reply { node, round: Round::Grant | Round::Restore(_), reply: Reply::NotMine } => {
-                self.is_node(node)
-            }
+            Input::Reply { node, reply: Reply::Tombstone, .. } => self.is_node(node),
             _ => false,
         };
         self.config.mode == Mode::Fenced && self.inputs[..=k].iter().any(reports)
@@ -263,8 +261,8 @@ impl NaiveSession<'_> {
 /// The most nodes whose latest positive replies name one epoch.
 pub(crate) fn in_one_epoch(replies: &[(NodeId, Reply)]) -> usize {
     let epoch = |&(node, reply): &(NodeId, Reply)| match reply {
-        Reply::Mine(vote) => Some((node, vote.epoch)),
-        Reply::Extended => Some((node, 0)),
+        Reply::Held { epoch, .. } => Some((node, epoch)),
+        Reply::Extended => Some((node, None)),
         _ => None,
     };
     let latest: BTreeMap<_, _> = replies.iter().filter_map(epoch).collect();

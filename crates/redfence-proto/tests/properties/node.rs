@@ -3,10 +3,11 @@
 use proptest::prelude::*;
 use redfence_proto::message::{Record, Terms};
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute, perform};
+use redfence_proto::node::{NodeState, apply, join};
 use redfence_proto::operation::{Ending, TOMBSTONE_MARGIN, Tombstone};
+use redfence_proto::redlock::{Operation, Reply};
 use redfence_proto::rejoin::node::Node;
-use redfence_proto::{Operation, Owner, Reply, Request, Ttl, invariants};
+use redfence_proto::{Owner, Request, Ttl, invariants};
 
 const FOREIGN: Owner = Owner::from_bits(0xF);
 
@@ -47,16 +48,23 @@ prop_compose! {
     }
 }
 
-fn requests() -> impl Strategy<Value = Request> {
+/// The operations that do not write tombstones.
+fn plain_operations() -> impl Strategy<Value = Operation> {
+    let number = 0u64..9;
+    prop_oneof![
+        6 => (owners(), ttls(), number.clone())
+            .prop_map(|(owner, ttl, hint)| Operation::Acquire { owner, ttl, hint }),
+        1 => (owners(), ttls()).prop_map(|(owner, ttl)| Operation::AcquireClassic { owner, ttl }),
+        4 => (owners(), number).prop_map(|(owner, counter)| Operation::Confirm { owner, counter }),
+        4 => (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Extend { owner, ttl }),
+        4 => owners().prop_map(|owner| Operation::Release { owner }),
+    ]
+}
+
+fn join_steps() -> impl Strategy<Value = Request> {
     let number = 0u64..9;
     let epoch = 1u64..4;
     prop_oneof![
-        6 => (owners(), ttls(), number.clone())
-            .prop_map(|(owner, ttl, hint)| Request::Acquire { owner, ttl, hint }),
-        1 => (owners(), ttls()).prop_map(|(owner, ttl)| Request::AcquireClassic { owner, ttl }),
-        4 => (owners(), number.clone()).prop_map(|(owner, number)| Request::Confirm { owner, number }),
-        4 => (owners(), ttls()).prop_map(|(owner, ttl)| Request::Extend { owner, ttl }),
-        4 => owners().prop_map(|owner| Request::Release { owner }),
         2 => ttls().prop_map(|longest| Request::Greet { longest }),
         1 => epoch.clone().prop_map(|epoch| Request::Claim { epoch }),
         1 => epoch.clone().prop_map(|epoch| Request::Begin { epoch }),
@@ -73,11 +81,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         tombstone: Tombstone { ending: Ending::Released, ttl, unless },
     };
     prop_oneof![
-        (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Request(Request::Acquire {
-            owner,
-            ttl,
-            hint: 0
-        })),
+        (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Acquire { owner, ttl, hint: 0 }),
         (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Restore { owner, ttl }),
         (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Renew { owner, ttl }),
         (owners(), ttls(), prop::option::of(1u64..4)).prop_map(end),
@@ -94,13 +98,13 @@ proptest! {
         let tombstones = ended.map(|owner| (owner, (Ending::Broken, 5))).into_iter().collect();
         let before = Node { state, tombstones, quarantine, seating: None };
         let mut after = before.clone();
-        let reply = perform(&mut after, operation, Mutants::NONE).expect("nothing is damaged");
-        let by = operation.owner().expect("an owner");
+        let reply = apply(&mut after, operation, Mutants::NONE).expect("nothing is damaged");
+        let by = operation.owner();
         let own = |node: &Node| node.state.lock.filter(|(owner, _)| *owner == by).map(|(_, left)| left);
         prop_assert!(own(&before).is_some() || state.lock.is_none() || after.state.lock == state.lock);
         let may_win = state.record.epoch.is_some() && ended != Some(by);
         let (wins, ttl) = match operation {
-            Operation::Request(Request::Acquire { ttl, .. }) => (may_win && state.lock.is_none() && quarantine == 0, ttl),
+            Operation::Acquire { ttl, .. } => (may_win && state.lock.is_none() && quarantine == 0, ttl),
             Operation::Restore { ttl, .. } => (may_win && state.lock.is_none(), ttl),
             Operation::Renew { ttl, .. } => (may_win && own(&before).is_some(), ttl),
             Operation::End { tombstone: Tombstone { ttl, unless, .. }, .. } => {
@@ -111,10 +115,15 @@ proptest! {
                 prop_assert_eq!((own(&after), after.tombstones.get(&by).copied()), (None, expected));
                 return Ok(());
             }
-            Operation::Request(_) => unreachable!("not drawn"),
+            _ => unreachable!("not drawn"),
         };
-        if let Reply::Mine(vote) = reply {
-            prop_assert!(wins && Some(vote.epoch) == state.record.epoch);
+        let accepted_in = match reply {
+            Reply::Vote(vote) => Some(Some(vote.epoch)),
+            Reply::Held { epoch, .. } => Some(epoch),
+            _ => None,
+        };
+        if let Some(epoch) = accepted_in {
+            prop_assert!(wins && epoch == state.record.epoch);
             prop_assert_eq!(own(&after), own(&before).max(Some(ttl.as_millis())));
             prop_assert!(after.state.record.terms.is_some_and(|terms| terms.longest >= ttl.as_millis()));
         } else {
@@ -127,52 +136,66 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_request_preserves_the_invariants_of_a_node(before in nodes(), request in requests()) {
-        let mut after = before;
-        let Ok(reply) = execute(&mut after, request) else {
-            prop_assert_eq!(after, before, "an error has changed nothing");
-            return Ok(());
-        };
+    fn every_operation_preserves_the_invariants_of_a_node(before in nodes(), operation in plain_operations()) {
+        let mut node = Node::new(before);
+        let reply = apply(&mut node, operation, Mutants::NONE).expect("nothing is damaged");
+        let after = node.state;
         let owner = |node: &NodeState| node.lock.map(|(owner, _)| owner);
-        prop_assert_eq!(invariants::release_safety(request, owner(&before), owner(&after)), Ok(()));
-        if request.owner().is_none_or(|by| owner(&before).is_some_and(|of| of != by)) {
+        prop_assert_eq!(invariants::operation_safety(operation, owner(&before), owner(&after)), Ok(()));
+        if owner(&before).is_some_and(|of| of != operation.owner()) {
             prop_assert_eq!(after.lock, before.lock, "another's key, and its life, stay as they are");
         }
         let left = |node: &NodeState| node.lock.map_or(0, |(_, left)| left);
-        match (request, reply) {
-            (Request::Acquire { ttl, hint, .. }, Reply::Mine(vote)) => {
+        let mut granted_ttl = 0;
+        match (operation, reply) {
+            (Operation::Acquire { ttl, hint, .. }, Reply::Vote(vote)) => {
                 prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
                 prop_assert!(vote.number > before.number && vote.number >= hint, "{}", vote.number);
                 prop_assert_eq!((left(&before), left(&after)), (0, ttl.as_millis()));
+                granted_ttl = ttl.as_millis();
             }
-            (Request::Confirm { owner: by, number }, Reply::Mine(vote)) => {
+            (Operation::Confirm { owner: by, counter }, Reply::Vote(vote)) => {
                 prop_assert_eq!((Some(vote.epoch), vote.number), (before.record.epoch, after.number));
-                prop_assert!(vote.number >= number && owner(&before) == Some(by));
+                prop_assert!(vote.number >= counter && owner(&before) == Some(by));
             }
-            (Request::Extend { owner: by, ttl }, Reply::Extended) => {
+            (Operation::Extend { owner: by, ttl }, Reply::Extended) => {
                 prop_assert_eq!((owner(&before), left(&after)), (Some(by), left(&before).max(ttl.as_millis())));
             }
-            (Request::Release { owner: by }, Reply::Released) => {
+            (Operation::Release { owner: by }, Reply::Released) => {
                 prop_assert_eq!((owner(&before), after.lock), (Some(by), None));
             }
-            (Request::AcquireClassic { .. }, Reply::Mine(_)) => {}
-            _ => prop_assert!(!matches!(reply, Reply::Mine(_)), "only a grant or a confirm may say so"),
+            (Operation::AcquireClassic { .. }, Reply::Vote(_)) => {}
+            _ => prop_assert!(!matches!(reply, Reply::Vote(_)), "only a grant or a confirm may say so"),
         }
-        // Only an admission resets the counters. No other request lowers one.
+        prop_assert_eq!(after.record.epoch, before.record.epoch);
+        assert_counters_kept(&before, &after, granted_ttl);
+    }
+
+    #[test]
+    fn every_step_of_a_join_preserves_the_invariants_of_a_node(before in nodes(), request in join_steps()) {
+        let mut after = before;
+        let record = join(&mut after, request, Mutants::NONE).expect("nothing is damaged");
+        prop_assert_eq!((record, after.lock), (after.record, before.lock));
+        // Only an admission resets the counters.
         let admitted = before.record.epoch.is_none() && after.record.epoch.is_some();
         let may_admit = matches!(request, Request::Admit { epoch, .. } if before.record.joining == Some(epoch));
         prop_assert!(may_admit || !admitted);
         if !admitted {
-            prop_assert!(after.number >= before.number && after.record.high >= before.record.high);
-            prop_assert!(after.record.high.is_none_or(|high| high >= after.number), "{}", after);
-            let longest = |node: &NodeState| node.record.terms.map(|terms| terms.longest);
             let reported_ttl = if let Request::Greet { longest } = request { longest.as_millis() } else { 0 };
-            prop_assert_eq!(longest(&after), longest(&before).map(|known| known.max(reported_ttl)));
+            assert_counters_kept(&before, &after, reported_ttl);
         }
         // The handshake and every step of a join detect a new incarnation.
-        if request.owner().is_none() && before.restarted && !before.record.terms.is_some_and(|terms| terms.trusts_restarts) {
+        if before.restarted && !before.record.terms.is_some_and(|terms| terms.trusts_restarts) {
             let claimed = matches!(request, Request::Claim { .. });
             prop_assert_eq!((after.record.epoch, after.record.joining.is_some()), (None, claimed));
         }
     }
+}
+
+/// Asserts that no counter has fallen, and that the node has recorded `ttl` if that is the longest so far.
+fn assert_counters_kept(before: &NodeState, after: &NodeState, ttl: u64) {
+    assert!(after.number >= before.number && after.record.high >= before.record.high);
+    assert!(after.record.high.is_none_or(|high| high >= after.number), "{after}");
+    let longest = |node: &NodeState| node.record.terms.map(|terms| terms.longest);
+    assert_eq!(longest(after), longest(before).map(|known| known.max(ttl)));
 }

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use redfence_proto::message::Stand;
+use redfence_proto::redlock::{Input, Operation, Output, Reply, Session};
 use redfence_proto::session::{Config, Event, Mode};
-use redfence_proto::{
-    FencingToken, Input, NodeId, NodeSet, Output, Owner, Reply, Request, Round, Session, Timestamp, Ttl,
-};
+use redfence_proto::{FencingToken, NodeId, NodeSet, Owner, Round, Stand, Timestamp, Ttl};
 
 use super::naive::in_one_epoch;
 
@@ -61,15 +59,15 @@ impl Monitor {
     pub(crate) fn events(&self) -> Vec<Event> {
         let event = |(_, output): &(Timestamp, Output)| match output {
             Output::Event(event) => Some(*event),
-            Output::Send { .. } => None,
+            _ => None,
         };
         self.outputs.iter().filter_map(event).collect()
     }
 
-    fn sent(&self) -> impl Iterator<Item = (Timestamp, NodeSet, Round, Request)> {
+    fn sent(&self) -> impl Iterator<Item = (Timestamp, NodeSet, Round, Operation)> {
         self.outputs.iter().filter_map(|(at, output)| match *output {
-            Output::Send { to, round, request } => Some((*at, to, round, request)),
-            Output::Event(_) => None,
+            Output::Send { to, round, operation } => Some((*at, to, round, operation)),
+            _ => None,
         })
     }
 
@@ -84,7 +82,7 @@ impl Monitor {
             match *input {
                 // A reply to a release says nothing of a grant.
                 Input::Reply { round: Round::Release, .. } => {}
-                Input::Reply { node, reply: Reply::Mine(_), .. } => {
+                Input::Reply { node, reply: Reply::Vote(_) | Reply::Held { .. }, .. } => {
                     refused.remove(node);
                 }
                 Input::Reply { node, round: Round::Grant | Round::Restore(_), reply } => {
@@ -104,19 +102,24 @@ impl Monitor {
             self.sent().filter(|(_, _, round, _)| *round == Round::Release).map(|(at, ..)| at).collect();
         let Some(&released) = releases.first() else { return };
         let late = |(at, input): &(Timestamp, Input)| {
-            let Input::Reply { round, reply: Reply::Mine(_), .. } = input else { return false };
+            let Input::Reply { round, reply: Reply::Vote(_) | Reply::Held { .. }, .. } = input else {
+                return false;
+            };
             *at >= released && *round != Round::Release
         };
         // The tests in `cluster` cover keys that are set after the release.
         if releases.len() >= usize::from(self.config.release_rounds) || self.inputs.iter().any(late) {
             return;
         }
-        let ttl_of = |request| match request {
-            Request::Acquire { ttl, .. } | Request::AcquireClassic { ttl, .. } => Some(ttl),
-            Request::Extend { ttl, .. } => Some(ttl),
+        let ttl_of = |operation| match operation {
+            Operation::Acquire { ttl, .. } | Operation::AcquireClassic { ttl, .. } => Some(ttl),
+            Operation::Restore { ttl, .. } | Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. } => {
+                Some(ttl)
+            }
             _ => None,
         };
-        let ends = self.sent().filter_map(|(at, _, _, request)| Some(at + ttl_of(request)?.as_duration()));
+        let ends =
+            self.sent().filter_map(|(at, _, _, operation)| Some(at + ttl_of(operation)?.as_duration()));
         if ends.max().is_some_and(|end| now >= end) {
             return;
         }
@@ -126,12 +129,20 @@ impl Monitor {
                 self.inputs.iter().any(fits)
             };
             let gone = has_reply(&|round, reply| {
-                round == Round::Release && matches!(reply, Reply::Released | Reply::Mine(_))
+                round == Round::Release && matches!(reply, Reply::Released | Reply::Ended { .. })
             });
             // A grant can still follow a `NotMine`, unless the node has replied to the grant itself.
             let denied = has_reply(&|round, reply| round == Round::Release && reply == Reply::NotMine);
-            let set =
-                has_reply(&|_, reply| matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released));
+            let set = has_reply(&|_, reply| {
+                matches!(
+                    reply,
+                    Reply::Vote(_)
+                        | Reply::Held { .. }
+                        | Reply::Ended { .. }
+                        | Reply::Extended
+                        | Reply::Released
+                )
+            });
             let refused = has_reply(&|round, reply| {
                 matches!(round, Round::Grant | Round::Restore(_)) && reply != Reply::Unknown
             });
@@ -150,7 +161,7 @@ impl Monitor {
         let events = self.events();
         let before = |test: fn(&Event) -> bool| events.iter().filter(|event| test(event)).count();
         match output {
-            Output::Send { to, round, request } => self.check_request(now, to, round, request),
+            Output::Send { to, round, operation } => self.check_request(now, to, round, operation),
             Output::Event(Event::Acquired { token, valid_until }) => {
                 assert_eq!(before(|_| true), 0, "the first thing that happens");
                 self.check_win(now, token.map(FencingToken::get), valid_until);
@@ -173,34 +184,35 @@ impl Monitor {
                 assert_eq!(before(|event| matches!(event, Event::Released(_))), 0);
                 assert!(self.released_everywhere(), "a release that leaves keys behind");
             }
+            _ => unreachable!("the test does not know {output:?}"),
         }
     }
 
-    fn check_request(&self, now: Timestamp, to: NodeSet, round: Round, request: Request) {
+    fn check_request(&self, now: Timestamp, to: NodeSet, round: Round, operation: Operation) {
         assert!(!to.is_empty() && to.without(self.all()).is_empty(), "sent to {to}");
         let releasing = self.sent().any(|(_, _, round, _)| round == Round::Release);
         let held = self.events().iter().any(|event| matches!(event, Event::Acquired { .. }));
-        match (round, request) {
-            (Round::Release, Request::Release { .. }) => {}
-            (Round::Confirm, Request::Confirm { number, .. }) => {
+        match (round, operation) {
+            (Round::Release, Operation::Release { .. } | Operation::End { .. }) => {}
+            (Round::Confirm, Operation::Confirm { counter: number, .. }) => {
                 assert!(!releasing && !held, "a confirm after the verdict");
-                let has_counter = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Mine(vote), .. } if vote.number == number);
+                let has_counter = |(_, input): &(Timestamp, Input)| matches!(*input, Input::Reply { reply: Reply::Vote(vote), .. } if vote.number == number);
                 assert!(self.inputs.iter().any(has_counter), "no node has told {number}");
             }
-            (Round::Extend(_), Request::Extend { .. }) => {
+            (Round::Extend(_), Operation::Renew { .. } | Operation::Extend { .. }) => {
                 assert!(!releasing && held, "an extension of what is not held");
             }
-            (Round::Restore(_), Request::Acquire { hint: 0, .. }) => {
+            (Round::Restore(_), Operation::Restore { .. }) => {
                 assert!(!releasing && held, "a key set again for what is not held");
-                self.check_restoration(now, to, round, request);
+                self.check_restoration(now, to, round, operation);
             }
-            _ => panic!("{request} sent as {round}"),
+            _ => panic!("{operation} sent as {round}"),
         }
     }
 
     /// A key is set again only after a round has won, where it is missing, and for no longer than the others.
-    fn check_restoration(&self, now: Timestamp, to: NodeSet, round: Round, request: Request) {
-        let (Round::Restore(number), Request::Acquire { ttl, .. }) = (round, request) else { return };
+    fn check_restoration(&self, now: Timestamp, to: NodeSet, round: Round, operation: Operation) {
+        let (Round::Restore(number), Operation::Restore { ttl, .. }) = (round, operation) else { return };
         assert_eq!(self.config.mode, Mode::Fenced);
         assert!(self.session.held().is_some(), "{round} of a lost lease");
         if number == 0 {
@@ -234,7 +246,7 @@ impl Monitor {
         let mut latest_replies: [Option<Stand>; 16] = [None; 16];
         for (_, input) in &self.inputs {
             if let Input::Reply { node, round: Round::Grant | Round::Confirm, reply } = *input {
-                latest_replies[node.index()] = if let Reply::Mine(vote) = reply { Some(vote) } else { None };
+                latest_replies[node.index()] = if let Reply::Vote(vote) = reply { Some(vote) } else { None };
             }
         }
         let latest_replies = &latest_replies[..self.config.quorum.nodes()];
@@ -250,7 +262,7 @@ impl Monitor {
 
     fn check_extension(&self, round: u32, valid_until: Timestamp) {
         let asked = self.sent().find(|(_, _, sent, _)| *sent == Round::Extend(round));
-        let Some((start, _, _, Request::Extend { ttl, .. })) = asked else {
+        let Some((start, _, _, Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. })) = asked else {
             panic!("extension {round} was never asked for")
         };
         let replies = self.extension_replies(round);

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
-use redfence_proto::message::{Record, Stand};
 use redfence_proto::mutant::Mutants;
+use redfence_proto::redlock::{Input, Operation, Output, Reply};
 use redfence_proto::retry::Backoff;
 use redfence_proto::session::{AutoExtend, Config, Event, Mode};
-use redfence_proto::{Drift, Input, NodeId, Output, Owner, Quorum, Reply, Request, Round, Timestamp, Ttl};
+use redfence_proto::{Drift, NodeId, Owner, Quorum, Round, Stand, Timestamp, Ttl};
 
 use super::naive::{NaiveSession, Summary};
 use super::rules::Monitor;
@@ -52,37 +52,33 @@ prop_compose! {
 fn grants() -> impl Strategy<Value = Reply> {
     let vote = (prop_oneof![4 => Just(1u64), 1 => 2u64..4], prop_oneof![9 => Just(1u64), 1 => Just(2u64)]);
     prop_oneof![
-        8 => vote.prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch })),
-        1 => (0u64..4).prop_map(|number| Reply::Taken { number }),
-        1 => failures(),
+        8 => vote.prop_map(|(number, epoch)| Reply::Vote(Stand { number, epoch })),
+        1 => (0u64..4).prop_map(|number| Reply::Taken { counter: number }),
+        1 => prop_oneof![3 => failures(), 1 => Just(Reply::Tombstone)],
     ]
 }
 
 fn failures() -> impl Strategy<Value = Reply> {
-    prop_oneof![Just(Reply::NotMine), Just(Reply::Empty), Just(Reply::Refused), Just(Reply::Unknown)]
+    prop_oneof![Just(Reply::NotMine), Just(Reply::NoVote), Just(Reply::Refused), Just(Reply::Unknown)]
 }
 
 /// A round and a reply, which usually fits that round.
 fn replies() -> impl Strategy<Value = (Round, Reply)> {
     let extend = prop_oneof![4 => Just(1u32), 1 => 2u32..4].prop_map(Round::Extend);
-    let epoch = || prop_oneof![5 => Just(1u64), 1 => Just(2u64)];
-    let mine =
-        |ttl_range| (ttl_range, epoch()).prop_map(|(number, epoch)| Reply::Mine(Stand { number, epoch }));
+    let epoch = || prop_oneof![5 => Just(Some(1u64)), 1 => Just(Some(2u64))];
+    let held = || (1u64..80, epoch()).prop_map(|(remaining_ttl, epoch)| Reply::Held { remaining_ttl, epoch });
+    let ended = (prop::option::of(Just(1u64)), epoch())
+        .prop_map(|(remaining_ttl, epoch)| Reply::Ended { remaining_ttl, epoch });
     let extended = prop_oneof![
-        30 => mine(1u64..80),
+        30 => held(),
         10 => failures(),
-        2 => Just(Reply::Taken { number: 0 }),
-        1 => Just(Reply::Released),
+        2 => Just(Reply::Taken { counter: 0 }),
+        1 => Just(Reply::Tombstone),
     ];
-    let released = prop_oneof![4 => Just(Reply::Released), 1 => mine(0u64..2), 2 => failures()];
+    let released = prop_oneof![4 => Just(Reply::Released), 1 => ended, 2 => failures()];
     let round =
         prop_oneof![Just(Round::Grant), Just(Round::Confirm), Just(Round::Extend(1)), Just(Round::Release)];
-    let absurd = prop_oneof![
-        grants(),
-        Just(Reply::Extended),
-        Just(Reply::Released),
-        Just(Reply::Record(Record::default())),
-    ];
+    let absurd = prop_oneof![grants(), Just(Reply::Extended), Just(Reply::Released), held(),];
     prop_oneof![
         6 => (Just(Round::Grant), grants()),
         3 => (Just(Round::Confirm), grants()),
@@ -115,11 +111,13 @@ fn sequences() -> impl Strategy<Value = Vec<(u64, Input)>> {
 /// Adapts a reply to classic mode, in which nodes return no counters.
 fn adapt_to_mode(config: &Config, input: Input) -> Input {
     match input {
-        Input::Reply { node, round, reply: Reply::Mine(_) } if config.mode == Mode::Classic => {
+        Input::Reply { node, round, reply: Reply::Vote(_) | Reply::Held { .. } | Reply::Ended { .. } }
+            if config.mode == Mode::Classic =>
+        {
             let reply = match round {
                 Round::Extend(_) => Reply::Extended,
                 Round::Release => Reply::Released,
-                _ => Reply::Mine(Stand::CLASSIC),
+                _ => Reply::Vote(Stand::CLASSIC),
             };
             Input::Reply { node, round, reply }
         }
@@ -147,7 +145,7 @@ proptest! {
         let naive = NaiveSession { config: &config, start: monitor.start, inputs: &monitor.inputs };
         let is_compared = |event: &Event| !matches!(event, Event::Released(_));
         let confirm = |(_, output): &(Timestamp, Output)| match *output {
-            Output::Send { request: Request::Confirm { number, .. }, .. } => Some(number),
+            Output::Send { operation: Operation::Confirm { counter: number, .. }, .. } => Some(number),
             _ => None,
         };
         let summary = Summary {

@@ -1,5 +1,7 @@
 //! A host written for release 0.3.0 knows neither `Session::operation` nor `perform`.
 
+#![allow(deprecated)]
+
 use std::time::Duration;
 
 use redfence_proto::mutant::Mutants;

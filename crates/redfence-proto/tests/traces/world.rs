@@ -1,4 +1,8 @@
 //! Executes a history of sessions, optionally with nodes and a network.
+//!
+//! The histories are written in the types of release 0.5.0, so they also pin the conversions of those types.
+
+#![allow(deprecated)]
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 /// The TTL and the maximum hold of the locks that the tools acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Terms {
     /// How long a lock outlives a killed server.
     pub ttl: Duration,

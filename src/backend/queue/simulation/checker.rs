@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::process::{Process, micros};
 use super::sync::lock;
-use crate::lease::recorder::{QueueStep, Recorder, Step};
+use crate::lease::recorder::{QueueStep, Recorder, SessionStep};
 use crate::proto::invariants::{Acquisition, History, Violation, Write, judge};
 use crate::proto::queue::{Event, Input, Output};
 use crate::proto::{FencingToken, Owner, Timestamp};
@@ -178,7 +178,7 @@ impl Checker {
 }
 
 impl Recorder for Checker {
-    fn record(&self, _: Owner, step: Step<'_>) {
+    fn record_session(&self, _: Owner, step: SessionStep<'_>) {
         panic!("no session of Redis nodes: {step:?}");
     }
 

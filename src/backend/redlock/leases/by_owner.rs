@@ -16,9 +16,10 @@ use crate::backend::redlock::wire::reply::text;
 use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::operation::Ending;
+use crate::proto::redlock::{Output, Session};
 use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
-use crate::proto::{Event, NodeSet, Output, Owner, Session, Timestamp, Ttl};
+use crate::proto::{Event, NodeSet, Owner, Timestamp, Ttl};
 
 /// The result of an extension or a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

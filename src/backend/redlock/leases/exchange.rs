@@ -10,9 +10,10 @@ use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice, RequestId, SessionRequest};
 use crate::lease::report::NodeAnswer;
 use crate::proto::lane::{Lane, Ordered};
+use crate::proto::redlock::{Operation, Output, Session};
 use crate::proto::servers::{Departures, begins_round};
 use crate::proto::session::Config;
-use crate::proto::{NodeId, NodeSet, Output, Request, Round, Session};
+use crate::proto::{NodeId, NodeSet, Round};
 use crate::spans;
 
 pub(super) struct Exchange {
@@ -91,7 +92,7 @@ impl Exchange {
         &mut self,
         to: NodeSet,
         round: Round,
-        round_request: Request,
+        operation: Operation,
         span: &Span,
         outbox: &mut Outbox,
     ) {
@@ -104,7 +105,6 @@ impl Exchange {
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.latest_id.serial = self.latest_id.serial.wrapping_add(1);
-        let operation = self.session.operation(&self.config, round, round_request);
         let request =
             Arc::new(SessionRequest::new(self.latest_id, &self.keys, operation, notice, precedence));
         for node in to.iter() {

@@ -17,15 +17,16 @@ use super::table::{Outbox, SessionHandler, SessionInput};
 use crate::backend::AcquireOptions;
 use crate::backend::redlock::wire::{Answer, Delivery, Precedence};
 use crate::lease::error::ExtendError;
-use crate::lease::recorder::Step;
+use crate::lease::recorder::SessionStep;
 use crate::lease::report::{NodeAnswer, Report};
 use crate::lease::{Cause, Command, DriverLease, Label, Lease, PendingRelease, ReleaseReport};
 use crate::proto::join::Signs;
 use crate::proto::lane::Lane;
+use crate::proto::redlock::{Input, Operation, Output, Reply, Session};
 use crate::proto::rejoin::Goal;
 use crate::proto::role::Role;
-use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, Input, LostReason, Output, Round};
-use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Reply, Request, Session, Timestamp, Ttl};
+use crate::proto::session::{AcquireFailure, Config, Event, ExtendFailure, LostReason, Round};
+use crate::proto::{FencingToken, NodeId, NodeSet, Owner, Timestamp, Ttl};
 use crate::spans::{self, CurrentSpan};
 
 /// Why an attempt failed, and what every node said.
@@ -152,11 +153,11 @@ impl LeaseSession {
         let exchange =
             Exchange::new(cluster, keys, config, |config, out| Session::new(config, owner, hint, start, out));
         if let Some(recorder) = &cluster.settings.recorder {
-            recorder.record(
+            recorder.record_session(
                 owner,
-                Step::Start { resource: lock_name, config: &exchange.config, hint, now: start },
+                SessionStep::Start { lock_name, config: &exchange.config, hint, now: start },
             );
-            recorder.record(owner, Step::Outputs(&exchange.outputs));
+            recorder.record_session(owner, SessionStep::Outputs(&exchange.outputs));
         }
         Box::new(Self {
             answers: vec![NodeAnswer::Silent; cluster.nodes.len()],
@@ -192,10 +193,11 @@ impl LeaseSession {
         let Exchange { cluster, config, session, outputs, .. } = &mut self.exchange;
         let (now, before, recorder) =
             (cluster.clock.now(), outputs.len(), cluster.settings.recorder.as_ref());
-        recorder.inspect(|recorder| recorder.record(session.owner(), Step::Input { now, input }));
+        recorder
+            .inspect(|recorder| recorder.record_session(session.owner(), SessionStep::Input { now, input }));
         session.handle(config, now, input, outputs);
         if let Some(recorder) = recorder.filter(|_| outputs.len() > before) {
-            recorder.record(session.owner(), Step::Outputs(&outputs[before..]));
+            recorder.record_session(session.owner(), SessionStep::Outputs(&outputs[before..]));
         }
     }
 
@@ -207,13 +209,14 @@ impl LeaseSession {
         let (mut outputs, kept) = (std::mem::take(&mut self.exchange.outputs), self.kept);
         for output in outputs.drain(..).filter(|_| !kept) {
             match output {
-                Output::Send { to, round, request } => {
-                    self.begin(round, request);
-                    self.exchange.send(to, round, request, self.current_span.span(), outbox);
+                Output::Send { to, round, operation } => {
+                    self.begin(round, operation);
+                    self.exchange.send(to, round, operation, self.current_span.span(), outbox);
                 }
                 Output::Event(event) => {
                     self.current_span.span().clone().in_scope(|| self.handle_event(event, outbox))
                 }
+                _ => unreachable!("the driver does not know the output {output}"),
             }
         }
         self.exchange.outputs = outputs;
@@ -222,8 +225,10 @@ impl LeaseSession {
 
     /// Starts the bookkeeping and the span of an extension or a release, at its first request. The cleanup of
     /// a failed attempt stays in the attempt's span.
-    fn begin(&mut self, round: Round, request: Request) {
-        if let (Round::Extend(round), Request::Extend { ttl, .. }) = (round, request) {
+    fn begin(&mut self, round: Round, operation: Operation) {
+        if let (Round::Extend(round), Operation::Renew { ttl, .. } | Operation::Extend { ttl, .. }) =
+            (round, operation)
+        {
             self.stop_waiting_for_join(ExtendFailure::NoQuorum);
             let began = self.exchange.cluster.clock.now();
             self.rejoin_signs = Signs::default();
@@ -269,20 +274,20 @@ impl LeaseSession {
         if round == Round::Release {
             self.pending_release = None;
         }
-        if round == Round::Grant && !matches!(answer.reply, Reply::Mine(_)) {
+        if round == Round::Grant && !matches!(answer.reply, Reply::Vote(_)) {
             self.ungranted.insert(node);
         }
         if round == Round::Grant {
             self.unanswered.remove(node);
             self.leave_lists();
         }
-        if round != Round::Release && self.rejoin_signs.note(node, answer.reply) {
+        if round != Round::Release && self.rejoin_signs.observe(node, answer.reply) {
             self.restart_monitor.joins.start();
         }
         self.lost_a_reply |= answer.delivery == Delivery::ReplyLost;
         match answer.delivery {
-            Delivery::Voided if round.sets_key() => self.input(Input::voided(node)),
-            Delivery::Twice | Delivery::ReplyLost if round.sets_key() => self.input(Input::resent(node)),
+            Delivery::Voided if round.sets_key() => self.input(Input::Voided(node)),
+            Delivery::Twice | Delivery::ReplyLost if round.sets_key() => self.input(Input::Resent(node)),
             _ => {}
         }
         let Exchange { cluster, session, config, .. } = &self.exchange;
@@ -291,7 +296,7 @@ impl LeaseSession {
             && session.asks_for_new_epoch(config)
             && let Some(node) = session.signed().iter().find(is_new)
         {
-            self.input(Input::new_epoch(node));
+            self.input(Input::NewEpoch(node));
         }
         self.input(Input::Reply { node, round, reply: answer.reply });
     }
@@ -314,7 +319,7 @@ impl LeaseSession {
                 self.current_span.set_next(span);
                 self.input(Input::Extend { ttl });
                 if ttl == self.ttl && std::mem::take(&mut self.has_initial_ttl) {
-                    self.input(Input::raise_ttl());
+                    self.input(Input::RaiseTtl);
                 }
                 match self.exchange.session.extending() {
                     Some(round) if Some(round) != before => self.extensions.push((round, done)),

@@ -18,11 +18,9 @@ use crate::backend::redlock::wire::{Answer, Pipeline, ReleaseNotice, SessionRequ
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::Signs;
 use crate::proto::patience::Wait;
+use crate::proto::redlock::{Input, Operation, Output, Reply, Session};
 use crate::proto::session::{Config, ExtendFailure, Mode};
-use crate::proto::{
-    Event, Input, NodeId, NodeSet, Operation, Output, Owner, Reply, Request, Round, Session, Stand,
-    Timestamp, Ttl,
-};
+use crate::proto::{Event, NodeId, NodeSet, Owner, Round, Timestamp, Ttl};
 
 /// The minimum number of times that a release is sent to a failing node. A longer TTL raises it to one for
 /// each second of the TTL.
@@ -182,17 +180,15 @@ impl OwnerSession {
         if let (Some(round), _) = self.exchange.receive((node, serial, &mut answer), &self.span, outbox) {
             let Answer { reply, answer, .. } = answer;
             if Some(round) == self.round {
-                let epoch_reply =
-                    if matches!(reply, Reply::Mine(Stand { epoch: 0, .. })) { Reply::Empty } else { reply };
-                if self.exchange.config.mode == Mode::Fenced
-                    && self.result.rejoin_signs.note(node, epoch_reply)
-                {
+                let Config { mode, quorum, .. } = self.exchange.config;
+                if mode == Mode::Fenced && self.result.rejoin_signs.observe(node, reply) {
                     self.joins.start();
                 }
                 // The session ignores a non-voting node, so the report must not show it as a vote against the
                 // lease.
-                let Config { mode, quorum, .. } = self.exchange.config;
-                let is_non_voter = epoch_reply == Reply::Empty && mode == Mode::Fenced && quorum.nodes() > 1;
+                let is_non_voter = matches!(reply, Reply::Ended { epoch: None, .. })
+                    && mode == Mode::Fenced
+                    && quorum.nodes() > 1;
                 let answer =
                     if is_non_voter && answer == NodeAnswer::NotMine { NodeAnswer::Empty } else { answer };
                 // The reply to a repeated release must not overwrite the first success.
@@ -213,24 +209,24 @@ impl OwnerSession {
     fn perform_outputs(&mut self, outbox: &mut Outbox) {
         for output in std::mem::take(&mut self.exchange.outputs) {
             match output {
-                Output::Send { to, round, request } => {
+                Output::Send { to, round, operation } => {
                     if *self.round.get_or_insert(round) != round && round == Round::Release {
                         // An extension turns into a release when it meets a tombstone. The lease is then
                         // lost, even if a quorum has already extended it.
                         self.result.outcome =
                             Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
                     }
-                    self.exchange.send(to, round, request, &self.span, outbox);
+                    self.exchange.send(to, round, operation, &self.span, outbox);
                 }
                 Output::Event(event) => self.result.outcome = self.result.outcome.or(Some(event)),
+                _ => unreachable!("the driver does not know the output {output}"),
             }
         }
     }
 
     /// Adds a request to the flush, unless it needs commands of its own.
     fn route(&self, request: Arc<SessionRequest>, to: NodeSet, outbox: &mut Outbox) {
-        let is_classic_check =
-            matches!(request.operation, Operation::Request(Request::Extend { ttl: Ttl::MIN, .. }));
+        let is_classic_check = matches!(request.operation, Operation::CheckClassic { .. });
         if self.unconverted.is_none() && !is_classic_check {
             return outbox.requests.push((request, to));
         }
@@ -251,13 +247,14 @@ async fn send_singly(
     if let Some(owner) = unconverted {
         node.convert_lease(&request, owner).await?;
     }
-    // The classic extension does not return the remaining TTL, so a classic check reads the key instead.
-    let Operation::Request(Request::Extend { owner, ttl: Ttl::MIN }) = request.operation else {
+    let Operation::CheckClassic { owner } = request.operation else {
         let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.context.clock.now());
         return Ok(node_pipeline.send().await.remove(0));
     };
     Ok(match read_holder(node, Arc::clone(&request.keys)).await?.filter(|(holder, _)| *holder == owner) {
-        Some((_, ttl_ms)) => Answer::new(Reply::Mine(Stand { number: ttl_ms, epoch: 0 }), NodeAnswer::Ready),
+        Some((_, remaining_ttl)) => {
+            Answer::new(Reply::Held { remaining_ttl, epoch: None }, NodeAnswer::Ready)
+        }
         None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
     })
 }

@@ -9,7 +9,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use crate::backend::redlock::wire::{Answer, SessionRequest};
 use crate::lease::Command;
 use crate::lease::report::NodeError;
-use crate::proto::{NodeId, NodeSet, Reply, Timestamp};
+use crate::proto::redlock::Reply;
+use crate::proto::{NodeId, NodeSet, Timestamp};
 
 /// Runs one session in the driver, and reports its results to the caller.
 pub(super) trait SessionHandler: Send {

@@ -17,8 +17,9 @@ use crate::backend::redlock::wire::{Answer, Pipeline, PipelineCommand, SessionRe
 use crate::lease::report::{NodeAnswer, NodeError};
 use crate::proto::lua::Script;
 use crate::proto::patience::Admission;
+use crate::proto::redlock::Reply;
 use crate::proto::scripts::NODE_RECORD;
-use crate::proto::{Reply, Timestamp, Ttl};
+use crate::proto::{Timestamp, Ttl};
 
 /// Index entries that one sweep examines: twice as many as are added between two sweeps.
 const SWEEP_SIZE: usize = 512;
@@ -142,7 +143,7 @@ impl NodePipeline {
     }
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {
-        matches!(answer.reply, Reply::Mine(vote) if vote.epoch != epoch)
+        matches!(answer.reply, Reply::Vote(vote) if vote.epoch != epoch)
             && self.pipeline.first().is_acquisition()
     }
 
@@ -193,7 +194,11 @@ impl NodePipeline {
         };
         // An extension that found a longer TTL wrote nothing. Another connection wrote that TTL, and `WAIT`
         // covers only this connection's writes and what precedes them, so a dummy write is needed.
-        let wrote_nothing = |(request, answer): (&Arc<SessionRequest>, &Answer)| matches!((answer.reply, request.ttl()), (Reply::Mine(key), Some(ttl)) if key.number > ttl.as_millis());
+        let wrote_nothing =
+            |(request, answer): (&Arc<SessionRequest>, &Answer)| match (answer.reply, request.ttl()) {
+                (Reply::Held { remaining_ttl, .. }, Some(ttl)) => remaining_ttl > ttl.as_millis(),
+                _ => false,
+            };
         let writes = self.pipeline.first().is_extension()
             && self.pipeline.requests.iter().zip(&answers).any(wrote_nothing);
         let acknowledged = async {
@@ -229,7 +234,7 @@ impl NodePipeline {
             {
                 node.handshake_state().handshakes.invalidate();
             }
-            if matches!(reply, Reply::Mine(_)) {
+            if matches!(reply, Reply::Vote(_) | Reply::Held { .. } | Reply::Ended { .. }) {
                 granted = granted.max(request.ttl().map_or(0, Ttl::as_millis));
                 if request.sweeps() && node.context.layout.is_fenced {
                     node.context.tasks.spawn(sweep(Arc::clone(node)));
@@ -262,7 +267,7 @@ impl NodePipeline {
 
 /// Whether an answer adds to a quorum.
 fn counts(answer: &Answer) -> bool {
-    matches!(answer.reply, Reply::Mine(_) | Reply::Extended)
+    matches!(answer.reply, Reply::Vote(_) | Reply::Held { .. } | Reply::Ended { .. } | Reply::Extended)
 }
 
 fn void(answers: &mut [Answer], error: &NodeError) {

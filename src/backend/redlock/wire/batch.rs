@@ -1,4 +1,4 @@
-//! Several operations of one kind as one script call. [`crate::proto::batch`] defines the format.
+//! Several operations of one kind as one script call. [`crate::proto::redlock::batch`] defines the format.
 
 use std::sync::Arc;
 
@@ -8,9 +8,10 @@ use super::precedence::Precedence;
 use super::reply::{Answer, granted, text};
 use super::request::{DisplayArg, SessionRequest};
 use crate::lease::report::NodeAnswer;
-use crate::proto::batch::{DECLINED, usual};
 use crate::proto::lua::Script;
-use crate::proto::{Operation, Reply, Request, Stand, Ttl};
+use crate::proto::redlock::batch::{DECLINED, usual};
+use crate::proto::redlock::{Operation, Reply};
+use crate::proto::{Stand, Ttl};
 
 /// What the members of a batch have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -34,13 +35,9 @@ impl Kind {
     /// `None` if the request is always sent singly.
     pub(super) fn of(request: &SessionRequest) -> Option<Self> {
         match (request.operation, &request.precedence) {
-            (Operation::Request(Request::Acquire { ttl, .. }), Precedence::Newcomer) => {
-                Some(Self::Acquire(ttl))
-            }
-            (Operation::Renew { ttl, .. }, _) if !request.is_check() => Some(Self::Renew(ttl)),
-            (Operation::Request(Request::Release { .. }), _) if !request.keys.shares_channel => {
-                Some(Self::Release(None))
-            }
+            (Operation::Acquire { ttl, .. }, Precedence::Newcomer) => Some(Self::Acquire(ttl)),
+            (Operation::Renew { ttl, .. }, _) if ttl > Ttl::MIN => Some(Self::Renew(ttl)),
+            (Operation::Release { .. }, _) if !request.keys.shares_channel => Some(Self::Release(None)),
             (Operation::End { tombstone, .. }, _) if !request.keys.shares_channel => {
                 tombstone.unless.map(|epoch| Self::Release(Some(epoch)))
             }
@@ -60,7 +57,7 @@ impl Kind {
         let mut cmd = Cmd::with_capacity(5 + 4 * members.len(), 128 + 96 * members.len());
         cmd.arg(script.name(with_text)).arg(members.len() + record.iter().len());
         members.iter().fold(&mut cmd, |cmd, member| cmd.arg(&member.keys.lock)).arg(record);
-        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(member.operation.owner().map(DisplayArg)));
+        members.iter().fold(&mut cmd, |cmd, member| cmd.arg(DisplayArg(member.operation.owner())));
         match self {
             Self::Release(epoch) => {
                 cmd.arg(members.iter().map(|member| member.notice).max().map(DisplayArg));
@@ -98,7 +95,7 @@ pub(super) fn outcomes<'a>(
         }
         _ => Outcome::Usual(match usual(member.operation, epoch) {
             _ if member.is_acquisition() => granted(Stand { number, epoch }),
-            Some(reply @ Reply::Mine(_)) => Answer::new(reply, NodeAnswer::Extended),
+            Some(reply @ Reply::Held { .. }) => Answer::new(reply, NodeAnswer::Extended),
             _ => Answer::new(Reply::Released, NodeAnswer::Released),
         }),
     };
@@ -108,7 +105,7 @@ pub(super) fn outcomes<'a>(
 /// The largest hint of the members.
 fn hint(members: &[Arc<SessionRequest>]) -> u64 {
     let own = |member: &Arc<SessionRequest>| match member.operation {
-        Operation::Request(Request::Acquire { hint, .. }) => hint,
+        Operation::Acquire { hint, .. } => hint,
         _ => 0,
     };
     members.iter().map(own).fold(0, u64::max)
@@ -126,8 +123,7 @@ mod tests {
     #[test]
     fn a_reply_with_a_misplaced_exception_grants_nothing() {
         let keys = Arc::new(Arc::new(Layout::new(Namespace::default(), false, 3)).keys("", "lock"));
-        let operation =
-            Operation::Request(Request::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 });
+        let operation = Operation::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 };
         let id = RequestId { session: 0, serial: 0 };
         let member =
             SessionRequest::new(id, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
@@ -136,7 +132,7 @@ mod tests {
             let epoch = Value::BulkString(b"7".to_vec());
             let reply =
                 Value::Array([epoch].into_iter().chain(listed.iter().copied().map(Value::Int)).collect());
-            let mine = Reply::Mine(Stand { number: 5, epoch: 7 });
+            let mine = Reply::Vote(Stand { number: 5, epoch: 7 });
             let is_granted = |outcome| matches!(outcome, Outcome::Usual(answer) if answer.reply == mine);
             outcomes(&members, &reply).map(|outcomes| outcomes.map(is_granted).collect::<Vec<_>>())
         };

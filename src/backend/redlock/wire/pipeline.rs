@@ -12,7 +12,7 @@ use super::request::SessionRequest;
 use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::lease::report::{NodeAnswer, NodeError};
-use crate::proto::batch::{DECLINED, MAX_MEMBERS};
+use crate::proto::redlock::batch::{DECLINED, MAX_MEMBERS};
 use crate::proto::{NodeId, NodeSet};
 
 /// Requests of one class (releases, extensions or grants) that go to the same nodes in one flush.

@@ -10,10 +10,11 @@ use crate::backend::redis_error::explain;
 use crate::backend::redlock::transport::Connection;
 use crate::lease::Inspection;
 use crate::lease::report::{NodeAnswer, NodeError};
+use crate::proto::Stand;
 use crate::proto::lane::{Effect, Outcome};
 use crate::proto::lua::Script;
+use crate::proto::redlock::{Operation, Reply};
 use crate::proto::scripts::NODE_RECORD;
-use crate::proto::{Operation, Reply, Request, Stand, Ttl};
 
 /// A node's reply, in the forms for the state machine and for reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,7 +56,7 @@ impl Answer {
 
     /// Whether a session may count it, for or against a lease.
     pub(crate) const fn is_counted(&self) -> bool {
-        !matches!(self.reply, Reply::Empty | Reply::Refused | Reply::Unknown)
+        !matches!(self.reply, Reply::NoVote | Reply::Refused | Reply::Unknown)
     }
 
     /// Keeps a session from counting it.
@@ -156,7 +157,7 @@ pub(crate) async fn explain_wrong_type(
 }
 
 pub(super) fn granted(vote: Stand) -> Answer {
-    Answer::new(Reply::Mine(vote), NodeAnswer::Granted { number: vote.number })
+    Answer::new(Reply::Vote(vote), NodeAnswer::Granted { number: vote.number })
 }
 
 /// Whether an acquisition found the key set under its own owner.
@@ -164,9 +165,9 @@ pub(super) fn has_own_key(value: &Value) -> bool {
     matches!(value.as_sequence(), Some([Value::Int(0), Value::Int(_), _, Value::Int(1)]))
 }
 
-fn taken(number: u64, left: i64) -> Answer {
+fn taken(counter: u64, left: i64) -> Answer {
     let remaining = u64::try_from(left).ok().map(Duration::from_millis);
-    Answer::new(Reply::Taken { number }, NodeAnswer::Taken { remaining })
+    Answer::new(Reply::Taken { counter }, NodeAnswer::Taken { remaining })
 }
 
 /// Decodes a reply. An unexpected one becomes a failure.
@@ -175,25 +176,29 @@ pub(super) fn decode(operation: &Operation, value: &Value) -> Answer {
 }
 
 fn read(operation: &Operation, value: &Value) -> Option<Answer> {
-    let is_release = matches!(operation, Operation::Request(Request::Release { .. }) | Operation::End { .. });
+    let is_release = matches!(operation, Operation::Release { .. } | Operation::End { .. });
     let (reply, answer) = match value {
-        Value::Okay if matches!(operation, Operation::Request(Request::AcquireClassic { .. })) => {
+        Value::Okay if matches!(operation, Operation::AcquireClassic { .. }) => {
             return Some(granted(Stand::CLASSIC));
         }
         Value::BulkString(_) => {
+            // The number is a counter or a remaining TTL, depending on the script. 0 means none.
             let (number, epoch) = text(value)?.split_once(' ')?;
-            let vote = Stand { number: number.parse().ok()?, epoch: epoch.parse().ok()? };
-            let answer = match operation {
-                Operation::Renew { ttl: Ttl::MIN, .. } => NodeAnswer::Ready,
-                Operation::Renew { .. } => NodeAnswer::Extended,
-                Operation::End { .. } if vote.number > 0 => NodeAnswer::Released,
-                Operation::End { .. } => NodeAnswer::NotMine,
-                _ => return Some(granted(vote)),
-            };
-            (Reply::Mine(vote), answer)
+            let number: u64 = number.parse().ok()?;
+            let epoch: u64 = epoch.parse().ok()?;
+            let nonzero = |value: u64| (value > 0).then_some(value);
+            let held = Reply::Held { remaining_ttl: number, epoch: nonzero(epoch) };
+            let ended = Reply::Ended { remaining_ttl: nonzero(number), epoch: nonzero(epoch) };
+            match operation {
+                Operation::Check { .. } => (held, NodeAnswer::Ready),
+                Operation::Renew { .. } => (held, NodeAnswer::Extended),
+                Operation::End { .. } if number > 0 => (ended, NodeAnswer::Released),
+                Operation::End { .. } => (ended, NodeAnswer::NotMine),
+                _ => return Some(granted(Stand { number, epoch })),
+            }
         }
         Value::Int(1) if is_release => (Reply::Released, NodeAnswer::Released),
-        Value::Int(1) if matches!(operation, Operation::Request(Request::Extend { .. })) => {
+        Value::Int(1) if matches!(operation, Operation::Extend { .. }) => {
             (Reply::Extended, NodeAnswer::Extended)
         }
         Value::Int(0) => (Reply::NotMine, NodeAnswer::NotMine),
@@ -201,15 +206,20 @@ fn read(operation: &Operation, value: &Value) -> Option<Answer> {
         // server.
         _ if has_own_key(value) => return Some(Answer::failed(NodeError::SameServer(None))),
         _ => match value.as_sequence()? {
-            [Value::Int(0), _, _, _] if matches!(operation, Operation::Renew { .. }) => {
-                (Reply::Taken { number: 0 }, NodeAnswer::NotMine)
+            [Value::Int(0), _, _, _]
+                if matches!(operation, Operation::Renew { .. } | Operation::Check { .. }) =>
+            {
+                (Reply::Taken { counter: 0 }, NodeAnswer::NotMine)
             }
             [Value::Int(0), Value::Int(number), Value::Int(left), _] => {
                 return Some(taken(u64::try_from(*number).ok()?, *left));
             }
+            [Value::Int(0)] if matches!(operation, Operation::Acquire { .. } | Operation::Restore { .. }) => {
+                (Reply::Tombstone, NodeAnswer::NotMine)
+            }
             [Value::Int(0)] => (Reply::NotMine, NodeAnswer::NotMine),
-            [Value::Int(-1)] => (Reply::Empty, NodeAnswer::Empty),
-            [Value::Int(-2)] => (Reply::Released, NodeAnswer::NotMine),
+            [Value::Int(-1)] => (Reply::NoVote, NodeAnswer::Empty),
+            [Value::Int(-2)] => (Reply::Tombstone, NodeAnswer::NotMine),
             _ => return None,
         },
     };

@@ -17,8 +17,9 @@ use crate::backend::redlock::transport::{Connection, Fault};
 use crate::lease::report::NodeError;
 use crate::proto::lua::Script;
 use crate::proto::operation::Tombstone;
+use crate::proto::redlock::{Operation, Reply};
 use crate::proto::tally::MAX_NODES;
-use crate::proto::{NodeId, Operation, Reply, Request, Stand, Ttl};
+use crate::proto::{NodeId, Stand, Ttl};
 
 /// Identifies a request by its session and its serial number there, from 1.
 #[derive(Clone, Copy, Debug)]
@@ -57,25 +58,24 @@ impl SessionRequest {
         Self { id, operation, keys: Arc::clone(keys), notice, precedence, queued: Default::default() }
     }
 
+    /// Whether it extends or checks a lease.
     pub(crate) const fn is_extension(&self) -> bool {
-        matches!(self.operation, Operation::Request(Request::Extend { .. }) | Operation::Renew { .. })
+        self.is_check() || matches!(self.operation, Operation::Extend { .. } | Operation::Renew { .. })
     }
 
     pub(crate) const fn is_release(&self) -> bool {
-        matches!(self.operation, Operation::Request(Request::Release { .. }) | Operation::End { .. })
+        matches!(self.operation, Operation::Release { .. } | Operation::End { .. })
     }
 
     /// Whether it only asks for how long a lease is valid.
-    pub(crate) const fn is_check(&self) -> bool {
-        matches!(self.operation, Operation::Renew { ttl: Ttl::MIN, .. })
+    const fn is_check(&self) -> bool {
+        matches!(self.operation, Operation::Check { .. } | Operation::CheckClassic { .. })
     }
 
     /// Whether to remove expired names from the node's index after this request. True for one in 256 of the
     /// requests that add a name.
     pub(crate) fn sweeps(&self) -> bool {
-        let (Operation::Request(Request::Acquire { owner, .. }) | Operation::End { owner, .. }) =
-            self.operation
-        else {
+        let (Operation::Acquire { owner, .. } | Operation::End { owner, .. }) = self.operation else {
             return false;
         };
         owner.to_bits().to_le_bytes().into_iter().fold(0, |sum, byte| sum ^ byte) == 0
@@ -109,7 +109,7 @@ impl SessionRequest {
     /// The operation's name in spans.
     pub(crate) const fn name(&self) -> &'static str {
         match self.operation {
-            Operation::Request(Request::Confirm { .. }) => "confirm",
+            Operation::Confirm { .. } => "confirm",
             _ if self.is_check() => "check",
             _ if self.is_extension() => "extend",
             _ if self.is_release() => "release",
@@ -125,9 +125,10 @@ impl SessionRequest {
     /// The TTL of the fenced lease that it asks for.
     pub(crate) const fn ttl(&self) -> Option<Ttl> {
         match self.operation {
-            Operation::Request(Request::Acquire { ttl, .. })
+            Operation::Acquire { ttl, .. }
             | Operation::Restore { ttl, .. }
             | Operation::Renew { ttl, .. } => Some(ttl),
+            Operation::Check { .. } => Some(Ttl::MIN),
             _ => None,
         }
     }
@@ -136,14 +137,14 @@ impl SessionRequest {
     pub(super) fn command(&self, info_denied: bool, with_text: bool) -> Cmd {
         let Keys { lock, slot, channel, layout, .. } = &*self.keys;
         let (owner, slot, entry) =
-            (self.operation.owner().map(DisplayArg), DisplayArg(slot), self.precedence.argument());
+            (DisplayArg(self.operation.owner()), DisplayArg(slot), self.precedence.argument());
         let (script, notice) =
             (|script| layout.get(script).name(with_text), (channel, DisplayArg(self.notice)));
         // The keys of a script, and its first argument.
         let (plain, fenced) = ((1, lock, &owner), (2, lock, &layout.record, &owner));
         let mut cmd = Cmd::with_capacity(16, 320);
         match self.operation {
-            Operation::Request(Request::Acquire { ttl, hint, .. }) => cmd.arg((
+            Operation::Acquire { ttl, hint, .. } => cmd.arg((
                 layout.acquire(info_denied).name(with_text),
                 fenced,
                 ttl.as_millis(),
@@ -159,22 +160,19 @@ impl SessionRequest {
                 -1,
                 entry,
             )),
-            Operation::Request(Request::AcquireClassic { ttl, .. }) => match self.precedence {
+            Operation::AcquireClassic { ttl, .. } => match self.precedence {
                 Precedence::Listed(_) => {
                     cmd.arg((script(Script::AcquireClassic), plain, ttl.as_millis(), "", "", entry))
                 }
                 // The key and its TTL in one step (`R2`).
                 _ => cmd.arg(("SET", lock, &owner, "NX", "PX", ttl.as_millis())),
             },
-            Operation::Request(Request::Confirm { number, .. }) => {
-                cmd.arg((script(Script::Confirm), fenced, number, slot))
-            }
-            Operation::Request(Request::Extend { ttl, .. }) => {
-                cmd.arg((script(Script::Extend), plain, ttl.as_millis()))
-            }
+            Operation::Confirm { counter, .. } => cmd.arg((script(Script::Confirm), fenced, counter, slot)),
+            Operation::Extend { ttl, .. } => cmd.arg((script(Script::Extend), plain, ttl.as_millis())),
             Operation::Renew { ttl, .. } => cmd.arg((script(Script::Renew), fenced, ttl.as_millis())),
-            // The other requests belong to rejoins, and no session makes them.
-            Operation::Request(_) => cmd.arg((script(Script::Release), plain, notice)),
+            // The script only checks if the TTL is 1.
+            Operation::Check { .. } => cmd.arg((script(Script::Renew), fenced, 1)),
+            Operation::Release { .. } => cmd.arg((script(Script::Release), plain, notice)),
             Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } => {
                 cmd.arg(script(Script::End));
                 if layout.is_fenced {
@@ -188,6 +186,8 @@ impl SessionRequest {
                     None => cmd.arg(if layout.is_fenced { "always" } else { "classic" }),
                 }
             }
+            // A classic check reads the key with several plain commands.
+            operation => unreachable!("no single command performs `{operation}`"),
         };
         cmd
     }
@@ -256,9 +256,7 @@ impl SessionRequest {
         node: NodeId,
         connection: &Connection,
     ) -> Result<(), Fault> {
-        if self.keys.layout.is_fenced
-            && !matches!(self.operation, Operation::Request(Request::Release { .. }))
-        {
+        if self.keys.layout.is_fenced && !matches!(self.operation, Operation::Release { .. }) {
             match handshake::perform(connection, &self.keys.layout, false, &node).await {
                 // This error makes the next request repeat the node's own handshake, which may convert the record.
                 Err(fault) if is_older_format(&fault) => {

@@ -79,6 +79,7 @@ pub struct TaskQueue {
 
 /// A worker's right to work on one task, until the claim expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Claim {
     /// The name of the task.
     pub task: String,

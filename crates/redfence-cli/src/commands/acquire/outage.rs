@@ -7,7 +7,7 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
 use redfence::lock::error::AcquireError;
-use redfence::lock::recorder::{QueueStep, Recorder, Step};
+use redfence::lock::recorder::{QueueStep, Recorder, SessionStep};
 use redfence::lock::report::{NodeAnswer, NodeReport};
 use redfence::lock::{LockBuilder, LockGuard, LockRequest};
 use redfence_proto::retry::Backoff;
@@ -153,8 +153,8 @@ impl UsedOwners {
 }
 
 impl Recorder for UsedOwners {
-    fn record(&self, owner: Owner, step: Step<'_>) {
-        if let Step::Start { resource: lock_name, .. } = step {
+    fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
+        if let SessionStep::Start { lock_name, .. } = step {
             self.insert(lock_name, owner);
         }
     }

@@ -51,7 +51,8 @@ impl<const MAX: usize> Join<MAX> {
             return None;
         }
         let (phase, had_rechecked) = (self.inner.phase, self.inner.has_rechecked);
-        let mut step = self.inner.handle(node, reply)?;
+        let mut step =
+            self.inner.handle(node, if let Reply::Record(record) = reply { Some(record) } else { None })?;
         let pause = match (phase, step) {
             (
                 Phase::Probing | Phase::Revoking,

@@ -50,6 +50,7 @@ pub struct Ticket(u64);
 
 /// What a waiting update does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Wait {
     /// Run the update, which is now first in the queue.
     Turn,
@@ -61,6 +62,7 @@ pub enum Wait {
 
 /// What passes from one update to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Handover {
     /// The value that was written or kept, with its version.
     pub value: bool,

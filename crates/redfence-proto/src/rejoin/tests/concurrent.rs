@@ -1,13 +1,14 @@
 //! Rejoins that overlap with others, or follow abandoned ones.
 
 use super::*;
+use crate::node::join;
 
 const OTHER_EPOCH: u64 = 99;
 
 /// Another run has claimed node 2, and this client gives way in pauses of 10 ms.
 fn claimed() -> Cluster {
     let mut cluster = Cluster::holding(&[500, 500]);
-    cluster.perform(2, Operation::Request(Request::Claim { epoch: OTHER_EPOCH }));
+    join(&mut cluster.nodes[2].state, Request::Claim { epoch: OTHER_EPOCH }, Mutants::NONE).unwrap();
     cluster.settings.plan.courtesy = Duration::from_millis(10);
     cluster
 }
@@ -58,7 +59,7 @@ fn a_run_whose_claim_is_taken_over_writes_and_admits_nothing() {
     let mut cluster = Cluster::holding(&[500, 500]);
     let outcome = cluster.run_with(|cluster, _, command| {
         if matches!(command, Command::Write { entries, .. } if !entries.is_empty()) {
-            cluster.perform(2, Operation::Request(Request::Claim { epoch: OTHER_EPOCH }));
+            join(&mut cluster.nodes[2].state, Request::Claim { epoch: OTHER_EPOCH }, Mutants::NONE).unwrap();
         }
     });
     assert_eq!(outcome, JoinOutcome::Stopped { at: set(&[2]) });

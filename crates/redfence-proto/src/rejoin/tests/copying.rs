@@ -108,7 +108,7 @@ fn two_possible_owners_become_a_conflict_that_later_runs_pass_on() {
     assert_admitted(cluster.run(), &[2]);
     assert_eq!(cluster.lock(2), Some((Owner::CONFLICT, 700)));
     for owner in [A, B] {
-        assert_eq!(cluster.perform(2, Operation::Renew { owner, ttl: ttl(9) }), Reply::Taken { number: 0 });
+        assert_eq!(cluster.perform(2, Operation::Renew { owner, ttl: ttl(9) }), Reply::Taken { counter: 0 });
     }
     cluster.wipe(1);
     assert_admitted(cluster.run(), &[1]);
@@ -143,8 +143,8 @@ fn a_tombstone_at_any_node_drops_the_key_and_reaches_the_target() {
         assert_admitted(cluster.run(), &[2]);
         assert_eq!(cluster.lock(2), None);
         assert_eq!(cluster.nodes[2].tombstones[&A], (Ending::Broken, 900));
-        assert_eq!(cluster.grant(2, A, 9), Reply::NotMine);
-        assert!(matches!(cluster.grant(2, B, 9), Reply::Mine(_)));
+        assert_eq!(cluster.grant(2, A, 9), Reply::Tombstone);
+        assert!(matches!(cluster.grant(2, B, 9), Reply::Vote(_)));
     }
 }
 

@@ -13,7 +13,8 @@ use super::{Command, DEFAULT_CAP, History, Response, Server, Settings, Survey};
 use crate as proto;
 use crate::join::{JoinOutcome, Start, Step};
 use crate::mutant::Mutants;
-use crate::{NodeId, NodeSet, Operation, Owner, Reply, Request, Timestamp, Ttl};
+use crate::redlock::{Operation, Reply};
+use crate::{NodeId, NodeSet, Owner, Request, Timestamp, Ttl};
 use pump::Pump;
 
 const A: Owner = Owner::from_bits(0xA);
@@ -96,11 +97,11 @@ impl Cluster {
     }
 
     fn perform(&mut self, node: usize, operation: Operation) -> Reply {
-        self.nodes[node].perform(operation, Mutants::NONE).unwrap()
+        self.nodes[node].apply(operation, Mutants::NONE).unwrap()
     }
 
     fn grant(&mut self, node: usize, owner: Owner, ttl_ms: u64) -> Reply {
-        self.perform(node, Operation::Request(Request::Acquire { owner, ttl: ttl(ttl_ms), hint: 0 }))
+        self.perform(node, Operation::Acquire { owner, ttl: ttl(ttl_ms), hint: 0 })
     }
 
     fn respond(&mut self, node: usize, command: &Command) -> Response {

@@ -45,9 +45,9 @@ fn a_client_remembers_the_ttl_that_all_nodes_lost() {
 fn a_quarantine_refuses_new_locks_but_serves_holders() {
     let mut cluster = bootstrapped(2_000);
     cluster.nodes[2].state.expire();
-    assert_eq!(cluster.grant(2, B, 9), Reply::Empty);
-    assert!(matches!(cluster.perform(0, Operation::Renew { owner: A, ttl: ttl(9) }), Reply::Mine(_)));
-    assert!(matches!(cluster.perform(2, Operation::Restore { owner: A, ttl: ttl(9) }), Reply::Mine(_)));
+    assert_eq!(cluster.grant(2, B, 9), Reply::NoVote);
+    assert!(matches!(cluster.perform(0, Operation::Renew { owner: A, ttl: ttl(9) }), Reply::Held { .. }));
+    assert!(matches!(cluster.perform(2, Operation::Restore { owner: A, ttl: ttl(9) }), Reply::Vote(_)));
 }
 
 #[test]
@@ -75,5 +75,5 @@ fn the_next_rejoin_waits_out_the_quarantine_and_changes_nothing() {
     assert_eq!(cluster.survey().availability(), Availability::Recovering(Duration::from_millis(1_200)));
     assert_eq!((cluster.run(), cluster.now), (JoinOutcome::NotNeeded, Timestamp::from_millis(1_200)));
     assert!((0..3).all(|node| cluster.only_probed(node)));
-    assert!(matches!(cluster.grant(2, B, 9), Reply::Mine(_)));
+    assert!(matches!(cluster.grant(2, B, 9), Reply::Vote(_)));
 }

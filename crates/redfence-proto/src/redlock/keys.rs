@@ -2,11 +2,11 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::config::{Config, Mode};
-use super::message::{Output, Round};
-use crate::message::{Owner, Reply, Request, Stand};
+use super::{Input, Operation, Output, Reply};
+use crate::message::{Owner, Stand};
 use crate::mutant::mutated;
 use crate::operation::{Ending, Tombstone};
+use crate::session::{Config, Mode, Round};
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet};
 use crate::time::Timestamp;
@@ -63,43 +63,47 @@ impl KeyTracker {
         }
     }
 
-    /// Records what a reply shows about the keys, in any phase.
-    pub(super) fn note(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
+    /// Records what an input shows about the keys, in any phase.
+    pub(super) fn note(&mut self, config: &Config, input: Input) {
+        match input {
+            Input::Reply { node, round, reply } => self.note_reply(config, node, round, reply),
+            Input::Resent(_) if mutated!(config.mutants, ResendIgnored) => {}
+            Input::Resent(node) => _ = self.resent.insert(node),
+            Input::Voided(node) => _ = self.discarded.insert(node),
+            Input::NewEpoch(_) => self.is_epoch_new = true,
+            Input::Wake | Input::Extend { .. } | Input::RaiseTtl | Input::Release => {}
+        }
+    }
+
+    fn note_reply(&mut self, config: &Config, node: NodeId, round: Round, reply: Reply) {
         let is_grant = round.sets_key();
-        if let (Round::Grant, Reply::Mine(vote)) = (round, reply)
+        if let (Round::Grant, Reply::Vote(vote)) = (round, reply)
             && config.compares_epochs()
         {
             let is_fixed = |epoch: &u64| self.tombstone.is_some() || *epoch < vote.epoch;
             self.epoch = self.epoch.filter(is_fixed).or(Some(vote.epoch));
         }
-        if let Reply::Mine(Stand { number, .. }) | Reply::Taken { number } = reply
+        if let Reply::Vote(Stand { number: counter, .. }) | Reply::Taken { counter } = reply
             && (is_grant || round == Round::Confirm)
         {
-            self.max_counter = self.max_counter.max(number);
+            self.max_counter = self.max_counter.max(counter);
         }
-        let granted = match (round, reply) {
-            (Round::Release, Reply::Mine(Stand { number: remaining_ttl, .. })) => remaining_ttl > 0,
-            (Round::Extend(_), Reply::Released) | (Round::Grant | Round::Restore(_), Reply::NotMine) => {
-                // The node has a tombstone, so the lease is unprotected from now on.
-                if config.mode == Mode::Fenced {
-                    self.require_tombstones(Ending::Broken);
-                }
-                false
-            }
-            (_, reply) => matches!(reply, Reply::Mine(_) | Reply::Extended | Reply::Released),
-        };
-        if granted {
+        // The lease is unprotected from now on.
+        if reply == Reply::Tombstone && config.mode == Mode::Fenced {
+            self.require_tombstones(Ending::Broken);
+        }
+        if reply.shows_key() {
             self.had_key.insert(node);
         }
         if round == Round::Grant
             && config.mode == Mode::Fenced
-            && matches!(reply, Reply::Empty | Reply::Refused)
+            && matches!(reply, Reply::NoVote | Reply::Refused)
         {
             self.unavailable.insert(node);
         }
         // Only a definite reply to the grant, or proof that the key was set, ends the doubt. After a negative
         // reply to a later request, the grant may still arrive on an older connection.
-        if granted || (is_grant && reply != Reply::Unknown) {
+        if reply.shows_key() || (is_grant && reply != Reply::Unknown) {
             self.unanswered.remove(node);
         }
     }
@@ -172,8 +176,17 @@ impl KeyTracker {
             self.unanswered = self.unanswered.union(nodes);
             self.discarded = self.discarded.without(nodes);
         }
-        let request = Request::Acquire { owner: self.owner, ttl, hint: 0 };
-        out.push(Output::Send { to: nodes, round: Round::Restore(round), request });
+        let operation = Operation::Restore { owner: self.owner, ttl };
+        out.push(Output::Send { to: nodes, round: Round::Restore(round), operation });
+    }
+
+    /// The release for these nodes, with the current tombstone.
+    pub(super) fn release(&self, to: NodeSet) -> Output {
+        let operation = match self.tombstone {
+            Some(tombstone) => Operation::End { owner: self.owner, tombstone },
+            None => Operation::Release { owner: self.owner },
+        };
+        Output::Send { to, round: Round::Release, operation }
     }
 }
 

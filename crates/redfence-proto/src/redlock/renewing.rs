@@ -4,11 +4,10 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::config::Config;
 use super::extension::{Extension, Purpose};
 use super::keys::KeyTracker;
-use super::message::{Event, ExtendFailure, Output, Round};
-use crate::message::Reply;
+use super::{Output, Reply};
+use crate::session::{Config, Event, ExtendFailure, Round};
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;
 use crate::time::Timestamp;

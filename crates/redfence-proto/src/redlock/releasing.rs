@@ -17,13 +17,12 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::config::{Config, Mode};
 use super::keys::KeyTracker;
-use super::message::{Event, Output, ReleaseOutcome, Round};
 use super::votes::Votes;
-use crate::message::{Reply, Request, Stand};
+use super::{Output, Reply};
 use crate::mutant::mutated;
 use crate::operation::Ending;
+use crate::session::{Config, Event, Mode, ReleaseOutcome, Round};
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
 use crate::time::Timestamp;
@@ -99,31 +98,22 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         Self { by_owner: true, ..Self::new(keys, config, now, config.quorum.all(), report) }
     }
 
-    /// Counts a reply to the release, or a late reply to a grant.
-    pub(super) fn count(
-        &mut self,
-        keys: &KeyTracker,
-        node: NodeId,
-        round: Round,
-        reply: Reply,
-        out: &mut Vec<Output>,
-    ) {
+    /// Counts a reply to the release, or a late reply to a grant. Returns the node if it needs another release
+    /// at once, which [`settle`](Self::settle) sends.
+    pub(super) fn count(&mut self, keys: &KeyTracker, node: NodeId, round: Round, reply: Reply) -> NodeSet {
         if round != Round::Release {
-            if matches!(reply, Reply::Mine(_)) && !matches!(round, Round::Extend(_)) {
-                self.release_late_grant(keys, node, out);
-            }
-            return;
+            return if matches!(reply, Reply::Vote(_)) { self.note_late_grant(node) } else { NodeSet::EMPTY };
         }
         self.pending.remove(node);
         self.failed.remove(node);
         let mut late_grant = self.late_grant.remove(node);
         let reply = match reply {
-            Reply::Mine(Stand { number: remaining_ttl, epoch }) => {
+            Reply::Ended { remaining_ttl, epoch } => {
                 // A late grant no longer matters, because the tombstone refuses it.
                 late_grant = false;
                 self.needs_resend.remove(node);
-                self.tombstones.note(node, Stand { number: 0, epoch });
-                if remaining_ttl > 0 { Reply::Released } else { Reply::NotMine }
+                self.tombstones.note(node, epoch);
+                if remaining_ttl.is_some() { Reply::Released } else { Reply::NotMine }
             }
             reply => reply,
         };
@@ -132,7 +122,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 self.released.insert(node);
                 self.absent.remove(node);
             }
-            Reply::NotMine if late_grant => self.release_late_grant(keys, node, out),
+            Reply::NotMine if late_grant => return self.note_late_grant(node),
             Reply::NotMine if self.released.contains(node) => {
                 if self.rounds >= ROUNDS_IN_DOUBT {
                     self.presumed_absent.insert(node);
@@ -156,27 +146,29 @@ impl<const MAX: usize> ReleasePhase<MAX> {
                 self.failed.insert(node);
             }
         }
+        NodeSet::EMPTY
     }
 
-    /// Repeats the release at a node whose grant may have been executed after it.
-    fn release_late_grant(&mut self, keys: &KeyTracker, node: NodeId, out: &mut Vec<Output>) {
+    /// Notes that a node may have executed the grant after the release. Returns the node, unless a release is
+    /// still in flight to it.
+    fn note_late_grant(&mut self, node: NodeId) -> NodeSet {
         self.absent.remove(node);
         self.presumed_absent.remove(node);
         if !self.pending.insert(node) {
             self.late_grant.insert(node);
-            return;
+            return NodeSet::EMPTY;
         }
-        let request = Request::Release { owner: keys.owner };
-        out.push(Output::Send { to: NodeSet::only(node), round: Round::Release, request });
+        NodeSet::only(node)
     }
 
     /// Reports the outcome once it is known, and repeats the release when due. Returns whether it has
-    /// finished.
+    /// finished. `late_grants` is the result of [`count`](Self::count).
     pub(super) fn settle(
         &mut self,
         keys: &mut KeyTracker,
         config: &Config,
         now: Timestamp,
+        late_grants: NodeSet,
         out: &mut Vec<Output>,
     ) -> bool {
         // The first releases were sent before any vote had shown the epoch, so send them again with it.
@@ -190,7 +182,17 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         }
         let unsettled = self.unsettled(keys, config);
         keys.is_final = self.by_owner && self.is_final(config);
-        self.leave_tombstones(keys, config, now, unsettled, out);
+        self.escalate_to_tombstones(keys, config, now, unsettled);
+        // The tombstone is now decided, so every release below carries it.
+        if !late_grants.is_empty() {
+            out.push(keys.release(late_grants));
+        }
+        let resent = self.needs_resend.without(self.pending);
+        if !resent.is_empty() {
+            self.needs_resend = self.needs_resend.without(resent);
+            self.pending = self.pending.union(resent);
+            out.push(keys.release(resent));
+        }
         let retries_exhausted = self.pending.is_empty() && !self.may_repeat(config);
         if self.report {
             // Wait for all pending replies, because nodes without the key also affect the outcome.
@@ -222,8 +224,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             self.pending = self.pending.union(again);
             self.retry_at = now + config.release_backoff.delay(u32::from(self.rounds), 1.0);
             self.rounds += 1;
-            let request = Request::Release { owner: keys.owner };
-            out.push(Output::Send { to: again, round: Round::Release, request });
+            out.push(keys.release(again));
         }
         false
     }
@@ -235,15 +236,13 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             .fold(config.quorum.all(), NodeSet::without)
     }
 
-    /// Requests tombstones at the nodes that lack one, if a key may survive the release. Also sends the
-    /// releases in `needs_resend`.
-    fn leave_tombstones(
+    /// Requests tombstones at the nodes that lack one, if a key may survive the release.
+    fn escalate_to_tombstones(
         &mut self,
         keys: &mut KeyTracker,
         config: &Config,
         now: Timestamp,
         unsettled: NodeSet,
-        out: &mut Vec<Output>,
     ) {
         let failed = if now >= self.report_by { self.failed.union(self.pending) } else { self.failed };
         let rejoining = if keys.is_epoch_new { config.quorum.all() } else { NodeSet::EMPTY };
@@ -254,20 +253,13 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             && (self.may_be_copied(keys, config) || !unreached.union(doubtful).is_empty())
         {
             keys.require_tombstones(Ending::Released);
-            self.needs_resend =
-                config.quorum.all().without(failed).without(self.tombstones.nodes_where(|_| true));
-        }
-        let to = self.needs_resend.without(self.pending);
-        if !to.is_empty() {
-            (self.needs_resend, self.pending) = (self.needs_resend.without(to), self.pending.union(to));
-            let request = Request::Release { owner: keys.owner };
-            out.push(Output::Send { to, round: Round::Release, request });
+            self.needs_resend = config.quorum.all().without(failed).without(self.tombstones.nodes());
         }
     }
 
     /// Whether a node that had the key may have left the epoch of the grant.
     fn may_be_copied(&self, keys: &KeyTracker, config: &Config) -> bool {
-        let moved = self.tombstones.nodes_where(|vote| keys.epoch.is_some_and(|epoch| epoch != vote.epoch));
+        let moved = self.tombstones.nodes_where(|epoch| keys.epoch.is_some() && epoch != keys.epoch);
         !moved.intersection(keys.had_key).is_empty() || (keys.lacks_epoch(config) && !self.by_owner)
     }
 
@@ -278,7 +270,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     /// The largest set of voters that have a tombstone and share an epoch.
     fn tombstones_in_one_epoch(&self, config: &Config) -> NodeSet {
         let ignored = mutated!(config.mutants, BreakIgnoresEpoch);
-        self.tombstones.largest(|one, other| other != 0 && (one == other || ignored))
+        self.tombstones.largest(|one, other| other.is_some() && (one == other || ignored))
     }
 
     /// Whether tombstones keep every later round of this owner from winning. Only a fenced release by owner
@@ -291,7 +283,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
 
     /// Whether enough nodes have a tombstone, but not in one epoch.
     fn awaits_rejoin(&self, config: &Config) -> bool {
-        !self.is_final(config) && config.quorum.is_reached_by(self.tombstones.nodes_where(|_| true).len())
+        !self.is_final(config) && config.quorum.is_reached_by(self.tombstones.nodes().len())
     }
 
     fn may_repeat(&self, config: &Config) -> bool {
@@ -301,7 +293,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     fn verdict(&self, config: &Config) -> Verdict {
         // Ignore a missing key at a node without a vote, which may have lost the key of a valid
         // lease (`R27`).
-        let non_voters = self.tombstones.nodes_where(|vote| vote.epoch == 0 && config.compares_epochs());
+        let non_voters = self.tombstones.nodes_where(|epoch| epoch.is_none() && config.compares_epochs());
         match config.quorum.verdict(self.released.len(), self.absent.without(non_voters).len()) {
             Verdict::Won if !self.is_final(config) => Verdict::Pending,
             verdict => verdict,
@@ -367,6 +359,6 @@ impl<const MAX: usize> ByNode for ReleasePhase<MAX> {
         } = *self;
         let sets = [pending, released, absent, reply_lost, late_grant, presumed_absent, failed, needs_resend];
         state.write_u8(sets.iter().fold(0, |bits, set| bits << 1 | u8::from(set.contains(node))));
-        self.tombstones.of(node).hash(state);
+        self.tombstones.hash_node(node, state);
     }
 }

@@ -7,12 +7,11 @@
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
-use super::config::Config;
 use super::keys::KeyTracker;
-use super::message::{Output, Round};
 use super::votes::Votes;
-use crate::message::{Reply, Request, Stand};
+use super::{Operation, Output, Reply};
 use crate::mutant::mutated;
+use crate::session::{Config, Mode, Round};
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet};
 use crate::time::Timestamp;
@@ -35,8 +34,9 @@ pub(super) struct Extension<const MAX: usize> {
     pub(super) start: Timestamp,
     ttl: Ttl,
     pub(super) purpose: Purpose,
-    /// For a check, each vote holds the key's remaining TTL instead of a counter.
     votes: Votes<MAX>,
+    /// For a check: the key's remaining milliseconds at each node in `votes`.
+    remaining_ttls: [u64; MAX],
     /// Voters that do not have the key.
     denied: NodeSet,
     /// The nodes in `denied` where no owner has the key, and where its restoration has not been
@@ -61,11 +61,26 @@ impl<const MAX: usize> Extension<MAX> {
         if !mutated!(config.mutants, LongerLifeForgotten) {
             keys.max_ttl = keys.max_ttl.max(ttl);
         }
-        let request = Request::Extend { owner: keys.owner, ttl };
-        out.push(Output::Send { to: config.quorum.all(), round: Round::Extend(round), request });
-        let none = NodeSet::EMPTY;
-        let votes = Votes::NONE;
-        Self { round, start: now, ttl, purpose, votes, denied: none, absent: none, failed: none, won: false }
+        let owner = keys.owner;
+        let operation = match (purpose, config.mode) {
+            (Purpose::Hold | Purpose::Renew, Mode::Fenced) => Operation::Renew { owner, ttl },
+            (Purpose::Hold | Purpose::Renew, Mode::Classic) => Operation::Extend { owner, ttl },
+            (Purpose::Check, Mode::Fenced) => Operation::Check { owner },
+            (Purpose::Check, Mode::Classic) => Operation::CheckClassic { owner },
+        };
+        out.push(Output::Send { to: config.quorum.all(), round: Round::Extend(round), operation });
+        Self {
+            round,
+            start: now,
+            ttl,
+            purpose,
+            votes: Votes::NONE,
+            remaining_ttls: [0; MAX],
+            denied: NodeSet::EMPTY,
+            absent: NodeSet::EMPTY,
+            failed: NodeSet::EMPTY,
+            won: false,
+        }
     }
 
     /// Counts one reply. Returns the end of validity if this reply wins the round.
@@ -79,14 +94,18 @@ impl<const MAX: usize> Extension<MAX> {
         let is_check = self.purpose == Purpose::Check;
         match reply {
             // A key within the drift margin of its expiry belongs to a lease that has ended (`R7`).
-            Reply::Mine(vote) if is_check && validity(config, vote.number).is_zero() => {
+            Reply::Held { remaining_ttl, .. } if is_check && validity(config, remaining_ttl).is_zero() => {
                 self.denied.insert(node);
             }
-            Reply::Mine(vote) if is_check => self.votes.note(node, vote),
-            Reply::Mine(vote) => self.votes.note(node, Stand { number: 0, ..vote }),
-            Reply::Extended => self.votes.note(node, Stand::CLASSIC),
+            Reply::Held { remaining_ttl, epoch } => {
+                self.votes.note(node, epoch);
+                if is_check {
+                    self.remaining_ttls[node.index()] = remaining_ttl;
+                }
+            }
+            Reply::Extended => self.votes.note(node, None),
             Reply::NotMine if mutated!(config.mutants, RestoreUnanswered) => {
-                self.votes.note(node, Stand::CLASSIC);
+                self.votes.note(node, None);
                 self.absent.insert(node);
             }
             Reply::NotMine => {
@@ -94,10 +113,14 @@ impl<const MAX: usize> Extension<MAX> {
                     self.absent.insert(node);
                 }
             }
-            Reply::Taken { .. } | Reply::Released => {
+            Reply::Taken { .. } | Reply::Tombstone => {
                 self.denied.insert(node);
             }
-            Reply::Empty | Reply::Record(_) | Reply::Refused | Reply::Unknown => {
+            Reply::NoVote | Reply::Refused | Reply::Unknown => {
+                self.failed.insert(node);
+            }
+            // These answer other operations.
+            Reply::Vote(_) | Reply::Released | Reply::Ended { .. } => {
                 self.failed.insert(node);
             }
         }
@@ -108,7 +131,7 @@ impl<const MAX: usize> Extension<MAX> {
         }
         self.won = true;
         let start = if mutated!(config.mutants, ExtendFromAnswer) { now } else { self.start };
-        let shortest = agreed.iter().filter_map(|node| self.votes.of(node)).map(|vote| vote.number).min();
+        let shortest = agreed.iter().map(|node| self.remaining_ttls[node.index()]).min();
         Some(match is_check {
             true => start + validity(config, shortest.unwrap_or(0)),
             false => config.valid_until(start, self.ttl),
@@ -122,17 +145,12 @@ impl<const MAX: usize> Extension<MAX> {
         };
         let lax =
             mutated!(config.mutants, ExtensionWithoutVote) || mutated!(config.mutants, RestoreUnanswered);
-        self.votes.largest(|one, other| one == other || ignored || (lax && other == 0))
+        self.votes.largest(|one, other| one == other || ignored || (lax && other.is_none()))
     }
 
     /// Nodes that have not replied.
     pub(super) fn outstanding(&self, config: &Config) -> NodeSet {
-        config
-            .quorum
-            .all()
-            .without(self.votes.nodes_where(|_| true))
-            .without(self.denied)
-            .without(self.failed)
+        config.quorum.all().without(self.votes.nodes()).without(self.denied).without(self.failed)
     }
 
     /// Whether no further reply can win the round.
@@ -165,7 +183,8 @@ impl<const MAX: usize> ByNode for Extension<MAX> {
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
-        self.votes.of(node).hash(state);
+        self.votes.hash_node(node, state);
+        self.remaining_ttls[node.index()].hash(state);
         let sets = [self.denied, self.absent, self.failed];
         state.write_u8(sets.iter().fold(1, |bits, set| bits << 1 | u8::from(set.contains(node))));
     }

@@ -9,11 +9,11 @@
 
 use core::hash::{Hash, Hasher};
 
-use super::config::Config;
 use super::keys::KeyTracker;
-use super::message::{AcquireFailure, Round};
-use crate::message::{Reply, Stand};
+use super::operation::Reply;
+use crate::message::Stand;
 use crate::mutant::mutated;
+use crate::session::{AcquireFailure, Config, Round};
 use crate::symmetry::ByNode;
 use crate::tally::{NodeId, NodeSet, Verdict};
 use crate::time::Timestamp;
@@ -64,14 +64,14 @@ impl<const MAX: usize> AcquirePhase<MAX> {
             |epoch| self.latest_votes[node.index()].is_some_and(|latest_votes| latest_votes.epoch == epoch);
         let unchecked = confirms_any_epoch(config);
         let vote = match reply {
-            Reply::Mine(vote) if round == Round::Confirm && !granted_in(vote.epoch) && !unchecked => None,
-            Reply::Mine(vote) => Some(vote),
+            Reply::Vote(vote) if round == Round::Confirm && !granted_in(vote.epoch) && !unchecked => None,
+            Reply::Vote(vote) => Some(vote),
             Reply::Unknown if mutated!(config.mutants, UnknownIsGrant) => Some(Stand::CLASSIC),
             _ => None,
         };
         // A refusal after a grant withdraws the vote, because the key may be gone.
         self.latest_votes[node.index()] = vote;
-        let taken = matches!(reply, Reply::Taken { .. } | Reply::NotMine);
+        let taken = matches!(reply, Reply::Taken { .. } | Reply::NotMine | Reply::Tombstone);
         set_membership(&mut self.refused, node, vote.is_none());
         set_membership(&mut self.taken, node, taken);
     }

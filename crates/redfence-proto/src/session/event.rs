@@ -1,12 +1,11 @@
-//! The inputs and outputs of a session.
+//! The rounds of a session, and what it reports.
 
-use crate::message::{FencingToken, Reply, Request};
-use crate::tally::{NodeId, NodeSet};
+use crate::message::FencingToken;
 use crate::time::Timestamp;
-use crate::validity::Ttl;
 
 /// Identifies the request to which a reply belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Round {
     /// Set the key.
     Grant,
@@ -21,82 +20,15 @@ pub enum Round {
 }
 
 impl Round {
-    /// [`Input`] cannot gain variants, so the host's notices are encoded as replies to this unused round.
-    pub(super) const NOTICE: Self = Self::Restore(u32::MAX);
-
     /// Whether its request can create a key.
     pub const fn sets_key(self) -> bool {
         matches!(self, Self::Grant | Self::Restore(_))
     }
 }
 
-/// An input from the host to a session.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Input {
-    /// A node has replied, or the host has stopped waiting for it.
-    Reply {
-        /// The node that was asked.
-        node: NodeId,
-        /// The round of the request that this answers.
-        round: Round,
-        /// The reply; [`Reply::Unknown`] if there will be none.
-        reply: Reply,
-    },
-    /// The time given by `poll_timeout` has come (or any other: waking early is harmless).
-    Wake,
-    /// The holder requests an extension.
-    Extend {
-        /// The new TTL, counted from now.
-        ttl: Ttl,
-    },
-    /// The holder releases the lock, or the caller has cancelled.
-    Release,
-}
-
-impl Input {
-    /// A request that [sets the key](Round::sets_key) was sent to this node twice, so one copy may be
-    /// executed at any later time. Pass this before the reply to the other copy.
-    pub const fn resent(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Unknown }
-    }
-
-    /// Reports that the node has executed a request that sets the key, perhaps in part, but that its vote
-    /// must not count. Pass this before the [`Reply::Unknown`] that replaces the node's reply.
-    pub const fn voided(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Refused }
-    }
-
-    /// This node granted the key in an epoch that [is new](crate::rejoin::KnownEpoch::is_new). Pass it before
-    /// a reply to the release, if the session [asks for it](super::Session::asks_for_new_epoch).
-    pub const fn new_epoch(node: NodeId) -> Self {
-        Self::Reply { node, round: Round::NOTICE, reply: Reply::Empty }
-    }
-
-    /// Makes automatic extensions use the longest TTL that this lease has requested so far. To raise a
-    /// lease's TTL permanently, pass this after an [`Extend`](Self::Extend) with the new TTL.
-    pub const fn raise_ttl() -> Self {
-        Self::Reply { node: NodeId::new(0), round: Round::NOTICE, reply: Reply::Extended }
-    }
-}
-
-/// An action that a session requires of its host.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Output {
-    /// Send a request to each of these nodes.
-    Send {
-        /// The nodes.
-        to: NodeSet,
-        /// The round, which the host passes back with each reply.
-        round: Round,
-        /// The request.
-        request: Request,
-    },
-    /// Report this event to the caller.
-    Event(Event),
-}
-
 /// What happened to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held.
     Acquired {
@@ -129,6 +61,7 @@ pub enum Event {
 
 /// Why an attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum AcquireFailure {
     /// Other owners have the key on so many nodes that a quorum was impossible. Waiting helps.
     Contended,
@@ -142,6 +75,7 @@ pub enum AcquireFailure {
 
 /// Why an extension did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum ExtendFailure {
     /// Too many nodes failed or were silent.
     NoQuorum,

@@ -22,8 +22,9 @@
 //! A server refuses the whole call if the ACL denies one of its keys, so the members of a batch that fails
 //! with an error must be sent singly too.
 
+use super::{Operation, Reply};
 use crate::lua::Script;
-use crate::{Operation, Reply, Request, Stand, Ttl};
+use crate::{Stand, Ttl};
 
 /// The largest number of members that a client sends in one call.
 pub const MAX_MEMBERS: usize = 32;
@@ -33,6 +34,7 @@ pub const DECLINED: i64 = -3;
 
 /// One operation of a batch. `W` is the type of a script argument.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Member<'a, W> {
     /// The lock key.
     pub lock: &'a W,
@@ -68,11 +70,9 @@ pub fn members<'a, W: AsRef<[u8]>>(
     let member = |(at, lock)| {
         let owner = text(at)?.parse().ok()?;
         let operation = match script {
-            Script::AcquireMany => {
-                Operation::Request(Request::Acquire { owner, ttl: ttl()?, hint: number(2 * count)? })
-            }
+            Script::AcquireMany => Operation::Acquire { owner, ttl: ttl()?, hint: number(2 * count)? },
             Script::RenewMany => Operation::Renew { owner, ttl: ttl().filter(|ttl| *ttl != Ttl::MIN)? },
-            _ => Operation::Request(Request::Release { owner }),
+            _ => Operation::Release { owner },
         };
         let detail = match script {
             Script::AcquireMany => argv.get(count + at),
@@ -98,11 +98,11 @@ pub fn required_epoch<'a, W: AsRef<[u8]>>(script: Script, keys: &[W], argv: &'a 
 /// The reply of a member that the batch's reply does not list. `None` if the operation cannot be a member.
 pub const fn usual(operation: Operation, epoch: u64) -> Option<Reply> {
     match operation {
-        Operation::Request(Request::Acquire { hint, .. }) => Some(Reply::Mine(Stand { number: hint, epoch })),
+        Operation::Acquire { hint, .. } => Some(Reply::Vote(Stand { number: hint, epoch })),
         Operation::Renew { ttl, .. } if ttl.as_millis() > Ttl::MIN.as_millis() => {
-            Some(Reply::Mine(Stand { number: ttl.as_millis(), epoch }))
+            Some(Reply::Held { remaining_ttl: ttl.as_millis(), epoch: Some(epoch) })
         }
-        Operation::Request(Request::Release { .. }) => Some(Reply::Released),
+        Operation::Release { .. } => Some(Reply::Released),
         _ => None,
     }
 }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use crate::Owner;
     use crate::mutant::Mutants;
-    use crate::node::{NodeState, perform};
+    use crate::node::{NodeState, apply};
     use crate::rejoin::node::Node;
 
     const A: &str = "0000000000000000000000000000000a";
@@ -129,8 +129,8 @@ mod tests {
             let second = members(script, keys, argv).unwrap().remove(1);
             let Member { lock, operation, .. } = second;
             assert_eq!((*lock, second.detail.copied()), ("y", detail));
-            assert_eq!(operation.owner(), Some(Owner::from_bits(0xb)));
-            assert_eq!(perform(&mut node, operation, Mutants::NONE).ok(), usual(operation, 3));
+            assert_eq!(operation.owner(), Owner::from_bits(0xb));
+            assert_eq!(apply(&mut node, operation, Mutants::NONE).ok(), usual(operation, 3));
             assert!(members(script, keys, &argv[1..]).is_none() && members(script, &[], argv).is_none());
         }
         assert_eq!(node.state.number, 6);
@@ -144,5 +144,6 @@ mod tests {
         let (owner, ttl) = (Owner::from_bits(1), Ttl::MIN);
         assert_eq!(usual(Operation::Restore { owner, ttl }, 1), None);
         assert_eq!(usual(Operation::Renew { owner, ttl }, 1), None);
+        assert_eq!(usual(Operation::Check { owner }, 1), None);
     }
 }

@@ -8,12 +8,12 @@
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
-use super::config::{AutoExtend, Config, Mode};
 use super::extension::{Extension, Purpose};
 use super::keys::KeyTracker;
-use super::message::{Event, ExtendFailure, LostReason, Output, Round};
-use crate::message::{FencingToken, Reply, Stand};
+use super::{Output, Reply};
+use crate::message::{FencingToken, Stand};
 use crate::mutant::mutated;
+use crate::session::{AutoExtend, Config, Event, ExtendFailure, LostReason, Mode, Round};
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;
 use crate::time::Timestamp;
