@@ -42,6 +42,7 @@ pub(crate) mod lock {
     #[doc(hidden)]
     #[deprecated(note = "use `Admin::join` and `JoinOutcome`")]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    #[allow(clippy::exhaustive_enums, reason = "released")]
     pub enum Readmitted {
         NotNeeded,
         Done { admitted: Nodes, epoch: u64, floor: u64 },
@@ -202,55 +203,6 @@ pub(crate) mod memory {
         #[deprecated(note = "use `open_within`")]
         pub async fn open_patiently(url: &str, patience: Duration) -> Result<Self, StoreError> {
             Self::open_within(url, patience).await
-        }
-    }
-}
-
-pub(crate) mod recorder {
-    use crate::lease::recorder::{Recorder, SessionStep};
-    use crate::proto::session::Config;
-    use crate::proto::{Input, Output, Owner, Timestamp};
-
-    /// One step of an attempt on Redis nodes.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    #[deprecated(since = "0.6.0", note = "use `SessionStep`")]
-    #[allow(clippy::exhaustive_enums, reason = "released")]
-    pub enum Step<'a> {
-        /// The attempt begins.
-        Start {
-            /// The lock name.
-            resource: &'a str,
-            /// The state machine's settings.
-            config: &'a Config,
-            /// The lower bound that the client proposes for the token counter, or 0 if it knows none.
-            hint: u64,
-            /// The time on the client's [`Clock`](crate::lease::clock::Clock).
-            now: Timestamp,
-        },
-        /// The state machine receives an input.
-        Input {
-            /// The time on the client's [`Clock`](crate::lease::clock::Clock).
-            now: Timestamp,
-            /// The input.
-            input: Input,
-        },
-        /// The outputs of the previous step. This step is omitted if there are none.
-        Outputs(&'a [Output]),
-    }
-
-    /// Passes a step to a recorder that was written for release 0.5.0.
-    pub(crate) fn record(recorder: &(impl Recorder + ?Sized), owner: Owner, step: SessionStep<'_>) {
-        match step {
-            SessionStep::Start { lock_name, config, hint, now } => {
-                recorder.record(owner, Step::Start { resource: lock_name, config, hint, now });
-            }
-            SessionStep::Input { now, input } => {
-                recorder.record(owner, Step::Input { now, input: input.into() })
-            }
-            SessionStep::Outputs(outputs) => {
-                let outputs: Vec<Output> = outputs.iter().copied().map(Output::from).collect();
-                recorder.record(owner, Step::Outputs(&outputs));
-            }
         }
     }
 }

@@ -2,11 +2,9 @@
 
 use std::fmt;
 
-#[allow(deprecated)]
-pub use crate::deprecated::recorder::Step;
 use crate::proto::redlock::{Input, Output};
 use crate::proto::session::Config;
-use crate::proto::{Owner, Timestamp, queue};
+use crate::proto::{self, Owner, Timestamp, queue};
 
 /// Receives every step of every attempt. Install one with
 /// [`LockBuilder::recorder`](crate::LockBuilder::recorder).
@@ -21,8 +19,18 @@ pub trait Recorder: Send + Sync + fmt::Debug {
     /// Records one step of an attempt on Redis nodes. `owner` identifies the attempt.
     ///
     /// The default converts the step, and calls [`record`](Self::record).
+    #[allow(deprecated)]
     fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
-        crate::deprecated::recorder::record(self, owner, step);
+        match step {
+            SessionStep::Start { lock_name, config, hint, now } => {
+                self.record(owner, Step::Start { resource: lock_name, config, hint, now });
+            }
+            SessionStep::Input { now, input } => self.record(owner, Step::Input { now, input: input.into() }),
+            SessionStep::Outputs(outputs) => {
+                let outputs: Vec<proto::Output> = outputs.iter().copied().map(Into::into).collect();
+                self.record(owner, Step::Outputs(&outputs));
+            }
+        }
     }
 
     /// Like [`record_session`](Self::record_session), with the types of release 0.5.0. The default does nothing.
@@ -87,4 +95,31 @@ pub enum QueueStep<'a> {
     },
     /// The outputs of the previous step. This step is omitted if there are none.
     Outputs(&'a [queue::Output]),
+}
+
+/// A [`SessionStep`], in the types of release 0.5.0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[deprecated(since = "0.6.0", note = "use `SessionStep`")]
+#[allow(deprecated, clippy::exhaustive_enums, reason = "released")]
+pub enum Step<'a> {
+    /// The attempt begins.
+    Start {
+        /// The lock name.
+        resource: &'a str,
+        /// The state machine's settings.
+        config: &'a Config,
+        /// The lower bound that the client proposes for the token counter, or 0 if it knows none.
+        hint: u64,
+        /// The time on the client's [`Clock`](super::clock::Clock).
+        now: Timestamp,
+    },
+    /// The state machine receives an input.
+    Input {
+        /// The time on the client's [`Clock`](super::clock::Clock).
+        now: Timestamp,
+        /// The input.
+        input: proto::Input,
+    },
+    /// The outputs of the previous step. This step is omitted if there are none.
+    Outputs(&'a [proto::Output]),
 }

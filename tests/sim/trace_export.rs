@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use redfence_proto::invariants;
-use redfence_proto::redlock::{Input, Output, Reply};
+use redfence_proto::redlock::{Input, Operation, Output, Reply};
 use redfence_proto::{Event, Owner};
 use redfence_testing::recording::{add_message, add_step};
 use redfence_testing::resp::Frame;
@@ -109,7 +109,7 @@ struct Exporter<'a> {
     /// Whether the exported part of the log has been reached.
     is_exporting: bool,
     trace: Trace,
-    /// The index in the trace of each request in flight, by its label.
+    /// The index in the trace of each request in flight, by its [`request_key`].
     requests_in_flight: BTreeMap<(Owner, Host, String), usize>,
     /// The index in the trace of each reply in flight.
     replies_in_flight: BTreeMap<(Owner, Host), usize>,
@@ -260,7 +260,7 @@ impl Exporter<'_> {
                 for node in to.iter() {
                     let node = self.world_config.node(host, node);
                     let message = self.send(host, node, operation.to_string(), false);
-                    self.requests_in_flight.insert((owner, node, operation.to_string()), message);
+                    self.requests_in_flight.insert((owner, node, request_key(*operation)), message);
                 }
             }
         }
@@ -278,7 +278,7 @@ impl Exporter<'_> {
         let Some(reply) = &served.reply else {
             self.step(at, format!("{node} reads from {worker}: {request}"), Vec::new());
             let number = self.step_number();
-            if let Some(message) = self.requests_in_flight.remove(&(owner, node, request.to_string())) {
+            if let Some(message) = self.requests_in_flight.remove(&(owner, node, request_key(request))) {
                 self.trace.messages[message].arrives = Some(number);
             }
             self.open_step = Some(this_step);
@@ -345,6 +345,14 @@ fn reply_label(frame: &Frame) -> String {
         Frame::Array(items) => items.iter().map(reply_label).collect::<Vec<_>>().join(" "),
         Frame::Null => "nothing".to_owned(),
         other => format!("{other:?}"),
+    }
+}
+
+/// Identifies a request at both ends. A batch carries a release without its tombstone.
+fn request_key(operation: Operation) -> String {
+    match operation {
+        Operation::End { owner, .. } => Operation::Release { owner }.to_string(),
+        _ => operation.to_string(),
     }
 }
 

@@ -6,10 +6,8 @@
 
 use core::fmt;
 
-#[allow(deprecated)]
-pub use crate::deprecated::node::release_safety;
 use crate::redlock::Operation;
-use crate::{FencingToken, Owner, Timestamp};
+use crate::{FencingToken, Owner, Request, Timestamp};
 
 /// A violation of a safety property.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -105,6 +103,19 @@ pub fn operation_safety(
         Some(of) if of != by && after != before => Err(Violation::ForeignKeyEnded { by, of }),
         _ => Ok(()),
     }
+}
+
+/// Like [`operation_safety`], for a request.
+#[deprecated(since = "0.6.0", note = "use `operation_safety`")]
+#[allow(deprecated)]
+pub fn release_safety(
+    request: Request,
+    before: Option<Owner>,
+    after: Option<Owner>,
+) -> Result<(), Violation> {
+    crate::Operation::Request(request)
+        .to_current()
+        .map_or(Ok(()), |operation| operation_safety(operation, before, after))
 }
 
 /// Checks that a key's remaining TTL is at most the requested one, so that an abandoned key expires.

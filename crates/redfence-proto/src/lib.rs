@@ -158,6 +158,7 @@ pub mod split;
 pub mod symmetry;
 pub mod tally;
 pub mod time;
+mod tombstone;
 pub mod validity;
 #[cfg_attr(not(test), deprecated(since = "0.4.0", note = "use `acquisition`"))]
 #[allow(deprecated, clippy::exhaustive_enums, clippy::exhaustive_structs)]

@@ -1,7 +1,6 @@
 //! The released functions that take a released request, operation or reply.
 
 use super::message::{Operation, Reply};
-use crate::invariants::{Violation, operation_safety};
 use crate::mutant::Mutants;
 use crate::node::{
     Entries, Obstacle, Store, acquire, acquire_classic, apply, confirm, extend, join, release,
@@ -41,18 +40,6 @@ pub fn perform<S: Entries>(store: &mut S, operation: Operation, mutants: Mutants
         Ok(current) => Ok(Reply::from_current(apply(store, current, mutants)?, operation.is_renewal())),
         Err(step) => join(store, step, mutants).map(Reply::Record),
     }
-}
-
-/// Checks that a request removes no other owner's key, and that an extension creates no key.
-#[deprecated(since = "0.6.0", note = "use `operation_safety`")]
-pub fn release_safety(
-    request: Request,
-    before: Option<Owner>,
-    after: Option<Owner>,
-) -> Result<(), Violation> {
-    Operation::Request(request)
-        .to_current()
-        .map_or(Ok(()), |operation| operation_safety(operation, before, after))
 }
 
 impl Server {

@@ -1,6 +1,9 @@
 use super::*;
-use crate::redlock::Operation;
+use crate::message::{MAX_HINT_LEAD, MAX_NUMBER, Owner, Record, Request, Stand, Terms};
+use crate::mutant::Mutants;
+use crate::redlock::{Operation, Reply};
 use crate::rejoin::node::Node;
+use crate::validity::Ttl;
 
 const A: Owner = Owner::from_bits(0xA);
 const B: Owner = Owner::from_bits(0xB);
@@ -132,6 +135,18 @@ fn an_extension_lengthens_and_never_creates() {
     assert_eq!(execute(&mut node, extend(50)), Ok(Reply::Extended));
     assert_eq!(execute(&mut node, extend(20)), Ok(Reply::Extended));
     assert_eq!(node.lock, Some((A, 50)), "an extension that comes late must not shorten a key's life");
+}
+
+#[test]
+fn a_classic_check_reads_only_the_owners_key() {
+    let mut node = NodeState::default();
+    execute(&mut node, Operation::AcquireClassic { owner: A, ttl: ttl(10) }).unwrap();
+    node.advance(3);
+    let before = node;
+    let held = Reply::Held { remaining_ttl: 7, epoch: None };
+    assert_eq!(execute(&mut node, Operation::CheckClassic { owner: A }), Ok(held));
+    assert_eq!(execute(&mut node, Operation::CheckClassic { owner: B }), Ok(Reply::NotMine));
+    assert_eq!(node, before);
 }
 
 #[test]

@@ -84,6 +84,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Acquire { owner, ttl, hint: 0 }),
         (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Restore { owner, ttl }),
         (owners(), ttls()).prop_map(|(owner, ttl)| Operation::Renew { owner, ttl }),
+        owners().prop_map(|owner| Operation::Check { owner }),
         (owners(), ttls(), prop::option::of(1u64..4)).prop_map(end),
     ]
 }
@@ -107,6 +108,12 @@ proptest! {
             Operation::Acquire { ttl, .. } => (may_win && state.lock.is_none() && quarantine == 0, ttl),
             Operation::Restore { ttl, .. } => (may_win && state.lock.is_none(), ttl),
             Operation::Renew { ttl, .. } => (may_win && own(&before).is_some(), ttl),
+            Operation::Check { .. } => {
+                let held = own(&before).filter(|_| may_win).map(|remaining_ttl| Reply::Held { remaining_ttl, epoch: state.record.epoch });
+                prop_assert_eq!(Some(reply).filter(|reply| matches!(reply, Reply::Held { .. })), held);
+                prop_assert_eq!(after, before);
+                return Ok(());
+            }
             Operation::End { tombstone: Tombstone { ttl, unless, .. }, .. } => {
                 let ending = if ended == Some(by) { Ending::Broken } else { Ending::Released };
                 let tombstone_ttl = own(&before).unwrap_or(0).max(ttl.as_millis()) + TOMBSTONE_MARGIN;

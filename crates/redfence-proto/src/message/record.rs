@@ -1,0 +1,121 @@
+//! The node record, and the steps of a join that change it.
+
+use super::owner::Owner;
+use crate::validity::Ttl;
+
+/// How far [`Record::high`] is set ahead of the largest counter, so that most grants need not write it.
+pub const HIGH_LEAD: u64 = 4_096;
+
+/// The node record: the reply to a handshake and to every step of a join (`R10`).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
+pub struct Record {
+    /// The node's epoch. `None` for a non-voting node, which is new, has restarted or has lost its data.
+    pub epoch: Option<u64>,
+    /// The epoch of the join that has claimed this non-voting node.
+    pub joining: Option<u64>,
+    /// An upper bound on every counter that the node has returned. `None` if it has no counters.
+    pub high: Option<u64>,
+    /// The cluster's settings. `None` if the node has no counters.
+    pub terms: Option<Terms>,
+}
+
+/// The settings that all nodes of a cluster record.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "released")]
+pub struct Terms {
+    /// The cluster's ID: the epoch of its first bootstrap.
+    pub cluster: u64,
+    /// How many nodes every client's list has.
+    pub nodes: u8,
+    /// The longest TTL in use, in milliseconds. A lease that a node has lost can stay valid for this long.
+    pub longest: u64,
+    /// An operator vouches that a restart loses nothing: `appendfsync always`, and no replica that
+    /// may be promoted.
+    pub trusts_restarts: bool,
+}
+
+/// The handshake, or a step of a join. A node executes it atomically, and returns its [`Record`].
+///
+/// A request about a lock is an [`Operation`](crate::redlock::Operation).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[allow(clippy::exhaustive_enums, reason = "released")]
+pub enum Request {
+    /// Set the key if it is absent, and raise the counter.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
+    Acquire {
+        /// The owner value to store in the lock key.
+        owner: Owner,
+        /// The key's TTL.
+        ttl: Ttl,
+        /// A proposed lower bound for the counter. Any value is safe.
+        hint: u64,
+    },
+    /// Classic Redlock: set the key if it is absent.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
+    AcquireClassic {
+        /// The owner value to store in the lock key.
+        owner: Owner,
+        /// The key's TTL.
+        ttl: Ttl,
+    },
+    /// If the owner has the key, raise the counter to at least `number`, and return it.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
+    Confirm {
+        /// The value that the key must have.
+        owner: Owner,
+        /// The lower bound for the counter.
+        number: u64,
+    },
+    /// If the owner has the key, raise its remaining TTL to `ttl`. Never creates a key or shortens a TTL.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
+    Extend {
+        /// The value that the key must have.
+        owner: Owner,
+        /// The new TTL, counted from now.
+        ttl: Ttl,
+    },
+    /// If the owner has the key, delete it.
+    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
+    Release {
+        /// The value that the key must have.
+        owner: Owner,
+    },
+    /// The handshake, which is the first request on every connection and returns the node record. If another
+    /// incarnation of the server wrote that record, its epoch and claim are cleared first.
+    Greet {
+        /// The longest TTL that the client uses.
+        longest: Ttl,
+    },
+    /// Join: claim a non-voting node, replacing any earlier claim.
+    Claim {
+        /// The join's new epoch.
+        epoch: u64,
+    },
+    /// Join: if the node has this claim and no counters, record that it is new and has issued no token.
+    Begin {
+        /// The join's new epoch.
+        epoch: u64,
+    },
+    /// Join: if the node is in the epoch `from`, move it to the new epoch.
+    Raise {
+        /// The node's epoch at the join's probe.
+        from: u64,
+        /// The join's new epoch.
+        epoch: u64,
+    },
+    /// Join: if the non-voting node has this claim, give it a vote in the new epoch.
+    Admit {
+        /// The join's new epoch.
+        epoch: u64,
+        /// Where the node's counters start: above every token issued so far.
+        floor: u64,
+        /// The cluster's settings.
+        terms: Terms,
+    },
+    /// Join: if the node is in the epoch `from`, revoke its vote. It keeps its counters.
+    Forget {
+        /// The node's epoch at the join's probe.
+        from: u64,
+    },
+}
