@@ -399,6 +399,10 @@ async fn the_error_of_emptied_or_dropped_tables_has_a_statement_that_repairs_the
     let repaired = fixture.open().await;
     assert_eq!(write(&*repaired, "k", set(b"x", 1)).await, applied(1));
 
+    admin.batch_execute("ALTER TABLE redfence_value ALTER version TYPE integer").await.expect("done");
+    repaired.read("k", None).await.expect_err("a version that cannot be decoded is no missing key");
+    admin.batch_execute("ALTER TABLE redfence_value ALTER version TYPE bigint").await.expect("done");
+
     admin.batch_execute("ALTER TABLE redfence_operation RENAME TO other").await.expect("done");
     let error = repaired.ready().await.expect_err("a table is missing");
     assert!(error_chain(&error).contains("dropped or emptied"), "{error:?}");

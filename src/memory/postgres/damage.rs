@@ -45,7 +45,7 @@ pub(super) fn error(store: &str, schema: &str, cause: &str) -> StoreError {
     let tables = TABLES.map(|table| format!("{schema}.{table}")).join(", ");
     let problem = format!(
         "its tables were dropped or emptied, perhaps by a migration tool or a test fixture ({cause}). Restore them \
-         from a backup, or discard the store with `DROP TABLE IF EXISTS {tables}; DROP FUNCTION IF EXISTS \
+         from a backup in one transaction, or discard the store with `DROP TABLE IF EXISTS {tables}; DROP FUNCTION IF EXISTS \
          {schema}.redfence_moving()` and restart its clients. With schema=NAME in the URL, such tools leave it alone"
     );
     ErrorClass::Permanent.into_store_error(store, problem)

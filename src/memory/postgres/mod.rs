@@ -218,7 +218,7 @@ impl PostgresStore {
         let params: Params<'_> =
             &[(&self.transport.key_encoding.encode(key), Type::TEXT), (&embeddings, Type::BOOL)];
         let row = &self.transport.store_row_with(statement, params).await?;
-        if get::<i64>(row, "version").is_none() {
+        if matches!(row.try_get::<_, Option<i64>>("version"), Ok(None)) {
             return Ok(Snapshot { read: Read::Missing { version: 0 }, now: 0 });
         }
         let snapshot =

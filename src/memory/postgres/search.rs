@@ -4,6 +4,7 @@ use serde_json::Value;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::columns::{self, escaped_json, get};
+use super::damage::STORE_ROW;
 use super::encoding::escaped;
 use super::fault::SideEffect;
 use super::sources;
@@ -106,9 +107,9 @@ pub(super) async fn count_unranked(transport: &Transport, query: &Query) -> Resu
     let mut sql = SearchStatement::for_query(transport, &Query::prefix(&query.prefix));
     let ranked = sql.ranked_source(transport, query);
     let unranked = sources::unranked(transport, query.near.as_ref().map_or(0, Vec::len), &ranked);
-    let rows =
-        transport.query(&format!("SELECT count(*) FROM {LIVE_ROWS} {unranked}"), &sql.params()).await?;
-    let count = rows.first().and_then(|row| get(row, "count"));
+    let statement = format!("SELECT (SELECT count(*) FROM {LIVE_ROWS} {unranked}) AS count FROM {STORE_ROW}");
+    let row = transport.store_row_with(&statement, &sql.params()).await?;
+    let count = get(&row, "count");
     count.map(i64::cast_unsigned).ok_or_else(|| transport.unexpected_reply(SideEffect::None))
 }
 

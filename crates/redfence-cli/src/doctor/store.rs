@@ -168,7 +168,7 @@ fn unusable(error: &StoreError) -> Finding {
         StoreError::DataLoss { .. } => ("store-data-loss", "restore the store from a backup or an export"),
         StoreError::Refused { source, .. } if source.to_string().contains("dropped or emptied") => (
             "store-data-loss",
-            "restore the store from a backup or an export, or discard it with that statement",
+            "stop its clients and restore the store from a backup or an export, or discard it with that statement",
         ),
         StoreError::NotMigrated { .. } => {
             ("store-schema", "stop the clients of the earlier release, then run redfence memory upgrade")
