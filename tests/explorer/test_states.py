@@ -24,6 +24,7 @@ def follow(page, link):
 def test_the_marks_lead_to_a_lost_update_which_fencing_prevents(page, origin):
     open_browser(page, origin)
     screenshot(page, "states-start")
+    assert page.inner_text(".frame.at .value") == "Stored value 0"
     distance = int(re.search(r"no-lost-update violated in (\d+) steps", page.inner_text(".reachability"))[1])
     for left in reversed(range(distance)):
         mark = re.compile(f"no-lost-update violated in {left} step" if left else "no-lost-update violated(?! in)")
@@ -55,10 +56,24 @@ def test_a_state_of_the_graph_can_be_clicked(page, origin):
     assert page.inner_text(".position") == "step 2 of 2"
 
 
+def test_on_a_phone_the_choices_stay_on_the_screen(page, origin):
+    page.set_viewport_size({"width": 375, "height": 700})
+    open_browser(page, origin)
+    for _ in range(3):
+        follow(page, page.locator(".choices li > a").first)
+        wait_for(page, "document.querySelector('.choices').getBoundingClientRect().top < innerHeight")
+
+
 def test_a_large_scenario_says_that_its_search_was_cut_short(page, origin):
     page.goto(f"{origin}/path/s10-pause-after-check-repaired")
     wait_for_marks(page)
     assert "search cut short" in page.inner_text(".reachability")
+
+
+def test_a_search_that_was_cut_short_links_to_the_known_violation(page, origin):
+    page.goto(f"{origin}/path/s10-pause-after-check")
+    wait_for_marks(page)
+    assert page.locator(".reachability a[href^='/trace/s10-pause-after-check/no-lost-update']").count() == 1
 
 
 def test_a_search_that_was_cut_short_still_shows_the_violation_of_its_trace(page, origin):

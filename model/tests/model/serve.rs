@@ -203,7 +203,7 @@ fn bad_addresses_get_a_page_that_says_what_is_wrong() {
         .assert_contains(404, &["there is no trace"]);
     server
         .get("/path/s3-empty-restart?steps=0.99")
-        .assert_contains(404, &["step 2 is not possible: action 99"]);
+        .assert_contains(404, &["step 2 is not possible: action 99", "/path/s3-empty-restart?steps=0\""]);
     server.get("/path/s3-empty-restart?steps=0.x").assert_contains(400, &["steps are numbers"]);
     server.get("/path/s3-empty-restart?steps=-1").assert_contains(400, &["steps are numbers"]);
     server

@@ -56,6 +56,20 @@ document.addEventListener("keydown", async (event) => {
   document.querySelectorAll(".choices li > a")[Number(event.key) - 1]?.click();
 });
 
+// A choice loads a new page. Where the choices are below the diagram, they stay at the same place on the screen.
+const CHOICES_TOP = "choices-top";
+document.addEventListener("click", (event) => {
+  if (!event.target.closest(".choices li > a:not([data-go]), .states a") || scrollY === 0) return;
+  sessionStorage.setItem(CHOICES_TOP, document.getElementById("choices").getBoundingClientRect().top);
+});
+
+function returnToChoices() {
+  const top = sessionStorage.getItem(CHOICES_TOP);
+  const choices = document.getElementById("choices");
+  sessionStorage.removeItem(CHOICES_TOP);
+  if (top !== null && choices) scrollBy(0, choices.getBoundingClientRect().top - Number(top));
+}
+
 // Shows the progress of the search under way.
 async function look(progress) {
   const answer = await fetch("/run/progress").catch(() => null);
@@ -74,4 +88,5 @@ if (progress) setTimeout(() => look(progress), 400);
 addEventListener("hashchange", forwardFragment);
 forwardFragment();
 addEventListener("load", playIfAsked);
+addEventListener("load", returnToChoices);
 awaitMarks();

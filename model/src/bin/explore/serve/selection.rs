@@ -94,7 +94,13 @@ impl SelectedTrace {
 
     /// Replays `path` to record its trace.
     pub(super) fn new(scenario: Scenario, path: Vec<usize>, source: PathSource) -> Result<Self, PageError> {
-        let trace = trace::record(&scenario, &path)?;
+        let trace = trace::record(&scenario, &path).map_err(|error| match error {
+            trace::Error::Impossible { step, .. } => {
+                let url = format!("/path/{}?steps={}", scenario.name, format_path(&path[..step - 1]));
+                PageError::from(error).with_suggestions(vec![(format!("the steps before step {step}"), url)])
+            }
+            _ => error.into(),
+        })?;
         Ok(Self { scenario, path, source, trace })
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 use redfence_model::check::{AnyModel, AnyState, Reachability, StateGraph, System, Trace};
+use redfence_model::scenario::Verdict;
 use redfence_model::trace::{Choice, choices, follow};
 
 use super::super::error::PageError;
@@ -85,7 +86,23 @@ impl<'a> Position<'a> {
                 @if let Some(graph) = &self.graph { small { " (" (graph.states()) " states searched)" } }
                 @if self.graph.as_ref().is_some_and(|graph| !graph.is_complete_after(&self.current)) {
                     " " small { a href="/states" { "Browse a smaller scenario completely" } }
+                    (self.known_traces())
                 }
+            }
+        }
+    }
+
+    /// Links to the scenario's counterexamples, which a search that was cut short may not reach.
+    fn known_traces(&self) -> Markup {
+        let scenario = &self.selected.scenario;
+        let violated = scenario.expect.iter().filter(|expect| expect.verdict == Verdict::Violated);
+        let others =
+            violated.map(|expect| expect.property).filter(|it| Some(*it) != self.selected.property());
+        html! {
+            @for property in others {
+                br; small { a href=(format!("/trace/{}/{}?at=0", scenario.name, property.name())) {
+                    "Start on the shortest trace that violates " (property.name())
+                } }
             }
         }
     }
@@ -162,8 +179,8 @@ impl<'a> Position<'a> {
             }
             p class="keys" {
                 "From the left: the previous state, this one, and those after one and two steps. A number counts the "
-                "steps to a violation, \u{2717} is one, \u{2713} means that none is reachable, and ? that the search has "
-                "not found out. States that differ only in the names of clients or nodes share a circle."
+                "steps to a violation. \u{2717} marks a violation, \u{2713} means that none is reachable, and ? that the "
+                "search has not found out. States that differ only in the names of clients or nodes share a circle."
             }
         })
     }

@@ -54,8 +54,17 @@ fn button(name: &str, sign: &str, label: &str) -> Markup {
     html! { button type="button" name=(name) title=(label) aria-label=(label) { (sign) } }
 }
 
+/// Whether the trace records a write of the stored value. The stepper then shows that value.
+pub(super) fn writes_value(trace: &Trace) -> bool {
+    trace.steps.iter().flat_map(|step| &step.changes).any(|change| change.field == STORED_VALUE)
+}
+
+pub(super) fn value_badge(trace: &Trace, at: usize) -> Markup {
+    html! { span class="fact value" { "Stored value " b { (stored_value(trace, at)) } } " " }
+}
+
 fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'_>) -> Markup {
-    let has_value = trace.steps.iter().flat_map(|step| &step.changes).any(|it| it.field == STORED_VALUE);
+    let has_value = writes_value(trace);
     html! {
         section class="pane" {
             header { @if let Some(heading) = heading { (heading) } }
@@ -69,9 +78,7 @@ fn pane(Pane { trace, heading, notes }: &Pane<'_>, at: usize, options: Options<'
                             None => "Nothing has happened yet.",
                         } }
                         p class="standing" {
-                            @if has_value {
-                                span class="fact value" { "Stored value " b { (stored_value(trace, number)) } } " "
-                            }
+                            @if has_value { (value_badge(trace, number)) }
                             @for name in &moment.violated {
                                 span class="verdict violated" { "\u{2717} " (name) " violated" } " "
                             }

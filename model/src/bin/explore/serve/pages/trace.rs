@@ -103,7 +103,10 @@ fn property_badges(selected: &SelectedTrace, at: usize) -> Markup {
     let step = at.checked_sub(1).map(|index| &selected.trace.steps[index]);
     let expect = selected.scenario.expect.iter().map(|expect| expect.property);
     let always = expect.filter(|property| property.kind() == Kind::Always).map(Property::name);
+    let has_unwritten_value =
+        selected.trace.moment(at).resource.is_some() && !stepper::writes_value(&selected.trace);
     html! {
+        @if has_unwritten_value { (stepper::value_badge(&selected.trace, at)) }
         @for name in always.filter(|name| !violated.contains(name)) {
             span class="verdict holds" { "\u{2713} " (name) } " "
         }
