@@ -29,7 +29,7 @@ fn open_args() -> OpenArgs {
 async fn the_store_conforms() {
     let folder = tempfile::tempdir().unwrap();
     let server = server(folder.path());
-    std::fs::write(&server.announcement, r#"{"version": "0.4.0"}"#).unwrap();
+    std::fs::write(&server.announcement, r#"{"version": "0.4.0", "prefix": "", "namespace": ""}"#).unwrap();
     let store = RemoteStore::connect(server, open_args()).await.unwrap();
     assert!(conformance::run(&store).await.unwrap().skipped.is_empty());
 }
