@@ -102,6 +102,12 @@ async fn an_unrecorded_expiry_is_linearizable_only_under_faults(_: StoreKind) {
     assert!(!passes(&read_at(110), Allowances::default()));
     assert!(passes(&read_at(110), under_faults));
     assert!(!passes(&read_at(90), under_faults));
+
+    let after = |request, reply| [expiring(), call(104, 105, request, reply), read_at(110)[1]];
+    assert!(passes(&after(Request::Touch, Reply::Touched), under_faults));
+    assert!(!passes(&after(READ, Reply::Missing { version: 2 }), under_faults));
+    assert!(!passes(&after(update(2, 1), Reply::Conflict { value: None, version: 2 }), under_faults));
+    assert!(!passes(&after(set(2), applied(3)), under_faults));
 }
 
 #[live(on = [StoreKind::InProcess])]

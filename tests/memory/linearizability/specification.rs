@@ -30,6 +30,9 @@ struct Lifetime {
 pub(super) struct Key {
     guarded: Guarded<u64>,
     lifetime: Option<Lifetime>,
+    /// The value has expired, and no call has reported or replaced it. The store need not have recorded that yet:
+    /// a touch, for one, only skips such a value.
+    is_expiry_unreported: bool,
 }
 
 impl Key {
@@ -41,7 +44,8 @@ impl Key {
 
     /// What a reader is told that finds the value expired, and cannot record that.
     pub(super) fn unrecorded_expiry(&self, during: Interval) -> Option<Reply> {
-        self.expired_by(during.latest).map(|_| Reply::Missing { version: 0 })
+        let is_expired = self.is_expiry_unreported || self.expired_by(during.latest).is_some();
+        is_expired.then_some(Reply::Missing { version: 0 })
     }
 
     /// Executes a request, and returns whether it can have this reply.
@@ -55,6 +59,9 @@ impl Key {
                 ttl,
                 deadline: Interval { earliest: deadline, latest: deadline },
             }));
+        }
+        if matches!(reply, Reply::Missing { .. } | Reply::Conflict { .. }) {
+            self.is_expiry_unreported = false;
         }
         self.execute(request, during) == reply
     }
@@ -74,7 +81,7 @@ impl Key {
         self.lifetime?;
         let mut guarded = self.guarded.clone();
         guarded.expire(time);
-        guarded.value().is_none().then_some(Self { guarded, lifetime: None })
+        guarded.value().is_none().then_some(Self { guarded, lifetime: None, is_expiry_unreported: true })
     }
 
     fn read(&mut self, token: Option<LockToken<'_>>, reading: Reading) -> Reply {
@@ -95,6 +102,7 @@ impl Key {
         match spec::commit(vec![put], Operation(id.into()), STOPPED_CLOCK) {
             Ok(spec::Commit { versions, replayed }) => {
                 if !replayed {
+                    self.is_expiry_unreported = false;
                     self.start_ttl(ttl, during);
                 }
                 Reply::Applied { version: versions[0], replayed }
