@@ -137,7 +137,7 @@ impl<const MAX: usize> Session<MAX> {
         Self(convert_outputs(out, |out| redlock::Session::new(config, owner, hint, now, out)))
     }
 
-    /// See [`redlock::Session::renew`].
+    /// Like [`redlock::Session::renew`], but never reports [`Event::Lost`].
     pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self(convert_outputs(out, |out| redlock::Session::renew(config, owner, now, out)))
     }
@@ -167,7 +167,12 @@ impl<const MAX: usize> Session<MAX> {
 
     /// See [`redlock::Session::handle`].
     pub fn handle(&mut self, config: &Config, now: Timestamp, input: Input, out: &mut Vec<Output>) {
-        convert_outputs(out, |out| self.0.handle(config, now, input.to_current(), out));
+        let is_holder = self.0.held().is_some();
+        convert_outputs(out, |out| {
+            self.0.handle(config, now, input.to_current(), out);
+            // Hosts of release 0.5.0 expect exactly one event from a round by owner value.
+            out.retain(|output| is_holder || !matches!(output, redlock::Output::Event(Event::Lost(_))));
+        });
     }
 
     /// See [`redlock::Session::poll_timeout`].

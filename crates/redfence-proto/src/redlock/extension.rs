@@ -153,6 +153,10 @@ impl<const MAX: usize> Extension<MAX> {
         config.quorum.all().without(self.votes.nodes()).without(self.denied).without(self.failed)
     }
 
+    pub(super) fn has_won(&self) -> bool {
+        self.won
+    }
+
     /// Whether no further reply can win the round.
     pub(super) fn cannot_win(&self, config: &Config) -> bool {
         !self.won && !config.quorum.is_reached_by(self.agreed(config).len() + self.outstanding(config).len())

@@ -94,7 +94,8 @@ impl<const MAX: usize> Session<MAX> {
 
     /// Extends another session's lease to the configured TTL, and restores its missing keys. Reports
     /// [`Event::Extended`] or [`Event::NotExtended`]. If a node has the owner's tombstone, the session
-    /// releases the lease on all nodes.
+    /// releases the lease on all nodes. If it has already reported the extension, it then reports
+    /// [`Event::Lost`].
     ///
     /// It sets no timer for the round: the host must answer every request.
     pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {

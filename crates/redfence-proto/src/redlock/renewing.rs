@@ -7,7 +7,7 @@ use core::hash::{Hash, Hasher};
 use super::extension::{Extension, Purpose};
 use super::keys::KeyTracker;
 use super::{Output, Reply};
-use crate::session::{Config, Event, ExtendFailure, Round};
+use crate::session::{Config, Event, ExtendFailure, LostReason, Round};
 use crate::symmetry::ByNode;
 use crate::tally::NodeId;
 use crate::time::Timestamp;
@@ -53,6 +53,8 @@ impl<const MAX: usize> RenewPhase<MAX> {
         if let Some(event) = event.filter(|_| self.outcome_pending) {
             self.outcome_pending = false;
             out.push(Output::Event(event));
+        } else if keys.tombstone.is_some() && extension.has_won() {
+            out.push(Output::Event(Event::Lost(LostReason::QuorumGone)));
         }
         if keys.tombstone.is_none() {
             extension.restore(keys, config, out);
@@ -69,5 +71,51 @@ impl<const MAX: usize> ByNode for RenewPhase<MAX> {
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {
         self.extension.hash_node(node, state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use crate::mutant::Mutants;
+    use crate::redlock::{Input, Output, Reply, Session};
+    use crate::retry::Backoff;
+    use crate::session::{Config, Event, LostReason, Mode, Round};
+    use crate::{Drift, NodeId, Owner, Quorum, Timestamp, Ttl};
+
+    const CONFIG: Config = Config {
+        quorum: Quorum::of(3),
+        mode: Mode::Fenced,
+        ttl: Ttl::from_millis(10_000).unwrap(),
+        drift: Drift::NONE,
+        node_timeout: Duration::from_secs(1),
+        extend: None,
+        extend_slack: Duration::ZERO,
+        release_backoff: Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) },
+        release_rounds: 3,
+        mutants: Mutants::NONE,
+    };
+
+    #[test]
+    fn a_tombstone_after_the_quorum_reports_the_loss_before_the_release() {
+        let now = Timestamp::ORIGIN;
+        let mut out = Vec::new();
+        let mut session = Session::<3>::renew(&CONFIG, Owner::from_bits(7), now, &mut out);
+        out.clear();
+        let held = Reply::Held { remaining_ttl: 10_000, epoch: Some(1) };
+        for (node, reply) in [held, held, Reply::Tombstone].into_iter().enumerate() {
+            let input = Input::Reply { node: NodeId::new(node), round: Round::Extend(1), reply };
+            session.handle(&CONFIG, now, input, &mut out);
+        }
+        let is_expected = matches!(
+            out[..],
+            [
+                Output::Event(Event::Extended { .. }),
+                Output::Event(Event::Lost(LostReason::QuorumGone)),
+                Output::Send { round: Round::Release, .. },
+            ]
+        );
+        assert!(is_expected, "{out:?}");
     }
 }

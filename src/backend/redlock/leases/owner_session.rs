@@ -19,7 +19,7 @@ use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::join::Signs;
 use crate::proto::patience::Wait;
 use crate::proto::redlock::{Input, Operation, Output, Reply, Session};
-use crate::proto::session::{Config, ExtendFailure, Mode};
+use crate::proto::session::{Config, Mode};
 use crate::proto::{Event, NodeId, NodeSet, Owner, Round, Timestamp, Ttl};
 
 /// The minimum number of times that a release is sent to a failing node. A longer TTL raises it to one for
@@ -210,15 +210,10 @@ impl OwnerSession {
         for output in std::mem::take(&mut self.exchange.outputs) {
             match output {
                 Output::Send { to, round, operation } => {
-                    if *self.round.get_or_insert(round) != round && round == Round::Release {
-                        // An extension turns into a release when it meets a tombstone. The lease is then
-                        // lost, even if a quorum has already extended it.
-                        self.result.outcome =
-                            Some(Event::NotExtended { round: 1, reason: ExtendFailure::Lost });
-                    }
+                    self.round.get_or_insert(round);
                     self.exchange.send(to, round, operation, &self.span, outbox);
                 }
-                Output::Event(event) => self.result.outcome = self.result.outcome.or(Some(event)),
+                Output::Event(event) => self.result.outcome = Some(event),
                 _ => unreachable!("the driver does not know the output {output}"),
             }
         }
