@@ -265,6 +265,7 @@ fn a_search_ends_at_its_bounds_or_when_it_is_cancelled_and_is_the_only_one() {
     server.post("/run", "scenario=fact7-classic").assert_contains(409, &["one search at a time"]);
     server.get("/run").assert_contains(200, &["Cancel"]);
     server.get("/path/fact7-classic?steps=0").assert_contains(200, &["step 1 of 1"]);
+    server.get("/path/fact7-classic?steps=0.").assert_contains(200, &["step 1 of 1"]);
     server.post("/run/cancel", "").assert_contains(303, &[]);
     assert_eq!(server.wait_for_the_run()["ended"], "cancelled");
 }
