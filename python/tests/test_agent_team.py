@@ -77,7 +77,7 @@ class Team:
                     event, task = (await lines.receive_until(b"\n", 100)).decode().split()
                     self.events.append((name, event, task))
             except anyio.IncompleteRead:
-                assert name == self.killed, f"{name} has exited"
+                assert name == self.killed, f"{name} has exited with status {await process.wait()}"
 
     async def mcp_worker(self, name: str) -> None:
         pid = self.folder / f"{name}.pid"
