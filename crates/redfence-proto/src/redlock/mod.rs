@@ -93,16 +93,15 @@ impl<const MAX: usize> Session<MAX> {
     }
 
     /// Extends another session's lease to the configured TTL, and restores its missing keys. Reports
-    /// [`Event::Extended`] or [`Event::NotExtended`]. If a node has the owner's tombstone, the session
-    /// releases the lease on all nodes. If it has already reported the extension, it then reports
-    /// [`Event::Lost`].
+    /// [`Event::Extended`] or [`Event::NotExtended`]. If a node replies to the extension with the owner's
+    /// tombstone, the session releases the lease on all nodes, and follows an `Extended` with [`Event::Lost`].
     ///
     /// It sets no timer for the round: the host must answer every request.
     pub fn renew(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self::by_owner(config, owner, (Purpose::Renew, config.ttl), now, out)
     }
 
-    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid.
+    /// Like [`renew`](Self::renew), but only reads for how long the lease is valid, and reports one event.
     pub fn check(config: &Config, owner: Owner, now: Timestamp, out: &mut Vec<Output>) -> Self {
         Self::by_owner(config, owner, (Purpose::Check, Ttl::MIN), now, out)
     }

@@ -38,6 +38,7 @@ impl<const MAX: usize> RenewPhase<MAX> {
         (node, round, reply): (NodeId, Round, Reply),
         out: &mut Vec<Output>,
     ) -> bool {
+        let extends = self.extends();
         let extension = &mut self.extension;
         let won =
             if matches!(round, Round::Extend(_)) { extension.count(config, now, node, reply) } else { None };
@@ -53,7 +54,7 @@ impl<const MAX: usize> RenewPhase<MAX> {
         if let Some(event) = event.filter(|_| self.outcome_pending) {
             self.outcome_pending = false;
             out.push(Output::Event(event));
-        } else if keys.tombstone.is_some() && extension.has_won() {
+        } else if extends && extension.has_won() && keys.tombstone.is_some() {
             out.push(Output::Event(Event::Lost(LostReason::QuorumGone)));
         }
         if keys.tombstone.is_none() {
@@ -97,17 +98,21 @@ mod tests {
         mutants: Mutants::NONE,
     };
 
-    #[test]
-    fn a_tombstone_after_the_quorum_reports_the_loss_before_the_release() {
-        let now = Timestamp::ORIGIN;
+    /// The outputs of a round in which two nodes have the key, and the third a tombstone.
+    fn with_a_late_tombstone(mut session: Session<3>) -> Vec<Output> {
         let mut out = Vec::new();
-        let mut session = Session::<3>::renew(&CONFIG, Owner::from_bits(7), now, &mut out);
-        out.clear();
         let held = Reply::Held { remaining_ttl: 10_000, epoch: Some(1) };
         for (node, reply) in [held, held, Reply::Tombstone].into_iter().enumerate() {
             let input = Input::Reply { node: NodeId::new(node), round: Round::Extend(1), reply };
-            session.handle(&CONFIG, now, input, &mut out);
+            session.handle(&CONFIG, Timestamp::ORIGIN, input, &mut out);
         }
+        out
+    }
+
+    #[test]
+    fn an_extension_reports_a_late_tombstone_and_releases_the_lease() {
+        let session = Session::renew(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
+        let out = with_a_late_tombstone(session);
         let is_expected = matches!(
             out[..],
             [
@@ -117,5 +122,12 @@ mod tests {
             ]
         );
         assert!(is_expected, "{out:?}");
+    }
+
+    #[test]
+    fn a_check_keeps_its_outcome_after_a_late_tombstone() {
+        let session = Session::check(&CONFIG, Owner::from_bits(7), Timestamp::ORIGIN, &mut Vec::new());
+        let out = with_a_late_tombstone(session);
+        assert!(matches!(out[..], [Output::Event(Event::Extended { .. })]), "{out:?}");
     }
 }

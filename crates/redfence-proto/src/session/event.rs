@@ -104,7 +104,7 @@ impl ExtendFailure {
 pub enum LostReason {
     /// The lease reached its deadline.
     Expired,
-    /// Too many nodes no longer have this owner's key.
+    /// Too many nodes no longer have this owner's key, or one has its tombstone.
     QuorumGone,
     /// Automatic extension reached the maximum hold.
     MaxHold,

@@ -146,7 +146,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                 self.state.lease.stage = Stage::Ended;
                 App::Over
             }
-            // The agent has its outcome. The release that follows ends the promised validity.
+            // The release or break that left the tombstone has already ended the promised validity.
             Event::Lost(_) => return,
             _ => App::Failed,
         };
