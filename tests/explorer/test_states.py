@@ -32,6 +32,7 @@ def test_the_marks_lead_to_a_lost_update_which_fencing_prevents(page, origin):
             screenshot(page, "states-middle")
         follow(page, page.locator(".choices li").filter(has_text=mark).first.locator("> a"))
     assert "AN UPDATE IS LOST" in page.inner_text(".at .sentence")
+    assert "have lost one of the updates" in page.inner_text("#introduction")
 
     follow(page, page.locator("text=Take the same steps with fencing"))
     assert "token 1 is stale" in " ".join(page.locator(".frame .sentence").all_text_contents())
@@ -62,12 +63,25 @@ def test_on_a_phone_the_choices_stay_on_the_screen(page, origin):
     for _ in range(3):
         follow(page, page.locator(".choices li > a").first)
         wait_for(page, "document.querySelector('.choices').getBoundingClientRect().top < innerHeight")
+        assert page.locator(".frame.at").bounding_box()["y"] >= 0
+    screenshot(page, "states-phone")
+
+
+def test_the_choices_keep_the_keyboard_focus(page, origin):
+    open_browser(page, origin)
+    page.locator(".choices li > a").first.focus()
+    for step in (1, 2):
+        with page.expect_navigation():
+            page.keyboard.press("Enter")
+        wait_for(page, "document.activeElement.matches('.choices li > a')")
+        assert page.inner_text(".position") == f"step {step} of {step}"
 
 
 def test_a_large_scenario_says_that_its_search_was_cut_short(page, origin):
     page.goto(f"{origin}/path/s10-pause-after-check-repaired")
     wait_for_marks(page)
     assert "search cut short" in page.inner_text(".reachability")
+    assert re.search("complete search .* no violation of .*no-lost-update", page.inner_text(".reachability"))
 
 
 def test_a_search_that_was_cut_short_links_to_the_known_violation(page, origin):

@@ -19,7 +19,7 @@ async function refresh(address) {
     const hadFocus = part.contains(document.activeElement);
     const notice = part.id === "choices" ? ["The server does not answer. Start it again, and reload this page."] : [];
     part.replaceChildren(...page.getElementById(part.id)?.childNodes ?? notice);
-    if (hadFocus) part.querySelector("a")?.focus({ preventScroll: true });
+    if (hadFocus) (part.querySelector(".choices li > a") ?? part.querySelector("a"))?.focus({ preventScroll: true });
   }
   if (page.title) document.title = page.title;
   awaitMarks();
@@ -56,18 +56,27 @@ document.addEventListener("keydown", async (event) => {
   document.querySelectorAll(".choices li > a")[Number(event.key) - 1]?.click();
 });
 
-// A choice loads a new page. Where the choices are below the diagram, they stay at the same place on the screen.
-const CHOICES_TOP = "choices-top";
+// A choice loads a new page. The choices keep the keyboard focus, and their place on a screen that is scrolled.
+const CHOICES_TOP = "choices-top", CHOICES_FOCUS = "choices-focus";
 document.addEventListener("click", (event) => {
-  if (!event.target.closest(".choices li > a:not([data-go]), .states a") || scrollY === 0) return;
-  sessionStorage.setItem(CHOICES_TOP, document.getElementById("choices").getBoundingClientRect().top);
+  if (!event.target.closest(".choices li > a:not([data-go]), .states a")) return;
+  const isFromKeyboard = event.detail === 0;
+  if (isFromKeyboard) sessionStorage.setItem(CHOICES_FOCUS, "");
+  if (scrollY > 0) sessionStorage.setItem(CHOICES_TOP, document.getElementById("choices").getBoundingClientRect().top);
 });
 
+function takeStored(name) {
+  const value = sessionStorage.getItem(name);
+  sessionStorage.removeItem(name);
+  return value;
+}
+
 function returnToChoices() {
-  const top = sessionStorage.getItem(CHOICES_TOP);
+  const top = takeStored(CHOICES_TOP);
+  const hadFocus = takeStored(CHOICES_FOCUS) !== null;
   const choices = document.getElementById("choices");
-  sessionStorage.removeItem(CHOICES_TOP);
   if (top !== null && choices) scrollBy(0, choices.getBoundingClientRect().top - Number(top));
+  if (hadFocus) document.querySelector(".choices li > a")?.focus({ preventScroll: true });
 }
 
 // Shows the progress of the search under way.

@@ -63,7 +63,9 @@ impl<'a> Position<'a> {
         };
         let other = selection::scenario(SMALL_PAIR[1 - side])?;
         let steps = format_path(&follow(scenario, &self.selected.path[..self.at], &other)?);
+        let is_lost = !self.selected.trace.moment(self.at).violated.is_empty();
         let (text, link) = match side {
+            0 if is_lost => ("These steps have lost one of the updates.", "Take the same steps with fencing"),
             0 => ("Choose the steps that lose one of the updates.", "Take the same steps with fencing"),
             _ => (
                 "The value now rejects a token below the largest that it has seen. A rejected client knows that it \
@@ -75,6 +77,10 @@ impl<'a> Position<'a> {
             p { "A and B each add 1 to a value under the lock, and one of them may pause. Each asks for the lock "
                 "only once, and gives up if it is taken. " (text) }
             p { a class="button" href=(format!("/path/{}?steps={steps}", other.name)) { (link) } }
+            p class="keys" {
+                "A client releases a lease that has expired, but still writes if it has already checked the lease. "
+                "Between that check and the write, time passes only while the client is paused."
+            }
         })
     }
 
@@ -86,8 +92,21 @@ impl<'a> Position<'a> {
                 @if let Some(graph) = &self.graph { small { " (" (graph.states()) " states searched)" } }
                 @if self.graph.as_ref().is_some_and(|graph| !graph.is_complete_after(&self.current)) {
                     " " small { a href="/states" { "Browse a smaller scenario completely" } }
+                    (self.known_verdicts())
                     (self.known_traces())
                 }
+            }
+        }
+    }
+
+    /// The invariants that hold in the scenario's complete search, which is too large for a page.
+    fn known_verdicts(&self) -> Markup {
+        let scenario = &self.selected.scenario;
+        let holding = scenario.expect.iter().filter(|expect| expect.verdict == Verdict::Holds);
+        let names: Vec<_> = holding.map(|expect| expect.property.name()).collect();
+        html! {
+            @if let Some(states) = scenario.states.filter(|_| !names.is_empty()) {
+                br; small { "The complete search of " (states) " states finds no violation of " (names.join(", ")) "." }
             }
         }
     }
@@ -178,7 +197,7 @@ impl<'a> Position<'a> {
                 @for (index, vertex) in vertices.iter().enumerate() { (self.vertex(vertex, center(index))) }
             }
             p class="keys" {
-                "From the left: the previous state, this one, and those after one and two steps. A number counts the "
+                "The thick circle is this state. To its right are those after one and two steps. A number counts the "
                 "steps to a violation. \u{2717} marks a violation, \u{2713} means that none is reachable, and ? that the "
                 "search has not found out. States that differ only in the names of clients or nodes share a circle."
             }

@@ -163,6 +163,9 @@ fn next_steps(selected: &SelectedTrace, at: usize, possible: &[Choice], position
                     }
                 }
             }
+            @if !possible.is_empty() {
+                p class="keys scripted" { "The keys " kbd { "1" } "\u{2013}" kbd { "9" } " also choose a step." }
+            }
         }
     }
 }
@@ -199,9 +202,7 @@ fn links(selected: &SelectedTrace) -> Markup {
                     a href=(selected.export("html")) download { "one HTML file" } }
                 li { a href=(format!("/run?scenario={name}")) { "search this scenario" } }
             }
-            p class="keys" {
-                (stepper::keys()) ", " kbd { "1" } "\u{2013}" kbd { "9" } " what happens next"
-            }
+            p class="keys" { (stepper::keys()) }
             (assumptions(&selected.trace))
         }
     }
