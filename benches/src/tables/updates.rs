@@ -75,8 +75,9 @@ pub(crate) fn report(rounds: usize) {
     println!(
         "| clients | added | minimal loop | rslock | default update | locked update |\n|---|---|---|---|---|---|"
     );
-    for clients in [1, TASKS] {
-        for added in [Duration::ZERO, Duration::from_millis(1)] {
+    // With the delay, a round takes twenty times as long, and varies little.
+    for (added, rounds) in [(Duration::ZERO, rounds), (Duration::from_millis(1), rounds.div_ceil(3))] {
+        for clients in [1, TASKS] {
             let runs = runtime.block_on(compare(clients, added, rounds));
             let cells = runs.map(|Run { time, longest_wait }| {
                 format!("{time:.2?} ({:.2}), {longest_wait:.0?}", time.div_duration_f64(runs[0].time))
