@@ -1,5 +1,6 @@
 """Runs redfence and its servers as an operator would, on loopback addresses."""
 
+import fcntl
 import json
 import os
 import subprocess
@@ -31,6 +32,18 @@ def status(url):
         return None
 
 
+def shared_server_has_exited(directory):
+    """A shared server holds its lock file until its process ends."""
+    try:
+        with open(directory / "server.lock") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except FileNotFoundError:
+        pass
+    return True
+
+
 class Host(Rig):
     def __init__(self, stack):
         super().__init__(BINARY, True, stack)
@@ -54,6 +67,12 @@ class Host(Rig):
         until(lambda: server.poll() is not None or status(f"{server.url}/readyz") == 200)
         assert server.poll() is None
         return server
+
+    def shared_directory(self):
+        """A directory for `--shared`. Its server outlives the last client, so the test ends only after the server."""
+        directory = self.folder / "shared"
+        self.stack.callback(until, lambda: shared_server_has_exited(directory))
+        return directory
 
     def node(self, *settings):
         return Node(self.stack, *settings)

@@ -89,10 +89,11 @@ def test_local_files_that_cannot_grow_are_an_outage(host):
 
 
 def test_the_full_disk_of_a_shared_server_is_an_outage_for_its_clients(host):
-    shared = f"--shared={host.folder}/shared"
+    directory = host.shared_directory()
+    shared = f"--shared={directory}"
     server = host.serve(shared, wrapper=file_size_limit("unlimited"))
     host.redfence("ready", shared)
-    owner = int((host.folder / "shared/server.pid").read_text())
+    owner = int((directory / "server.pid").read_text())
     resource.prlimit(owner, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
     assert "disk space" in host.redfence("ready", shared, code=69).stderr
     overview = host.redfence("overview", shared, "--json").stdout
