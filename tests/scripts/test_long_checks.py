@@ -91,6 +91,15 @@ def test_a_part_is_due_if_it_fails_runs_no_test_or_its_inputs_change_meanwhile(r
     assert run(root, "--due") == (0, "one")
 
 
+def test_a_crate_may_have_no_examples_but_the_next_program_must_run_a_test(root):
+    nothing = "echo 'test result: ok. 0 passed; 0 failed'\n"
+    no_examples = f"echo '   Doc-tests crate' >&2\n{nothing}"
+    (root / "one.sh").write_text(no_examples)
+    assert run(root, "one") == (0, "one")
+    (root / "one.sh").write_text(no_examples + nothing)
+    assert run(root, "one") == (1, "one")
+
+
 def test_an_interrupted_run_continues_with_the_interrupted_part(root):
     (root / "two-1.sh").write_text("kill -TERM $$")
     assert run(root, "--due") == (143, "one two-1")
