@@ -70,8 +70,10 @@ fn progress_runs_find_mutants() {
 #[test]
 #[ignore = "a measurement; run scripts/mutants"]
 fn the_table_of_mutants() {
+    use redfence_proto::mutant::Mutant;
+
     let max_seeds = crate::env_number("REDFENCE_SIM_MUTANTS").unwrap_or(100);
-    let all = redfence_proto::mutant::Mutant::REDLOCK.iter().map(|mutant| mutant.name());
+    let all = Mutant::REDLOCK.iter().chain(Mutant::CLIENT).map(|mutant| mutant.name());
     let only = std::env::var("REDFENCE_MUTANT").ok();
     for mutant in all.filter(|name| only.as_ref().is_none_or(|only| only == name)) {
         match detect(mutant, max_seeds) {

@@ -186,3 +186,16 @@ fn a_grant_whose_repetition_is_refused_is_still_released() {
     );
     harness.assert_safe();
 }
+
+#[test]
+#[should_panic(expected = "worker-0 does not come to rest")]
+fn a_task_that_spins_without_logging_fails_the_run() {
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder);
+    harness.call(&client, async |caller| {
+        // The loop is bounded so that this test fails, and does not hang, if nothing stops it.
+        for _ in 0..1_000_000 {
+            caller.clock.now();
+        }
+    });
+}

@@ -53,7 +53,6 @@ pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
     let world = &deployment.harness.world;
     let (hash, tail) = (world.log.hash(), format!("{:?}\n{episodes:?}\n{}", world.config, world.tail()));
     let mut errors = checker::check(&world.log.take(), world).errors();
-    errors.extend(world.log.livelocked_host().map(|host| format!("{host} does not come to rest")));
     errors.extend(stalls);
     Run { errors, totals, hash, tail }
 }

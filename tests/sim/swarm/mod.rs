@@ -213,7 +213,6 @@ pub(crate) fn run_with_world(config: &RunConfig) -> (Run, World) {
     }
     let entries = world.log.take();
     let mut findings = checker::check(&entries, &world);
-    problems.extend(world.log.livelocked_host().map(|host| format!("{host} does not come to rest")));
     let (marks, background_problems) = background.report();
     findings.problems.extend(problems.into_iter().chain(background_problems));
     findings.marks.extend(injector.injected.keys().copied().chain(marks));

@@ -11,6 +11,8 @@ use std::time::Duration;
 use redfence::lock::clock::{Clock, SleepFuture};
 use redfence_proto::Timestamp;
 
+use super::Host;
+use super::livelock::LivelockDetector;
 use super::pause::PauseSwitch;
 
 /// When all simulations begin: 2020-01-01, in microseconds since 1970.
@@ -165,17 +167,26 @@ impl fmt::Debug for HostClock {
 pub(crate) struct WorkerClock {
     pub(crate) clock: HostClock,
     pub(crate) switch: PauseSwitch,
+    host: Host,
+    livelock_detector: LivelockDetector,
     latest: AtomicU64,
 }
 
 impl WorkerClock {
-    pub(crate) fn new(clock: HostClock, switch: PauseSwitch) -> Self {
-        Self { clock, switch, latest: AtomicU64::new(0) }
+    pub(crate) fn new(
+        host: Host,
+        clock: HostClock,
+        switch: PauseSwitch,
+        livelock_detector: LivelockDetector,
+    ) -> Self {
+        Self { clock, switch, host, livelock_detector, latest: AtomicU64::new(0) }
     }
 }
 
 impl Clock for WorkerClock {
     fn now(&self) -> Timestamp {
+        // A request that fails before it is sent leaves no log entry, but it reads the clock.
+        self.livelock_detector.record_event(self.host, self.clock.time.now());
         let read = self.clock.now();
         let before = self.latest.fetch_max(read, Ordering::Relaxed);
         // The process may be paused right after any clock read.

@@ -14,6 +14,7 @@ use super::Host;
 use super::capture::{NotificationFault, ServedRequest};
 use super::clock::TrueTime;
 use super::counter_store::StoreAccess;
+use super::livelock::LivelockDetector;
 use super::pause::Pause;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -99,6 +100,7 @@ pub(crate) enum LogEvent {
 #[derive(Clone)]
 pub(crate) struct Log {
     time: TrueTime,
+    livelock_detector: LivelockDetector,
     state: Arc<Mutex<LogState>>,
 }
 
@@ -106,23 +108,16 @@ struct LogState {
     entries: Vec<LogEntry>,
     // The hasher has fixed keys, so the hash is the same in every process.
     hash: DefaultHasher,
-    /// The time of the last entry, and how many earlier entries have the same time.
-    last_instant: (u64, u32),
-    livelocked_host: Option<Host>,
 }
-
-/// More entries than this with the same time indicate a livelock.
-const MAX_ENTRIES_PER_INSTANT: u32 = 50_000;
 
 impl Log {
     pub(crate) fn new(time: &TrueTime) -> Self {
-        let state = LogState {
-            entries: Vec::new(),
-            hash: DefaultHasher::new(),
-            last_instant: (0, 0),
-            livelocked_host: None,
-        };
-        Self { time: time.clone(), state: Arc::new(Mutex::new(state)) }
+        let state = LogState { entries: Vec::new(), hash: DefaultHasher::new() };
+        Self {
+            time: time.clone(),
+            livelock_detector: LivelockDetector::default(),
+            state: Arc::new(Mutex::new(state)),
+        }
     }
 
     /// Marks a request that a node has read as refused by its wait list.
@@ -156,20 +151,10 @@ impl Log {
 
     pub(crate) fn add(&self, host: Host, event: LogEvent) {
         let entry = LogEntry { at: self.time.now(), host, event };
+        self.livelock_detector.record_event(host, entry.at);
         let mut state = self.state();
         entry.hash(&mut state.hash);
-        state.last_instant = if state.last_instant.0 == entry.at {
-            (entry.at, state.last_instant.1 + 1)
-        } else {
-            (entry.at, 0)
-        };
         state.entries.push(entry);
-        if state.last_instant.1 > MAX_ENTRIES_PER_INSTANT {
-            state.livelocked_host = Some(host);
-            drop(state);
-            // Simulated time would never advance. The panic ends the spinning task.
-            panic!("{host} does not come to rest");
-        }
     }
 
     /// The true time.
@@ -177,9 +162,13 @@ impl Log {
         self.time.now()
     }
 
-    /// The host that kept logging without letting time advance, if any.
-    pub(crate) fn livelocked_host(&self) -> Option<Host> {
-        self.state().livelocked_host
+    pub(super) fn livelock_detector(&self) -> LivelockDetector {
+        self.livelock_detector.clone()
+    }
+
+    /// The host that kept running without letting time advance, if any.
+    pub(super) fn livelocked_host(&self) -> Option<Host> {
+        self.livelock_detector.livelocked_host()
     }
 
     pub(crate) fn note(&self, host: Host, text: impl Into<String>) {
@@ -296,12 +285,13 @@ impl fmt::Display for LogEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::world::livelock::MAX_EVENTS_PER_INSTANT;
 
     #[test]
     fn a_livelocked_host_is_stopped_and_reported() {
         let log = Log::new(&TrueTime::default());
         let busy =
-            || (0..MAX_ENTRIES_PER_INSTANT).for_each(|_| log.add(Host::Worker(3), LogEvent::UpdateDone(0)));
+            || (0..MAX_EVENTS_PER_INSTANT).for_each(|_| log.add(Host::Worker(3), LogEvent::UpdateDone(0)));
         busy();
         assert_eq!(log.livelocked_host(), None, "a busy moment");
         let stopped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(busy));

@@ -11,6 +11,7 @@ mod copies;
 pub(crate) mod counter_store;
 pub(crate) mod delayed_store;
 mod links;
+mod livelock;
 pub(crate) mod log;
 pub(crate) mod pause;
 pub(crate) mod remote_store;
@@ -290,7 +291,7 @@ impl World {
 
     fn add_worker(&mut self, host: Host, owners: &Arc<AtomicU64>, seed: u64, job: &Job) {
         let (clock, switch) = self.add_clock_and_switch(host, seed);
-        let clock = Arc::new(WorkerClock::new(clock, switch));
+        let clock = Arc::new(WorkerClock::new(host, clock, switch, self.log.livelock_detector()));
         let (log, job, owners) = (self.log.clone(), Arc::clone(job), Arc::clone(owners));
         let (config, starts) = (self.config, AtomicU64::new(0));
         let votes = self.votes.clone();
@@ -305,11 +306,14 @@ impl World {
         });
     }
 
-    /// Advances all hosts by one tick.
+    /// Advances all hosts by one tick. Panics if a host is livelocked.
     pub(crate) fn step(&mut self) {
         self.deliver_unstalled_messages();
         let stepped = self.sim.step();
         self.time.set(self.sim.elapsed());
+        if let Some(host) = self.log.livelocked_host() {
+            panic!("{host} does not come to rest\n{}", self.tail());
+        }
         stepped.expect("no host of this world ends with an error");
     }
 
