@@ -393,7 +393,8 @@ fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
         (None, Some((None, _))) => format!("; {who} has the lock"),
         (Some((_, until)), Some((_, later))) if later > until => format!("; {who}'s lease is extended"),
         (Some((_, until)), None) if new.now >= until => {
-            format!("; {who}'s lease has expired")
+            let has_released = pending_releases(&new.links) > pending_releases(&old.links);
+            format!("; {who}'s lease has expired{}", if has_released { ", releases sent" } else { "" })
         }
         _ if new.app == App::Failed && old.app == App::Waiting => {
             format!("; {who} fails, releases sent to all")
@@ -403,14 +404,22 @@ fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
     }
 }
 
-/// The largest counter in a pending confirm on this connection; 0 if there is none.
-fn max_pending_confirm(link: &Link) -> u8 {
+/// The requests on this connection that the node has not executed yet.
+fn pending(link: &Link) -> impl Iterator<Item = Packet> {
     let in_flight = match link.slot {
         Slot::Asked(packet) => Some(packet),
         Slot::Idle | Slot::Answered(..) => None,
     };
-    let packets = link.waiting().chain(in_flight);
-    packets.filter(|packet| packet.ask == Ask::Confirm).map(|packet| packet.number).max().unwrap_or(0)
+    link.waiting().chain(in_flight)
+}
+
+fn pending_releases(links: &[Link]) -> usize {
+    links.iter().flat_map(pending).filter(|packet| packet.ask == Ask::Release).count()
+}
+
+/// The largest counter in a pending confirm on this connection; 0 if there is none.
+fn max_pending_confirm(link: &Link) -> u8 {
+    pending(link).filter(|packet| packet.ask == Ask::Confirm).map(|packet| packet.number).max().unwrap_or(0)
 }
 
 fn write(before: &Snapshot, action: Action, after: &Snapshot, client: u8) -> String {

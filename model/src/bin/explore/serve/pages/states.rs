@@ -79,7 +79,8 @@ impl<'a> Position<'a> {
             p { a class="button" href=(format!("/path/{}?steps={steps}", other.name)) { (link) } }
             p class="keys" {
                 "A client releases a lease that has expired, but still writes if it has already checked the lease. "
-                "Between that check and the write, time passes only while the client is paused."
+                "The model assumes that the check and the write take no time, so no tick can pass between them "
+                "unless the client is paused. The bounds of the search are listed under \u{201c}What is assumed\u{201d}."
             }
         })
     }
@@ -106,7 +107,9 @@ impl<'a> Position<'a> {
         let names: Vec<_> = holding.map(|expect| expect.property.name()).collect();
         html! {
             @if let Some(states) = scenario.states.filter(|_| !names.is_empty()) {
-                br; small { "The complete search of " (states) " states finds no violation of " (names.join(", ")) "." }
+                br; small {
+                    "A separate, complete search of " (states) " states found no violation of " (names.join(", ")) "."
+                }
             }
         }
     }
@@ -197,9 +200,10 @@ impl<'a> Position<'a> {
                 @for (index, vertex) in vertices.iter().enumerate() { (self.vertex(vertex, center(index))) }
             }
             p class="keys" {
-                "The thick circle is this state. To its right are those after one and two steps. A number counts the "
-                "steps to a violation. \u{2717} marks a violation, \u{2713} means that none is reachable, and ? that the "
-                "search has not found out. States that differ only in the names of clients or nodes share a circle."
+                "The thick circle is this state. To its left is the previous state, if any, and to its right are those "
+                "after one and two steps. A number counts the steps to a violation. \u{2717} marks a violation, "
+                "\u{2713} means that none is reachable, and ? that the search has not found out. States that differ only "
+                "in the names of clients or nodes share a circle."
             }
         })
     }
