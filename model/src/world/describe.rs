@@ -32,6 +32,19 @@ fn owner_name(signer: Signer) -> String {
 
 /// Describes a step for a trace.
 pub(crate) fn sentence(before: &Snapshot, action: Action, after: &Snapshot) -> String {
+    describe_action(before, action, after) + &describe_releases(before, after)
+}
+
+/// Names the clients that sent releases in a step. Any action can end an attempt or a lease.
+fn describe_releases(before: &Snapshot, after: &Snapshot) -> String {
+    let clients = (0u8..).zip(before.clients.iter().zip(&after.clients));
+    clients
+        .filter(|(_, (old, new))| pending_releases(&new.links) > pending_releases(&old.links))
+        .map(|(client, _)| format!("; {} sends releases", name(client)))
+        .collect()
+}
+
+fn describe_action(before: &Snapshot, action: Action, after: &Snapshot) -> String {
     let link = |client: u8, node: u8| &before.clients[usize::from(client)].links[usize::from(node)];
     let client_sentence =
         |client: u8, does: &str| format!("{} {does}{}", name(client), outcome(before, after, client));
@@ -97,7 +110,7 @@ pub(crate) fn sentence(before: &Snapshot, action: Action, after: &Snapshot) -> S
                 describe_execution(before, after, client, node, packet)
             )
         }
-        Action::Abandon(client) => client_sentence(client, "abandons the attempt; releases sent to all"),
+        Action::Abandon(client) => client_sentence(client, "abandons the attempt"),
         Action::Extend(client) => client_sentence(client, "asks every node to extend"),
         Action::Read(client) => match after.clients[usize::from(client)].app {
             App::Fenced => format!("the resource rejects {}'s read: its token is stale", name(client)),
@@ -108,7 +121,7 @@ pub(crate) fn sentence(before: &Snapshot, action: Action, after: &Snapshot) -> S
         }
         Action::Write(client) | Action::Arrive(client) => write(before, action, after, client),
         Action::Delay(client) => client_sentence(client, "sends its write, which is delayed in the network"),
-        Action::Release(client) => client_sentence(client, "releases; releases sent to all"),
+        Action::Release(client) => client_sentence(client, "releases the lock"),
         Action::Expire(node) => {
             format!(
                 "key expires at node {node} (was {}'s)",
@@ -393,11 +406,10 @@ fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
         (None, Some((None, _))) => format!("; {who} has the lock"),
         (Some((_, until)), Some((_, later))) if later > until => format!("; {who}'s lease is extended"),
         (Some((_, until)), None) if new.now >= until => {
-            let has_released = pending_releases(&new.links) > pending_releases(&old.links);
-            format!("; {who}'s lease has expired{}", if has_released { ", releases sent" } else { "" })
+            format!("; {who}'s lease has expired")
         }
         _ if new.app == App::Failed && old.app == App::Waiting => {
-            format!("; {who} fails, releases sent to all")
+            format!("; {who} fails")
         }
         _ if new_counter > old_counter => format!("; {who} asks all nodes to confirm counter {new_counter}"),
         _ => String::new(),
@@ -414,7 +426,7 @@ fn pending(link: &Link) -> impl Iterator<Item = Packet> {
 }
 
 fn pending_releases(links: &[Link]) -> usize {
-    links.iter().flat_map(pending).filter(|packet| packet.ask == Ask::Release).count()
+    links.iter().flat_map(pending).filter(|packet| matches!(packet.ask, Ask::Release | Ask::End)).count()
 }
 
 /// The largest counter in a pending confirm on this connection; 0 if there is none.

@@ -179,3 +179,29 @@ fn every_scenario_can_begin() {
         assert_eq!(trace.steps.len(), 1, "{}", scenario.name);
     }
 }
+
+#[test]
+fn a_step_announces_each_release_before_a_node_executes_it() {
+    for name in ["s10-pause-one-node", "s10-pause-after-check-repaired"] {
+        let scenario = find_scenario(name);
+        let mut executed = 0;
+        for stride in 0..40 {
+            let mut path = Vec::new();
+            let mut history = String::new();
+            for step in 1..=30 {
+                let choices = trace::choices(&scenario, &path).expect("possible");
+                let Some(index) = (stride * step / 3_usize).checked_rem(choices.len()) else { break };
+                let choice = &choices[index];
+                for client in ["A", "B"] {
+                    if choice.sentence.contains(&format!("executes {client}'s release")) {
+                        assert!(history.contains(&format!("{client} sends releases")), "{name}:\n{history}");
+                        executed += 1;
+                    }
+                }
+                history += &format!("{}\n", choice.sentence);
+                path.push(choice.action);
+            }
+        }
+        assert!(executed > 0, "{name}: no walk executes a release");
+    }
+}
