@@ -1,7 +1,7 @@
 //! Describes steps, messages and states for traces.
 
-use redfence_proto::Request;
 use redfence_proto::rejoin::{self, Command, Entry};
+use redfence_proto::{Request, Timestamp};
 
 use super::action::{Action, JoinerAction};
 use super::link::{Answer, Ask, Link, Packet, Slot};
@@ -40,7 +40,11 @@ fn describe_releases(before: &Snapshot, after: &Snapshot) -> String {
     let clients = (0u8..).zip(before.clients.iter().zip(&after.clients));
     clients
         .filter(|(_, (old, new))| pending_releases(&new.links) > pending_releases(&old.links))
-        .map(|(client, _)| format!("; {} sends releases", name(client)))
+        .map(|(client, (_, new))| {
+            let is_queued = new.links.iter().flat_map(Link::waiting).any(is_release);
+            let queued = if is_queued { " after its pending requests" } else { "" };
+            format!("; {} sends releases{queued}", name(client))
+        })
         .collect()
 }
 
@@ -59,8 +63,12 @@ fn describe_action(before: &Snapshot, action: Action, after: &Snapshot) -> Strin
         }
         Action::Execute { client, node, early } => {
             let Slot::Asked(packet) = link(client, node).slot else { return String::new() };
+            let at = before.clients[usize::from(client)].meant[usize::from(node)];
+            let (old, new) = (&before.nodes[at], &after.nodes[at]);
+            let sets_ttl = new.signer.is_somebody() && (new.signer != old.signer || new.left != old.left);
             let early = match early {
                 0 => String::new(),
+                _ if !sets_ttl => "; its fast clock has no effect here".into(),
                 early => format!("; its clock is fast, so the key will expire {} early", ticks(early)),
             };
             format!("{}{early}", describe_execution(before, after, client, node, packet))
@@ -388,8 +396,16 @@ pub fn heard(packet: Packet, answer: Answer) -> String {
 
 /// Describes how a step has changed a client's attempt or lease.
 fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
+    outcome_after_ticks(before, after, client, 0)
+}
+
+/// The [`outcome`] of a step that takes this many ticks.
+fn outcome_after_ticks(before: &Snapshot, after: &Snapshot, client: u8, ticks: i8) -> String {
     let index = usize::from(client);
     let (old, new) = (&before.clients[index], &after.clients[index]);
+    // The step that ends a session may also reset its clock, so the new clock does not tell the time.
+    let clock = old.clock.saturating_add(ticks).max(new.clock).max(0);
+    let now = Timestamp::from_millis(u64::from(clock.unsigned_abs()));
     let who = name(client);
     let confirms = |links: &[Link]| links.iter().map(max_pending_confirm).max().unwrap_or(0);
     let (old_counter, new_counter) = (confirms(&old.links), confirms(&new.links));
@@ -405,7 +421,9 @@ fn outcome(before: &Snapshot, after: &Snapshot, client: u8) -> String {
         (None, Some((Some(token), _))) => format!("; {who} has the lock with token {token}"),
         (None, Some((None, _))) => format!("; {who} has the lock"),
         (Some((_, until)), Some((_, later))) if later > until => format!("; {who}'s lease is extended"),
-        (Some((_, until)), None) if new.now >= until => {
+        (Some((_, until)), Some(_)) if old.in_validity && now >= until => format!("; {who}'s lease expires"),
+        (Some((_, until)), None) if old.now >= until => format!("; {who} sees that its lease has expired"),
+        (Some((_, until)), None) if now >= until => {
             format!("; {who}'s lease has expired")
         }
         _ if new.app == App::Failed && old.app == App::Waiting => {
@@ -426,7 +444,11 @@ fn pending(link: &Link) -> impl Iterator<Item = Packet> {
 }
 
 fn pending_releases(links: &[Link]) -> usize {
-    links.iter().flat_map(pending).filter(|packet| matches!(packet.ask, Ask::Release | Ask::End)).count()
+    links.iter().flat_map(pending).filter(|packet| is_release(*packet)).count()
+}
+
+fn is_release(packet: Packet) -> bool {
+    matches!(packet.ask, Ask::Release | Ask::End)
 }
 
 /// The largest counter in a pending confirm on this connection; 0 if there is none.
@@ -452,8 +474,10 @@ fn describe_tick(before: &Snapshot, after: &Snapshot) -> String {
     };
     let nodes: Vec<String> =
         (0..after.nodes.len()).filter(ended).map(|index| format!("; key expires at node {index}")).collect();
-    let clients: Vec<String> =
-        (0u8..).take(after.clients.len()).map(|client| outcome(before, after, client)).collect();
+    let clients: Vec<String> = (0u8..)
+        .take(after.clients.len())
+        .map(|client| outcome_after_ticks(before, after, client, 1))
+        .collect();
     nodes.concat() + &clients.concat()
 }
 

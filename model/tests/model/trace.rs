@@ -205,3 +205,40 @@ fn a_step_announces_each_release_before_a_node_executes_it() {
         assert!(executed > 0, "{name}: no walk executes a release");
     }
 }
+
+/// The sentence of the path's last step.
+fn last_sentence(name: &str, path: &[usize]) -> String {
+    let trace = trace::record(&find_scenario(name), path).expect("possible");
+    trace.steps.last().expect("a step").sentence.clone()
+}
+
+#[test]
+fn a_tick_announces_the_expiry_of_a_lease_whose_session_ends_with_it() {
+    let sentence = last_sentence("s10-pause-one-node", &[0, 0, 0, 0, 3, 3]);
+    assert!(sentence.starts_with("one tick passes; A's lease has expired"), "{sentence}");
+}
+
+#[test]
+fn a_lease_expires_during_a_pause_and_its_client_sees_that_later() {
+    let path = [1, 1, 1, 1, 1, 2, 2, 2, 0, 2, 0, 0, 0, 0, 0, 1];
+    assert_eq!(last_sentence("s10-pause-one-node", &path[..8]), "one tick passes; B's lease expires");
+    let sentence = last_sentence("s10-pause-one-node", &path);
+    assert!(sentence.contains("B sees that its lease has expired"), "{sentence}");
+}
+
+#[test]
+fn a_fast_clock_shortens_only_a_key_that_the_step_sets() {
+    let (release, refusal) = ([0, 2, 7, 3], [0, 2, 6, 10, 10, 9]);
+    for path in [&release[..], &refusal] {
+        let sentence = last_sentence("fact8-drift-and-pause", path);
+        assert!(sentence.ends_with("its fast clock has no effect here"), "{sentence}");
+    }
+    let grant = last_sentence("fact8-drift-and-pause", &[0, 3]);
+    assert!(grant.ends_with("the key will expire 1 tick early"), "{grant}");
+}
+
+#[test]
+fn a_release_behind_a_pending_request_is_announced_as_such() {
+    let sentence = last_sentence("s10-pause-one-node", &[0, 3, 3]);
+    assert!(sentence.ends_with("A sends releases after its pending requests"), "{sentence}");
+}
