@@ -94,3 +94,9 @@ def test_a_search_that_was_cut_short_still_shows_the_violation_of_its_trace(page
     page.goto(f"{origin}/trace/s10-pause-after-check/no-lost-update?at=0")
     wait_for_marks(page)
     assert "no-lost-update violated within" in page.inner_text(".reachability")
+
+
+def test_the_assumptions_include_the_bounds(page, origin):
+    open_browser(page, origin)
+    page.get_by_text("What is assumed", exact=True).click()
+    assert "nodes: 1, clients: 2, attempts per client: 1" in page.inner_text("details[open]")

@@ -111,3 +111,21 @@ fn format_steps(trace: &Trace, summary: &str) -> String {
     }
     text
 }
+
+/// Formats `1234567` as `1,234,567`.
+pub fn group_thousands(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        high => format!("{},{:03}", group_thousands(high), number % 1_000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_grouped() {
+        assert_eq!([7, 1034, 1_234_567].map(group_thousands), ["7", "1,034", "1,234,567"]);
+    }
+}

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::format_finding;
+use super::{format_finding, group_thousands};
 use crate::registry::{self, Entry};
 use crate::scenario::{Scenario, Size};
 use crate::tour;
@@ -133,22 +133,4 @@ fn conditions(entry: &Entry) -> String {
     let link = |anchor: &&str| format!("[{}](../guarantees.md#{anchor})", anchor.replace('-', " "));
     let links: Vec<String> = entry.conditions.iter().map(link).collect();
     if links.is_empty() { String::new() } else { format!("\nExcluded by: {}.\n", links.join(", ")) }
-}
-
-/// Formats `1234567` as `1,234,567`.
-fn group_thousands(number: u64) -> String {
-    match number / 1_000 {
-        0 => number.to_string(),
-        high => format!("{},{:03}", group_thousands(high), number % 1_000),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_grouped() {
-        assert_eq!([7, 1034, 1_234_567].map(group_thousands), ["7", "1,034", "1,234,567"]);
-    }
 }

@@ -44,7 +44,7 @@ fn standalone_html(selected: &SelectedTrace) -> String {
             (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], None))
         }
         p class="keys" { (stepper::keys()) }
-        (super::trace::assumptions(trace))
+        (super::trace::assumptions(trace, None))
         (super::trace::table(trace, None, None))
     };
     super::standalone(&title, None, &body)

@@ -40,7 +40,7 @@ pub(in super::super) fn page(
             (stepper(&[Pane { trace, heading: None, notes: Vec::new() }], Some(StepLinks { at, link: &link })))
             div class="panel" {
                 (differences(trace, at))
-                (assumptions(trace))
+                (assumptions(trace, None))
                 @if files.len() > 1 {
                     h2 { "Files" }
                     ol { @for (index, other) in files.iter().enumerate() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use redfence_model::registry::{Finding, Outcome};
+use redfence_model::report::group_thousands;
 use redfence_model::scenario::{self, Expect, Scenario, Size, Verdict};
 use redfence_model::world::Property;
 
@@ -136,7 +137,7 @@ fn row(repair: bool, scenario: &Scenario, found: Option<&Outcome>) -> Markup {
                 span class="other" { (expect.property.name()) " " (cell(scenario, expect, found)) }
             } }
             td class="number" { @match scenario.states {
-                Some(states) => a href=(format!("/run?scenario={}", scenario.name)) { (states) },
+                Some(states) => a href=(format!("/run?scenario={}", scenario.name)) { (group_thousands(states)) },
                 None => a href=(format!("/run?scenario={}", scenario.name)) { "search" },
             } }
         }

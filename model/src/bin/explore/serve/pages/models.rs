@@ -59,7 +59,7 @@ fn row(entry: &Entry) -> Markup {
                     span class=(class) { (verdict.name()) }
                 } }
             } }
-            td class="number" { @if let Some(states) = entry.states { (states) } }
+            td class="number" { @if let Some(states) = entry.states { (report::group_thousands(states)) } }
         }
     }
 }

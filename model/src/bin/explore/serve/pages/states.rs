@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 use redfence_model::check::{AnyModel, AnyState, Reachability, StateGraph, System, Trace};
+use redfence_model::report::group_thousands;
 use redfence_model::scenario::Verdict;
 use redfence_model::trace::{Choice, choices, follow};
 
@@ -80,7 +81,8 @@ impl<'a> Position<'a> {
             p class="keys" {
                 "A client releases a lease that has expired, but still writes if it has already checked the lease. "
                 "The model assumes that the check and the write take no time, so no tick can pass between them "
-                "unless the client is paused. The bounds of the search are listed under \u{201c}What is assumed\u{201d}."
+                "unless the client is paused. A tick is offered only while a key exists or a client is active. "
+                "The bounds of the search are listed under \u{201c}What is assumed\u{201d}."
             }
         })
     }
@@ -90,7 +92,7 @@ impl<'a> Position<'a> {
         html! {
             p class="reachability" role="status" data-pending[self.graph.is_none()] {
                 "From here: " (self.marks(&self.current, &[]))
-                @if let Some(graph) = &self.graph { small { " (" (graph.states()) " states searched)" } }
+                @if let Some(graph) = &self.graph { small { " (" (group_thousands(graph.states() as u64)) " states searched)" } }
                 @if self.graph.as_ref().is_some_and(|graph| !graph.is_complete_after(&self.current)) {
                     " " small { a href="/states" { "Browse a smaller scenario completely" } }
                     (self.known_verdicts())
@@ -108,7 +110,8 @@ impl<'a> Position<'a> {
         html! {
             @if let Some(states) = scenario.states.filter(|_| !names.is_empty()) {
                 br; small {
-                    "A separate, complete search of " (states) " states found no violation of " (names.join(", ")) "."
+                    "The recorded, complete search of " (group_thousands(states)) " states found no violation of "
+                    (names.join(", ")) "."
                 }
             }
         }

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::trace::{Change, Choice, Trace, choices};
-use redfence_model::world::{Kind, Property};
+use redfence_model::world::{Hint, Kind, Property, Settings, Time};
 use redfence_model::{scenario, tour};
 
 use super::super::error::PageError;
@@ -124,7 +124,7 @@ pub(super) fn differences(trace: &Trace, at: usize) -> Markup {
             @if at == 0 {
                 p { "No step has been taken yet." }
             } @else if changes.is_empty() {
-                p { "Only the messages in flight." }
+                p { "No field changed. Messages in flight are shown in the diagram." }
             } @else {
                 table class="changes" {
                     thead {
@@ -203,17 +203,41 @@ fn links(selected: &SelectedTrace) -> Markup {
                 li { a href=(format!("/run?scenario={name}")) { "search this scenario" } }
             }
             p class="keys" { (stepper::keys()) }
-            (assumptions(&selected.trace))
+            (assumptions(&selected.trace, Some(&selected.scenario.settings)))
         }
     }
 }
 
-/// The trace's assumptions, in a collapsed section.
-pub(super) fn assumptions(trace: &Trace) -> Markup {
+/// The trace's assumptions, in a collapsed section. A trace file does not record the model's `settings`.
+pub(super) fn assumptions(trace: &Trace, settings: Option<&Settings>) -> Markup {
     html! {
         details { summary { "What is assumed" }
             dl {
+                @if let Some(settings) = settings {
+                    dt { "size" } dd {
+                        "nodes: " (settings.nodes) ", clients: " (settings.clients)
+                        ", attempts per client: " (settings.attempts)
+                    }
+                }
                 @for assumption in &trace.assumptions { dt { (assumption.name) } dd { (assumption.value) } }
+            }
+            @if let Some(settings) = settings { (explanation(settings)) }
+        }
+    }
+}
+
+/// Explains the terms in the assumptions of a scenario.
+fn explanation(settings: &Settings) -> Markup {
+    html! {
+        p class="keys" {
+            "The number after a fault says how often it may occur."
+            @if settings.hint != Hint::Best {
+                " A hint is a lower bound for the token, which a client may send with its request."
+            }
+            @if matches!(settings.time, Time::Timed { .. }) {
+                " A tick is one millisecond. A lease is shorter than the TTL by the margin. A client's clock counts "
+                "from the start of its attempt. To keep the search finite, it stops after the client's last deadline, "
+                "and returns to 0 when the client has no lease and waits for no reply."
             }
         }
     }
