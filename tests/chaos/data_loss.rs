@@ -94,6 +94,10 @@ async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
     right[0].cut();
 
     let held = first.acquire_timeout("lock", DEADLINE).await.expect("free");
+    if !safeguard {
+        // The holder would notice the restarts, and revoke a vote that is restored below with another node's seat.
+        left.iter().for_each(Proxy::cut);
+    }
     match loss {
         DataLoss::Emptied => shared.restart(Restart::Empty),
         DataLoss::AllEmptied => nodes.iter().for_each(|node| node.restart(Restart::Empty)),
@@ -113,7 +117,7 @@ async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
     }
 
     if !safeguard {
-        // No setting lets a node without data vote, so restore its original node record.
+        // No setting lets a node without data vote, so give it the shared node's original record.
         for node in nodes.iter().filter(|node| !node.exists(NODE_RECORD)) {
             before.iter().for_each(|(field, value)| node.ask::<()>(&["HSET", NODE_RECORD, field, value]));
         }
