@@ -5,7 +5,7 @@
 //! before the log is synced. An incomplete last record was therefore never acknowledged, and is truncated on
 //! opening.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +14,7 @@ use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 use bytes::{Bytes, BytesMut};
 
 use super::keyspace::Effect;
+use super::log_file::LogFile;
 use super::reply::{Reply, Resp};
 use super::request::RequestParser;
 
@@ -24,7 +25,7 @@ const REWRITE_GROWTH: u64 = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Log {
     path: PathBuf,
-    file: RwLock<File>,
+    file: RwLock<LogFile>,
     /// The value of `written` at which the log is rewritten next.
     rewrite_at: AtomicU64,
     /// Bytes written so far.
@@ -42,7 +43,7 @@ impl Log {
     /// Opens or creates the log at `path`, and passes every complete command to `redo`. An error from `redo`
     /// means that the log is damaged.
     pub(crate) fn open(path: &Path, redo: impl FnMut(&[Bytes]) -> Result<(), String>) -> io::Result<Self> {
-        let mut file = lock(path, false)?;
+        let mut file = LogFile::lock(path, false)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         // A power cut can extend the file without its data. A whole record ends with a line break, so none is
@@ -115,13 +116,14 @@ impl Log {
         let mut current = self.file.write().unwrap_or_else(PoisonError::into_inner);
         // Another user may have put a symbolic link at the temporary path.
         let _ = std::fs::remove_file(&temporary);
-        let (mut file, old) = (lock(&temporary, true)?, current.metadata()?);
+        let mut file = LogFile::lock(&temporary, true)?;
+        let old = current.metadata()?;
         file.set_permissions(old.permissions())?;
         // Root may be writing another user's log. Other users cannot change the owner, and need not.
         #[cfg(unix)]
         {
             use std::os::unix::fs::{MetadataExt, fchown};
-            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+            let _ = fchown(&*file, Some(old.uid()), Some(old.gid()));
         }
         // A partial copy would keep a nearly full disk full.
         file.write_all(&out).and_then(|()| file.sync_all()).inspect_err(|_| {
@@ -165,26 +167,6 @@ impl Drop for Log {
             let _ = file.set_len(length + synced.saturating_sub(written));
         }
     }
-}
-
-/// Opens or creates a file, and locks it exclusively.
-fn lock(path: &Path, is_new: bool) -> io::Result<File> {
-    let busy = || io::Error::new(io::ErrorKind::ResourceBusy, "another node uses this log");
-    let mut options = OpenOptions::new();
-    // The log contains owner values.
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options.read(true).write(true).create(true).truncate(false).create_new(is_new).open(path)?;
-    file.try_lock().map_err(|error| match error {
-        std::fs::TryLockError::WouldBlock => busy(),
-        std::fs::TryLockError::Error(error) => error,
-    })?;
-    // Another node's rewrite may have replaced the file between opening and locking.
-    #[cfg(unix)]
-    if std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) == 0 {
-        return Err(busy());
-    }
-    Ok(file)
 }
 
 /// Makes a directory entry durable. Folders that cannot be opened (not Unix) are synced by the system.
@@ -345,5 +327,23 @@ mod tests {
         let _first = reopen(&path);
         let error = Log::open(&path, |_| Ok(())).unwrap_err();
         assert_eq!(error.to_string(), "another node uses this log");
+    }
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_a_closed_log_locked() {
+        for rewrites in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("log");
+            let (log, _) = reopen(&path);
+            log.append(vec![words("SET a 1")]).unwrap();
+            if rewrites {
+                log.rewrite(vec![words("SET a 1")]).unwrap();
+            }
+            // A child process has such a copy between its fork and its exec.
+            let _inherited = log.file.read().unwrap().try_clone().unwrap();
+            assert_eq!(Log::open(&path, |_| Ok(())).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+            drop(log);
+            assert_eq!(reopen(&path).1, ["SET a 1"], "rewrites: {rewrites}");
+        }
     }
 }

@@ -45,6 +45,7 @@ mod glob;
 mod keyspace;
 mod listen;
 mod lock_scripts;
+mod log_file;
 mod lua;
 mod reply;
 mod request;
