@@ -133,3 +133,21 @@ async fn attempts_to_connect_pause_after_a_failure() {
     let (attempts, elapsed) = (attempts.load(Ordering::Relaxed), stopwatch.elapsed());
     assert!(attempts >= 10 && MIN_PAUSE * (attempts - 1) <= elapsed, "{attempts} attempts in {elapsed:?}");
 }
+
+#[live(needs = require_postgres)]
+async fn concurrent_reads_share_an_attempt_to_connect_in_an_outage() {
+    const READERS: u32 = 10;
+    let unused_port = Port::reserve();
+    let (address, attempts) = counting_proxy(unused_port.addr()).await;
+    let locks = locks(&url(address));
+    let mut readers = JoinSet::new();
+    for reader in vec![locks; READERS as usize] {
+        readers.spawn(async move { reader.inspect(NAME).await.expect("a report") });
+    }
+    for nodes in readers.join_all().await {
+        assert!(nodes.iter().all(|node| node.answer.is_err()), "{nodes:?}");
+    }
+    // One attempt for the first reader, and one for the others. A stalled reader can add its own.
+    let attempts = attempts.load(Ordering::Relaxed);
+    assert!((1..=READERS / 2).contains(&attempts), "{attempts} attempts");
+}

@@ -231,8 +231,16 @@ impl Link {
                 timeout(limits.reuse_wait, sole_connection.acquire_owned()).await.ok().and_then(Result::ok)
             }
         };
+        // In an outage there is no connection to wait for. Requests that took turns would each make an
+        // attempt to connect, after a growing pause, instead of sharing one.
+        let sole_connection = sole_connection.filter(|_| !self.is_in_outage());
         let permit = Arc::clone(&self.connections).acquire_owned().await;
         Ok((permit.map_err(|closed| NodeError::Other(closed.to_string()))?, sole_connection))
+    }
+
+    /// A failed attempt alone does not show this: a full server refuses only further connections.
+    fn is_in_outage(&self) -> bool {
+        self.pool.status().size == 0 && self.connector().has_failed()
     }
 
     async fn primary(&self, limits: WaitLimits) -> Result<Object<Connector>, NodeError> {

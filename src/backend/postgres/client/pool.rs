@@ -171,6 +171,11 @@ impl Connector {
         }
     }
 
+    /// Whether the latest attempt to connect failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.throttle.failure().is_some()
+    }
+
     fn has_idle(&self) -> bool {
         let pool = self.pool.get().and_then(WeakPool::upgrade);
         pool.is_some_and(|pool| pool.retain(|_, _| true).retained > 0)
