@@ -51,9 +51,11 @@ async fn assert_calls_succeed(lookup_delay: Duration) {
 #[live(multi_thread, on = [BackendKind::ZooKeeper])]
 async fn a_listing_overlaps_its_requests(_: BackendKind) {
     const NAMES: usize = 200;
-    let ensemble = ZooKeeperEnsemble::start(1);
+    // The leases must outlast the test. Extensions would count as requests.
+    const TTL: Duration = Duration::from_secs(3600);
+    let ensemble = ZooKeeperEnsemble::with_max_session(1, TTL);
     let proxy = Proxy::to(ensemble.addresses().next().expect("a member"));
-    let builder = DistributedLock::builder().node_timeout(DEADLINE).ttl(DEADLINE);
+    let builder = DistributedLock::builder().node_timeout(DEADLINE).ttl(TTL);
     let locks = builder.zookeeper(proxy.addr().to_string()).build().expect("a lock");
     let mut guards = Vec::new();
     for number in 0..NAMES {

@@ -4,7 +4,7 @@ use redfence_proto::lua::{INDEX, QUARANTINE};
 
 use crate::live::joins::lock_until_node_votes;
 use crate::live::setup::{
-    LONG_TTL, NAME, bootstrap, builder, diskless, hold_everywhere, locks, ms, print_measurement,
+    FOREVER, LONG_TTL, NAME, bootstrap, builder, diskless, hold_everywhere, ms, print_measurement,
     wait_for_all_nodes, wait_for_key_expiry,
 };
 use crate::live::support::{Cluster, Options, RedisServer, Restart, SHORT_DEADLINE, eventually_async, live};
@@ -12,7 +12,7 @@ use crate::live::support::{Cluster, Options, RedisServer, Restart, SHORT_DEADLIN
 #[live]
 async fn ordinary_use_removes_the_names_of_expired_keys() {
     let nodes = diskless(3);
-    let locks = locks(&nodes);
+    let locks = builder(nodes.urls()).ttl(FOREVER).build().expect("a lock");
     let _held = hold_everywhere(&locks, &nodes, "held").await;
     // Nobody releases this lease.
     locks.lock(NAME).ttl(ms(300)).timeout(SHORT_DEADLINE).acquire_portable().await.expect("free");
@@ -39,7 +39,7 @@ async fn ordinary_use_removes_the_names_of_expired_keys() {
 #[live]
 async fn single_grants_make_an_index_of_several_leases_a_skip_list() {
     let nodes = diskless(3);
-    let locks = locks(&nodes);
+    let locks = builder(nodes.urls()).ttl(FOREVER).build().expect("a lock");
     let names: Vec<_> = (0..8).map(|index| format!("held/{index}")).collect();
     let mut held = Vec::new();
     for name in &names {

@@ -47,12 +47,17 @@ pub struct ZooKeeperEnsemble {
 impl ZooKeeperEnsemble {
     /// Starts servers that do not fsync. Panics with a server's log if it fails to start.
     pub fn start(size: usize) -> Self {
-        Self::with(size, &[NO_FSYNC])
+        Self::with_max_session(size, MAX_SESSION)
+    }
+
+    /// Like [`start`](Self::start), with another limit than [`MAX_SESSION`].
+    pub fn with_max_session(size: usize, max_session: Duration) -> Self {
+        Self::with(size, max_session, &[NO_FSYNC])
     }
 
     /// Starts servers that fsync every write before they reply, as in production.
     pub fn durable(size: usize) -> Self {
-        Self::with(size, &["-Dzookeeper.forceSync=yes"])
+        Self::with(size, MAX_SESSION, &["-Dzookeeper.forceSync=yes"])
     }
 
     /// One server that serves only clients that have authenticated themselves by SASL.
@@ -62,10 +67,10 @@ impl ZooKeeperEnsemble {
             "-Dzookeeper.sessionRequireClientSASLAuth=true",
             "-Dzookeeper.authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
         ];
-        Self::with(1, &properties)
+        Self::with(1, MAX_SESSION, &properties)
     }
 
-    fn with(size: usize, properties: &[&str]) -> Self {
+    fn with(size: usize, max_session: Duration, properties: &[&str]) -> Self {
         let folder = member::folder("redfence-zookeeper-", !properties.contains(&NO_FSYNC));
         let clients: Vec<_> = (0..size).map(|_| Port::reserve()).collect();
         let peer_ports: Vec<_> = (0..2 * size).map(|_| Port::reserve()).collect();
@@ -85,7 +90,7 @@ impl ZooKeeperEnsemble {
                 "tickTime=200\ninitLimit=50\nsyncLimit=20\nminSessionTimeout=2000\nmaxSessionTimeout={}\n\
                  dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n\
                  admin.enableServer=false\n4lw.commands.whitelist=srvr\nmaxClientCnxns=0\n{ensemble}",
-                MAX_SESSION.as_millis(),
+                max_session.as_millis(),
                 data.display(),
                 client.number()
             );
