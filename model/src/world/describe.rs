@@ -1,14 +1,14 @@
 //! Describes steps, messages and states for traces.
 
+use redfence_proto::Request;
 use redfence_proto::rejoin::{self, Command, Entry};
-use redfence_proto::{Request, Timestamp};
 
 use super::action::{Action, JoinerAction};
 use super::link::{Answer, Ask, Link, Packet, Slot};
 use super::node::Node;
 use super::owner::Signer;
 use super::snapshot::{ClientSnapshot, Snapshot};
-use super::state::{App, Pace};
+use super::state::{App, Pace, timestamp};
 use super::stateless::{Stage, Stateless};
 
 /// The client's name.
@@ -404,8 +404,7 @@ fn outcome_after_ticks(before: &Snapshot, after: &Snapshot, client: u8, ticks: i
     let index = usize::from(client);
     let (old, new) = (&before.clients[index], &after.clients[index]);
     // The step that ends a session may also reset its clock, so the new clock does not tell the time.
-    let clock = old.clock.saturating_add(ticks).max(new.clock).max(0);
-    let now = Timestamp::from_millis(u64::from(clock.unsigned_abs()));
+    let now = timestamp(old.clock.saturating_add(ticks).max(new.clock));
     let who = name(client);
     let confirms = |links: &[Link]| links.iter().map(max_pending_confirm).max().unwrap_or(0);
     let (old_counter, new_counter) = (confirms(&old.links), confirms(&new.links));

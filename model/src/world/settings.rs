@@ -319,6 +319,15 @@ impl Settings {
         }
     }
 
+    /// The time at which a client's clock stops, which keeps the state space finite. No session has a later timer.
+    /// `None` if the scenario is untimed.
+    pub fn max_clock(&self) -> Option<u8> {
+        let Time::Timed { ttl, margin, .. } = self.time else { return None };
+        let max_ttl = ttl.max(self.extended_ttl);
+        let held = self.automatic.map_or(0, |automatic| automatic.max_hold);
+        Some(held + (self.faults.extend + 2) * max_ttl + 3 * margin)
+    }
+
     /// Whether this client is an agent.
     pub const fn is_agent(&self, client: usize) -> bool {
         client + self.agents >= self.clients

@@ -99,7 +99,7 @@ impl<const N: usize> Default for Client<N> {
 impl<const N: usize> Client<N> {
     /// The time that is passed to the session.
     pub fn now(&self) -> Timestamp {
-        Timestamp::from_millis(u64::from(self.clock.max(0).unsigned_abs()))
+        timestamp(self.clock)
     }
 
     /// Whether the client holds a lease that is valid by its own clock.
@@ -355,4 +355,9 @@ impl<const N: usize, const C: usize> State<N, C> {
             client.in_validity() && (is_protected || !is_known) || index == 0 && self.lease.promised > 0
         })
     }
+}
+
+/// The time that a session reads from a client's clock.
+pub(super) fn timestamp(clock: i8) -> Timestamp {
+    Timestamp::from_millis(u64::from(clock.max(0).unsigned_abs()))
 }

@@ -17,7 +17,7 @@ use crate::world::faults::{Fault, UNLIMITED};
 use crate::world::link::to_u8;
 use crate::world::node::{NO_TTL, Node, apply_to_state};
 use crate::world::owner::Signer;
-use crate::world::settings::{Owners, Settings, Time};
+use crate::world::settings::{Owners, Settings};
 use crate::world::state::{App, Pace, State};
 use crate::world::stateless::LEASE;
 
@@ -177,7 +177,7 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     }
 
     fn tick(&mut self) {
-        let Time::Timed { ttl, margin, .. } = self.settings.time else { return };
+        let Some(max_clock) = self.settings.max_clock() else { return };
         for node in self.state.nodes.iter_mut().chain(self.state.saved.iter_mut().flat_map(|s| s.iter_mut()))
         {
             node.silent = node.silent.saturating_sub(1);
@@ -190,15 +190,11 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         if self.state.ticks != UNLIMITED {
             self.state.ticks -= 1;
         }
-        // Clocks stop at `last`, after which no session has a timer. This keeps the state space finite.
-        let max_ttl = ttl.max(self.settings.extended_ttl);
-        let held = self.settings.automatic.map_or(0, |automatic| automatic.max_hold);
-        let last = held + (self.settings.faults.extend + 2) * max_ttl + 3 * margin;
         for (index, id) in (0..C).zip(0u8..) {
             let client = &mut self.state.clients[index];
             let is_active = client.session.as_ref().is_some_and(|session| !session.is_done());
             if is_active && client.pace != Pace::Stopped {
-                client.clock = (client.clock + 1).min(last.cast_signed());
+                client.clock = (client.clock + 1).min(max_clock.cast_signed());
             }
             if client.pace == Pace::Running {
                 self.wake(id);
