@@ -21,6 +21,10 @@ def follow(page, link):
     wait_for_marks(page)
 
 
+def circle(page, title):
+    return page.locator(".states a").filter(has_text=title).locator("text").text_content()
+
+
 def test_the_marks_lead_to_a_lost_update_which_fencing_prevents(page, origin):
     open_browser(page, origin)
     screenshot(page, "states-start")
@@ -96,7 +100,43 @@ def test_a_search_that_was_cut_short_still_shows_the_violation_of_its_trace(page
     assert "no-lost-update violated within" in page.inner_text(".reachability")
 
 
+def test_the_graph_has_the_marks_that_only_the_trace_knows(page, origin):
+    page.goto(f"{origin}/trace/s10-pause-after-check/no-lost-update?at=1")
+    wait_for_marks(page)
+    screenshot(page, "states-bounds")
+    steps = int(re.search(r"no-lost-update violated within (\d+)", page.inner_text(".reachability"))[1])
+    assert circle(page, "One step back") == f"≤{steps + 1}"
+    assert circle(page, "This state") == f"≤{steps}"
+    assert {f"≤{steps - 1}", f"≤{steps - 2}"} <= set(page.locator(".states text").all_text_contents())
+
+
+def test_a_step_that_is_symmetric_to_the_traces_plays_the_same_violation(page, origin):
+    page.goto(f"{origin}/trace/s10-pause-after-check/no-lost-update?at=1")
+    wait_for_marks(page)
+    page.locator(".choices li").filter(has_text="node 2 grants A").locator("a.violated").click()
+    wait_for(page, "document.querySelector('.stepper.playing')")
+    page.keyboard.press("End")
+    wait_for(page, "document.querySelector('.at .sentence').innerText.includes('AN UPDATE IS LOST')")
+
+
+def test_a_partial_search_says_so_and_marks_the_previous_state(page, origin):
+    page.goto(f"{origin}/path/s9-client-clock-back-fenced?steps=0")
+    wait_for_marks(page)
+    assert circle(page, "This state") == "13"
+    assert circle(page, "One step back") == "≤14"
+    assert "the search stopped at" in page.inner_text(".reachability")
+
+
+def test_a_state_that_can_lose_no_update_says_to_go_back(page, origin):
+    page.goto(f"{origin}/path/s10-pause-one-node?steps=0.3.3")
+    wait_for_marks(page)
+    assert "Go back" in page.inner_text("#introduction")
+    page.keyboard.press("Home")
+    wait_for(page, "document.querySelector('#introduction').innerText.includes('Choose the steps')")
+
+
 def test_the_assumptions_include_the_bounds(page, origin):
     open_browser(page, origin)
     page.get_by_text("What is assumed", exact=True).click()
     assert "nodes: 1, clients: 2, attempts per client: 1" in page.inner_text("details[open]")
+    assert "it stops at 9" in page.inner_text("details[open]")

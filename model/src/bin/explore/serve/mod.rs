@@ -10,6 +10,7 @@ mod paths;
 mod run;
 mod selection;
 mod variant;
+mod ways;
 
 use std::collections::HashMap;
 use std::io;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use maud::{Markup, html};
-use redfence_model::check::{AnyModel, AnyState, Reachability, StateGraph, System, Trace};
+use redfence_model::check::{AnyState, Reachability, StateGraph};
 use redfence_model::report::group_thousands;
 use redfence_model::scenario::Verdict;
 use redfence_model::trace::{Choice, choices, follow};
@@ -11,21 +11,23 @@ use redfence_model::trace::{Choice, choices, follow};
 use super::super::error::PageError;
 use super::super::graphs::Graphs;
 use super::super::selection::{self, SelectedTrace, format_path};
+use super::super::ways::ReplayedTrace;
 
 /// The scenarios on which the browser opens: without fencing, and with it.
 pub(in super::super) const SMALL_PAIR: [&str; 2] = ["s10-pause-one-node", "s10-pause-one-node-repaired"];
 
 /// The drawing's columns: the previous state, the current one, and those after one and two steps.
 const COLUMNS: [usize; 4] = [18, 72, 160, 272];
-const ROW_HEIGHT: usize = 28;
+/// The number of steps from the current state to the last column.
+const DEPTH: usize = 2;
+const ROW_HEIGHT: usize = 30;
 const MAX_ROWS: usize = 16;
 
 /// The current state of a trace, and what is known about its future.
 pub(super) struct Position<'a> {
     selected: &'a SelectedTrace,
     at: usize,
-    model: AnyModel,
-    previous: Option<AnyState>,
+    replayed: ReplayedTrace<'a>,
     current: AnyState,
     /// The state after each enabled action.
     successors: Vec<AnyState>,
@@ -47,13 +49,11 @@ struct Vertex {
 
 impl<'a> Position<'a> {
     pub(super) fn new(selected: &'a SelectedTrace, at: usize, graphs: &Graphs) -> Self {
-        let model = selected.scenario.model();
-        let replayed = Trace::replay(&model, &selected.path[..at]);
-        let current = replayed.last_state().clone();
-        let previous = std::iter::once(&replayed.start).chain(replayed.steps.iter().map(|(_, state)| state));
-        let previous = previous.take(at).last().cloned();
+        let replayed = ReplayedTrace::new(selected);
+        let current = replayed.states[at].clone();
+        let successors = replayed.successors(&current);
         let graph = graphs.after(&selected.scenario, &current);
-        Self { selected, at, successors: successors(&model, &current), model, previous, current, graph }
+        Self { selected, at, replayed, current, successors, graph }
     }
 
     /// On the small pair, says what to do and links to the other scenario.
@@ -64,19 +64,25 @@ impl<'a> Position<'a> {
         };
         let other = selection::scenario(SMALL_PAIR[1 - side])?;
         let steps = format_path(&follow(scenario, &self.selected.path[..self.at], &other)?);
-        let is_lost = !self.selected.trace.moment(self.at).violated.is_empty();
+        let is_lost = (0..=self.at).any(|at| !self.selected.trace.moment(at).violated.is_empty());
+        let is_safe = self.graph.is_some()
+            && nearest(&self.reachability(&self.current, 0)) == Reachability::NoViolation;
         let (text, link) = match side {
             0 if is_lost => ("These steps have lost one of the updates.", "Take the same steps with fencing"),
+            0 if is_safe => (
+                "After these steps, no update can be lost. Go back, and choose another step.",
+                "Take the same steps with fencing",
+            ),
             0 => ("Choose the steps that lose one of the updates.", "Take the same steps with fencing"),
             _ => (
-                "The value now rejects a token below the largest that it has seen. A rejected client knows that it \
+                "The resource now rejects a token below the largest that it has seen. A rejected client knows that it \
                  must try again, so the value can end at 1 although no acknowledged update is lost.",
                 "Take the same steps without fencing",
             ),
         };
         Ok(html! {
             p { "A and B each add 1 to a value under the lock, and one of them may pause. Each asks for the lock "
-                "only once, and gives up if it is taken. " (text) }
+                "only once, and fails if it is taken, or if no reply arrives before the lease would expire. " (text) }
             p { a class="button" href=(format!("/path/{}?steps={steps}", other.name)) { (link) } }
             p class="keys" {
                 "A client releases a lease that has expired, but still writes if it has already checked the lease. "
@@ -92,11 +98,18 @@ impl<'a> Position<'a> {
         html! {
             p class="reachability" role="status" data-pending[self.graph.is_none()] {
                 "From here: " (self.marks(&self.current, &[]))
-                @if let Some(graph) = &self.graph { small { " (" (group_thousands(graph.states() as u64)) " states searched)" } }
-                @if self.graph.as_ref().is_some_and(|graph| !graph.is_complete_after(&self.current)) {
-                    " " small { a href="/states" { "Browse a smaller scenario completely" } }
-                    (self.known_verdicts())
-                    (self.known_traces())
+                @if let Some(graph) = &self.graph {
+                    @let states = group_thousands(graph.states() as u64);
+                    @if graph.is_complete_after(&self.current) {
+                        small { " (" (states) " states searched in all)" }
+                    } @else {
+                        small { " (the search stopped at " (states) " states)" }
+                        " " small { a href="/states" { "Browse a smaller scenario completely" } }
+                        (self.known_verdicts())
+                        (self.known_traces())
+                    }
+                } @else {
+                    noscript { " Reload the page for the result." }
                 }
             }
         }
@@ -142,22 +155,19 @@ impl<'a> Position<'a> {
         let Some(graph) = &self.graph else {
             return html! { span class="verdict unknown" { "searching\u{2026}" } };
         };
-        let mut all = graph.reachability(state);
-        for (name, reachability) in &mut all {
-            if let (Reachability::Unknown, Some(way)) = (*reachability, self.way_along_trace(actions, name)) {
-                *reachability = Reachability::ViolationWithin(way.len());
-            }
-        }
+        let all = self.reachability(state, actions.len());
         let play = |name: &str| {
-            let shortest = graph.shortest_way(&self.model, state, name);
-            let way = shortest.or_else(|| self.way_along_trace(actions, name)).unwrap_or_default();
+            let shortest = graph.shortest_way(&self.replayed.model, state, name);
+            let way = shortest
+                .or_else(|| self.replayed.way(state, DEPTH - actions.len(), name))
+                .unwrap_or_default();
             format!("{}&play", self.selected.continued(self.at, &[actions, &way].concat()))
         };
         html! {
             @for (name, reachability) in &all { @match reachability {
                 Reachability::Violation(0) => span class="verdict violated" { (name) " violated" },
                 Reachability::Violation(steps) | Reachability::ViolationWithin(steps) => {
-                    a class="verdict violated" href=(play(name)) title="Play the shortest way there" {
+                    a class="verdict violated" href=(play(name)) title="Play the shortest known way there" {
                         "\u{25b6} " (name) " violated "
                         (if *reachability == Reachability::Violation(*steps) { "in " } else { "within " })
                         (steps) (if *steps == 1 { " step" } else { " steps" })
@@ -173,14 +183,29 @@ impl<'a> Position<'a> {
         }
     }
 
-    /// The trace's own steps to a violation, if it continues with `actions` and has one.
-    fn way_along_trace(&self, actions: &[usize], invariant: &str) -> Option<Vec<usize>> {
-        let rest = self.selected.path[self.at..].strip_prefix(actions)?;
-        let start = self.at + actions.len();
-        let is_violated = |steps: &usize| {
-            self.selected.trace.moment(start + steps).violated.iter().any(|name| *name == invariant)
-        };
-        (0..=rest.len()).find(is_violated).map(|steps| rest[..steps].to_vec())
+    /// For each invariant, what the search or else the trace knows about a state that is `ahead` steps after the
+    /// current one. Empty during the search.
+    fn reachability(&self, state: &AnyState, ahead: usize) -> Vec<(&'static str, Reachability)> {
+        let mut all = self.graph.as_ref().map(|graph| graph.reachability(state)).unwrap_or_default();
+        for (name, reachability) in &mut all {
+            if *reachability == Reachability::Unknown
+                && let Some(way) = self.replayed.way(state, DEPTH - ahead, name)
+            {
+                *reachability = Reachability::ViolationWithin(way.len());
+            }
+        }
+        all
+    }
+
+    /// The nearest violation after the previous state, which a search from the current one does not cover.
+    fn nearest_after_previous(&self, previous: &AnyState) -> Reachability {
+        let mut all = self.reachability(previous, 0);
+        for (name, reachability) in self.reachability(&self.current, 0) {
+            if let Reachability::Violation(steps) | Reachability::ViolationWithin(steps) = reachability {
+                all.push((name, Reachability::ViolationWithin(steps + 1)));
+            }
+        }
+        nearest(&all)
     }
 
     /// Draws the previous state, the current one, and those within two steps. Equal states are drawn once.
@@ -204,7 +229,8 @@ impl<'a> Position<'a> {
             }
             p class="keys" {
                 "The thick circle is this state. To its left is the previous state, if any, and to its right are those "
-                "after one and two steps. A number counts the steps to a violation. \u{2717} marks a violation, "
+                "after one and two steps. A number counts the steps to a violation; with \u{2264}, a shorter way may "
+                "exist. \u{2717} marks a violation, "
                 "\u{2713} means that none is reachable, and ? that the search has not found out. States that differ only "
                 "in the names of clients or nodes share a circle."
             }
@@ -227,7 +253,7 @@ impl<'a> Position<'a> {
             edges.push((from, index));
             Some(index)
         };
-        if let Some(state) = self.previous.clone() {
+        if let Some(state) = self.replayed.states[..at].last().cloned() {
             add(
                 0,
                 Vertex { state, column: 0, title: "One step back".to_owned(), url: selected.url_at(at - 1) },
@@ -239,7 +265,7 @@ impl<'a> Position<'a> {
             let Some(from) = add(0, Vertex { state: state.clone(), column: 2, title, url }) else { continue };
             let path = [&selected.path[..at], &[first.action]].concat();
             for (second, state) in
-                choices(&selected.scenario, &path)?.iter().zip(successors(&self.model, state))
+                choices(&selected.scenario, &path)?.iter().zip(self.replayed.successors(state))
             {
                 let title = format!("{}; then {}", first.sentence, second.sentence);
                 add(
@@ -257,29 +283,28 @@ impl<'a> Position<'a> {
     }
 
     fn vertex(&self, vertex: &Vertex, (x, y): (usize, usize)) -> Markup {
-        let reachability = self.graph.as_ref().map(|graph| nearest(&graph.reachability(&vertex.state)));
-        let (class, sign) = match reachability.unwrap_or(Reachability::Unknown) {
-            Reachability::Violation(0) => ("violated", "\u{2717}".to_owned()),
-            Reachability::Violation(steps) | Reachability::ViolationWithin(steps) => {
-                ("violated", steps.to_string())
+        let reachability = match vertex.column {
+            _ if self.graph.is_none() => Reachability::Unknown,
+            0 => self.nearest_after_previous(&vertex.state),
+            column => nearest(&self.reachability(&vertex.state, column - 1)),
+        };
+        let (class, sign) = match reachability {
+            Reachability::Violation(0) | Reachability::ViolationWithin(0) => {
+                ("violated", "\u{2717}".to_owned())
             }
+            Reachability::Violation(steps) => ("violated", steps.to_string()),
+            Reachability::ViolationWithin(steps) => ("violated", format!("\u{2264}{steps}")),
             Reachability::NoViolation => ("holds", "\u{2713}".to_owned()),
             Reachability::Unknown => ("unknown", "?".to_owned()),
         };
         html! {
             a href=(vertex.url) class=(class) aria-current=[(vertex.column == 1).then_some("step")] {
                 title { (vertex.title) }
-                circle cx=(x) cy=(y) r="12" {}
+                circle cx=(x) cy=(y) r="14" {}
                 text x=(x) y=(y) { (sign) }
             }
         }
     }
-}
-
-fn successors(model: &AnyModel, state: &AnyState) -> Vec<AnyState> {
-    let mut enabled = Vec::new();
-    model.enabled(state, &mut enabled);
-    enabled.into_iter().map(|(_, next)| next).collect()
 }
 
 /// The nearest violation of any invariant.

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::trace::{Change, Choice, Trace, choices};
-use redfence_model::world::{Hint, Kind, Property, Settings, Time};
+use redfence_model::world::{Hint, Kind, Property, Settings};
 use redfence_model::{scenario, tour};
 
 use super::super::error::PageError;
@@ -234,10 +234,10 @@ fn explanation(settings: &Settings) -> Markup {
             @if settings.hint != Hint::Best {
                 " A hint is a lower bound for the token, which a client may send with its request."
             }
-            @if matches!(settings.time, Time::Timed { .. }) {
+            @if let Some(max_clock) = settings.max_clock() {
                 " A tick is one millisecond. A lease is shorter than the TTL by the margin. A client's clock counts "
-                "from the start of its attempt. To keep the search finite, it stops after the client's last deadline, "
-                "and returns to 0 when the client has no lease and waits for no reply."
+                "from the start of its attempt. To keep the search finite, it stops at " (max_clock) ", which no "
+                "timer exceeds, and returns to 0 when the client has no lease and waits for no reply."
             }
         }
     }
