@@ -353,6 +353,8 @@ impl RedisServer {
     /// Steps the server's wall clock to `ms` ahead of this machine's, or behind it if negative.
     pub fn shift_clock(&self, ms: i64) {
         self.clock.as_ref().expect("started with Options::own_clock").set(ms);
+        // Valkey 9.1 reuses a reading of the wall clock for 1 ms. Polling `TIME` would hang on a paused server.
+        std::thread::sleep(Duration::from_millis(2));
     }
 
     /// Crashes the server (SIGKILL). Data that it has not written to a file is lost.
