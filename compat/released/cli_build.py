@@ -7,7 +7,9 @@ compiled from the release.
 
 import json
 import os
+import re
 import subprocess
+import sys
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -21,14 +23,15 @@ from .results import SetupError
 
 CLI = "crates/redfence-cli"
 
-# In the order of their dependencies, with their features.
-SUPPORT = {"crates/redfence-trace": [], "crates/redfence-testing": ["servers"]}
+# In the order of their dependencies, with their features. Releases before 0.6.0 have no macros.
+SUPPORT = {"crates/redfence-trace": [], "crates/redfence-testing-macros": [], "crates/redfence-testing": ["servers"]}
 
 
 @dataclass(frozen=True)
 class Library:
     file: Path
     features: list[str]
+    version: str
 
 
 def build(checkout: Path, release: Path, binary: Path) -> dict[str, Path]:
@@ -36,7 +39,8 @@ def build(checkout: Path, release: Path, binary: Path) -> dict[str, Path]:
     libraries, cli_features = _current_build(checkout)
     compiler = _Compiler(release, binary, libraries)
     for package, features in SUPPORT.items():
-        compiler.library(package, features)
+        if (release / package).exists():
+            compiler.library(package, features)
     tests = _manifest(release / CLI)["test"]
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         programs = pool.map(lambda test: compiler.test(CLI, test, cli_features), tests)
@@ -53,12 +57,13 @@ def _current_build(checkout: Path) -> tuple[dict[str, list[Library]], list[str]]
         if message["reason"] != "compiler-artifact" or message["profile"]["test"]:
             continue
         name, kinds, file = message["target"]["name"], message["target"]["kind"], Path(message["filenames"][0])
+        version = re.split("[#@]", message["package_id"])[-1]
         if (name, kinds) == ("redfence", ["bin"]):
             cli_features = message["features"]
         elif kinds == ["proc-macro"]:
-            libraries[name].append(Library(file, message["features"]))
+            libraries[name].append(Library(file, message["features"], version))
         for rlib in (Path(each) for each in message["filenames"] if each.endswith(".rlib")):
-            libraries[name].append(Library(rlib, message["features"]))
+            libraries[name].append(Library(rlib, message["features"], version))
     if cli_features is None:
         raise SetupError("the test build does not include redfence-cli; check REDFENCE_CARGO_ARGS")
     return dict(libraries), cli_features
@@ -77,10 +82,15 @@ class _Compiler:
 
     def library(self, package: str, features: list[str]) -> None:
         name = Path(package).name.replace("-", "_")
-        file = self.out / f"lib{name}-released.rlib"
-        options = ["src/lib.rs", f"--crate-name={name}", "--crate-type=rlib", "-Cmetadata=released", f"-o{file}"]
+        if _manifest(self.release / package).get("lib", {}).get("proc-macro"):
+            file = self.out / f"lib{name}-released.{'dylib' if sys.platform == 'darwin' else 'so'}"
+            kind = ["--crate-type=proc-macro", "--extern=proc_macro"]
+        else:
+            file = self.out / f"lib{name}-released.rlib"
+            kind = ["--crate-type=rlib"]
+        options = ["src/lib.rs", f"--crate-name={name}", *kind, "-Cmetadata=released", f"-o{file}"]
         self._rustc(package, ["dependencies"], features, options)
-        self.libraries[name] = [Library(file, features)]
+        self.libraries[name] = [Library(file, features, version="")]
 
     def test(self, package: str, target: Any, features: list[str]) -> Path:
         file = self.out / str(target["name"])
@@ -92,8 +102,9 @@ class _Compiler:
     def _rustc(self, package: str, tables: list[str], features: list[str], options: list[str]) -> None:
         folder = self.release / package
         manifest, shared = _manifest(folder), _manifest(self.release)["workspace"]["package"]
-        names = {name.replace("-", "_") for table in tables for name in manifest[table]}
-        externs = _choose({name: self.libraries[name] for name in names & self.libraries.keys()})
+        needed = {name.replace("-", "_"): entry for table in tables for name, entry in manifest[table].items()}
+        built = needed.keys() & self.libraries.keys()
+        externs = _choose({name: _of_major_version(self.libraries[name], needed[name]) for name in built})
         command = ["rustc", *options, f"--edition={shared['edition']}", "--cap-lints=allow"]
         command += [f'--cfg=feature="{feature}"' for feature in features]
         command += [f"-Ldependency={path}" for path in sorted(self.search)]
@@ -107,6 +118,12 @@ class _Compiler:
         ran = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True)
         if ran.returncode != 0:
             raise SetupError(f"{package}/{options[0]} of the release no longer compiles:\n{ran.stderr}")
+
+
+def _of_major_version(builds: list[Library], dependency: Any) -> list[Library]:
+    """The builds with the major version that a manifest's entry names, or else all."""
+    required = dependency if isinstance(dependency, str) else dependency.get("version", "")
+    return [each for each in builds if each.version.partition(".")[0] == required.partition(".")[0]] or builds
 
 
 def _choose(candidates: dict[str, list[Library]]) -> dict[str, Path]:

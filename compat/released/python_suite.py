@@ -12,6 +12,8 @@ from .results import Result, SetupError
 
 WORKERS = 4
 
+BACKENDS = "target/debug/redfence-contract"
+
 
 class PythonSuite:
     def __init__(self, checkout: Path, release: Path) -> None:
@@ -24,9 +26,12 @@ class PythonSuite:
         # The tests of the Node.js example look for their npm packages here.
         (release / "target").mkdir()
         (release / "target/interop").symlink_to(checkout / "target/interop")
+        # Since 0.6.0, the tests start their servers with this program.
+        (release / BACKENDS).parent.mkdir()
+        (release / BACKENDS).symlink_to(checkout / BACKENDS)
 
     def run_all(self) -> dict[str, Result]:
-        return self._pytest(f"--numprocesses={WORKERS}", "--dist=worksteal")
+        return self._pytest("tests", f"--numprocesses={WORKERS}", "--dist=worksteal")
 
     def run_one(self, test: str) -> Result:
         return self._pytest(test).get(test, Result("failed", "pytest did not report this test"))
@@ -35,6 +40,8 @@ class PythonSuite:
         with tempfile.TemporaryDirectory() as scratch:
             report = Path(scratch) / "report.xml"
             options = [f"--junitxml={report}", "--override-ini=junit_family=xunit1", "--continue-on-collection-errors"]
+            # Since 0.6.0, pytest.ini is in the folder above, to which the node IDs would be relative.
+            options.append(f"--rootdir={self.folder}")
             env = {**os.environ, "PYTHONPATH": str(self.folder / "src")}
             command = [sys.executable, "-m", "pytest", *options, *arguments]
             ran = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, errors="replace")

@@ -73,6 +73,7 @@ def test_a_snapshot_test_passes_only_if_it_compared_every_case(cases, status):
 RELEASED_TESTS = """
 import pathlib, pytest, redfence
 def test_kept(): assert redfence.AGE == "new"
+def test_servers(): assert pathlib.Path("../target/debug/redfence-contract").read_text() == "new"
 def test_broken(): assert redfence.AGE == "old"
 def test_skipped(): pytest.skip("no server")
 def test_flaky():
@@ -82,13 +83,18 @@ def test_flaky():
 """
 
 
-def test_released_python_tests_import_the_current_package(tmp_path, monkeypatch, capsys):
+@pytest.mark.parametrize("configuration", ["old/python/pytest.ini", "old/pytest.ini"], ids=["0.5.0", "0.6.0"])
+def test_released_python_tests_import_the_current_package(tmp_path, monkeypatch, capsys, configuration):
     monkeypatch.setattr("released.python_suite.WORKERS", 1)
+    # Loading every installed plugin would take most of this test's time.
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv("PYTEST_PLUGINS", "xdist.plugin")
     files = {
         "new/python/src/redfence.py": 'AGE = "new"',
         "new/python/make_sync.py": "",
+        "new/target/debug/redfence-contract": "new",
         "old/python/src/redfence.py": 'AGE = "old"',
-        "old/python/pytest.ini": "",
+        configuration: "[pytest]\ntestpaths = tests python/tests",
         "old/python/tests/test_a.py": RELEASED_TESTS,
         "old/python/tests/test_b.py": "from redfence import removed",
     }
@@ -98,6 +104,7 @@ def test_released_python_tests_import_the_current_package(tmp_path, monkeypatch,
     results = run(PythonSuite(tmp_path / "new", tmp_path / "old"), {})
     assert {test: result.status for test, result in results.items()} == {
         "tests/test_a.py::test_kept": "passed",
+        "tests/test_a.py::test_servers": "passed",
         "tests/test_a.py::test_broken": "failed",
         "tests/test_a.py::test_skipped": "skipped",
         "tests/test_a.py::test_flaky": "passed",
