@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .json_shapes import of_sample
+from .mcp_client import McpClient
 from .program import Program, next_document
 
 EXPERIMENTS = {
@@ -43,6 +44,8 @@ MEMORY = {
     "import": "import dump.jsonl",
     "import, invalid": "import invalid.jsonl",
     "abandon-import": "abandon-import",
+    "embed": "embed",
+    "cancel-task, missing": "cancel-task jobs missing",
     "upgrade": "upgrade",
     "repair-queues": "repair-queues",
     "forget": "forget a",
@@ -62,7 +65,7 @@ class Results:
 
     def arguments(self, nodes: str, command: str) -> list[str]:
         words, options = shlex.split(command), ["--nodes", nodes, *self.options]
-        return [*options, *words] if words[0] == "run" else [*words, *options, "--json"]
+        return [*options, *words] if words[0] in ("run", "edit") else [*words, *options, "--json"]
 
     def run(self, name: str, nodes: str, command: str) -> Any:
         self.exits[name], output = self.program.run(*self.arguments(nodes, command))
@@ -81,7 +84,7 @@ def observe(program: Program, *options: str) -> Results:
         started = [next_document(stack.enter_context(program.start("node", "--port=0", "--json"))) for _ in range(3)]
         results.documents["node"] = started[0]
         nodes = ",".join(node["url"] for node in started)
-        for scenario in (_locks, _commands, _semaphores, _failures, _agents, _memory):
+        for scenario in (_locks, _commands, _semaphores, _edits, _failures, _agents, _memory, _tasks):
             scenario(results, nodes)
         for run in [pool.submit(results.run, name, "embedded:3", line) for name, line in EXPERIMENTS.items()]:
             run.result()
@@ -143,6 +146,15 @@ def _semaphores(results: Results, nodes: str) -> None:
         holder.communicate()
 
 
+def _edits(results: Results, nodes: str) -> None:
+    results.run("edit", nodes, "edit list.json -- echo []")
+    results.run("edit, command failed", nodes, "edit list.json -- sh -c 'exit 7'")
+    results.run("edit, no output", nodes, "edit list.json -- true")
+    results.run("edit, invalid JSON", nodes, "edit list.json -- echo [")
+    results.run("edit, not found", nodes, "edit list.json -- ./missing")
+    results.run("edit, no directory", nodes, "edit missing/list.json -- echo []")
+
+
 def _variables(environment: str) -> dict[str, None]:
     return dict.fromkeys(line.partition("=")[0] for line in environment.splitlines() if line.startswith("REDFENCE_"))
 
@@ -182,3 +194,11 @@ def _memory(results: Results, nodes: str) -> None:
         results.run(f"memory {name}", nodes, f"memory {command} --store sqlite:memory.sqlite")
     results.run("doctor, store", nodes, "doctor --store sqlite:memory.sqlite --ttl 1h --watch 0s")
     del results.exits["doctor, store"]
+
+
+def _tasks(results: Results, nodes: str) -> None:
+    store = "--store=sqlite:tasks.sqlite"
+    # No command adds a task.
+    with results.program.start("mcp", "--embedded=3", store, "--tools=tasks") as server:
+        McpClient(server).call("task_add", queue="jobs", task="report", payload="")
+    results.run("memory cancel-task", nodes, f"memory cancel-task jobs report {store}")

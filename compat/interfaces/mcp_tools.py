@@ -3,15 +3,13 @@
 Not covered: errors that the calls do not provoke.
 """
 
-import itertools
-import json
-import subprocess
 from collections.abc import Iterator
 from typing import Any
 
 import httpx
 
 from .json_shapes import of_request, of_sample
+from .mcp_client import McpClient
 from .program import TIMEOUT, Program, next_document
 
 OPTIONS = ("--embedded=3", "--store=sqlite:mcp.sqlite")
@@ -20,9 +18,10 @@ OPTIONS = ("--embedded=3", "--store=sqlite:mcp.sqlite")
 def observe(program: Program, *options: str) -> Any:
     _add_task_and_budget(program)
     with program.start("mcp", *OPTIONS) as process:
-        default = [tool["name"] for tool in _Client(process).request("tools/list")["tools"]]
-    with program.start("mcp", *OPTIONS, *options, "--ttl=1m", "--tools=tasks,budget") as process:
-        client = _Client(process)
+        default = [tool["name"] for tool in McpClient(process).request("tools/list")["tools"]]
+    all_tools = ("--tools=tasks,budget", "--project=.", "--files")
+    with program.start("mcp", *OPTIONS, *options, "--ttl=1m", *all_tools) as process:
+        client = McpClient(process)
         _call_every_tool(client)
         return {"default": default, "tools": client.request("tools/list")["tools"], "results": client.results}
 
@@ -35,34 +34,6 @@ def facts(observed: Any) -> Iterator[str]:
         yield from of_sample(name, result)
 
 
-class _Client:
-    def __init__(self, process: subprocess.Popen[str]) -> None:
-        self.process = process
-        self.ids = itertools.count()
-        self.results: dict[str, Any] = {}
-        identity = {"name": "compat", "version": "1"}
-        self.request("initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo=identity)
-        self._send(method="notifications/initialized")
-
-    def request(self, method: str, **params: Any) -> Any:
-        id_ = next(self.ids)
-        self._send(id=id_, method=method, params=params)
-        while (reply := next_document(self.process)).get("id") != id_:
-            pass
-        if "error" in reply:
-            raise RuntimeError(f"{method} {params} failed: {reply['error']}")
-        return reply["result"]
-
-    def call(self, tool: str, variant: str = "", /, **arguments: Any) -> Any:
-        result = self.request("tools/call", name=tool, arguments=arguments)
-        content = result["structuredContent"]
-        self.results[f"{tool}{variant} {'error' if result.get('isError') else 'result'}"] = content
-        return content
-
-    def _send(self, **message: Any) -> None:
-        print(json.dumps({"jsonrpc": "2.0", **message}), file=self.process.stdin, flush=True)
-
-
 def _add_task_and_budget(program: Program) -> None:
     """No tool creates these, so they are created over HTTP."""
     with (
@@ -73,7 +44,7 @@ def _add_task_and_budget(program: Program) -> None:
         http.post("/v1/tasks/q", json={"task": "t", "payload": "p"}).raise_for_status()
 
 
-def _call_every_tool(client: _Client) -> None:
+def _call_every_tool(client: McpClient) -> None:
     lock = client.call("lock_acquire", resource="r", purpose="check", wait_s=30)
     client.call("lock_status", resource="r")
     client.call("lock_list")
@@ -83,6 +54,8 @@ def _call_every_tool(client: _Client) -> None:
     client.call("memory_update", key="k", value="conflict", expected_version=0)
     client.call("memory_read", key="k")
     client.call("memory_search", text="text")
+    client.call("memory_edit", key="list", append="line")
+    client.call("memory_edit", key="list", old="missing", new="line")
     client.call("memory_update", " embedded", key="e", value="{}", expected_version=0, embedding=[1, 0], ttl_s=3600)
     client.call("memory_read", " embedded", key="e")
     client.call("memory_search", " by vector", vector=[1, 0])
@@ -90,21 +63,33 @@ def _call_every_tool(client: _Client) -> None:
     client.call("task_complete", queue="q", task="t", number=claim["number"] + 1)
     client.call("task_complete", queue="q", task="t", number=claim["number"])
     _retry_a_task(client)
+    client.call("task_add", queue="q", task="unwanted", payload="p")
+    client.call("task_cancel", queue="q", task="unwanted")
+    _change_a_file(client)
     client.call("budget_reserve", budget="b", amount=11)
     reserved = client.call("budget_reserve", budget="b", amount=5)
     client.call("budget_settle", budget="b", reservation=reserved["reservation"], amount=5, spent=1)
 
 
-def _retry_a_task(client: _Client) -> None:
+def _retry_a_task(client: McpClient) -> None:
     client.call("task_add", queue="q", task="once", payload="p", max_attempts=1)
     claim_id = client.call("task_claim", " last attempt", queue="q", claim_s=300)["claim_id"]
     client.call("task_list", queue="q")
     client.call("task_read", claim_id=claim_id)
     client.call("task_extend", claim_id=claim_id)
-    client.call("task_give_back", claim_id=claim_id)
+    client.call("task_give_back", claim_id=claim_id, error="failed")
     client.call("task_list", " dead", queue="q", dead=True)
     client.call("task_retry", queue="q", task="once")
     claim_id = client.call("task_claim", " last attempt", queue="q", claim_s=300)["claim_id"]
     for version in (0, 1):
         results = [{"key": "k", "value": "result", "expected_version": version}]
         client.call("task_complete", " with results", claim_id=claim_id, results=results)
+
+
+def _change_a_file(client: McpClient) -> None:
+    client.call("file_read", " missing", path="notes.md")
+    client.call("file_edit", path="notes.md", append="line")
+    client.call("file_edit", path="notes.md", old="missing", new="line")
+    digest = client.call("file_read", path="notes.md")["digest"]
+    for content in ("written", "conflict"):
+        client.call("file_write", path="notes.md", content=content, expected_digest=digest)
