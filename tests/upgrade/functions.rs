@@ -11,21 +11,20 @@ use crate::upgrade::{Fixture, Result};
 const CREATE_USER: &str = "CREATE USER app;
     GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
 
-#[live(on = Fixture::with_schema(2), needs = require_postgres)]
+/// The releases whose functions record no read versions.
+fn with_old_functions() -> Vec<Fixture> {
+    Fixture::with_schema(2).into_iter().filter(|fixture| !fixture.is_since_0_6_0()).collect()
+}
+
+#[live(on = with_old_functions(), needs = require_postgres)]
 async fn postgres_functions(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
-    let url = PostgresServer::url_at(server.addr(), "postgres");
-    let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
-    tokio::spawn(connection);
-    client.batch_execute(&std::fs::read_to_string(fixture.path("store.sql"))?).await?;
-    client.batch_execute(CREATE_USER).await?;
-
-    let user_url = format!("postgres://app@{}/postgres", server.addr());
-    let user = PostgresStore::open_within(&user_url, DEADLINE * 10).await?;
+    let user = open_as_user(fixture, &server).await?;
     assert!(has_old_functions(&user).await?);
     // This is the loss that the finding warns of.
     assert_eq!(write_after_an_update(&user, "before").await?, Written::Applied { version: 2 });
 
+    let url = PostgresServer::url_at(server.addr(), "postgres");
     let owner = PostgresStore::open_within(&url, DEADLINE * 10).await?;
     for (key, store) in [("owner", &owner), ("user", &user)] {
         assert!(!has_old_functions(store).await?, "{key}");
@@ -39,6 +38,27 @@ async fn postgres_functions(fixture: Fixture) -> Result {
     // The tokens that the old functions recorded still count.
     assert_eq!(owner.read("before", Some(&fence(4))).await?, Read::Fenced { seen: fence(5).token });
     Ok(())
+}
+
+#[live(on = Fixture::since_0_6_0(), needs = require_postgres)]
+async fn postgres_functions_protect_without_the_owner(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    let user = open_as_user(fixture, &server).await?;
+    assert!(!has_old_functions(&user).await?);
+    assert_eq!(write_after_an_update(&user, "key").await?, Written::Fenced { seen: fence(6).token });
+    assert_eq!(user.read("key", None).await?, Read::Value { value: b"update".to_vec(), version: 1 });
+    Ok(())
+}
+
+/// Restores the release's store, and opens it with a role that does not own its tables.
+async fn open_as_user(fixture: Fixture, server: &PostgresServer) -> Result<PostgresStore> {
+    let url = PostgresServer::url_at(server.addr(), "postgres");
+    let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
+    tokio::spawn(connection);
+    client.batch_execute(&std::fs::read_to_string(fixture.path("store.sql"))?).await?;
+    client.batch_execute(CREATE_USER).await?;
+    let user_url = format!("postgres://app@{}/postgres", server.addr());
+    Ok(PostgresStore::open_within(&user_url, DEADLINE * 10).await?)
 }
 
 async fn has_old_functions(store: &dyn Store) -> Result<bool> {

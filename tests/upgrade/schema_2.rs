@@ -18,7 +18,7 @@ use redfence_testing::{
 use serde_json::{Value, json};
 
 use crate::upgrade::stores::{self, LONG_TTL};
-use crate::upgrade::{Fixture, Result, since_0_5_0};
+use crate::upgrade::{Fixture, Result, since_0_5_0, since_0_6_0};
 
 #[live(on = Fixture::with_schema(2), needs = require_nothing)]
 async fn sqlite(fixture: Fixture) -> Result {
@@ -80,6 +80,9 @@ async fn export(fixture: Fixture) -> Result {
         since_0_5_0::check_results(&memory).await?;
         since_0_5_0::check_backoff(&memory).await?;
     }
+    if fixture.is_since_0_6_0() {
+        since_0_6_0::check_export(&memory).await?;
+    }
     check_repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
     stores::check_budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
@@ -105,14 +108,27 @@ async fn open(url: StoreUrl) -> Result<Arc<dyn Store>> {
 async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> Result {
     let mut keys =
         vec!["budget", "dated", "east", "metered", "north", "once", "renewable", "shared", "value"];
+    let has_vector_search = matches!(name, "sqlite" | "pgvector");
     if fixture.is_since_0_5_0() {
         keys.extend(since_0_5_0::RESULTS);
-        if matches!(name, "sqlite" | "pgvector") {
+        if has_vector_search {
             keys.extend(since_0_5_0::NOTES);
-            since_0_5_0::check_digests(fixture, store.as_ref()).await?;
         }
-        keys.sort_unstable();
     }
+    if fixture.is_since_0_6_0() {
+        keys.extend(since_0_6_0::KEYS);
+        if has_vector_search {
+            keys.extend(since_0_6_0::MODELS);
+            since_0_6_0::check_models(store.as_ref()).await?;
+        }
+        // On Redis, the MCP server has a store of its own, under another prefix.
+        if name != "redis" {
+            keys.push(since_0_6_0::READ_UNDER_CLAIM);
+        }
+    } else if fixture.is_since_0_5_0() && has_vector_search {
+        since_0_5_0::check_digests(fixture, store.as_ref()).await?;
+    }
+    keys.sort_unstable();
     assert_eq!(store.keys("", None, 100).await?, keys);
     // A read would record the expiry, and leave nothing to purge.
     assert_eq!(store.purge_expired(10).await?, 1);
@@ -129,6 +145,9 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         since_0_5_0::check_results(&memory).await?;
         since_0_5_0::check_backoff(&memory).await?;
         since_0_5_0::check_import_mark(memory.store().as_ref()).await?;
+    }
+    if fixture.is_since_0_6_0() {
+        since_0_6_0::check_store(&memory).await?;
     }
     check_repeated_calls(&memory).await?;
     stores::continue_work(fixture, name, memory).await
