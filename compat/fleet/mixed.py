@@ -12,8 +12,8 @@ import httpx
 import pytest
 from harness.programs import BINARY, CHECKOUT
 from harness.servers import Backend
-from interfaces.program import Program
-from released.marks import since
+from interfaces.program import PATIENT, Program
+from released.marks import only, since
 
 import redfence
 
@@ -253,19 +253,54 @@ def test_a_holder_is_refused_after_an_update_through_the_old_server(
     assert [http.get("/v1/memory/plan").text for http in (old_server, new_server)] == ["updated"] * 2
 
 
-# On SQLite, an old server's write does not advance the version that its lease has read.
-@pytest.mark.parametrize("store", ["redis", "postgres"], indirect=True)
-@since("0.4.0")
-def test_a_holder_is_not_refused_for_its_own_write_through_the_other_release(
-    servers: tuple[httpx.Client, httpx.Client],
-) -> None:
-    one, other = servers
+def check_own_writes(one: httpx.Client, other: httpx.Client) -> None:
+    """A holder that has read a key writes it through both servers."""
     one.put("/v1/memory/plan", content="draft").raise_for_status()
     held = under_new_lease(one, "plan")
     one.get("/v1/memory/plan", headers=held).raise_for_status()
     for http, text in ((other, "first"), (one, "second")):
         assert http.put("/v1/memory/plan", content=text, headers=held).status_code == 200, text
     assert other.get("/v1/memory/plan").text == "second"
+
+
+# On SQLite, such a server's write does not advance the version that its lease has read.
+@pytest.mark.parametrize("store", ["redis", "postgres"], indirect=True)
+@only("0.4.0", "0.5.0")
+def test_a_holder_is_not_refused_for_its_own_write_through_a_release_without_read_versions(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    check_own_writes(*servers)
+
+
+@since("0.6.0")
+def test_a_read_version_is_advanced_and_enforced_by_the_other_release(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    one, other = servers
+    check_own_writes(one, other)
+
+    one.put("/v1/memory/notes", content="draft").raise_for_status()
+    held = under_new_lease(one, "notes")
+    one.get("/v1/memory/notes", headers=held).raise_for_status()
+    one.put("/v1/memory/notes", content="updated").raise_for_status()
+    refusal = other.put("/v1/memory/notes", content="outdated", headers=held)
+    assert (refusal.status_code, refusal.json()["code"], refusal.json()["reason"]) == (409, "fenced", "changed")
+    assert one.get("/v1/memory/notes").text == "updated"
+
+
+@since("0.6.0")
+def test_a_priority_delays_the_updates_of_the_other_release(servers: tuple[httpx.Client, httpx.Client]) -> None:
+    def take_priority(http: httpx.Client, name: str) -> httpx.Response:
+        headers = {"redfence-turn": name, "redfence-priority-ms": "300000", "redfence-wait-ms": "100"}
+        return http.get("/v1/memory/plan", headers=headers)
+
+    one, other = servers
+    one.put("/v1/memory/plan", content="draft").raise_for_status()
+    take_priority(one, "slow").raise_for_status()
+    assert take_priority(other, "quick").json()["code"] == "contended"
+    in_turn = {"redfence-turn": "slow", "if-match": '"1"'}
+    other.put("/v1/memory/plan", content="slow", headers=in_turn).raise_for_status()
+    assert take_priority(other, "quick").raise_for_status().text == "slow"
 
 
 @since("0.5.0")
@@ -316,7 +351,59 @@ def test_a_purged_name_keeps_its_max_attempts_under_the_claims_of_the_old_server
         assert http.get("/v1/tasks/jobs").json() == {"open": 0, "dead": 1}
 
 
-@since("0.4.0")
+@since("0.6.0")
+def test_a_cancelled_claim_stays_stale_and_is_charged_by_the_other_release(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    one, other = servers
+    cancelled = claim_task(one, lease=True).json()
+    one.put("/v1/budgets/tokens", json={"limit": 50}).raise_for_status()
+    one.post("/v1/budgets/tokens/reserve", json={"amount": 20, "claim": cancelled["lease_id"]}).raise_for_status()
+    other.post("/v1/budgets/tokens/settle-abandoned", json={"age_ms": 0}).raise_for_status()
+    assert other.get("/v1/budgets/tokens").json() == {"limit": 50, "spent": 0, "reserved": 20, "available": 30}
+
+    assert one.post("/v1/tasks/jobs/cancel", json={"task": "report"}).raise_for_status().json()["cancelled"]
+    assert other.post("/v1/tasks/jobs", json={"task": "report", "payload": ""}).raise_for_status().json()["added"]
+    assert claim_task(other).json()["number"] > cancelled["number"]
+    late = other.post("/v1/tasks/jobs/complete", json={"task": "report", "number": cancelled["number"]})
+    assert late.json()["code"] == "stale"
+    assert other.get("/v1/budgets/tokens").json() == {"limit": 50, "spent": 20, "reserved": 0, "available": 30}
+
+
+@since("0.6.0")
+def test_an_error_and_an_interruption_are_kept_by_the_other_release(
+    servers: tuple[httpx.Client, httpx.Client],
+) -> None:
+    one, other = servers
+    for ending in ({"error": "rate limited"}, {"interrupted": True}):
+        body = {"task": "report", "number": claim_task(one).json()["number"], **ending}
+        one.post("/v1/tasks/jobs/give-back", json=body).raise_for_status()
+    assert claim_task(other).json()["number"] == 3
+    for http in servers:
+        [task] = http.get("/v1/tasks/jobs/open").json()["tasks"]
+        assert (task["claims"], task["error"]) == (2, "rate limited")
+
+
+@since("0.6.0")
+def test_results_under_a_lease_are_fenced_by_the_old_server(old: Client) -> None:
+    with old.serve() as http, redfence.Client(str(http.base_url)) as rf:
+        tasks = rf.tasks("jobs")
+        tasks.add("report")
+        claim = tasks.claim("worker", 300)
+        assert claim is not None
+        with rf.lock("report", ttl=300) as held:
+            rf.memory.read("report", lease=held)
+            http.put("/v1/memory/report", json="updated").raise_for_status()
+            with pytest.raises(redfence.Fenced):
+                claim.complete({"report": "outdated"}, lease=held)
+        assert rf.memory.get("report") == "updated"
+        with rf.lock("report", ttl=300) as held:
+            claim.complete({"report": "done"}, lease=held)
+        assert rf.memory.get("report") == "done"
+        assert tasks.open_tasks() == 0
+
+
+@only("0.4.0", "0.5.0")
 def test_results_under_a_lease_are_unsupported_by_the_old_server(old: Client) -> None:
     with old.serve() as http, redfence.Client(str(http.base_url)) as rf:
         tasks = rf.tasks("jobs")
@@ -327,6 +414,29 @@ def test_results_under_a_lease_are_unsupported_by_the_old_server(old: Client) ->
             claim.complete({"report": "done"}, lease=held)
         assert not rf.memory.read("report").exists
         assert tasks.open_tasks() == 1
+
+
+@since("0.6.0")
+def test_an_edit_of_a_file_waits_for_the_other_release_and_fences_it(
+    clients: tuple[Client, Client], tmp_path: Path
+) -> None:
+    paused, other = clients
+    file = tmp_path.resolve() / "notes.md"
+    file.write_text("first\n")
+    slow = ("--", "sh", "-c", "touch started; until [ -e resume ]; do sleep 0.1; done; cat; echo paused")
+    quick = ("--", "sh", "-c", "cat; echo other")
+    with paused.program.start(PATIENT, "edit", file.name, "--ttl=1h", *slow) as running:
+        try:
+            wait_until((tmp_path / "started").exists)
+            [temporary] = tmp_path.glob(".notes.md.*")
+            other.run("edit", file.name, "--timeout=0s", *quick, code=HELD)
+            other.run("break", str(file), "--reason=test", "--yes")
+            other.run("edit", file.name, "--ttl=1h", *quick)
+            assert not temporary.exists()
+        finally:
+            (tmp_path / "resume").touch()
+        assert running.wait() == 0
+    assert file.read_text() == "first\nother\npaused\n"
 
 
 UPDATING_CLIENT = """

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from harness.programs import BINARY, CHECKOUT
+from released.history import Release
 from released.marks import since
 
 from .processes import wait_until
@@ -24,6 +25,9 @@ with redfence.shared(directory=sys.argv[1]) as rf, getattr(rf, sys.argv[2])("hel
     sys.stdin.readline()
     lease.extend()
 """
+
+# The releases whose servers cannot cancel a task.
+WITHOUT_NEW_CALL = ("0.4.0", "0.5.0")
 
 NEW_CALL = """
 import sys, redfence
@@ -65,7 +69,7 @@ def call(agent: subprocess.Popen[str], tool: str, **arguments: object) -> Any:
 @pytest.mark.parametrize("kind", ["lock", "write_lock"])
 @since("0.4.0")
 def test_the_new_calls_work_without_a_restart_and_no_lease_is_lost(
-    old_binary: Path, old_checkout: Path, tmp_path: Path, kind: str
+    release: Release, old_binary: Path, old_checkout: Path, tmp_path: Path, kind: str
 ) -> None:
     venv.create(tmp_path / "venv", with_pip=True)
     python = tmp_path / "venv/bin/python"
@@ -99,13 +103,16 @@ def test_the_new_calls_work_without_a_restart_and_no_lease_is_lost(
 
         install("2", CHECKOUT, BINARY)
         first = new_call()
-        if kind == "lock":
-            assert first.returncode == 0, first.stderr
-        else:
+        announcement = Path(directory, "server.lock")
+        if kind == "write_lock":
+            # That lock would end with its server.
+            assert json.loads(announcement.read_text())["version"] == release.version
+        if kind == "write_lock" and release.version in WITHOUT_NEW_CALL:
             assert "it is replaced when its clients have released their locks" in first.stderr
+        else:
+            assert first.returncode == 0, first.stderr
         holder.communicate("\n")
         assert holder.returncode == 0
-        announcement = Path(directory, "server.lock")
         current = subprocess.check_output([BINARY, "--version"], text=True).split()[1]
         wait_until(lambda: current in announcement.read_text())
         last = new_call("released")

@@ -12,8 +12,8 @@ def since(version: str) -> pytest.MarkDecorator:
     return _for_each(known[known.index(history.release(CHECKOUT, version)) :])
 
 
-def only(version: str) -> pytest.MarkDecorator:
-    return _for_each([history.release(CHECKOUT, version)])
+def only(*versions: str) -> pytest.MarkDecorator:
+    return _for_each([history.release(CHECKOUT, version) for version in versions])
 
 
 def _for_each(releases: list[history.Release]) -> pytest.MarkDecorator:
