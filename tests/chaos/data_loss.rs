@@ -63,10 +63,8 @@ fn node_record(node: &RedisServer) -> BTreeMap<String, String> {
 }
 
 async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
-    let options = Options::new()
-        .in_memory()
-        .append_only(loss == DataLoss::LastWrites)
-        .config("repl-diskless-sync-delay", "0");
+    let options =
+        Options::new().append_only(loss == DataLoss::LastWrites).config("repl-diskless-sync-delay", "0");
     let (nodes, replica) = (Cluster::with(3, &options), options.start());
     let (shared, replicated) = (&nodes[1], matches!(loss, DataLoss::ReplicaPromoted | DataLoss::WasReplica));
     if replicated {

@@ -34,7 +34,7 @@ fn each_fault() -> Vec<Live> {
 
 #[live]
 fn a_plain_lock_has_two_leaders_on_redis() {
-    let nodes = Cluster::with(3, &Options::new().in_memory());
+    let nodes = Cluster::start(3);
     control(DistributedLock::builder().nodes(nodes.urls()));
 }
 

@@ -12,7 +12,7 @@ use fastrand::Rng;
 use crate::nodes::{expect_no_acquisitions, minority, random_nodes};
 use crate::run::{DEADLINE, NODES, Plan, Run, ms};
 use crate::support::{
-    KillOnDrop, live, memory_folder, redis_binary, remove_at_the_end, require_redis, wait_until,
+    KillOnDrop, live, redis_binary, remove_at_the_end, require_redis, scratch_folder, wait_until,
 };
 use crate::table;
 
@@ -60,7 +60,7 @@ pub(crate) fn run_if_child() {
 
 fn in_namespace() -> table::Row {
     ip("link set lo up");
-    let folder = tempfile::tempdir_in(memory_folder()).expect("a temporary folder");
+    let folder = tempfile::tempdir_in(scratch_folder()).expect("a temporary folder");
     remove_at_the_end(folder.path());
     let nodes: Vec<_> = (0..NODES).map(|node| Node::start(node, folder.path())).collect();
     nodes.iter().for_each(Node::wait_until_ready);

@@ -72,7 +72,7 @@ impl Persistence {
     pub(crate) const ALL: [Self; 4] = [Self::Nothing, Self::Snapshots, Self::EverySecond, Self::Always];
 
     pub(crate) fn options(self) -> Options {
-        let options = Options::new().in_memory().config("repl-diskless-sync-delay", "0");
+        let options = Options::new().config("repl-diskless-sync-delay", "0");
         match self {
             Self::Nothing => options.append_only(false),
             Self::Snapshots => options.append_only(false).config("save", "3600 1 300 100 60 10000"),
@@ -148,13 +148,13 @@ impl Run {
 
     /// Like [`start`](Self::start), on lock servers that the caller manages.
     pub(crate) fn start_on(plan: Plan, urls: Vec<String>) -> Self {
-        let run = Self::assemble(plan, Cluster::with(0, &Options::new()), urls);
+        let run = Self::assemble(plan, Cluster::start(0), urls);
         (0..plan.workers).for_each(|worker| run.worker(worker).start());
         run
     }
 
     fn assemble(plan: Plan, nodes: Cluster, urls: Vec<String>) -> Self {
-        let store = Options::new().in_memory().start();
+        let store = Options::new().start();
         let proxy = if plan.keeps_connections { Proxy::keeper } else { Proxy::unwatched };
         let links: Vec<_> =
             (0..plan.workers).map(|_| nodes.iter().take(plan.links).map(proxy).collect::<Vec<_>>()).collect();

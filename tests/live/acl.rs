@@ -88,7 +88,7 @@ async fn the_documented_user_may_do_what_the_lock_needs_and_nothing_else() {
     for right in documented_rights().split(' ') {
         assert!(released.contains(&right), "the user of release 0.3.0 lacks {right}");
     }
-    let nodes = Cluster::with(3, &Options::new().in_memory());
+    let nodes = Cluster::start(3);
     nodes.iter().for_each(create_user);
     let urls: Vec<_> = nodes.iter().map(|node| node.url_as("locks", "PASSWORD")).collect();
     use_every_feature(&nodes, builder(urls).label("a user")).await;

@@ -66,7 +66,7 @@ async fn a_run_that_lost_its_lock_names_the_unreachable_nodes() {
 
 #[live]
 async fn tls_to_a_plain_port_suggests_the_right_scheme() {
-    let node = Options::new().in_memory().start();
+    let node = Options::new().start();
     let url = node.url().replace("redis://", "rediss://");
     let locks = builder([url]).allow_weak_quorum(true).node_timeout(ms(200)).build().expect("a lock");
     // A stall can end a wait before any handshake has timed out.

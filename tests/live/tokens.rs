@@ -58,7 +58,7 @@ async fn p1_tokens_rise_while_a_random_node_of_three_is_frozen() {
 
 #[live(within = Duration::from_secs(soak(180, 3600)))]
 async fn tokens_rise_while_random_nodes_are_frozen_killed_and_restarted() {
-    let nodes = Cluster::with(5, &Options::new().in_memory());
+    let nodes = Cluster::start(5);
     bootstrap(&nodes).await;
     let build = || builder(nodes.urls()).ttl(ms(400)).node_timeout(ms(250)).build().expect("a lock");
     let clients = [build(), build()];

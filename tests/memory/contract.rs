@@ -47,7 +47,7 @@ async fn existing_only_creates_nothing(kind: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_page_reads_only_its_own_keys(_: StoreKind) {
-    let server = crate::support::Options::new().in_memory().start();
+    let server = crate::support::Options::new().start();
     let store = redfence::memory::RedisStore::open_within(&server.url(), PREFIX, STORE_TIMEOUT)
         .await
         .expect("it opens");

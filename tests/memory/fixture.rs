@@ -10,8 +10,8 @@ use redfence::node::{EmbeddedNode, NodeHandle, NodeOptions};
 use tempfile::TempDir;
 
 use crate::support::{
-    DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, Variant, eventually_async, memory_folder,
-    require_feature, require_postgres, require_redis,
+    DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, Variant, eventually_async,
+    require_feature, require_postgres, require_redis, scratch_folder,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +81,7 @@ impl Fixture {
         let storage = match kind {
             StoreKind::InProcess => Storage::Process(InProcessStore::default()),
             StoreKind::Sqlite => Storage::File(folder()),
-            StoreKind::Redis => Storage::Redis(Options::new().in_memory().start()),
+            StoreKind::Redis => Storage::Redis(Options::new().start()),
             StoreKind::Embedded => {
                 let folder = folder();
                 let log = folder.path().join("log.aof");
@@ -218,7 +218,7 @@ pub(crate) const PREFIX: &str = "memory:";
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn folder() -> TempDir {
-    let folder = tempfile::Builder::new().prefix("redfence-memory-").tempdir_in(memory_folder());
+    let folder = tempfile::Builder::new().prefix("redfence-memory-").tempdir_in(scratch_folder());
     let folder = folder.expect("a temporary folder");
     crate::support::remove_at_the_end(folder.path());
     folder

@@ -64,8 +64,7 @@ fn assert_lost<T: std::fmt::Debug>(result: StoreResult<T>, expected: &str) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn writes_follow_a_demoted_or_silent_primary(_: StoreKind) {
-    let [one, two] =
-        [(); 2].map(|()| Options::new().in_memory().config("repl-diskless-sync-delay", "0").start());
+    let [one, two] = [(); 2].map(|()| Options::new().config("repl-diskless-sync-delay", "0").start());
     let shows = |server: &RedisServer, line| server.ask::<String>(&["INFO", "replication"]).contains(line);
     let fail_over = async |from: &RedisServer, to: &RedisServer| {
         eventually(DEADLINE, || shows(from, "state=online") && shows(to, "link_status:up")).await;
@@ -128,7 +127,7 @@ async fn writes_follow_a_promotion(_: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis, StoreKind::Postgres])]
 async fn each_connection_asks_for_credentials(kind: StoreKind) {
-    let redis = (kind == StoreKind::Redis).then(|| Options::new().in_memory().start());
+    let redis = (kind == StoreKind::Redis).then(|| Options::new().start());
     let postgres = redis.is_none().then(PostgresServer::start);
     let file = tempfile::NamedTempFile::new().expect("a file");
     let rotate = |command: &str, password: &str| {
@@ -169,7 +168,7 @@ async fn each_connection_asks_for_credentials(kind: StoreKind) {
 /// The first write gets `NOSCRIPT`, and the connection closes before the client can load the script.
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
-    let server = Options::new().in_memory().user("app on >first ~* +@all").start();
+    let server = Options::new().user("app on >first ~* +@all").start();
     let (proxy, file) = (Proxy::to(server.addr()), tempfile::NamedTempFile::new().expect("a file"));
     std::fs::write(&file, "app\nfirst").expect("written");
     let provider = Arc::new(CredentialsFile::open(file.path()).expect("credentials"));
@@ -201,7 +200,7 @@ async fn a_reconnect_with_a_rotated_password_is_retryable(_: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn unsafe_settings_are_reported(_: StoreKind) {
-    let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
+    let server = Options::new().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
     assert_eq!(findings(&*store).await, [""; 0]);
     for (name, value, expected) in [
@@ -216,7 +215,7 @@ async fn unsafe_settings_are_reported(_: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn lost_data_is_reported(_: StoreKind) {
-    let server = Options::new().in_memory().append_only(true).append_fsync("always").start();
+    let server = Options::new().append_only(true).append_fsync("always").start();
     let store = open(&server.url()).await;
     assert_write_resumes(&*store, 1).await;
     let length = server.append_only_length();
@@ -246,14 +245,14 @@ async fn lost_data_is_reported(_: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_cluster_is_refused_on_opening(_: StoreKind) {
-    let server = Options::new().in_memory().cluster().start();
+    let server = Options::new().cluster().start();
     let error = open_with(&server.url(), StoreOptions::default()).await.expect_err("a cluster");
     assert!(error.with_causes().to_lowercase().contains("cluster"), "{error:?}");
 }
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_missing_permission_leaves_no_partial_write(_: StoreKind) {
-    let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
+    let server = Options::new().user("app on >secret ~* +@all").start();
     let store = open(&server.url_as("app", "secret")).await;
     for command in ["-zadd", "-zrem", "-hdel", "-hset", "-hincrby"] {
         server.ask::<()>(&["ACL", "SETUSER", "app", "+@all", command]);

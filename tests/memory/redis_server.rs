@@ -171,7 +171,7 @@ async fn a_full_server_accepts_removals(kind: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn an_update_runs_few_commands(_: StoreKind) {
-    let server = Options::new().in_memory().start();
+    let server = Options::new().start();
     let store = RedisStore::open_within(&server.url(), PREFIX, STORE_TIMEOUT).await.expect("the store opens");
     // Returns the number of commands that scripts have run since the previous call.
     let commands = || {
@@ -198,7 +198,7 @@ async fn an_update_runs_few_commands(_: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn a_denied_command_leaves_no_part_of_a_commit(_: StoreKind) {
-    let server = Options::new().in_memory().user("app on >secret ~* +@all").start();
+    let server = Options::new().user("app on >secret ~* +@all").start();
     let (url, fence) = (server.url_as("app", "secret"), fence(1));
     for command in
         "del hdel hexists hget hincrby hmget hset hsetnx time zadd zlexcount zrangebylex zrem".split(' ')
@@ -264,7 +264,7 @@ async fn bad_credentials_and_missing_permissions_are_denied(kind: StoreKind) {
 
 #[live(multi_thread, on = [StoreKind::Redis])]
 async fn an_untrusted_certificate_is_a_tls_error(_: StoreKind) {
-    let server = Options::new().in_memory().tls().start();
+    let server = Options::new().tls().start();
     assert_permanent_error(&RedisStore::open_within(&server.tls_url(), PREFIX, STORE_TIMEOUT).await, "TLS");
     // A plain-text port never replies to the TLS handshake.
     let url = format!("rediss://{}", server.addr());

@@ -132,7 +132,7 @@ impl<'a> Replayer<'a> {
     fn new(file: &'a Counterexample, options: ReplayOptions, tick: Duration, timed: bool) -> Self {
         let Counterexample { trace: model, settings, actions } = file;
         let jumps = actions.iter().any(|action| matches!(action, Action::Jump(_) | Action::Expire(_)));
-        let server_options = Options::default().in_memory();
+        let server_options = Options::default();
         let server_options = if jumps { server_options.own_clock() } else { server_options };
         let nodes = Cluster::with(model.start.nodes.len(), &server_options);
         nodes.iter().for_each(load_scripts);

@@ -17,6 +17,7 @@ mod child;
 mod live_test;
 #[cfg(feature = "servers")]
 pub mod log;
+mod output;
 #[cfg(feature = "servers")]
 mod prerequisites;
 pub mod recording;
@@ -42,6 +43,7 @@ mod waiting;
 pub use child::ChildProcess;
 #[cfg(feature = "servers")]
 pub use live_test::{Live, TestOutcome, live_required, soak};
+pub use output::print_uncaptured;
 #[cfg(feature = "servers")]
 pub use prerequisites::{
     require_feature, require_nothing, require_program, require_redis_7, require_redis_cli,

@@ -13,7 +13,7 @@ struct Deployment {
 
 impl Deployment {
     fn start() -> Self {
-        let nodes: Vec<_> = (0..3).map(|_| Options::new().in_memory().start()).collect();
+        let nodes: Vec<_> = (0..3).map(|_| Options::new().start()).collect();
         let urls = nodes.iter().map(RedisServer::url).collect();
         Self { nodes, urls }
     }

@@ -12,7 +12,7 @@ use crate::support::{
 use crate::{CommandOutput, command, finish, require_etcd_backend, require_zookeeper_backend};
 
 fn healthy() -> Options {
-    Options::new().in_memory()
+    Options::new()
 }
 
 /// Starts one server with these options, and two healthy ones.

@@ -124,7 +124,7 @@ fn an_old_store_is_upgraded_only_on_request() {
 
 #[live]
 async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn std::error::Error>> {
-    let (folder, redis) = (Folder::new(), Options::new().in_memory().start());
+    let (folder, redis) = (Folder::new(), Options::new().start());
     let (url, hour) = (redis.url(), Duration::from_secs(3600));
     let queue = TaskQueue::new(SharedMemory::shared(url.parse::<StoreUrl>()?.open("memory:").await?), "q/r");
     for task in ["a", "b"] {
@@ -145,8 +145,7 @@ async fn a_queue_survives_a_restore_and_an_evicted_task() -> Result<(), Box<dyn 
 
 #[live]
 async fn work_continues_after_an_export_through_redis() -> Result<(), Box<dyn std::error::Error>> {
-    let (folder, redis, hour) =
-        (Folder::new(), Options::new().in_memory().start(), Duration::from_secs(3600));
+    let (folder, redis, hour) = (Folder::new(), Options::new().start(), Duration::from_secs(3600));
     let open = async |name| {
         let memory =
             SharedMemory::shared(folder.url(name).parse::<StoreUrl>().unwrap().open("").await.unwrap());

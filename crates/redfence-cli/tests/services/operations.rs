@@ -80,7 +80,7 @@ impl Deployment {
 
 #[live(needs = require_redis_cli)]
 fn every_procedure_of_the_operations_page_works_as_written() {
-    let mut deployment = Deployment::start(&Options::new().in_memory());
+    let mut deployment = Deployment::start(&Options::new());
     deployment.run_procedure("Set up nodes", 0, "").expect(0);
     deployment.run_cron_job("");
     assert!(deployment.token > 1_600_000_000_000_000, "tokens start at the time");
@@ -153,7 +153,7 @@ fn every_procedure_of_the_operations_page_works_as_written() {
 
 #[live]
 fn cron_jobs_alone_bring_the_nodes_back() {
-    let mut deployment = Deployment::start(&Options::new().in_memory());
+    let mut deployment = Deployment::start(&Options::new());
     deployment.run_cron_job("");
     deployment.nodes.iter().take(2).for_each(|node| node.restart(Restart::KeepData));
     // Only a quarantine that outlasts the node timeout is announced.
@@ -170,7 +170,7 @@ fn cron_jobs_alone_bring_the_nodes_back() {
 
 #[live]
 fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
-    let deployment = Deployment::start(&Options::new().in_memory());
+    let deployment = Deployment::start(&Options::new());
     let leftover = "b".repeat(32);
     deployment.nodes[2].ask::<()>(&["SET", "job", &leftover, "EX", "9000"]);
     deployment.sh("redfence acquire job --ttl 1h").expect(0);
@@ -188,7 +188,7 @@ fn a_leftover_beside_a_holder_is_listed_and_can_be_removed() {
 
 #[live]
 fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
-    let mut deployment = Deployment::start(&Options::new().in_memory());
+    let mut deployment = Deployment::start(&Options::new());
     deployment.run_cron_job("");
     deployment.nodes[0].kill();
     deployment.token *= 2;
@@ -205,7 +205,7 @@ fn nodes_that_refuse_writes_are_not_ready_and_a_quorum_can_raise_the_floor() {
 #[live]
 fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
     let scenario = || {
-        let deployment = Deployment::start(&Options::new().in_memory());
+        let deployment = Deployment::start(&Options::new());
         deployment.sh("redfence acquire held --ttl 1h").expect(0);
         deployment.nodes[0].restart(Restart::Empty);
         let proxies = crate::support::Proxy::before_each(&deployment.nodes);
@@ -224,7 +224,7 @@ fn a_short_job_stays_for_the_rejoin_of_a_distant_node() {
 
 #[live]
 fn break_can_wait_for_the_old_lease() {
-    let deployment = Deployment::start(&Options::new().in_memory());
+    let deployment = Deployment::start(&Options::new());
     let stopwatch = crate::support::Stopwatch::start();
     deployment
         .sh("redfence acquire stuck --ttl 5s; redfence break stuck --reason hangs --yes --wait")
@@ -234,7 +234,7 @@ fn break_can_wait_for_the_old_lease() {
 
 #[live]
 fn doctor_does_not_lengthen_a_recovery() {
-    let deployment = Deployment::start(&Options::new().in_memory());
+    let deployment = Deployment::start(&Options::new());
     deployment.sh("redfence init; redfence doctor --ttl 6h --node-timeout 5s --watch 100ms").expect(0);
     assert!(deployment.nodes.iter().all(|node| node.ask::<u64>(&["HGET", "redfence:node", "ttl"]) <= 10_000));
 }
@@ -245,7 +245,7 @@ fn an_idle_server_rejoins_nodes_and_is_ready_only_with_a_quorum() {
     use crate::support::{KillOnDrop, wait_until};
     use std::io::{Read, Write};
 
-    let mut deployment = Deployment::start(&Options::new().in_memory());
+    let mut deployment = Deployment::start(&Options::new());
     deployment.run_cron_job("");
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("socket");

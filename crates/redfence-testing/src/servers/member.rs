@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::reaper::KillOnDrop;
-use super::redis_server::scratch_folder;
+use super::scratch_folder;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -21,6 +21,7 @@ mod reconnecting_proxy;
 mod redis_cluster;
 mod redis_sentinel;
 mod redis_server;
+mod scratch;
 mod zookeeper_server;
 
 pub use clock::require_own_clock;
@@ -34,7 +35,8 @@ pub use proxy::{Flow, Proxy, Seen};
 pub use reaper::{KillOnDrop, remove_at_the_end};
 pub use redis_cluster::RedisCluster;
 pub use redis_sentinel::SentinelGroup;
-pub use redis_server::{Condition, Options, RedisServer, Restart, memory_folder};
+pub use redis_server::{Condition, Options, RedisServer, Restart};
+pub use scratch::scratch_folder;
 pub use zookeeper_server::{MAX_SESSION, ZooKeeperEnsemble, require_zookeeper};
 
 /// A server's own counters of its client traffic.

@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 
 use super::initdb::USER;
 use super::postgres_server::{chown_to_server, server_account};
-use super::{KillOnDrop, Port, memory_folder, require_postgres};
+use super::{KillOnDrop, Port, require_postgres, scratch_folder};
 use crate::waiting::{DEADLINE, wait_until};
 
 /// Whether PostgreSQL and PgBouncer can be started here.
@@ -40,7 +40,7 @@ impl PgBouncer {
 
     /// Like [`start`](Self::start), with an additional line of `pgbouncer.ini`.
     pub fn start_with(server: SocketAddr, mode: &str, connections: usize, line: &str) -> Self {
-        let (port, config) = (Port::reserve(), NamedTempFile::new_in(memory_folder()).expect("a file"));
+        let (port, config) = (Port::reserve(), NamedTempFile::new_in(scratch_folder()).expect("a file"));
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={} user={USER}\n[pgbouncer]\nlisten_addr=127.0.0.1\n\
              listen_port={}\nunix_socket_dir=\nauth_type=any\npool_mode={mode}\n\

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::initdb::{self, USER, expect_success};
 use super::reaper::{self, KillOnDrop};
-use super::{Port, memory_folder};
+use super::{Port, scratch_folder};
 use crate::Certificates;
 use crate::waiting::{DEADLINE, Deadline, wait_until};
 
@@ -114,7 +114,7 @@ impl PostgresServer {
     }
 
     fn unstarted(binaries: PathBuf, certificates: impl FnOnce(&Path) -> Option<Certificates>) -> Self {
-        Self::unstarted_in(&memory_folder(), binaries, certificates)
+        Self::unstarted_in(&scratch_folder(), binaries, certificates)
     }
 
     fn unstarted_in(

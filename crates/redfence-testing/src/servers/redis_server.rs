@@ -10,37 +10,12 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::Port;
 use super::clock::ShiftedClock;
 use super::reaper::{self, KillOnDrop};
+use super::{Port, scratch_folder};
 use crate::Certificates;
 use crate::redis_binary::{major_version, redis_binary};
 use crate::waiting::{DEADLINE, Deadline, wait_until};
-
-/// A folder in a memory file system, where there is one.
-pub fn memory_folder() -> PathBuf {
-    let folder = Path::new("/dev/shm");
-    if folder.is_dir() { folder.into() } else { std::env::temp_dir() }
-}
-
-/// Where servers keep their data: in memory if 1 GiB is free there, because an fsync on a busy disk
-/// takes seconds. The library that shifts a server's clock is loaded from the same place.
-#[cfg(target_os = "linux")]
-pub(super) fn scratch_folder() -> PathBuf {
-    use rustix::fs::{StatVfsMountFlags, statvfs};
-
-    let usable = statvfs(memory_folder()).is_ok_and(|mount| {
-        mount.f_bavail.saturating_mul(mount.f_frsize) >= 1 << 30
-            && !mount.f_flag.contains(StatVfsMountFlags::NOEXEC)
-    });
-    if usable { memory_folder() } else { std::env::temp_dir() }
-}
-
-/// Where servers keep their data. rustix has no `NOEXEC` flag on macOS or the BSDs.
-#[cfg(not(target_os = "linux"))]
-pub(super) fn scratch_folder() -> PathBuf {
-    std::env::temp_dir()
-}
 
 /// Settings that Redis 6 rejects. They are left out of its configuration.
 const REDIS_7_SETTINGS: [&str; 3] = ["enable-debug-command", "latency-tracking", "cluster-port"];
@@ -153,13 +128,6 @@ impl Options {
     /// `require_own_clock`.
     pub fn own_clock(mut self) -> Self {
         self.own_clock = true;
-        self
-    }
-
-    /// Keep the data in a memory file system, even a small one, for tests that write a lot. The files still
-    /// survive a restart of the server.
-    pub fn in_memory(mut self) -> Self {
-        self.parent_folder = memory_folder();
         self
     }
 

@@ -5,7 +5,7 @@ use crate::support::{Cluster, DEADLINE, Options, live, wait_until};
 
 #[live]
 fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
-    let store = Cluster::with(1, &Options::new().in_memory());
+    let store = Cluster::start(1);
     let daemon = Daemon::start(&["--store", &store[0].url()]);
     // The first tokens of two locks are equal.
     let (ours, theirs) = (daemon.lease("k", 120_000), daemon.lease("other", 120_000));

@@ -143,12 +143,7 @@ impl Deployment {
 }
 
 fn durable_redis() -> RedisServer {
-    Options::new()
-        .in_memory()
-        .append_only(true)
-        .append_fsync("always")
-        .config("repl-diskless-sync-delay", "0")
-        .start()
+    Options::new().append_only(true).append_fsync("always").config("repl-diskless-sync-delay", "0").start()
 }
 
 fn await_info(server: &RedisServer, fields: &[&str]) {
