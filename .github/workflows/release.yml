@@ -8,6 +8,10 @@ on:
 permissions:
   contents: read
 
+# A second run for one tag waits for the first.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+
 defaults:
   run:
     shell: bash
@@ -15,6 +19,7 @@ defaults:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
           - {runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu}
@@ -25,6 +30,8 @@ jobs:
           - {runner: macos-latest, target: aarch64-apple-darwin}
           - {runner: windows-latest, target: x86_64-pc-windows-msvc}
     runs-on: ${{ matrix.runner }}
+    # There is no cache, so that a release is built from its source alone.
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
@@ -45,6 +52,7 @@ jobs:
     if: ${{ github.event_name == 'push' }}
     needs: build
     runs-on: ubuntu-24.04
+    timeout-minutes: 15
     permissions:
       contents: write
     steps:
