@@ -21,7 +21,9 @@ rf = redfence.Client(url)
 def blocking(claim):
     claim.spend(7)
     print("working", flush=True)
-    time.sleep(3600)
+    # Python can miss a signal that arrives just as a sleep begins, until that sleep ends.
+    while True:
+        time.sleep(0.05)
 
 async def waiting(claim):
     claim.spend(7)
