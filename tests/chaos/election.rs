@@ -17,9 +17,7 @@ use crate::faults::{FAULTS, Fault, Setup};
 use crate::process::now;
 use crate::run::{DEADLINE, Run, TTL, ms};
 use crate::strategy::Strategy;
-use crate::support::{
-    Cluster, Live, Options, PostgresServer, Proxy, live, require_postgres, soak, wait_until,
-};
+use crate::support::{Cluster, Live, PostgresServer, Proxy, live, require_postgres, soak, wait_until};
 
 const ELECTION: &str = "chaos/leader";
 const CANDIDATES: usize = 5;

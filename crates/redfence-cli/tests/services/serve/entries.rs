@@ -1,7 +1,7 @@
 //! Reservations in a Redis store.
 
 use super::Daemon;
-use crate::support::{Cluster, DEADLINE, Options, live, wait_until};
+use crate::support::{Cluster, DEADLINE, live, wait_until};
 
 #[live]
 fn renewing_a_reservation_does_not_hide_the_write_of_another_lock() {
