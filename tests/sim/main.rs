@@ -35,12 +35,12 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::env;
-use std::str::FromStr;
 use std::time::Duration;
 
 use redfence_testing::marks::Mark;
 use swarm::config::{ClockAccuracy, ExtensionMode, RunConfig, Strategy};
 use sweep::{Sweep, report};
+use world::env_number;
 
 /// Whether this is the gate's build. Without optimization, a seed takes three times as long.
 const IN_GATE: bool = option_env!("REDFENCE_GATE").is_some();
@@ -58,11 +58,6 @@ const PINNED: &[(u64, &str)] = &[
     (1084, "the notice of a resent grant did not report that the lease had expired"),
     (1373, "a simulated worker exited between two attempts of its remaining waiters"),
 ];
-
-fn env_number<T: FromStr>(name: &str) -> Option<T> {
-    let text = env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
-}
 
 fn strategy() -> Strategy {
     match env::var("REDFENCE_SIM_STRATEGY").as_deref() {
@@ -177,9 +172,10 @@ fn the_same_seed_is_the_same_run_to_the_last_event() {
     }
 }
 
-/// Three workers, a thousand updates each, under injected partitions: exactly 3000.
+/// A long run under random faults of the links to the nodes. They do not delay writes, so the token check has
+/// nothing to reject; `three_thousand_needs_fencing.rs` has partitions that do.
 #[test]
-fn three_thousand_updates_under_partitions_are_all_applied() {
+fn three_thousand_updates_are_all_applied_under_random_link_faults() {
     use redfence_testing::marks::Mark;
     let mut config = RunConfig::extended(3_000, Strategy::Fenced);
     (config.world.nodes, config.world.workers, config.updates_per_worker, config.lock_count) =

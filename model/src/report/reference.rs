@@ -18,7 +18,7 @@ const INTRODUCTION: &str = "\
 
 A scenario is a bounded configuration of a model, with an expected verdict for each property.
 `explore check NAME` searches it and fails if a verdict, a state count or a trace length differs
-from this page. Add `--checker stateright` to search with stateright. `scripts/test` checks every
+from this page. Add `--checker stateright` to search with stateright. `scripts/test all` checks every
 scenario that is not marked as long or open.
 
 | Verdict | Meaning |

@@ -7,6 +7,7 @@ use redfence_model::check::{Checker, Control};
 use redfence_model::scenario::Verdict;
 use redfence_model::world::Property;
 use redfence_model::{registry, report};
+use redfence_testing::print_uncaptured;
 
 macro_rules! claims {
     ($($test:ident: $scenario:literal, $property:ident $verdict:ident;)+) => {
@@ -22,8 +23,14 @@ mod claims;
 fn decide(name: &str, property: Property, verdict: Verdict) {
     let scenario = registry::find(name).expect("a scenario of this name");
     let outcome = scenario.check(Checker::Stateright, 2, &Control::default());
-    println!("{}", report::line(&outcome));
     let claim = outcome.found.iter().find(|found| found.property == property.as_str());
-    assert_eq!(claim.map(|claim| claim.verdict), Some(verdict));
+    let claim = claim.expect("a property of this scenario");
+    assert_eq!(claim.verdict, verdict, "{}", report::line(&outcome));
     assert!(outcome.is_ok(), "{}", report::line(&outcome));
+
+    let verdict = match claim.verdict {
+        Verdict::Holds => "holds",
+        _ => "is violated, as expected,",
+    };
+    print_uncaptured(&format!("model: {} {verdict} in {name} ({} states)", claim.property, outcome.states));
 }

@@ -13,7 +13,7 @@ use crate::report;
 const TIMEOUT_SECONDS: u32 = 30;
 
 pub(crate) struct Proof {
-    name: &'static str,
+    pub(crate) name: &'static str,
     pub(crate) rules: Rules,
     obligations: Vec<Obligation>,
     pub(crate) possible: Vec<Obligation>,

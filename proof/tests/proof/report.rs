@@ -77,4 +77,7 @@ pub(crate) fn print() {
     if !refuted.is_empty() {
         println!("Wrong rules, and the first conjunct or goal that each loses:\n{}", refuted.join("\n"));
     }
+    let of_z3 = runs.iter().filter(|run| run.prover == Prover::Z3 && run.category == "rules");
+    let proved = of_z3.flat_map(|run| &run.verdicts).filter(|verdict| **verdict == Verdict::Unsat).count();
+    println!("proof: z3 proved {proved} obligations, and refuted {} wrong rules", refuted.len());
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
@@ -68,15 +68,38 @@ impl fmt::Display for StoreAccess {
     }
 }
 
+/// Whether the store checks the tokens that it receives, or ignores them.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum TokenCheck {
+    #[default]
+    On,
+    #[allow(dead_code, reason = "for `three_thousand_needs_fencing.rs`")]
+    Off,
+}
+
 /// The counters by name. They survive a crash of the store's host.
 #[derive(Clone, Default)]
-pub(crate) struct CounterStore(Arc<Mutex<BTreeMap<String, Guarded<u64>>>>);
+pub(crate) struct CounterStore(Arc<Mutex<StoreState>>);
+
+#[derive(Default)]
+struct StoreState {
+    counters: BTreeMap<String, Guarded<u64>>,
+    token_check: TokenCheck,
+}
 
 impl CounterStore {
     /// The sum of all counters.
     pub(crate) fn total(&self) -> u64 {
-        let store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        store.values().filter_map(Guarded::value).sum()
+        self.state().counters.values().filter_map(Guarded::value).sum()
+    }
+
+    #[allow(dead_code, reason = "for `three_thousand_needs_fencing.rs`")]
+    pub(crate) fn set_token_check(&self, token_check: TokenCheck) {
+        self.state().token_check = token_check;
+    }
+
+    fn state(&self) -> MutexGuard<'_, StoreState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn execute(
@@ -86,10 +109,10 @@ impl CounterStore {
         token: Option<u64>,
         request: StoreRequest,
     ) -> StoreAccess {
-        let mut store = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let counter = store.entry(key.to_owned()).or_insert_with(|| Guarded::starting_at(0));
+        let mut store = self.state();
+        let fence = token.filter(|_| store.token_check == TokenCheck::On).map(FencingToken::from_wire);
+        let counter = store.counters.entry(key.to_owned()).or_insert_with(|| Guarded::starting_at(0));
         let version = counter.version();
-        let fence = token.map(FencingToken::from_wire);
         let mut repeated = false;
         let reply = match request {
             StoreRequest::Read => match counter.read(fence) {
@@ -135,6 +158,12 @@ async fn serve_connection(stream: TcpStream, store: CounterStore, log: Log) -> s
         write.write_all(reply.as_bytes()).await?;
     }
     Ok(())
+}
+
+/// Whether these bytes, which a worker has sent to the store, are a write.
+pub(super) fn is_write(bytes: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(bytes);
+    matches!(parse(line.trim_end()), Some((.., StoreRequest::Write { .. })))
 }
 
 fn parse(line: &str) -> Option<(u64, &str, Option<u64>, StoreRequest)> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use turmoil::{Protocol, Segment};
 
-use super::{Host, PORT, World};
+use super::{Host, PORT, World, counter_store};
 
 /// A link on which one old connection is stuck, while everything else passes.
 pub(super) struct StalledConnection {
@@ -91,6 +91,25 @@ impl World {
                 link.filter(|sent| sent.pair().0.ip() == from).for_each(turmoil::SentRef::deliver);
             }
         });
+    }
+
+    /// A worker that has sent a write which has not yet reached the store.
+    #[allow(dead_code, reason = "for `three_thousand_needs_fencing.rs`")]
+    pub(crate) fn sender_of_write_in_flight(&self) -> Option<Host> {
+        let store = self.sim.lookup(Host::Store.to_string());
+        let mut sender = None;
+        self.sim.links(|links| {
+            for sent in links.flatten() {
+                let (from, to) = sent.pair();
+                if let Protocol::Tcp(Segment::Data(_, bytes)) = sent.protocol()
+                    && to.ip() == store
+                    && counter_store::is_write(bytes)
+                {
+                    sender = Some(from.ip());
+                }
+            }
+        });
+        Host::from_name(&self.sim.reverse_lookup(sender?)?)
     }
 
     /// On each link with a stalled connection, delivers the messages of all other connections.

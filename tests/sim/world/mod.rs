@@ -19,6 +19,7 @@ pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
@@ -528,12 +529,18 @@ impl World {
 
     /// The last `REDFENCE_SIM_LAST` entries of the log, for the message of a failure.
     pub(crate) fn tail(&self) -> String {
-        self.log.tail(crate::env_number("REDFENCE_SIM_LAST").unwrap_or(40))
+        self.log.tail(env_number("REDFENCE_SIM_LAST").unwrap_or(40))
     }
 
     pub(crate) fn log_fault(&self, host: Host, text: impl Into<String>) {
         self.log.add(host, LogEvent::Fault(text.into()));
     }
+}
+
+/// The number in an environment variable, if that is set.
+pub(crate) fn env_number<T: FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
 /// The host at the other end of a connection.
