@@ -37,7 +37,7 @@ class Windows(unittest.TestCase):
     def test_the_demo_loses_no_update(self):
         # Wine 8 can deadlock in NtTerminateProcess while other threads close sockets, so this does not await the exit.
         with running("redfence", "tour", "--ops", "20", stderr=subprocess.PIPE) as demo:
-            progress = dropwhile(lambda line: "6 of 6" not in line, demo.stderr)
+            progress = dropwhile(lambda line: "8 of 8" not in line, demo.stderr)
             self.assertIn("60 of 60", "".join(islice(progress, 2)))
 
     def test_the_example_of_the_readme_counts_to_300(self):

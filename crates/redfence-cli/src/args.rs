@@ -407,7 +407,7 @@ impl ValueEnum for StrategyArg {
     }
 }
 
-/// A [`Fault`] for clap, or all of them.
+/// A [`Fault`] for clap, or a mix of them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FaultArg {
     One(Fault),
@@ -416,11 +416,11 @@ pub(crate) enum FaultArg {
 
 impl ValueEnum for FaultArg {
     fn value_variants<'a>() -> &'a [Self] {
-        const ALL: [FaultArg; Fault::ALL.len() + 1] = {
-            let mut all = [FaultArg::Mix; Fault::ALL.len() + 1];
+        const ALL: [FaultArg; Fault::all().len() + 1] = {
+            let mut all = [FaultArg::Mix; Fault::all().len() + 1];
             let mut index = 0;
-            while index < Fault::ALL.len() {
-                all[index] = FaultArg::One(Fault::ALL[index]);
+            while index < Fault::all().len() {
+                all[index] = FaultArg::One(Fault::all()[index]);
                 index += 1;
             }
             all
@@ -431,7 +431,7 @@ impl ValueEnum for FaultArg {
     fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
         let (name, help) = match self {
             Self::One(fault) => (fault.name(), fault.help()),
-            Self::Mix => ("mix", "all faults that these nodes allow"),
+            Self::Mix => ("mix", "all faults from pause to delay that these nodes allow"),
         };
         Some(clap::builder::PossibleValue::new(name).help(help))
     }

@@ -1,10 +1,12 @@
 //! The tour: the counter workload under each kind of protection, with and without faults.
 //!
-//! `cargo demo` and `redfence tour` both run [`stops`] in order and print a [`Tour`].
+//! `cargo demo` and `redfence tour` both run [`stops`] and print a [`Tour`].
 
 use serde::Serialize;
 
 use crate::workload::{Experiment, Fault, RunReport, Strategy, Summary};
+
+const NO_FAULT: &str = "The work ended before the first fault.";
 
 /// One experiment of the tour.
 #[derive(Clone, Copy, Debug)]
@@ -38,13 +40,22 @@ const PARTITIONS_AND_RESTARTS: Stop = stop(
 
 /// The stops that can run on the nodes with these URLs.
 ///
-/// The last stop cuts connections, which needs plain TCP. It also restarts nodes if they are `embedded`
-/// and have a minority to lose.
+/// The last three cut connections, which needs plain TCP. The first of those also restarts nodes if they are
+/// `embedded` and have a minority to lose. The other two run the same partitions, without and with tokens.
 pub fn stops(nodes: &[String], embedded: bool) -> Vec<Stop> {
-    let plain_tcp = nodes.iter().all(|url| url.trim().starts_with("redis://"));
+    let mut stops = ON_ANY_NODES.to_vec();
+    if !nodes.iter().all(|url| url.trim().starts_with("redis://")) {
+        return stops;
+    }
     let restarts = embedded && nodes.len() >= Fault::NodeRestart.min_nodes();
-    let last = if restarts { PARTITIONS_AND_RESTARTS } else { PARTITIONS };
-    ON_ANY_NODES.into_iter().chain(plain_tcp.then_some(last)).collect()
+    stops.push(if restarts { PARTITIONS_AND_RESTARTS } else { PARTITIONS });
+    let partitions: &[Fault] = match nodes.len() >= Fault::PartitionWorkers.min_nodes() {
+        true => &[Fault::PartitionWorkers, Fault::PartitionHolder],
+        false => &[Fault::PartitionHolder],
+    };
+    stops.push(stop("classic Redlock, with partitioned workers", Strategy::Classic, partitions));
+    stops.push(stop("fenced Redlock, with partitioned workers", Strategy::Fenced, partitions));
+    stops
 }
 
 impl Stop {
@@ -147,50 +158,82 @@ impl StopReport {
         self.total(|run| run.faults_injected.get(fault.name()).copied().unwrap_or(0))
     }
 
-    fn pauses(&self) -> bool {
-        self.fault.as_deref() == Some(Fault::Pause.name())
+    fn has(&self, fault: Fault) -> bool {
+        self.fault.as_deref().is_some_and(|faults| faults.split(',').any(|name| name == fault.name()))
     }
 
     fn may_lose_updates(&self) -> bool {
-        self.pauses() && self.summary.strategy == Strategy::Classic.name()
+        let delays_a_write = self.has(Fault::Pause) || self.has(Fault::PartitionHolder);
+        delays_a_write && self.summary.strategy == Strategy::Classic.name()
     }
 
     /// What happened, in a sentence for a newcomer.
     fn explanation(&self) -> String {
         let unprotected = self.summary.strategy == Strategy::None.name();
-        let rejected = self.total(|run| run.fenced_rejections);
         let sentence = match self.lost() {
             0 if unprotected => "Nothing was lost this time, but only by luck.",
             _ if unprotected => {
                 "Whenever two workers read the same number and both write the next one, an update is lost."
             }
-            0 if self.fault.is_none() => "One worker at a time: no update is lost.",
-            0 if !self.pauses() => return self.describe_faults(),
-            0 if rejected > 0 => {
-                return format!(
-                    "The same pause. The counter had recorded a newer holder's token and rejected the late \
-                     write ({rejected}x); the worker tried again."
-                );
+            lost if lost != 0 && !self.may_lose_updates() => {
+                "Updates were lost. This is a bug; please report it."
             }
-            0 => "A worker slept past its lease, but no other worker wrote in between: no harm this time.",
-            _ if self.may_lose_updates() => {
-                "A worker with the lock slept past its lease, woke up, and overwrote newer updates with its old number."
-            }
-            _ => "Updates were lost. This is a bug; please report it.",
+            _ if self.fault.is_none() => "One worker at a time: no update is lost.",
+            _ if self.has(Fault::Pause) => return self.describe_pause(),
+            _ if self.has(Fault::PartitionHolder) => return self.describe_partitioned_workers(),
+            _ => return self.describe_outages(),
         };
         sentence.to_owned()
     }
 
+    fn describe_pause(&self) -> String {
+        let rejected = self.total(|run| run.fenced_rejections);
+        if self.lost() != 0 {
+            "A worker with the lock slept past its lease, woke up, and overwrote newer updates with its old number."
+                .to_owned()
+        } else if rejected > 0 {
+            format!(
+                "The same pause. The counter had recorded a newer holder's token and rejected the late write \
+                 ({rejected}x); the worker tried again."
+            )
+        } else {
+            "A worker slept past its lease, but no other worker wrote in between: no harm this time."
+                .to_owned()
+        }
+    }
+
+    fn describe_partitioned_workers(&self) -> String {
+        let rejected = self.total(|run| run.fenced_rejections);
+        let isolations = self.injected(Fault::PartitionHolder);
+        let splits = match self.injected(Fault::PartitionWorkers) {
+            0 => String::new(),
+            splits => format!("The network split the workers ({splits}x). "),
+        };
+        let outcome = if self.lost() != 0 {
+            "The write arrived late, and overwrote newer updates.".to_owned()
+        } else if rejected > 0 {
+            format!("The counter rejected the late write ({rejected}x); the worker tried again.")
+        } else {
+            "No other worker wrote in between: no harm this time.".to_owned()
+        };
+        match isolations {
+            0 => NO_FAULT.to_owned(),
+            _ => format!("{splits}A holder was cut off with its write in flight ({isolations}x). {outcome}"),
+        }
+    }
+
     /// Reports the faults that occurred: a short run can end before all of them are injected.
-    fn describe_faults(&self) -> String {
+    fn describe_outages(&self) -> String {
         let partitions = self.injected(Fault::PartitionMajority);
         let restarts = match self.injected(Fault::NodeRestart) {
             0 => String::new(),
             restarts => format!(", and a minority restarted ({restarts}x)"),
         };
         match partitions {
-            0 => "The work ended before the first fault.".to_owned(),
-            _ => format!("A majority of the nodes was cut off ({partitions}x){restarts}. No update is lost."),
+            0 => NO_FAULT.to_owned(),
+            _ => format!(
+                "A majority of the nodes was cut off ({partitions}x){restarts}. All workers waited; no update is lost."
+            ),
         }
     }
 }
@@ -199,13 +242,21 @@ impl StopReport {
 mod tests {
     use super::*;
 
+    /// The faults of the stops after the first five.
+    fn network_faults(url: &str, nodes: usize, embedded: bool) -> Vec<&'static [Fault]> {
+        let stops = stops(&vec![url.to_owned(); nodes], embedded);
+        stops[ON_ANY_NODES.len()..].iter().map(|stop| stop.faults).collect()
+    }
+
     #[test]
-    fn the_last_stop_has_the_faults_that_the_nodes_allow() {
-        let last =
-            |url: &str, count, embedded| stops(&vec![url.to_owned(); count], embedded).pop().unwrap().faults;
-        assert_eq!(last("redis://node", 5, true), [Fault::PartitionMajority, Fault::NodeRestart]);
-        assert_eq!(last("redis://node", 1, true), [Fault::PartitionMajority]);
-        assert_eq!(last("redis://node", 5, false), [Fault::PartitionMajority]);
-        assert_eq!(last("rediss://node", 5, false), [Fault::Pause]);
+    fn the_last_stops_have_the_faults_that_the_nodes_allow() {
+        let outage: &[Fault] = &[Fault::PartitionMajority];
+        let with_restarts: &[Fault] = &[Fault::PartitionMajority, Fault::NodeRestart];
+        let holder: &[Fault] = &[Fault::PartitionHolder];
+        let both: &[Fault] = &[Fault::PartitionWorkers, Fault::PartitionHolder];
+        assert_eq!(network_faults("redis://node", 5, true), [with_restarts, both, both]);
+        assert_eq!(network_faults("redis://node", 1, true), [outage, holder, holder]);
+        assert_eq!(network_faults("redis://node", 5, false), [outage, both, both]);
+        assert!(network_faults("rediss://node", 5, false).is_empty());
     }
 }

@@ -1,5 +1,4 @@
-//! Three workers with 1000 increments each end at 3000 under partitions and restarts: in the demo, and on
-//! five real Redis nodes.
+//! The demo at its full size, and its workload on five real Redis nodes that restart.
 
 use std::process::Command;
 
@@ -10,13 +9,35 @@ fn main() {
 }
 
 #[live(needs = require_nothing)]
-fn the_demo_ends_at_3000() {
+fn the_demo_ends_at_3000_only_with_fencing() {
     let demo = Command::new(env!("CARGO_BIN_EXE_tour")).output().expect("the demo starts");
-    let (table, progress) = (String::from_utf8_lossy(&demo.stdout), String::from_utf8_lossy(&demo.stderr));
+    let progress = String::from_utf8_lossy(&demo.stderr);
+    let table = String::from_utf8_lossy(&demo.stdout);
     assert!(demo.status.success(), "{progress}{table}");
-    let last_stop = progress.split_once("6 of 6: fenced Redlock, with partitions and restarts");
-    assert!(last_stop.is_some_and(|(_, result)| result.contains("3000 of 3000")), "{progress}");
-    assert!(table.contains("cut") && table.contains("restarted"), "both faults must occur:\n{table}");
+    let count = |title: &str| -> u64 {
+        let (_, result) = progress.split_once(&format!(": {title} ..")).expect("a stop of this title");
+        result.split_whitespace().next().and_then(|count| count.parse().ok()).expect("a count")
+    };
+    let explanations = last_column(&table);
+
+    assert!(count("classic Redlock, with a pause") < 3000, "{table}");
+    assert_eq!(count("fenced Redlock, with a pause"), 3000);
+
+    assert_eq!(count("fenced Redlock, with partitions and restarts"), 3000);
+    assert!(explanations.contains("was cut off (3x), and a minority restarted"), "{table}");
+
+    assert!(count("classic Redlock, with partitioned workers") < 3000, "{table}");
+    assert_eq!(count("fenced Redlock, with partitioned workers"), 3000);
+    assert_eq!(explanations.matches("The network split the workers").count(), 2, "{table}");
+    assert!(explanations.contains("The counter rejected the late write"), "{table}");
+
+    assert!(table.contains("unoptimized build"), "{table}");
+}
+
+/// The text of a table's last column, on one line.
+fn last_column(table: &str) -> String {
+    let cells = table.lines().filter_map(|line| line.rsplit('|').nth(1));
+    cells.map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
 #[live(needs = require_nothing)]
@@ -29,16 +50,18 @@ fn the_demo_refuses_arguments() {
 /// The test servers need Unix.
 #[cfg(unix)]
 mod real_nodes {
-    use redfence_demo::tour;
     use redfence_demo::workload::{Experiment, Fault, Strategy, Watch};
     use redfence_testing::{Cluster, DEADLINE, Options, Restart, live, wait_until};
 
-    /// The last stop of the tour cuts the connections. The test restarts the servers, without their data.
+    /// The experiment cuts the connections. The test restarts the servers, without their data.
     #[live(multi_thread)]
-    async fn five_redis_nodes_end_at_3000() {
+    async fn the_count_is_3000_through_outages_and_empty_restarts() {
         let nodes = Cluster::with(5, &Options::new().append_only(false));
-        let base = Experiment::new(Strategy::Fenced, nodes.urls());
-        let experiment = tour::stops(&base.nodes, false).last().expect("a stop").experiment(&base);
+        let experiment = Experiment {
+            faults: vec![Fault::PartitionMajority],
+            ttl: Fault::PartitionMajority.default_ttl(),
+            ..Experiment::new(Strategy::Fenced, nodes.urls())
+        };
         let watch = Watch::default();
         let restarts = tokio::task::spawn_blocking({
             let watch = watch.clone();

@@ -85,16 +85,16 @@ fn members(global: &GlobalArgs, strategy: Strategy) -> Result<Option<Vec<String>
     }
 }
 
-/// Deduplicates the faults, and expands `mix` to all faults that these nodes allow.
+/// Deduplicates the faults, and expands `mix` to those of its faults that these nodes allow.
 fn faults(given: &[FaultArg], is_embedded: bool) -> Vec<Fault> {
+    // Reports name the faults of `mix`, so their list is a released interface.
+    let mix = Fault::all().iter().filter(|fault| **fault <= Fault::Delay);
     let mut faults = BTreeSet::new();
     for given in given {
         match given {
             FaultArg::One(fault) => drop(faults.insert(*fault)),
             FaultArg::Mix => {
-                faults.extend(
-                    Fault::ALL.into_iter().filter(|fault| is_embedded || !fault.needs_embedded_nodes()),
-                );
+                faults.extend(mix.clone().filter(|fault| is_embedded || !fault.needs_embedded_nodes()))
             }
         }
     }

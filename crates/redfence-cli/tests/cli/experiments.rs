@@ -8,7 +8,7 @@ use crate::support::{SHORT_DEADLINE, wait_until};
 use crate::{assert_fields, command, finish, redfence};
 
 /// The faults that `--help` lists, except `mix`.
-const FAULTS: [&str; 8] = [
+const FAULTS: [&str; 10] = [
     "pause",
     "node-restart",
     "node-empty",
@@ -17,6 +17,8 @@ const FAULTS: [&str; 8] = [
     "partition-majority",
     "clock-jump",
     "delay",
+    "partition-workers",
+    "partition-holder",
 ];
 
 #[test]
@@ -107,12 +109,20 @@ fn with_a_lock_every_update_counts() {
     }
 }
 
-/// A holder that is paused past its lease overwrites what others did, unless the counter checks
-/// tokens.
 #[test]
 fn a_pause_costs_classic_redlock_updates_and_fenced_redlock_none() {
+    assert_late_write_needs_fencing("pause");
+}
+
+#[test]
+fn a_partitioned_holder_costs_classic_redlock_updates_and_fenced_redlock_none() {
+    assert_late_write_needs_fencing("partition-holder");
+}
+
+/// A write that arrives after its lease overwrites what others did, unless the counter checks tokens.
+fn assert_late_write_needs_fencing(fault: &str) {
     let run = |strategy: &str, code: i32| {
-        let args = ["simulate", "--strategy", strategy, "--fault", "pause", "--ops", "60", "--json"];
+        let args = ["simulate", "--strategy", strategy, "--fault", fault, "--ops", "60", "--json"];
         redfence(&args).expect(code).json()["runs"][0].clone()
     };
     let classic = run("classic", 1);
@@ -173,7 +183,7 @@ fn every_fault_is_injected_and_counted_and_fenced_redlock_loses_nothing() {
 fn external_nodes_support_network_faults_but_not_node_faults() {
     let nodes = Servers::start(3);
     let simulate = |fault: &str| nodes.redfence(&["simulate", "--fault", fault, "--ops", "100", "--json"]);
-    for fault in ["partition-majority", "node-hang"] {
+    for fault in ["partition-majority", "node-hang", "partition-workers", "partition-holder"] {
         let report = simulate(fault).expect(0).json();
         assert_eq!(report["mean_final"], 300.0);
         assert!(report["runs"][0]["faults_injected"][fault].as_u64() >= Some(1), "{report}");
@@ -286,7 +296,7 @@ fn the_tour_needs_no_server_and_reports_its_results() {
     for part in ["no lock", "classic Redlock", "fenced Redlock", "60 of 60", "what happened"] {
         assert!(result.stdout.contains(part), "{part:?} is not in {}", result.stdout);
     }
-    result.expect_stderr("3 workers share one counter").expect_stderr("seed 7").expect_stderr("6 of 6");
+    result.expect_stderr("3 workers share one counter").expect_stderr("seed 7").expect_stderr("8 of 8");
     let mut tour = command(&["tour", "--ops", "20", "--seed", "7", "--json"]);
     // On several threads, one worker may end before the next begins.
     tour.env("TOKIO_WORKER_THREADS", "1");
@@ -294,7 +304,7 @@ fn the_tour_needs_no_server_and_reports_its_results() {
     assert_fields(&tour, &["schema", "seed", "stops"]);
     let stops = tour["stops"].as_array().unwrap();
     let seen: Vec<_> = stops.iter().map(|stop| stop["summary"]["strategy"].as_str().unwrap()).collect();
-    assert_eq!(seen, ["none", "classic", "fenced", "classic", "fenced", "fenced"]);
+    assert_eq!(seen, ["none", "classic", "fenced", "classic", "fenced", "fenced", "classic", "fenced"]);
     assert!(stops[0]["summary"]["mean_lost"].as_f64().unwrap() > 0.0, "{tour}");
     assert_eq!(
         (&stops[2]["summary"]["mean_lost"], &stops[4]["summary"]["mean_lost"]),
@@ -303,6 +313,11 @@ fn the_tour_needs_no_server_and_reports_its_results() {
     assert_eq!(stops[4]["fault"], "pause");
     assert_eq!(stops[5]["fault"], "partition-majority,node-restart");
     assert_eq!(stops[5]["summary"]["mean_final"], 60.0);
+    assert_eq!(stops[6]["fault"], "partition-workers,partition-holder");
+    assert!(stops[6]["summary"]["mean_lost"].as_f64().unwrap() > 0.0, "{tour}");
+    assert_eq!(stops[7]["fault"], stops[6]["fault"]);
+    assert_eq!(stops[7]["summary"]["mean_final"], 60.0);
+    assert!(stops[7]["summary"]["runs"][0]["fenced_rejections"].as_u64().unwrap() > 0, "{tour}");
 }
 
 #[test]

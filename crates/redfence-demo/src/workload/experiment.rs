@@ -231,7 +231,7 @@ impl Experiment {
         let addresses = locks.as_ref().map(DistributedLock::addresses).unwrap_or_default();
         let targets = FaultTargets {
             cluster: cluster.cloned(),
-            links: Arc::new(Links::to(&addresses)),
+            links: (0..self.workers).map(|_| Arc::new(Links::to(&addresses))).collect(),
             addresses,
             locks,
             fenced: self.strategy.is_fenced(),
@@ -247,18 +247,18 @@ impl Experiment {
         ))))
     }
 
-    /// A worker's lock. It connects through the links if a fault affects them.
+    /// A worker's lock. It has links if faults are injected, and connects through them if a fault affects them.
     pub(super) fn worker_lock(
         &self,
         seed: u64,
         counter: &Counter,
-        injector: Option<&Arc<Injector>>,
+        links: Option<&Arc<Links>>,
     ) -> Result<Option<DistributedLock>, ConfigError> {
         let uses_links = self.faults.iter().any(|fault| fault.needs_tcp());
         self.lock_with(seed, |builder| {
             let builder = builder.backend_id(counter.backend().clone());
-            match injector {
-                Some(injector) if uses_links => builder.connector(injector.targets.links.clone()),
+            match links {
+                Some(links) if uses_links => builder.connector(links.clone()),
                 Some(_) => builder,
                 None => builder.node_timeout(NODE_TIMEOUT),
             }
@@ -278,10 +278,12 @@ impl Experiment {
         // This thread can be preempted between two wake-ups, for longer than a short run takes.
         let running = Arc::new(Barrier::new(self.workers as usize));
         let mut workers = JoinSet::new();
-        for _ in 0..self.workers {
+        for index in 0..self.workers as usize {
+            let links = injector.as_ref().map(|injector| &injector.targets.links[index]);
             let worker = Worker {
+                index,
                 ops: self.ops,
-                locks: self.worker_lock(rng.u64(..), &counter, injector.as_ref())?,
+                locks: self.worker_lock(rng.u64(..), &counter, links)?,
                 fenced: self.strategy.is_fenced(),
                 update_strategy: self.strategy.update_strategy(),
                 counter: counter.open().await?,

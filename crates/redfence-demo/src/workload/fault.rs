@@ -36,10 +36,16 @@ pub enum Fault {
     ClockJump,
     /// Every request and every answer takes up to 20 ms longer.
     Delay,
+    /// The network splits. One worker reaches only a minority of the nodes, and the others only the majority.
+    PartitionWorkers,
+    /// The worker that holds the lock is cut off from the nodes and the counter while its write is in flight.
+    /// The write arrives after its successors have written.
+    PartitionHolder,
 }
 
 impl Fault {
-    /// All faults.
+    /// The faults of release 0.6.0.
+    #[deprecated(since = "0.7.0", note = "use `Fault::all`, whose type can hold later faults")]
     pub const ALL: [Self; 8] = [
         Self::Pause,
         Self::NodeRestart,
@@ -50,6 +56,22 @@ impl Fault {
         Self::ClockJump,
         Self::Delay,
     ];
+
+    /// All faults.
+    pub const fn all() -> &'static [Self] {
+        &[
+            Self::Pause,
+            Self::NodeRestart,
+            Self::NodeEmpty,
+            Self::NodeHang,
+            Self::PartitionMinority,
+            Self::PartitionMajority,
+            Self::ClockJump,
+            Self::Delay,
+            Self::PartitionWorkers,
+            Self::PartitionHolder,
+        ]
+    }
 
     /// Its name on the command line and in reports.
     pub const fn name(self) -> &'static str {
@@ -62,6 +84,8 @@ impl Fault {
             Self::PartitionMajority => "partition-majority",
             Self::ClockJump => "clock-jump",
             Self::Delay => "delay",
+            Self::PartitionWorkers => "partition-workers",
+            Self::PartitionHolder => "partition-holder",
         }
     }
 
@@ -85,6 +109,13 @@ impl Fault {
                 "the clocks of a majority jump past the TTL of a holder: classic loses updates, fenced does not"
             }
             Self::Delay => "every message takes up to 20 ms longer: no update is lost",
+            Self::PartitionWorkers => {
+                "one worker reaches only a minority of nodes, and the others the majority: no update is lost"
+            }
+            Self::PartitionHolder => {
+                "the holder is cut off with its write in flight, until others have written: classic loses \
+                 updates, fenced does not"
+            }
         }
     }
 
@@ -95,14 +126,28 @@ impl Fault {
 
     /// Whether it affects connections, which must be plain TCP then.
     pub const fn needs_tcp(self) -> bool {
-        matches!(self, Self::NodeHang | Self::PartitionMinority | Self::PartitionMajority | Self::Delay)
+        match self {
+            Self::NodeHang
+            | Self::PartitionMinority
+            | Self::PartitionMajority
+            | Self::Delay
+            | Self::PartitionWorkers
+            | Self::PartitionHolder => true,
+            Self::Pause | Self::NodeRestart | Self::NodeEmpty | Self::ClockJump => false,
+        }
     }
 
     /// The smallest number of nodes: fewer than three have no minority.
     pub const fn min_nodes(self) -> usize {
         match self {
-            Self::NodeRestart | Self::NodeEmpty | Self::NodeHang | Self::PartitionMinority => 3,
-            Self::Pause | Self::PartitionMajority | Self::ClockJump | Self::Delay => 1,
+            Self::NodeRestart
+            | Self::NodeEmpty
+            | Self::NodeHang
+            | Self::PartitionMinority
+            | Self::PartitionWorkers => 3,
+            Self::Pause | Self::PartitionMajority | Self::ClockJump | Self::Delay | Self::PartitionHolder => {
+                1
+            }
         }
     }
 

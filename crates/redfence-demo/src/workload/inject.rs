@@ -1,6 +1,6 @@
 //! Injects the faults of an experiment, and counts them.
 //!
-//! Two faults affect the worker that has the lock, in its critical section. All others affect nodes
+//! Three faults affect the worker that has the lock, in its critical section. All others affect nodes
 //! and connections while the workers run. Each fault comes after a certain share of the work, so
 //! that work is left for the other workers.
 
@@ -28,11 +28,11 @@ const FAULT_DURATION: Duration = Duration::from_millis(400);
 /// The longest delay of one message.
 const MAX_DELAY: Duration = Duration::from_millis(20);
 
-/// A holder whose keys have expired waits for this many updates by other workers.
+/// A late holder waits for this many updates by other workers.
 const OVERTAKING_UPDATES: u64 = 3;
 
-/// How much longer a pause may last while the other workers have not made those updates.
-const MAX_EXTRA_PAUSE: Duration = Duration::from_secs(10);
+/// How long a pause or a partition may outlast the lease while the other workers have not made those updates.
+const MAX_EXTRA_WAIT: Duration = Duration::from_secs(10);
 
 /// A fault in the critical section of the worker that has the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +41,8 @@ pub(super) enum HolderFault {
     Pause(Duration),
     /// The clocks of nodes jump between the read and the last check of the lease.
     ClockJump,
+    /// The worker is cut off while its write is in flight.
+    Partition,
 }
 
 /// The faults of one run.
@@ -58,6 +60,8 @@ pub(super) struct Injector {
     /// Workers that have not finished.
     working: AtomicU64,
     counts: Mutex<BTreeMap<&'static str, u64>>,
+    /// Held while a node or connection fault lasts, so that healing one fault does not end another.
+    one_at_a_time: tokio::sync::Mutex<()>,
     pub(super) targets: FaultTargets,
 }
 
@@ -65,7 +69,8 @@ pub(super) struct Injector {
 #[derive(Debug)]
 pub(super) struct FaultTargets {
     pub(super) cluster: Option<EmbeddedCluster>,
-    pub(super) links: Arc<Links>,
+    /// The links of each worker.
+    pub(super) links: Vec<Arc<Links>>,
     /// The addresses of all nodes, as `DistributedLock::addresses` returns them.
     pub(super) addresses: Vec<String>,
     /// The client that waits for all nodes to vote again.
@@ -87,13 +92,14 @@ impl Injector {
         for (offset, &fault) in faults.iter().enumerate() {
             // The offset keeps two faults out of one critical section.
             let offset = offset as u64;
+            let sections = (1..=INJECTIONS).map(|nth| expected * nth / (INJECTIONS + 1) + 1 + offset);
             match fault {
                 Fault::Pause => {
                     holder_faults.insert(expected / 3 + 1 + offset, HolderFault::Pause(ttl * 2));
                 }
-                Fault::ClockJump => {
-                    let share = |nth| expected * nth / (INJECTIONS + 1) + 1 + offset;
-                    holder_faults.extend((1..=INJECTIONS).map(|nth| (share(nth), HolderFault::ClockJump)));
+                Fault::ClockJump => holder_faults.extend(sections.map(|at| (at, HolderFault::ClockJump))),
+                Fault::PartitionHolder => {
+                    holder_faults.extend(sections.map(|at| (at, HolderFault::Partition)))
                 }
                 _ => {
                     let share = |nth| expected * nth / (INJECTIONS + 2);
@@ -102,9 +108,18 @@ impl Injector {
             }
         }
         scheduled.sort_by_key(|injection| injection.0);
-        let (sections, done, counts) = (AtomicU64::new(0), AtomicU64::new(0), Mutex::default());
-        let working = AtomicU64::new(workers.into());
-        Self { ttl, clock, holder_faults, scheduled, sections, done, working, counts, targets }
+        Self {
+            ttl,
+            clock,
+            holder_faults,
+            scheduled,
+            sections: AtomicU64::new(0),
+            done: AtomicU64::new(0),
+            working: AtomicU64::new(workers.into()),
+            counts: Mutex::default(),
+            one_at_a_time: tokio::sync::Mutex::default(),
+            targets,
+        }
     }
 
     /// Injects faults until the work is done, then heals everything. A fault that cannot be
@@ -160,7 +175,19 @@ impl Injector {
         let before = self.done.load(Ordering::Relaxed);
         self.count(Fault::Pause);
         tokio::time::sleep(length).await;
-        self.wait_until_overtaken(before, MAX_EXTRA_PAUSE).await;
+        self.wait_until_overtaken(before, MAX_EXTRA_WAIT).await;
+    }
+
+    /// Cuts a holder off from the nodes until others have made updates. Its write is in flight for that long: the
+    /// caller hands it to the counter afterwards, whatever has become of its lease.
+    pub(super) async fn isolate(&self, worker: usize) {
+        let _fault = self.one_at_a_time.lock().await;
+        let before = self.done.load(Ordering::Relaxed);
+        self.count(Fault::PartitionHolder);
+        let links = &self.targets.links[worker];
+        links.set_all(LinkMode::Cut);
+        self.wait_until_overtaken(before, self.ttl.saturating_add(MAX_EXTRA_WAIT)).await;
+        links.set_all(LinkMode::Pass);
     }
 
     /// Expires the holder's keys early. Then waits until other workers have made updates, for at most half a
@@ -194,6 +221,7 @@ impl Injector {
             while self.done.load(Ordering::Relaxed) < after {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
+            let _fault = self.one_at_a_time.lock().await;
             tracing::info!(%fault, after, "fault");
             self.count(fault);
             self.inject(fault).await?;
@@ -215,8 +243,9 @@ impl Injector {
                 self.targets.set(&nodes, |_| LinkMode::Cut)
             }
             Fault::Delay => self.targets.set(&nodes, |rng| LinkMode::Delay(MAX_DELAY.mul_f64(rng.f64()))),
+            Fault::PartitionWorkers => self.targets.split(&nodes),
             // These are injected in critical sections.
-            Fault::Pause | Fault::ClockJump => {}
+            Fault::Pause | Fault::ClockJump | Fault::PartitionHolder => {}
         }
         tokio::time::sleep(FAULT_DURATION).await;
         self.targets.heal().await
@@ -240,9 +269,24 @@ impl FaultTargets {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Changes every worker's links to these nodes.
     fn set(&self, nodes: &[usize], flow: impl Fn(&mut fastrand::Rng) -> LinkMode) {
         for &node in nodes {
-            self.links.set(&self.addresses[node], flow(&mut self.rng()));
+            let mode = flow(&mut self.rng());
+            self.links.iter().for_each(|links| links.set(&self.addresses[node], mode));
+        }
+    }
+
+    /// Leaves one worker with the nodes of `minority`, and the other workers with the other nodes.
+    fn split(&self, minority: &[usize]) {
+        let alone = self.rng().usize(..self.links.len());
+        for (worker, links) in self.links.iter().enumerate() {
+            for (node, address) in self.addresses.iter().enumerate() {
+                let is_on_same_side = (worker == alone) == minority.contains(&node);
+                if !is_on_same_side {
+                    links.set(address, LinkMode::Cut);
+                }
+            }
         }
     }
 
@@ -264,7 +308,7 @@ impl FaultTargets {
 
     /// Undoes all faults: links pass, nodes are back, and all of them vote again.
     async fn heal(&self) -> Result<(), ExperimentError> {
-        self.links.pass_all();
+        self.links.iter().for_each(|links| links.set_all(LinkMode::Pass));
         let Some(cluster) = &self.cluster else { return Ok(()) };
         for node in 0..self.addresses.len() {
             cluster.bring_back(node).await?;

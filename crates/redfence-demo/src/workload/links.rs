@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use redfence::lock::{ByteStream, ConnectFuture, Connector};
 
-/// How a link treats the traffic between the workers and one node.
+/// How a link treats the traffic between a worker and a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LinkMode {
     Pass,
@@ -23,7 +23,7 @@ pub(super) enum LinkMode {
     Cut,
 }
 
-/// The links of all workers, by the address of the node.
+/// The links of one worker, by the address of the node.
 #[derive(Debug)]
 pub(super) struct Links {
     modes: HashMap<String, watch::Sender<LinkMode>>,
@@ -44,9 +44,9 @@ impl Links {
         }
     }
 
-    pub(super) fn pass_all(&self) {
+    pub(super) fn set_all(&self, mode: LinkMode) {
         for link in self.modes.values() {
-            link.send_replace(LinkMode::Pass);
+            link.send_replace(mode);
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
         links.set(&address, LinkMode::Cut);
         assert!(echoed(&mut stream).await.is_err());
         assert!(links.open(&address).await.is_err());
-        links.pass_all();
+        links.set_all(LinkMode::Pass);
         assert_eq!(echoed(&mut links.open(&address).await.unwrap()).await.unwrap(), b'x');
     }
 
@@ -148,7 +148,7 @@ mod tests {
         links.set(&address, LinkMode::Hang);
         let silence = tokio::time::timeout(Duration::from_millis(50), echoed(&mut stream)).await;
         assert!(silence.is_err(), "{silence:?}");
-        links.pass_all();
+        links.set_all(LinkMode::Pass);
         assert_eq!(stream.read_u8().await.unwrap(), b'x');
     }
 }

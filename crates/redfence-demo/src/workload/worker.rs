@@ -28,6 +28,8 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_NO_QUORUM: u32 = 3;
 
 pub(super) struct Worker {
+    /// Its position among the workers of the run.
+    pub(super) index: usize,
     pub(super) ops: u64,
     /// `None`: nothing protects the counter.
     pub(super) locks: Option<DistributedLock>,
@@ -124,8 +126,10 @@ impl Worker {
         let guard = self.acquire().await?;
         let lease = guard.lease().clone();
         let outcome = match self.injector.as_ref().and_then(|injector| injector.enter_section()) {
-            // A paused worker does not notice the end of its lease.
-            fault @ Some(HolderFault::Pause(_)) => self.add_one(operation_id, Some(&guard), fault).await,
+            // A paused worker does not notice the end of its lease, and a write in flight cannot be taken back.
+            fault @ Some(HolderFault::Pause(_) | HolderFault::Partition) => {
+                self.add_one(operation_id, Some(&guard), fault).await
+            }
             fault => tokio::select! {
                 biased;
                 _ = lease.lost() => Ok(AttemptOutcome::Retry),
@@ -181,6 +185,10 @@ impl Worker {
         if let (Some(HolderFault::Pause(length)), Some(injector)) = (fault, &self.injector) {
             tracing::info!(?length, "pauses just before it writes");
             injector.pause(length).await;
+        }
+        if let (Some(HolderFault::Partition), Some(injector)) = (fault, &self.injector) {
+            tracing::info!("is cut off with its write in flight");
+            injector.isolate(self.index).await;
         }
         match self.counter.write(value + 1, token, operation_id).await? {
             CounterReply::Value(_) => Ok(AttemptOutcome::Done),
