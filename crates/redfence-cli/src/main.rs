@@ -47,6 +47,7 @@ mod serve;
 #[cfg(all(unix, feature = "serve"))]
 mod shared;
 mod signals;
+mod stack;
 mod store;
 mod telemetry;
 mod variables;
@@ -61,6 +62,10 @@ use failure::Failure;
 use shared::enter as enter_shared;
 
 fn main() -> Exit {
+    stack::with_large_stack(run_program).unwrap_or_else(|error| fail(&Failure::new(Exit::Internal, error)))
+}
+
+fn run_program() -> Exit {
     #[cfg(unix)]
     if let Some(exit) = run::reaper::main() {
         return exit;

@@ -39,6 +39,15 @@ fn metrics_count_what_clients_do() {
     elsewhere.get("/metrics").expect_problem(404, "no_such_call");
 }
 
+/// Windows gives the main thread 1 MiB, which is barely enough.
+#[test]
+fn the_server_runs_with_a_small_main_stack() {
+    let script = r#"ulimit -s 256 && exec "$0" serve --embedded 3 "$@""#;
+    let serve = crate::program("sh", &["-c", script, env!("CARGO_BIN_EXE_redfence")]);
+    let daemon = Daemon::start_as(serve, &[]);
+    daemon.acquire("r", 10_000, 0).expect(201);
+}
+
 #[test]
 fn the_committed_document_describes_the_calls() {
     let daemon = Daemon::start(&[]);
