@@ -1,4 +1,4 @@
-"""The npm packages of node/package.json, which scripts/test installs."""
+"""The npm packages of node/package.json, which `scripts/test all` installs."""
 
 import shutil
 from pathlib import Path

@@ -41,7 +41,7 @@ impl Variant for Client {
         if marker.exists() {
             return Ok(());
         }
-        Err(format!("{name} is not installed ({} is missing): run scripts/test once", marker.display()))
+        Err(format!("{name} is not installed ({} is missing): run scripts/test all once", marker.display()))
     }
 }
 
@@ -167,7 +167,7 @@ impl ClientProcess {
     }
 }
 
-/// Where `scripts/test` puts the other clients.
+/// Where `scripts/test all` puts the other clients.
 pub(super) fn install_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/interop").join(path)
 }

@@ -14,7 +14,7 @@ fn require() -> Result<(), String> {
     require_zookeeper()?;
     match python().args(["-c", "import kazoo"]).output() {
         Ok(output) if output.status.success() => Ok(()),
-        _ => Err("kazoo is not installed: run scripts/test once".to_owned()),
+        _ => Err("kazoo is not installed: run scripts/test all once".to_owned()),
     }
 }
 

@@ -7,19 +7,20 @@ import sys
 import pytest
 from harness.programs import CHECKOUT
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the long checks need bash 4 and flock")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the long checks need bash 4")
 
 # What scripts/test does, with parts that run the file of their name if it exists.
 RUNNER = """
 set -euo pipefail
 cd "$0"
 . scripts/packages
-. scripts/long
+. scripts/results
 cd "$OLDPWD"
+. "$0/scripts/long"
 check() { echo "ran $1"; [ ! -e "$1.sh" ] || . "./$1.sh"; }
-long_part one "a :!a/excluded" check one
-long_part two-1 b check two-1
-long_part two-2 b check two-2
+long_part one check one
+long_part two-1 check two-1
+long_part two-2 check two-2
 long_check named check named
 long_check both long_all named one
 long_parse "$@"
@@ -32,12 +33,24 @@ long_run
 """
 
 
+def git(root, *arguments):
+    identity = ["-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+    done = subprocess.run(["git", *identity, *arguments], cwd=root, check=True, capture_output=True, text=True)
+    return done.stdout.strip()
+
+
+def commit(root, version):
+    """Commits a manifest with this version, and returns the commit."""
+    (root / "Cargo.toml").write_text(f'[workspace.package]\nversion = "{version}"\nrust-version = "1.89"\n')
+    git(root, "add", "Cargo.toml")
+    git(root, "commit", "--allow-empty", "--message", "Set the version")
+    return git(root, "rev-parse", "--short=8", "HEAD")
+
+
 @pytest.fixture
 def root(tmp_path):
-    for folder in ("a", "b", "tests"):
-        (tmp_path / folder).mkdir()
-        (tmp_path / folder / "file").touch()
-    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
+    git(tmp_path, "init")
+    commit(tmp_path, "1.0.0")
     return tmp_path
 
 
@@ -54,39 +67,41 @@ def run(root, arguments):
     return done.returncode, " ".join(ran)
 
 
-def test_a_part_is_due_until_it_passes_and_again_when_an_input_changes(root):
+def test_a_part_is_due_once_for_each_version(root):
+    first = commit(root, "1.0.0")
     assert run(root, "--due two") == (0, "two-1 two-2")
-    assert run(root, "--due") == (0, "one")
-    (root / "a/excluded").touch()
-    assert run(root, "--due") == (0, "")
+    assert (root / "target/long/1.0.0/two-1").read_text() == f"{first}\n"
+    states = [line.split(maxsplit=1) for line in long(root, "--list").stdout.splitlines()]
+    assert states == [["one", "due"], ["two-1", f"passed at {first}"], ["two-2", f"passed at {first}"]]
 
-    (root / "b/file").write_text("changed")
-    states = [line.split()[:2] for line in long(root, "--list").stdout.splitlines()]
-    assert states == [["one", "passed"], ["two-1", "due"], ["two-2", "due"]]
-    assert run(root, "--due") == (0, "two-1 two-2")
-    (root / "a/new.rs").touch()
+    commit(root, "1.0.0")
     assert run(root, "--due") == (0, "one")
-    (root / "a/new.rs").write_text("// A comment.\n")
     assert run(root, "--due") == (0, "")
-    (root / "a/new.rs").rename(root / "a/renamed.rs")
-    assert run(root, "--due") == (0, "one")
     assert run(root, "") == (0, "one two-1 two-2")
+
+    commit(root, "1.1.0")
+    assert run(root, "--due") == (0, "one two-1 two-2")
+
+
+def test_a_pass_with_uncommitted_changes_says_so(root):
+    with (root / "Cargo.toml").open("a") as manifest:
+        manifest.write("# A change.\n")
+    assert run(root, "one") == (0, "one")
+    assert (root / "target/long/1.0.0/one").read_text().endswith("-dirty\n")
 
 
 def test_checks_by_name_are_not_recorded_and_continue_after_a_failure(root):
     assert run(root, "both") == (0, "named one")
     (root / "named.sh").write_text("false")
     assert run(root, "both") == (1, "named one")
-    assert not (root / "tests/long-passed.tsv").exists()
+    assert list((root / "target/long/1.0.0").iterdir()) == []
 
 
-@pytest.mark.parametrize(
-    ("behavior", "code"), [("false", 1), ("echo 'test result: ok. 0 passed; 0 failed'", 1), ("echo >>a/file", 0)]
-)
-def test_a_part_is_due_if_it_fails_runs_no_test_or_its_inputs_change_meanwhile(root, behavior, code):
+@pytest.mark.parametrize("behavior", ["false", "echo 'test result: ok. 0 passed; 0 failed'"])
+def test_a_part_is_due_again_if_it_fails_or_runs_no_test(root, behavior):
     assert run(root, "one") == (0, "one")
     (root / "one.sh").write_text(behavior)
-    assert run(root, "") == (code, "one two-1 two-2")
+    assert run(root, "") == (1, "one two-1 two-2")
     (root / "one.sh").unlink()
     assert run(root, "--due") == (0, "one")
 
@@ -107,12 +122,9 @@ def test_an_interrupted_run_continues_with_the_interrupted_part(root):
     assert run(root, "--due") == (0, "two-1 two-2")
 
 
-def test_nothing_runs_with_an_unknown_part_a_shortening_variable_or_a_missing_input(root):
+def test_nothing_runs_with_an_unknown_part_or_a_shortening_variable(root):
     assert run(root, "one three") == (2, "")
 
     shortened = long(root, "one", REDFENCE_SIM_SEEDS="1")
     assert (shortened.returncode, shortened.stdout) == (2, "")
     assert "REDFENCE_SIM_SEEDS" in shortened.stderr
-
-    (root / "b/file").unlink()
-    assert run(root, "--due") == (1, "")

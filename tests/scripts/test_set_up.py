@@ -1,50 +1,43 @@
-"""`scripts/test` on a machine that lacks every server. Its installers and cargo only record their calls."""
+"""What `scripts/test` sets up, runs and skips."""
 
 import shutil
-import subprocess
 
 import pytest
-from harness.programs import CHECKOUT
 
-UTILITIES = "awk bash cat cut dirname env fold grep mkdir mktemp rm sed tee touch true".split()
-
-
-class Machine:
-    def __init__(self, root):
-        self.root = root
-        self.calls = root / "calls"
-        self.calls.touch()
-        shutil.copytree(CHECKOUT / "scripts", root / "scripts")
-        (root / "bin").mkdir()
-        for name in UTILITIES:
-            (root / "bin" / name).symlink_to(shutil.which(name))
-        self.add("id", "echo 54321")
-        self.add("cargo")
-        self.add("sudo")
-
-    def add(self, name, body=""):
-        program = self.root / "bin" / name
-        program.write_text(f'#!/bin/sh\necho "{name} $*" >>"{self.calls}"\n{body}\n')
-        program.chmod(0o755)
-
-    def test(self, *arguments, **variables):
-        command = [self.root / "scripts/test", *arguments]
-        environment = {"PATH": self.root / "bin", **variables}
-        return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-
-    def called(self, name):
-        return [line for line in self.calls.read_text().splitlines() if line.startswith(f"{name} ")]
+# The environments that it makes have a pip that cannot download.
+PYTHON_WITHOUT_NETWORK = f"""case "$*" in
+    *realpath*) echo "$0" ;;
+    "-m venv"*) for last; do :; done; mkdir -p "$last/bin"; ln -s {shutil.which("false")} "$last/bin/pip" ;;
+esac"""
 
 
-@pytest.fixture
-def machine(tmp_path):
-    return Machine(tmp_path)
+def test_the_plain_command_sets_up_only_redis_and_z3(machine):
+    for program in ["apt-get", "dpkg-deb", "python3", "node", "npm"]:
+        machine.add(program)
+    machine.test()
+    downloads = [call.split(" download ")[1].split() for call in machine.called("apt-get") if " download " in call]
+    assert downloads == [["redis-server", "patchelf"], ["z3", "patchelf"]]
+    assert machine.called("python3") + machine.called("npm") + machine.called("cargo nextest") == []
+
+
+def test_the_gate_runs_the_plain_command_first_and_then_one_kind_of_test_at_a_time(machine):
+    machine.add("z3")
+    machine.test()
+    plain = machine.called("cargo test")
+    assert plain == ["cargo test --no-fail-fast", "cargo test --no-fail-fast --test proof -- --quiet"]
+
+    machine.calls.write_text("")
+    output = machine.test("all").stdout.partition("== results")[0]
+    assert machine.called("cargo test")[:2] == plain
+    parts = ["cargo-test", "proof", "build", "compute", "real-time", "shared", "doc", "pytest"]
+    begins_and_ends = [line.split()[1] for line in output.splitlines() if line.startswith("== ")]
+    assert begins_and_ends == [mark for part in parts for mark in (part, f"{part}:")]
 
 
 @pytest.mark.parametrize("installer", ["dnf", "brew"])
 def test_what_is_missing_is_skipped_by_name_with_its_command(machine, installer):
     machine.add(installer)
-    done = machine.test()
+    done = machine.test("all")
     assert done.returncode == 0, done.stderr
     assert any("Redis:" in line and f"{installer} install redis" in line for line in done.stdout.splitlines())
     assert machine.called("cargo nextest run")
@@ -52,9 +45,9 @@ def test_what_is_missing_is_skipped_by_name_with_its_command(machine, installer)
 
 
 def test_chromium_is_found_under_another_name(machine):
-    assert "Chromium" in machine.test().stdout
+    assert "Chromium" in machine.test("all").stdout
     machine.add("chromium-browser")
-    assert "Chromium" not in machine.test().stdout
+    assert "Chromium" not in machine.test("all").stdout
 
 
 def test_the_chaos_report_comes_from_one_process(machine):
@@ -64,9 +57,10 @@ def test_the_chaos_report_comes_from_one_process(machine):
 
 def test_a_failed_test_fails_the_run(machine):
     machine.add("cargo", '[ "$2" != run ]')
-    done = machine.test()
+    done = machine.test("all")
     assert done.returncode == 1
-    assert "== rust: FAILED" in done.stdout
+    assert "== compute: FAILED" in done.stdout
+    assert "== doc: ok" in done.stdout
 
 
 def test_a_filter_that_matches_no_test_is_an_error(machine):
@@ -76,7 +70,7 @@ def test_a_filter_that_matches_no_test_is_an_error(machine):
     assert machine.test("one_seed").returncode == 0
 
 
-@pytest.mark.parametrize("command", ["long", "protocol", "--only"])
+@pytest.mark.parametrize("command", ["all", "long", "protocol", "--only"])
 def test_a_wrong_argument_is_refused_before_the_set_up(machine, command):
     machine.add("apt-get")
     machine.add("dpkg-deb")
@@ -85,10 +79,11 @@ def test_a_wrong_argument_is_refused_before_the_set_up(machine, command):
 
 
 def test_nothing_is_skipped_if_every_program_is_required(machine):
-    done = machine.test(REDFENCE_REQUIRE_LIVE="1")
+    done = machine.test("all", REDFENCE_REQUIRE_LIVE="1")
     assert done.returncode == 1
-    assert "etcd:" in done.stderr
-    assert not machine.called("cargo")
+    assert "etcd:" in done.stdout
+    assert "== pytest: FAILED" in done.stdout
+    assert "skipped in" not in done.stdout
 
 
 def test_a_failed_download_is_an_error_and_only_the_explicit_option_installs(machine):
@@ -102,3 +97,49 @@ def test_a_failed_download_is_an_error_and_only_the_explicit_option_installs(mac
 
     machine.test("--install-only")
     assert any(" install " in call and "redis-server" in call for call in machine.called("sudo"))
+
+
+def test_after_a_failed_download_the_other_steps_and_tests_run(machine):
+    machine.add("apt-get", "exit 100")
+    machine.add("dpkg-deb")
+    machine.add("python3", PYTHON_WITHOUT_NETWORK)
+    done = machine.test("all")
+    assert done.returncode == 1
+    for failed in ["redis-server", "z3", "the Python packages", "the other Python clients"]:
+        assert f"{failed} could not be installed" in done.stdout
+    for part in ["cargo-test", "compute", "real-time", "shared", "doc"]:
+        assert f"== {part}: ok" in done.stdout
+
+
+def test_the_rust_tests_run_even_if_nextest_cannot_be_installed(machine):
+    machine.add("cargo", '[ "$1" = test ]')
+    done = machine.test("all")
+    assert done.returncode == 1
+    assert "cargo-nextest could not be installed" in done.stdout
+    assert any(call.endswith("--lib --bins --test *") for call in machine.called("cargo test"))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "part", "code"),
+    [
+        ("all", "pytest", 0),
+        ("", "proof", 0),
+        ("protocol", "whole-proof", 77),
+        ("--only contract", "contract", 77),
+        ("--only lint", "ruff", 77),
+        ("--only lint", "tsc", 77),
+    ],
+)
+def test_a_skipped_part_is_not_reported_as_ok(machine, arguments, part, code):
+    machine.add("python3", PYTHON_WITHOUT_NETWORK)
+    done = machine.test(*arguments.split(), REDFENCE_REQUIRE_LIVE="0")
+    assert f"== {part}: skipped" in done.stdout
+    assert f"== {part}: ok" not in done.stdout
+    assert done.returncode == code
+
+
+def test_named_tests_that_are_all_ignored_are_not_reported_as_ok(machine):
+    machine.add("cargo", "echo running 2 tests; echo test result: ok. 0 passed, 0 failed, 2 ignored")
+    done = machine.test("--test", "partitions_redis")
+    assert "== cargo: skipped" in done.stdout
+    assert done.returncode == 77

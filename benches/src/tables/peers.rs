@@ -19,7 +19,7 @@ pub(crate) fn report(rounds: usize) {
     runtime.block_on(compare(rounds));
 }
 
-/// Where `scripts/test` puts the packages of other languages.
+/// Where `scripts/test all` puts the packages of other languages.
 fn installed(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/interop").join(path)
 }
@@ -32,7 +32,7 @@ fn source(path: &str) -> PathBuf {
 /// The command that runs a script's acquire-release pairs, if the package at `needs` is installed.
 fn script(program: PathBuf, script: &str, version: &[&str], needs: &str) -> Result<Command, String> {
     if !installed(needs).exists() {
-        return Err("`scripts/test` installs it".into());
+        return Err("`scripts/test all` installs it".into());
     }
     let mut command = Command::new(program);
     command.env("REDFENCE_INTEROP_NODE", installed("node")).arg(source(script)).arg("pairs").args(version);

@@ -37,5 +37,5 @@ def built(name: str) -> Path:
     """The path of a program of this workspace."""
     path = CHECKOUT / "target/debug" / name
     if not path.exists():
-        pytest.fail(f"{path} does not exist: run scripts/test, which builds it", pytrace=False)
+        pytest.fail(f"{path} does not exist: run scripts/test all, which builds it", pytrace=False)
     return path
