@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redfence::memory::recipes::{Budget, Claim, TaskError, TaskQueue};
 use redfence::memory::{
@@ -13,7 +13,7 @@ use redfence::memory::{
 };
 use redfence::node::EmbeddedCluster;
 use redfence::{DistributedLock, FencingToken};
-use redfence_testing::{DEADLINE, live, require_nothing};
+use redfence_testing::{DEADLINE, Stopwatch, live, require_nothing};
 
 use crate::upgrade::stores::LONG_TTL;
 use crate::upgrade::{Fixture, Result};
@@ -75,7 +75,7 @@ async fn check_priority(memory: &SharedMemory) -> Result {
 
     let patience = Duration::from_millis(200);
     let impatient = memory.clone().lock_timeout(patience);
-    let started = Instant::now();
+    let started = Stopwatch::start();
     let change = |_| async { Ok::<_, Infallible>(b"new".to_vec()) };
     let updated = impatient.update("contended", Strategy::Optimistic, change).await?;
     assert!(started.elapsed() >= patience, "the update has not waited");

@@ -126,13 +126,11 @@ fn assert_late_write_needs_fencing(fault: &str) {
         redfence(&args).expect(code).json()["runs"][0].clone()
     };
     let classic = run("classic", 1);
-    assert!(classic["lost"].as_i64().unwrap() > 0, "{classic}");
+    assert!(classic["lost"].as_i64() > Some(0), "{classic}");
     let fenced = run("fenced", 0);
     assert_eq!(fenced["final"], 180, "{fenced}");
-    assert!(
-        fenced["fenced_rejections"].as_u64().unwrap() > 0 && fenced["retries"].as_u64().unwrap() > 0,
-        "{fenced}"
-    );
+    assert!(fenced["fenced_rejections"].as_u64() > Some(0), "{fenced}");
+    assert!(fenced["retries"].as_u64() > Some(0), "{fenced}");
 }
 
 /// The nodes grant the lock again while the first lease is still valid by its holder's clock.
