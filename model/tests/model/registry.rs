@@ -94,14 +94,15 @@ fn both_checkers_contradict_a_wrong_expectation() {
 fn names_are_unique_and_every_model_in_the_source_is_registered() {
     let all = registry::everything();
     assert_eq!(all.iter().map(|entry| entry.name).collect::<BTreeSet<_>>().len(), all.len());
-    let source = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let is_model = |path: &std::path::PathBuf| {
         let file = if path.is_dir() { path.join("mod.rs") } else { path.clone() };
         let text = std::fs::read_to_string(file).unwrap_or_default();
         ["\nimpl Model for ", "System for "].iter().any(|mark| text.contains(mark))
             && !path.ends_with("check")
     };
-    let paths = std::fs::read_dir(source).expect("src").map(|entry| entry.expect("an entry").path());
+    let list = |source| std::fs::read_dir(root.join(source)).expect("a folder of sources");
+    let paths = ["src", "core/src"].into_iter().flat_map(list).map(|entry| entry.expect("an entry").path());
     let models: Vec<_> = paths.filter(is_model).collect();
     let registered: BTreeSet<&str> = all.iter().map(|entry| entry.model.name).collect();
     assert_eq!(models.len(), registered.len(), "{models:?} against {registered:?}");
