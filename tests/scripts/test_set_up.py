@@ -16,7 +16,7 @@ def test_the_plain_command_sets_up_only_redis_and_z3(machine):
         machine.add(program)
     machine.test()
     downloads = [call.split(" download ")[1].split() for call in machine.called("apt-get") if " download " in call]
-    assert downloads == [["redis-server", "patchelf"], ["z3", "patchelf"]]
+    assert downloads == [["redis-server", "redis-tools", "patchelf"], ["z3", "patchelf"]]
     assert machine.called("python3") + machine.called("npm") + machine.called("cargo nextest") == []
 
 
