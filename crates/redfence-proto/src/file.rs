@@ -1,8 +1,10 @@
 //! The steps of a fenced update of a plain file.
 //!
-//! A file checks no token, but a rename fails once its source is gone. A writer therefore creates its temporary file,
-//! deletes those of all other writers, and only then reads. Of two overlapping attempts, one deletes the other's file or
-//! reads its result, so the lock only spares them the repetition.
+//! A file checks no token, but a rename fails once its source is gone. A writer reads and computes, creates its
+//! temporary file, deletes those of all other writers, and only then compares the file with what it has read. Of two
+//! overlapping attempts, one deletes the other's file or finds its result, so the lock only spares them the repetition.
+//!
+//! No temporary file exists while the caller's function runs, because a tool such as Git could replace it with a copy.
 //!
 //! A driver performs [`FileUpdate::step`] and passes the result to [`FileUpdate::handle`] until the step is
 //! [`Step::Done`].
@@ -26,9 +28,9 @@ pub enum Step {
     Write,
     /// Sync the temporary file.
     SyncFile,
-    /// Check that the file is as it was read, and that every lease is valid. This concerns only editors that do not fence.
+    /// Check that the file's whole content is as it was read, and that every lease is valid.
     Compare,
-    /// Rename the temporary file to the file's name.
+    /// Check that the temporary name still leads to the open file, and then rename it to the file's name.
     Rename,
     /// Sync the directory.
     SyncDirectory,
@@ -53,7 +55,7 @@ pub enum Event {
     Ready,
     /// The function returned the content unchanged.
     Kept,
-    /// The file has changed since the read, this attempt's lease has ended, or the temporary file is gone.
+    /// The file has changed since the read, this attempt's lease has ended, or the temporary file is gone or replaced.
     Conflict,
     /// A lease of the caller has ended.
     LeaseEnded,
@@ -67,7 +69,7 @@ pub enum Event {
 pub enum Outcome {
     /// The last result is in the file, and on disk.
     Applied,
-    /// The function left the content as it is, and that content is on disk.
+    /// The function left the content as it is. That content is on disk, and no earlier writer can still replace it.
     Kept,
     /// The last result is in the file, but a power cut may undo it.
     NotSynced,
@@ -96,6 +98,8 @@ pub struct FileUpdate {
     max_attempts: u32,
     failed_attempts: u32,
     step: Step,
+    /// Whether this attempt's function has returned the content unchanged.
+    is_kept: bool,
     /// What follows the end of this attempt.
     resume: Step,
 }
@@ -104,7 +108,7 @@ impl FileUpdate {
     /// Starts an update.
     pub const fn new(locking: Locking, max_attempts: u32) -> Self {
         let step = first_step(locking);
-        Self { locking, max_attempts, failed_attempts: 0, step, resume: step }
+        Self { locking, max_attempts, failed_attempts: 0, step, is_kept: false, resume: step }
     }
 
     /// What to do now.
@@ -116,16 +120,21 @@ impl FileUpdate {
     pub fn handle(&mut self, event: Event) {
         self.step = match (self.step, event) {
             (Step::Done(_), _) => return,
-            (Step::Acquire, Event::Ready) => Step::Create,
+            (Step::Acquire, Event::Ready) => Step::Read,
             (Step::Acquire, _) => Step::Done(Outcome::Failed),
-            (Step::Create, Event::Ready) => Step::Fence,
-            (Step::Fence, Event::Ready) => Step::Read,
             (Step::Read, Event::Ready) => Step::Compute,
-            (Step::Compute, Event::Ready) => Step::Write,
-            // The content may be that of a writer that has not yet synced its rename.
-            (Step::Compute, Event::Kept) => self.sync_before(Outcome::Kept),
+            (Step::Compute, Event::Ready | Event::Kept) => {
+                self.is_kept = event == Event::Kept;
+                Step::Create
+            }
+            (Step::Create, Event::Ready) => Step::Fence,
+            // There is nothing to write, but the caller may rely on what it has read.
+            (Step::Fence, Event::Ready) if self.is_kept => Step::Compare,
+            (Step::Fence, Event::Ready) => Step::Write,
             (Step::Write, Event::Ready) => Step::SyncFile,
             (Step::SyncFile, Event::Ready) => Step::Compare,
+            // The content may be that of a writer that has not yet synced its rename.
+            (Step::Compare, Event::Ready) if self.is_kept => self.sync_before(Outcome::Kept),
             (Step::Compare, Event::Ready) => Step::Rename,
             (Step::Compare, Event::LeaseEnded) => self.discard_before(Step::Done(Outcome::LeaseLost)),
             (Step::Compare | Step::Rename, Event::Conflict) => self.repeat(),
@@ -154,11 +163,13 @@ impl FileUpdate {
     }
 
     fn sync_before(&mut self, outcome: Outcome) -> Step {
+        self.is_kept = false;
         self.resume = Step::Done(outcome);
         Step::SyncDirectory
     }
 
     fn discard_before(&mut self, next: Step) -> Step {
+        self.is_kept = false;
         self.resume = next;
         Step::Discard
     }
@@ -167,6 +178,6 @@ impl FileUpdate {
 const fn first_step(locking: Locking) -> Step {
     match locking {
         Locking::PerAttempt => Step::Acquire,
-        Locking::ByCaller => Step::Create,
+        Locking::ByCaller => Step::Read,
     }
 }

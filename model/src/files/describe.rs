@@ -10,9 +10,13 @@ use crate::world::client;
 pub fn describe(before: &State, action: Action, after: &State) -> String {
     match action {
         Action::Perform(who) => {
-            let has_failed = after.writers[who].update.step() == Step::Discard;
-            format!("{} {}", client(who), performed(before.writers[who].update.step(), has_failed))
+            let has_failed = after.writers[who].step() == Step::Discard;
+            format!("{} {}", client(who), performed(before.writers[who].step(), has_failed))
         }
+        Action::CheckName(who) => match after.writers[who].step() {
+            Step::Rename => format!("{} finds its temporary file under its name", client(who)),
+            _ => format!("{} finds that its temporary file is gone or replaced", client(who)),
+        },
         Action::Delete(who, name) => format!("{} deletes temporary file {name}", client(who)),
         Action::Fault(who, Event::Kept) => format!("{}'s function changes nothing", client(who)),
         Action::Fault(who, Event::Conflict) => format!("{} finds that its lease has ended", client(who)),
@@ -22,6 +26,9 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         Action::Fault(who, _) => format!("{}'s step fails with an error", client(who)),
         Action::Kill(who) => format!("{} is killed", client(who)),
         Action::Edit => "an editor adds a line, and takes no lock".to_owned(),
+        Action::Copy(name) => format!("a tool copies temporary file {name}"),
+        Action::Remove(name) => format!("a tool deletes temporary file {name}"),
+        Action::Restore => "the tool restores its copy".to_owned(),
     }
 }
 

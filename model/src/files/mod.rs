@@ -6,13 +6,15 @@
 
 mod describe;
 mod directory;
+mod properties;
 mod settings;
 mod state;
+mod writer;
 
 use stateright::{Model, Property};
 
 pub use describe::describe;
-pub use settings::{Action, Editor, FileModel, Mutant};
+pub use settings::{Action, FileModel, Mutant, Timing};
 pub use state::State;
 
 impl Model for FileModel {
@@ -40,6 +42,7 @@ impl Model for FileModel {
             Property::always("whole-file", |_, state: &State| state.is_whole()),
             Property::always("at-most-once", |_, state: &State| !state.applied_twice),
             Property::always("true-outcome", |_, state: &State| state.has_true_outcomes()),
+            Property::always("no-late-write", |_, state: &State| state.has_true_kept_contents()),
             Property::always("no-temporary-left", |_, state: &State| state.is_tidy()),
             Property::sometimes("all-applied", |_, state: &State| state.are_all_applied()),
             Property::sometimes("fence-refuses", |_, state: &State| state.was_fenced),

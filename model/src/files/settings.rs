@@ -1,29 +1,34 @@
 //! The bounds of a search, the wrong rules, and the transitions.
 
-use redfence_proto::file::{Event, Step};
+use redfence_proto::file::Event;
 
 /// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct FileModel {
     /// The number of writers. Each adds one line.
     pub writers: usize,
+    /// How many of them follow the steps of release 0.6.0, which fences before it reads.
+    pub released_writers: usize,
     /// The attempts of each writer.
     pub attempts: u32,
     /// The total of killed writers, failed steps, ended leases and functions that change nothing.
     pub faults: u8,
-    /// Whether an editor adds a line without following the steps.
-    pub editor: Editor,
+    /// When an editor adds a line without following the steps. Its window is between a comparison and a rename.
+    pub editor: Timing,
+    /// When a tool such as Git restores its copy of a temporary file, which it can make and delete at any time. Its
+    /// window is between the check of a temporary name and the rename.
+    pub tool: Timing,
     /// A wrong rule that the search must catch.
     pub mutant: Option<Mutant>,
 }
 
-/// When an editor saves the file.
+/// When a program that is no writer changes the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Editor {
+pub enum Timing {
     /// Never.
     Absent,
-    /// Not between a writer's comparison and its rename.
+    /// Not in its window before a writer's rename.
     OutsideWindow,
     /// At any time.
     AnyTime,
@@ -49,6 +54,12 @@ pub enum Mutant {
     NoFileSync,
     /// The file is not compared before the rename.
     NoComparison,
+    /// The temporary name is not checked before the rename.
+    NoNameCheck,
+    /// An update that changes nothing deletes no temporary file.
+    KeptWithoutFence,
+    /// An update that changes nothing does not compare.
+    KeptWithoutComparison,
     /// The directory is not synced.
     NoDirectorySync,
     /// A failed attempt does not delete its temporary file.
@@ -65,24 +76,22 @@ pub enum Action {
     Delete(usize, usize),
     /// The writer's step has no effect, and this result.
     Fault(usize, Event),
+    /// The writer checks that its temporary name leads to its open file.
+    CheckName(usize),
     /// The writer is killed.
     Kill(usize),
     /// The editor saves the file.
     Edit,
+    /// The tool copies the temporary file with this name.
+    Copy(usize),
+    /// The tool deletes the temporary file with this name.
+    Remove(usize),
+    /// The tool gives the name that it has copied to a new file with the copied content.
+    Restore,
 }
 
 impl FileModel {
     pub(super) fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
-    }
-
-    /// The step that begins with the deletion of the other temporary files.
-    pub(super) const fn fencing_step(&self) -> Option<Step> {
-        match self.mutant {
-            Some(Mutant::NoFence) => None,
-            Some(Mutant::FenceBeforeCreate) => Some(Step::Create),
-            Some(Mutant::FenceAfterReads) => Some(Step::Rename),
-            _ => Some(Step::Fence),
-        }
     }
 }

@@ -1,42 +1,36 @@
-//! The writers, their steps, and what must hold after each.
+//! The steps of the writers, of the editor and of the tool.
 
 use std::collections::BTreeSet;
 
-use redfence_proto::file::{Event, FileUpdate, Locking, Outcome, Step};
+use redfence_proto::file::{Event, Outcome, Step};
 
 use super::directory::{Directory, Inode, Lines};
-use super::settings::{Action, Editor, FileModel, Mutant};
+use super::settings::{Action, FileModel, Mutant, Timing};
+use super::writer::Writer;
 
 const FIRST_INODE: usize = 100;
 const EDITOR_INODE: usize = 101;
-const EDITOR_LINE: Lines = 1 << 7;
+pub(super) const TOOL_INODE: usize = 102;
+pub(super) const EDITOR_LINE: Lines = 1 << 7;
 
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Writer {
-    pub(super) update: FileUpdate,
-    /// Counts the attempts of all writers, and is the number of this attempt's inode.
-    inode: usize,
-    /// The name of this attempt's temporary file, from its creation to its discard.
-    name: Option<usize>,
-    /// The names that have existed since the listing began, and so will be listed.
-    must_delete: BTreeSet<usize>,
-    read: Lines,
-    has_renamed: bool,
-    is_killed: bool,
-    holds_lock: bool,
-    /// The names that killed writers had left when this one began.
-    leftovers: BTreeSet<usize>,
+/// The tool stashes one temporary file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Tool {
+    Idle,
+    HasCopy { name: usize, lines: Option<Lines> },
+    Done,
 }
 
 /// The directory and its writers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
-    directory: Directory,
+    pub(super) directory: Directory,
     pub(super) writers: Vec<Writer>,
+    tool: Tool,
     faults: u8,
     /// The lines that writers have reported as written, or as already there.
-    acknowledged: Lines,
-    has_editor_saved: bool,
+    pub(super) acknowledged: Lines,
+    pub(super) has_editor_saved: bool,
     pub(super) applied_twice: bool,
     pub(super) was_fenced: bool,
 }
@@ -45,22 +39,16 @@ const fn line_of(who: usize) -> Lines {
     1 << who
 }
 
+const fn can_act(timing: Timing, is_window: bool) -> bool {
+    matches!((timing, is_window), (Timing::AnyTime, _) | (Timing::OutsideWindow, false))
+}
+
 impl State {
     pub(super) fn new(model: &FileModel) -> Self {
-        let writer = |who: usize| Writer {
-            update: FileUpdate::new(Locking::PerAttempt, model.attempts),
-            inode: who,
-            name: None,
-            must_delete: BTreeSet::new(),
-            read: 0,
-            has_renamed: false,
-            is_killed: false,
-            holds_lock: false,
-            leftovers: BTreeSet::new(),
-        };
         Self {
             directory: Directory::new(FIRST_INODE),
-            writers: (0..model.writers).map(writer).collect(),
+            writers: (0..model.writers).map(|who| Writer::new(model, who)).collect(),
+            tool: Tool::Idle,
             faults: 0,
             acknowledged: 0,
             has_editor_saved: false,
@@ -70,32 +58,61 @@ impl State {
     }
 
     pub(super) fn actions(&self, model: &FileModel, actions: &mut Vec<Action>) {
-        for (who, writer) in self.writers.iter().enumerate() {
-            let step = writer.update.step();
-            if writer.is_killed || matches!(step, Step::Done(_)) {
-                continue;
-            }
-            if model.fencing_step() == Some(step) {
-                actions.extend(self.other_names(who).map(|name| Action::Delete(who, name)));
-            }
-            if writer.must_delete.is_empty() {
-                actions.push(Action::Perform(who));
-            }
-            if self.faults < model.faults {
-                actions.push(Action::Kill(who));
-                // A failed discard leaves a file, as a kill does.
-                actions.extend((step != Step::Discard).then_some(Action::Fault(who, Event::Failed)));
-                actions.extend((step == Step::Compute).then_some(Action::Fault(who, Event::Kept)));
-                if step == Step::Compare {
-                    actions
-                        .extend([Event::Conflict, Event::LeaseEnded].map(|event| Action::Fault(who, event)));
-                }
-            }
+        for who in 0..self.writers.len() {
+            self.writer_actions(model, who, actions);
         }
-        let is_window = self.writers.iter().any(|writer| writer.update.step() == Step::Rename);
-        let can_save =
-            model.editor == Editor::AnyTime || (model.editor == Editor::OutsideWindow && !is_window);
-        actions.extend((can_save && !self.has_editor_saved).then_some(Action::Edit));
+        let is_window = self.writers.iter().any(|writer| writer.step() == Step::Rename);
+        if can_act(model.editor, is_window) && !self.has_editor_saved {
+            actions.push(Action::Edit);
+        }
+        if model.tool != Timing::Absent {
+            self.tool_actions(model, actions);
+        }
+    }
+
+    fn writer_actions(&self, model: &FileModel, who: usize, actions: &mut Vec<Action>) {
+        let writer = &self.writers[who];
+        let step = writer.step();
+        if writer.is_killed || matches!(step, Step::Done(_)) {
+            return;
+        }
+        if writer.is_fencing(model) {
+            actions.extend(self.other_names(who).map(|name| Action::Delete(who, name)));
+        }
+        if writer.must_check_name(model) {
+            actions.push(Action::CheckName(who));
+        } else if writer.must_delete.is_empty() {
+            actions.push(Action::Perform(who));
+        }
+        if self.faults == model.faults {
+            return;
+        }
+        actions.push(Action::Kill(who));
+        // A failed discard leaves a file, as a kill does.
+        if step != Step::Discard {
+            actions.push(Action::Fault(who, Event::Failed));
+        }
+        // For the others, an unchanged content in 0.6.0 is like a function that has failed.
+        if step == Step::Compute && !writer.is_released {
+            actions.push(Action::Fault(who, Event::Kept));
+        }
+        if step == Step::Compare {
+            actions.extend([Event::Conflict, Event::LeaseEnded].map(|event| Action::Fault(who, event)));
+        }
+    }
+
+    fn tool_actions(&self, model: &FileModel, actions: &mut Vec<Action>) {
+        let names = self.directory.temporaries.keys().copied();
+        actions.extend(names.clone().map(Action::Remove));
+        match self.tool {
+            Tool::Idle => actions.extend(names.map(Action::Copy)),
+            Tool::HasCopy { name, .. } => {
+                let is_window =
+                    self.writers.iter().any(|writer| writer.has_checked_name && writer.name == Some(name));
+                actions.extend(can_act(model.tool, is_window).then_some(Action::Restore));
+            }
+            Tool::Done => {}
+        }
     }
 
     pub(super) fn apply(&mut self, model: &FileModel, action: Action) {
@@ -104,11 +121,13 @@ impl State {
                 let event = self.perform(model, who);
                 self.advance(model, who, event);
             }
+            Action::CheckName(who) => self.check_name(model, who),
             Action::Fault(who, event) => {
                 self.faults += 1;
+                self.writers[who].is_kept |= event == Event::Kept;
                 self.advance(model, who, event);
             }
-            Action::Delete(_, name) => drop(self.unlink(name)),
+            Action::Delete(_, name) | Action::Remove(name) => drop(self.unlink(name)),
             Action::Kill(who) => {
                 self.faults += 1;
                 self.writers[who].is_killed = true;
@@ -119,6 +138,11 @@ impl State {
                 self.directory.replace_file(EDITOR_INODE);
                 self.has_editor_saved = true;
             }
+            Action::Copy(name) => {
+                let inode = self.directory.temporaries[&name];
+                self.tool = Tool::HasCopy { name, lines: self.directory.inodes[&inode].lines };
+            }
+            Action::Restore => self.restore(),
         }
         let is_open =
             |inode| self.writers.iter().any(|writer| writer.name.is_some() && writer.inode == inode);
@@ -130,12 +154,13 @@ impl State {
         let content = self.directory.read();
         let in_place = model.has_mutant(Mutant::NoTemporary);
         let written = if in_place { self.directory.file } else { inode };
-        match self.writers[who].update.step() {
+        match self.writers[who].step() {
             Step::Acquire => self.acquire(who),
-            Step::Create => return self.create(model, who),
-            Step::Read => self.writers[who].read = content.unwrap_or(0),
+            Step::Read => self.writers[who].read = Some(content.unwrap_or(0)),
             Step::Compute if in_place => drop(self.directory.inodes.insert(written, Inode::default())),
+            Step::Create => return self.create(model, who),
             Step::Write => {
+                let read = read.expect("a write follows a read");
                 self.applied_twice |= read & line_of(who) != 0;
                 self.directory
                     .inodes
@@ -147,9 +172,7 @@ impl State {
             Step::SyncFile if !model.has_mutant(Mutant::NoFileSync) => {
                 self.directory.inodes.entry(written).or_default().is_synced = true;
             }
-            Step::Compare if content != Some(read) && !model.has_mutant(Mutant::NoComparison) => {
-                return Event::Conflict;
-            }
+            Step::Compare if content != read && self.writers[who].compares(model) => return Event::Conflict,
             Step::Rename => return self.rename(who),
             Step::SyncDirectory if !model.has_mutant(Mutant::NoDirectorySync) => self.directory.sync(),
             Step::Discard if !model.has_mutant(Mutant::NoDiscard) => {
@@ -162,8 +185,13 @@ impl State {
 
     fn acquire(&mut self, who: usize) {
         let killed = self.writers.iter().filter(|writer| writer.is_killed);
-        self.writers[who].leftovers = killed.filter_map(|writer| writer.name).collect();
-        self.writers[who].holds_lock = true;
+        let leftovers = killed.filter_map(|writer| writer.name).collect();
+        let renaming = self.writers.iter().filter(|writer| writer.step() == Step::Rename);
+        let predecessors = renaming.map(|writer| writer.inode).collect();
+        let writer = &mut self.writers[who];
+        writer.leftovers = leftovers;
+        writer.predecessors = predecessors;
+        writer.holds_lock = true;
     }
 
     fn create(&mut self, model: &FileModel, who: usize) -> Event {
@@ -178,6 +206,16 @@ impl State {
         Event::Ready
     }
 
+    fn check_name(&mut self, model: &FileModel, who: usize) {
+        let writer = &mut self.writers[who];
+        let name = writer.name.expect("a rename follows a creation");
+        writer.has_checked_name = self.directory.temporaries.get(&name) == Some(&writer.inode);
+        if !writer.has_checked_name {
+            self.was_fenced = true;
+            self.advance(model, who, Event::Conflict);
+        }
+    }
+
     fn rename(&mut self, who: usize) -> Event {
         let name = self.writers[who].name.expect("a rename follows a creation");
         let Some(inode) = self.unlink(name) else {
@@ -186,7 +224,18 @@ impl State {
         };
         self.directory.replace_file(inode);
         self.writers[who].has_renamed = true;
+        for other in &mut self.writers {
+            other.has_missed_write |= other.read.is_some() && other.predecessors.contains(&inode);
+        }
         Event::Ready
+    }
+
+    fn restore(&mut self) {
+        let Tool::HasCopy { name, lines } = self.tool else { unreachable!("the tool has a copy") };
+        self.unlink(name);
+        self.directory.temporaries.insert(name, TOOL_INODE);
+        self.directory.inodes.insert(TOOL_INODE, Inode { lines, is_synced: false });
+        self.tool = Tool::Done;
     }
 
     fn unlink(&mut self, name: usize) -> Option<usize> {
@@ -200,22 +249,30 @@ impl State {
     fn advance(&mut self, model: &FileModel, who: usize, event: Event) {
         let others = self.other_names(who).collect();
         let writer = &mut self.writers[who];
-        if writer.update.step() == Step::Discard {
+        if writer.step() == Step::Discard {
             writer.name = None;
         }
+        writer.has_checked_name = false;
         writer.update.handle(event);
-        let step = writer.update.step();
-        writer.must_delete = if model.fencing_step() == Some(step) { others } else { BTreeSet::new() };
-        match step {
-            Step::Release => writer.holds_lock = false,
-            Step::Pause { .. } => writer.inode += model.writers,
-            Step::Done(Outcome::Applied) => self.acknowledged |= writer.read | line_of(who),
-            Step::Done(Outcome::Kept) => self.acknowledged |= writer.read,
-            _ => {}
-        }
-        match step {
-            Step::Release | Step::Pause { .. } => self.advance(model, who, Event::Ready),
-            Step::Acquire | Step::Done(_) => writer.read = 0,
+        writer.must_delete = if writer.is_fencing(model) { others } else { BTreeSet::new() };
+        let read = writer.read.unwrap_or(0);
+        match writer.step() {
+            Step::Release => {
+                writer.holds_lock = false;
+                self.advance(model, who, Event::Ready);
+            }
+            Step::Pause { .. } => {
+                writer.inode += model.writers;
+                writer.end_attempt();
+                self.advance(model, who, Event::Ready);
+            }
+            // The attempt is not forgotten, since a property watches its predecessors.
+            Step::Done(Outcome::Kept) => self.acknowledged |= read,
+            Step::Done(Outcome::Applied) => {
+                self.acknowledged |= read | line_of(who);
+                writer.end_attempt();
+            }
+            Step::Done(_) => writer.end_attempt(),
             _ => {}
         }
     }
@@ -223,46 +280,5 @@ impl State {
     fn other_names(&self, who: usize) -> impl Iterator<Item = usize> {
         let own = self.writers[who].name;
         self.directory.temporaries.keys().copied().filter(move |name| Some(*name) != own)
-    }
-
-    fn outcomes(&self) -> impl Iterator<Item = (&Writer, Outcome)> {
-        self.writers.iter().filter_map(|writer| match writer.update.step() {
-            Step::Done(outcome) => Some((writer, outcome)),
-            _ => None,
-        })
-    }
-
-    pub(super) fn has_acknowledged_lines(&self) -> bool {
-        let expected = self.acknowledged | if self.has_editor_saved { EDITOR_LINE } else { 0 };
-        self.directory.read().unwrap_or(0) & expected == expected
-    }
-
-    pub(super) fn survives_power_cut(&self) -> bool {
-        let is_complete = |lines: Lines| lines & self.acknowledged == self.acknowledged;
-        self.directory.after_power_cut().all(|lines| lines.is_some_and(is_complete))
-    }
-
-    pub(super) fn is_whole(&self) -> bool {
-        self.directory.read().is_some()
-    }
-
-    pub(super) fn has_true_outcomes(&self) -> bool {
-        self.outcomes().all(|(writer, outcome)| {
-            writer.has_renamed == matches!(outcome, Outcome::Applied | Outcome::NotSynced)
-        })
-    }
-
-    /// An update that has ended leaves no lock and no file. One that has succeeded has removed the leftovers too.
-    pub(super) fn is_tidy(&self) -> bool {
-        let temporaries = &self.directory.temporaries;
-        self.outcomes().all(|(writer, outcome)| {
-            let has_leftovers = writer.leftovers.iter().any(|name| temporaries.contains_key(name));
-            let has_own = temporaries.values().any(|inode| *inode == writer.inode);
-            !(writer.holds_lock || has_own || (has_leftovers && outcome == Outcome::Applied))
-        })
-    }
-
-    pub(super) fn are_all_applied(&self) -> bool {
-        self.writers.iter().all(|writer| writer.update.step() == Step::Done(Outcome::Applied))
     }
 }

@@ -3,7 +3,7 @@
 use super::entry::{Entry, Model, mutant_assumption};
 use super::finding::expect_violations;
 use super::search::adapt;
-use crate::files::{self, Editor, FileModel, Mutant};
+use crate::files::{self, FileModel, Mutant, Timing};
 
 const FILES: Model = Model {
     name: "files",
@@ -11,10 +11,21 @@ const FILES: Model = Model {
     about: "Writers that nothing keeps apart each add a line to one file, through pauses, kills and a power cut.",
 };
 
+const TRIPLES: FileModel = FileModel {
+    writers: 3,
+    released_writers: 0,
+    attempts: 1,
+    faults: 0,
+    editor: Timing::Absent,
+    tool: Timing::Absent,
+    mutant: None,
+};
 const PAIRS: FileModel =
-    FileModel { writers: 2, attempts: 2, faults: 2, editor: Editor::OutsideWindow, mutant: None };
-const TRIPLES: FileModel =
-    FileModel { writers: 3, attempts: 1, faults: 0, editor: Editor::Absent, mutant: None };
+    FileModel { writers: 2, attempts: 2, faults: 2, editor: Timing::OutsideWindow, ..TRIPLES };
+const BESIDE_RELEASED: FileModel =
+    FileModel { writers: 2, released_writers: 1, attempts: 2, faults: 1, ..TRIPLES };
+const BESIDE_TOOL: FileModel =
+    FileModel { writers: 2, attempts: 1, faults: 1, tool: Timing::OutsideWindow, ..TRIPLES };
 
 const NO_LOST_LINE: &str = "no-lost-line";
 
@@ -23,14 +34,35 @@ pub(super) fn entries() -> Vec<Entry> {
         let writers = if mutant == Mutant::RepeatedName { 3 } else { 2 };
         entry(title, FileModel { writers, mutant: Some(mutant), ..TRIPLES }, &[violated])
     };
+    let kept_with = |title, mutant| {
+        entry(title, FileModel { writers: 2, faults: 1, mutant: Some(mutant), ..TRIPLES }, &["no-late-write"])
+    };
+    let one_beside_tool = FileModel { writers: 1, faults: 0, ..BESIDE_TOOL };
     vec![
         entry(("file-pairs", "two writers lose no line, through faults and beside an editor"), PAIRS, &[])
-            .with_states(123_215),
+            .with_states(305_579),
         entry(("file-triples", "three writers lose no line, even without a lock"), TRIPLES, &[])
-            .with_states(13_013),
+            .with_states(63_947),
+        entry(("file-released-writer", "no line is lost beside a writer of 0.6.0"), BESIDE_RELEASED, &[])
+            .with_states(20_076),
+        entry(
+            ("file-git", "no line is lost while a tool copies, deletes and restores temporary files"),
+            BESIDE_TOOL,
+            &[],
+        )
+        .with_states(34_981),
+        entry(
+            (
+                "file-git-window",
+                "a tool restores a temporary file between the check of its name and its rename",
+            ),
+            FileModel { tool: Timing::AnyTime, ..one_beside_tool },
+            &["whole-file"],
+        )
+        .excluded_by("undisturbed-temporary-files"),
         entry(
             ("file-editor-window", "an editor saves between a writer's comparison and its rename"),
-            FileModel { writers: 1, editor: Editor::AnyTime, ..TRIPLES },
+            FileModel { writers: 1, editor: Timing::AnyTime, ..TRIPLES },
             &[NO_LOST_LINE],
         )
         .excluded_by("fenced-file-updates"),
@@ -64,10 +96,23 @@ pub(super) fn entries() -> Vec<Entry> {
             Mutant::NoFileSync,
             "durable-lines",
         ),
-        entry(
+        with_mutant(
             ("file-no-comparison", "the file is not compared before the rename"),
-            FileModel { writers: 1, faults: 0, mutant: Some(Mutant::NoComparison), ..PAIRS },
-            &[NO_LOST_LINE],
+            Mutant::NoComparison,
+            NO_LOST_LINE,
+        ),
+        entry(
+            ("file-no-name-check", "a writer renames a tool's copy of its temporary file"),
+            FileModel { mutant: Some(Mutant::NoNameCheck), ..one_beside_tool },
+            &["whole-file"],
+        ),
+        kept_with(
+            ("file-kept-no-fence", "an update that changes nothing deletes no temporary file"),
+            Mutant::KeptWithoutFence,
+        ),
+        kept_with(
+            ("file-kept-no-comparison", "an update that changes nothing does not compare"),
+            Mutant::KeptWithoutComparison,
         ),
         with_mutant(
             ("file-no-directory-sync", "the directory is not synced"),
@@ -85,10 +130,13 @@ pub(super) fn entries() -> Vec<Entry> {
 fn entry(title: (&'static str, &'static str), model: FileModel, violated: &[&'static str]) -> Entry {
     let system = adapt(model, |before, action, after| files::describe(before, *action, after));
     let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-    let FileModel { writers, attempts, faults, editor, mutant } = model;
-    let editor = if editor == Editor::Absent { "" } else { "; an editor" };
+    let FileModel { writers, released_writers, attempts, faults, editor, tool, mutant } = model;
+    let released =
+        if released_writers == 0 { String::new() } else { format!(" ({released_writers} of 0.6.0)") };
+    let editor = if editor == Timing::Absent { "" } else { "; an editor" };
+    let tool = if tool == Timing::Absent { "" } else { "; a tool" };
     let assumptions_text = format!(
-        "writers: {writers}, attempts: {attempts}, faults: {faults}{editor}{}",
+        "writers: {writers}{released}, attempts: {attempts}, faults: {faults}{editor}{tool}{}",
         mutant_assumption(mutant)
     );
     Entry::new(FILES, title, assumptions_text, system, expect)
