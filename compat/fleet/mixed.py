@@ -428,11 +428,10 @@ def test_an_edit_of_a_file_waits_for_the_other_release_and_fences_it(
     with paused.program.start(PATIENT, "edit", file.name, "--ttl=1h", *slow) as running:
         try:
             wait_until((tmp_path / "started").exists)
-            [temporary] = tmp_path.glob(".notes.md.*")
             other.run("edit", file.name, "--timeout=0s", *quick, code=HELD)
             other.run("break", str(file), "--reason=test", "--yes")
             other.run("edit", file.name, "--ttl=1h", *quick)
-            assert not temporary.exists()
+            assert not list(tmp_path.glob(".notes.md.*"))
         finally:
             (tmp_path / "resume").touch()
         assert running.wait() == 0

@@ -72,6 +72,33 @@ def test_bytes_are_passed_as_they_are_and_an_unchanged_file_is_not_replaced(rf, 
     assert file.stat().st_ino == inode
 
 
+def test_an_update_that_changes_nothing_returns_the_present_content(rf, file):
+    def keep(text):
+        if text == "old":
+            file.write_text("new")
+        return text
+
+    file.write_text("old")
+    assert rf.update_file(file, keep) == "new"
+
+
+def test_the_right_one_of_two_long_integers_is_removed(rf, file):
+    file.write_text("[100000000000000000001, 100000000000000000002]")
+    rf.update_file(file, lambda numbers: numbers[1:], format="json")
+    assert file.read_text() == "[100000000000000000002]"
+
+
+def test_a_lease_that_is_broken_during_the_function_writes_nothing(rf, file):
+    def change(text):
+        rf.transport.call("DELETE", f"/v1/leases/{lease.id}")
+        return "late"
+
+    lease = rf.acquire(os.path.realpath(file), ttl=300)
+    with pytest.raises(redfence.LeaseLost):
+        rf.update_file(file, change)
+    assert os.listdir(file.parent) == []
+
+
 def test_only_the_holder_of_the_lock_updates_and_only_while_it_holds(rf, server, file):
     lease = rf.acquire(os.path.realpath(file))
     with redfence.Client(server.url) as other:

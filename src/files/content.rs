@@ -1,12 +1,12 @@
 //! The types in which a function receives and returns a file's content.
 
-use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
+use super::json_fields::dropped_field;
+use super::json_integers::Substitutes;
 use super::json_layout;
 use super::text::TextFormat;
 
@@ -23,7 +23,8 @@ impl<T: Serialize + DeserializeOwned> Content for Json<T> {}
 /// A file's JSON as a `T`. A blank file counts as missing.
 ///
 /// What the function does not change keeps its text and its order. A file with a field that `T` would drop is refused;
-/// use `#[serde(flatten)]` or `serde_json::Value` for those.
+/// use `#[serde(flatten)]` or `serde_json::Value` for those. `T` may omit an empty field that it reads, and
+/// writes an alias under its own name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[allow(clippy::exhaustive_structs, reason = "only a wrapper")]
 pub struct Json<T>(pub T);
@@ -82,11 +83,12 @@ impl<T: Serialize + DeserializeOwned> sealed::Codec for Json<T> {
             return Ok(None);
         }
         let invalid = |error| format!("invalid JSON: {error}");
+        let (text, _) = substituted::<T>(&text);
         let value: T = serde_json::from_str(&text).map_err(invalid)?;
         let written = serde_json::to_string(&value).map_err(invalid)?;
-        let [stored, kept] =
-            [text, written].map(|text| serde_json::from_str(&text).map(|value| fields_of(&value)));
-        match stored.map_err(invalid)?.difference(&kept.map_err(invalid)?).next() {
+        let stored = serde_json::from_str(&text).map_err(invalid)?;
+        let kept = serde_json::from_str(&written).map_err(invalid)?;
+        match dropped_field::<T>(stored, kept) {
             Some(field) => Err(format!("the type would drop the field {field}")),
             None => Ok(Some(Self(value))),
         }
@@ -98,23 +100,15 @@ impl<T: Serialize + DeserializeOwned> sealed::Codec for Json<T> {
         let new = serde_json::to_string(&self.0).map_err(invalid)?;
         // Refuse a value that no later update could decode, such as a NaN, which encodes as `null`.
         serde_json::from_str::<T>(&new).map_err(invalid)?;
+        let (old, substitutes) = substituted::<T>(&old);
         let text = json_layout::rewrite(&old, &new).map_err(|error| format!("invalid JSON: {error}"))?;
-        Ok(format.encode(&text))
+        Ok(format.encode(&substitutes.restore(&text)))
     }
 }
 
-/// The paths of all members that are not null. The elements of an array share theirs, since a set reorders them.
-fn fields_of(value: &Value) -> BTreeSet<String> {
-    match value {
-        Value::Array(elements) => elements.iter().flat_map(fields_of).collect(),
-        Value::Object(members) => {
-            let present = members.iter().filter(|(_, member)| !member.is_null());
-            let paths = present.flat_map(|(name, member)| {
-                let inner = fields_of(member).into_iter().chain([String::new()]);
-                inner.map(move |rest| format!(".{name}{rest}"))
-            });
-            paths.collect()
-        }
-        _ => BTreeSet::new(),
-    }
+/// The document with its substitutes for long integers.
+fn substituted<T: Serialize + DeserializeOwned>(document: &str) -> (String, Substitutes) {
+    let written = || serde_json::to_string(&serde_json::from_str::<T>(document).ok()?).ok();
+    let substitutes = Substitutes::of(document, written);
+    (substitutes.apply(document), substitutes)
 }

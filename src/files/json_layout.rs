@@ -110,7 +110,7 @@ fn canonical(text: &str) -> Result<String> {
     Ok(serde_json::from_str::<Value>(text)?.to_string())
 }
 
-fn canonical_float(number: f64) -> String {
+pub(super) fn canonical_float(number: f64) -> String {
     Value::from(number).to_string()
 }
 

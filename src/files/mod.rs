@@ -2,15 +2,20 @@
 //!
 //! ```no_run
 //! # async fn example(locks: redfence::DistributedLock) -> Result<(), redfence::files::FileError> {
-//! locks.update_file("MEMORY.md", |text: Option<String>| text.unwrap_or_default() + "Prefers tea.\n").await?;
+//! locks.update_file("MEMORY.md", |text: Option<String>| {
+//!     format!("{}\nPrefers tea.\n", text.as_deref().unwrap_or("# Memory").trim_end())
+//! }).await?;
 //! # Ok(()) }
 //! ```
 //!
 //! A writer that pauses beyond its lease cannot overwrite a later one, and a reader never sees half a file.
 //! `docs/files.md` gives the rule and its conditions.
 
+mod acl;
 mod content;
 mod error;
+mod json_fields;
+mod json_integers;
 mod json_layout;
 mod request;
 mod snapshot;

@@ -12,7 +12,7 @@ use super::target::resolve;
 use super::writer::Writer;
 use crate::lease::Lease;
 use crate::lease::error::{AcquireError, ExtendError};
-use crate::lock::{DEFAULT_TTL, DistributedLock, LockGuard};
+use crate::lock::{DEFAULT_TTL, DistributedLock, LockGuard, LockState, Overview};
 
 /// Python's `_async/files.py` has the same two values.
 const MAX_ATTEMPTS: u32 = 10;
@@ -48,8 +48,9 @@ impl DistributedLock {
             ttl: None,
             timeout: None,
             label: None,
-            lease: None,
+            leases: Vec::new(),
             is_locked: false,
+            owners: Vec::new(),
         }
     }
 }
@@ -63,8 +64,10 @@ pub struct FileRequest {
     ttl: Option<Duration>,
     timeout: Option<Duration>,
     label: Option<String>,
-    lease: Option<Lease>,
+    leases: Vec<Lease>,
     is_locked: bool,
+    /// Unless this is empty, the file's lock must have one of these owner values.
+    owners: Vec<String>,
 }
 
 impl FileRequest {
@@ -86,13 +89,25 @@ impl FileRequest {
     /// Updates only while this lease is valid. If it is of the file's own [lock](super::lock_name), the update does not
     /// wait for that lock.
     pub fn under(self, lease: &Lease) -> Self {
-        Self { lease: Some(lease.clone()), ..self }
+        self.under_all(vec![lease.clone()])
+    }
+
+    /// For the file tools: like [`under`](Self::under), for several leases.
+    #[doc(hidden)]
+    pub fn under_all(self, leases: Vec<Lease>) -> Self {
+        Self { leases, ..self }
     }
 
     /// For the command line: a process that waits for this one holds the file's lock.
     #[doc(hidden)]
     pub fn already_locked(self) -> Self {
         Self { is_locked: true, ..self }
+    }
+
+    /// For the command line: updates only while the nodes report one of these owner values for the file's lock.
+    #[doc(hidden)]
+    pub fn while_held_by(self, owners: Vec<String>) -> Self {
+        Self { owners, ..self }
     }
 
     /// See [`DistributedLock::update_file`].
@@ -116,11 +131,11 @@ impl FileRequest {
     {
         let path = resolve(&self.path)?;
         let lock_name = path.to_string_lossy();
-        let is_held =
-            self.is_locked || self.lease.as_ref().is_some_and(|lease| lease.resource() == lock_name);
+        let is_held = self.is_locked || self.leases.iter().any(|lease| lease.resource() == lock_name);
         let locking = if is_held { Locking::ByCaller } else { Locking::PerAttempt };
         let mut writer = Writer::new(path.clone(), FileUpdate::new(locking, MAX_ATTEMPTS));
-        writer.callers_lease.clone_from(&self.lease);
+        writer.callers_leases.clone_from(&self.leases);
+        let asks_nodes = !self.leases.is_empty() || !self.owners.is_empty();
         let mut guard = None;
         let mut result = None;
         loop {
@@ -136,7 +151,6 @@ impl FileRequest {
                     }
                 },
                 Step::Compute => {
-                    writer.is_broken = self.is_lease_broken().await;
                     let (event, computed) = match compute(&path, writer.old_content(), &mut work).await {
                         Ok((new, bytes)) => (writer.computed(bytes), Ok(new)),
                         Err(error) => (Event::Failed, Err(error)),
@@ -144,6 +158,7 @@ impl FileRequest {
                     result = Some(computed);
                     event
                 }
+                Step::Compare if Box::pin(self.has_lease_ended(&lock_name)).await => Event::LeaseEnded,
                 Step::Release => {
                     guard.take().expect("a release follows an acquisition").release().await;
                     Event::Ready
@@ -156,7 +171,7 @@ impl FileRequest {
                 }
                 Step::Done(outcome) => return conclude(outcome, path, result, writer.failure),
                 _ => {
-                    writer = perform_file_steps(writer).await?;
+                    writer = perform_file_steps(writer, asks_nodes).await?;
                     continue;
                 }
             };
@@ -165,13 +180,29 @@ impl FileRequest {
     }
 
     /// The caller may have read the file under its lease, so this asks the nodes after the fence. Any later holder
-    /// deletes the temporary file. If the nodes cannot say, the lease's known validity decides.
-    async fn is_lease_broken(&self) -> bool {
-        let can_ask = self.locks.capabilities().extend_by_owner;
-        let Some(lease) = self.lease.as_ref().filter(|_| can_ask) else { return false };
+    /// deletes the temporary file.
+    async fn has_lease_ended(&self, lock_name: &str) -> bool {
+        for lease in &self.leases {
+            if self.is_broken(lease).await {
+                return true;
+            }
+        }
+        if self.owners.is_empty() {
+            return false;
+        }
+        let Ok(reports) = self.locks.inspect(lock_name).await else { return true };
+        let lock = Overview::of(&reports, self.locks.quorum());
+        lock.state != LockState::Held || lock.holder.is_none_or(|owner| !self.owners.contains(&owner))
+    }
+
+    /// If the nodes cannot say, the lease's known validity decides.
+    async fn is_broken(&self, lease: &Lease) -> bool {
+        if !self.locks.capabilities().extend_by_owner {
+            return false;
+        }
         let found =
             self.locks.resume(lease.resource(), DEFAULT_TTL, lease.token(), |owner| owner == lease.owner());
-        matches!(Box::pin(found).await, Err(ExtendError::Lost(_)))
+        matches!(found.await, Err(ExtendError::Lost(_)))
     }
 
     async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
@@ -205,9 +236,10 @@ where
     Ok((new, bytes))
 }
 
-async fn perform_file_steps(mut writer: Writer) -> Result<Writer, AcquireError> {
+/// With `asks_nodes`, it returns before a comparison, unless that is its first step.
+async fn perform_file_steps(mut writer: Writer, asks_nodes: bool) -> Result<Writer, AcquireError> {
     let performed = tokio::task::spawn_blocking(move || {
-        while writer.advance() {}
+        while writer.advance() && !(asks_nodes && writer.update.step() == Step::Compare) {}
         writer
     });
     // A blocking task is cancelled only before it starts.

@@ -1,8 +1,8 @@
 //! One read of a file: its content, and the metadata that an update keeps.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::fs::{File, Permissions};
+use std::ffi::{OsStr, OsString};
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
@@ -10,18 +10,16 @@ use std::path::Path;
 use rustix::fs::{Access, OFlags};
 use xattr::FileExt;
 
+use super::acl::{self, Ownership};
+
 /// The attributes that a write in place would clear or recompute.
 const DERIVED_ATTRIBUTES: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
-
-/// A new file inherits this from its directory.
-const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Snapshot {
     pub(super) content: Vec<u8>,
     mode: u32,
-    owner: u32,
-    group: u32,
+    ownership: Ownership,
     attributes: BTreeMap<OsString, Vec<u8>>,
 }
 
@@ -47,8 +45,7 @@ impl Snapshot {
         Ok(Some(Self {
             content,
             mode: metadata.mode() & 0o7777,
-            owner: metadata.uid(),
-            group: metadata.gid(),
+            ownership: ownership_of(&metadata),
             attributes: attributes_of(&file),
         }))
     }
@@ -64,9 +61,10 @@ impl Snapshot {
 
     /// Gives `file` this mode, and as much of the other metadata as this user may set.
     pub(super) fn copy_metadata_to(&self, file: &File) -> io::Result<()> {
-        let _ = fchown(file, Some(self.owner), Some(self.group))
-            .or_else(|_| fchown(file, None, Some(self.group)));
-        let _ = file.remove_xattr(ACL_ATTRIBUTE);
+        let Ownership { owner, group } = self.ownership;
+        let _ = fchown(file, Some(owner), Some(group)).or_else(|_| fchown(file, None, Some(group)));
+        // A new file inherits an ACL from its directory.
+        let _ = file.remove_xattr(acl::ATTRIBUTE);
         for (name, value) in &self.attributes {
             match file.set_xattr(name, value) {
                 Err(error)
@@ -77,8 +75,35 @@ impl Snapshot {
                 _ => {}
             }
         }
-        file.set_permissions(Permissions::from_mode(self.mode))
+        file.set_permissions(Permissions::from_mode(self.mode))?;
+        self.keep_access(file)
     }
+
+    /// Only root can give a file away, so the previous owner and group may need entries in the ACL.
+    fn keep_access(&self, file: &File) -> io::Result<()> {
+        let new = ownership_of(&file.metadata()?);
+        if new == self.ownership {
+            return Ok(());
+        }
+        let old_acl = self.attributes.get(OsStr::new(acl::ATTRIBUTE)).map(Vec::as_slice);
+        let new_acl = acl::after_transfer(self.mode, old_acl, self.ownership, new);
+        if cfg!(target_os = "linux") && file.set_xattr(acl::ATTRIBUTE, &new_acl).is_ok() {
+            return Ok(());
+        }
+        // Without an ACL, the owner is left with the rights of the group, or of all others.
+        let has_group = new.group == self.ownership.group && old_acl.is_none();
+        let rights = if has_group { self.mode >> 3 } else { self.mode };
+        if new.owner == self.ownership.owner || (self.mode >> 6) & 0o6 & !rights == 0 {
+            return Ok(());
+        }
+        let problem =
+            "its owner would lose access, and no ACL can be set; share it through a group that may write";
+        Err(io::Error::new(ErrorKind::PermissionDenied, problem))
+    }
+}
+
+fn ownership_of(metadata: &Metadata) -> Ownership {
+    Ownership { owner: metadata.uid(), group: metadata.gid() }
 }
 
 /// Empty on a file system without extended attributes.

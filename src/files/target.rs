@@ -56,7 +56,7 @@ pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().expect("a resolved path has a directory")
 }
 
-/// Fails if a link has replaced one of the path's directories, as can happen during the wait for the lock.
+/// Fails if a link has replaced one of the path's directories, as can happen during a wait or the function.
 pub(super) fn check_resolved(path: &Path) -> io::Result<()> {
     let directory = directory_of(path);
     match directory.canonicalize()? == directory {

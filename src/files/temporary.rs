@@ -1,10 +1,10 @@
-//! The temporary file of one attempt, `.NAME.redfence-ID`. Python's `_file_writer` uses the same names.
+//! The temporary file of one attempt, `.NAME.redfence-ID`. Python's `_file_attempt` uses the same names.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::target::directory_of;
@@ -22,10 +22,10 @@ pub(super) struct Temporary {
 }
 
 impl Temporary {
-    pub(super) fn create(target: &Path) -> io::Result<Self> {
+    pub(super) fn create(target: &Path, is_replacement: bool) -> io::Result<Self> {
         let id = format!("{:0ID_DIGITS$x}", random_bits());
         // It gets the mode of an existing file later. The umask decides that of a new one.
-        let mode = if target.exists() { 0o600 } else { 0o666 };
+        let mode = if is_replacement { 0o600 } else { 0o666 };
         let file = File::options().write(true).create_new(true).mode(mode).open(path_for(target, &id))?;
         Ok(Self { file, target: target.to_owned(), id })
     }
@@ -46,12 +46,25 @@ impl Temporary {
         Ok(())
     }
 
-    /// Returns false if another writer has deleted it.
+    /// Returns false if another writer has deleted it, or a tool such as Git has put a copy in its place.
     pub(super) fn rename(&self) -> io::Result<bool> {
-        match fs::rename(path_for(&self.target, &self.id), &self.target) {
+        match self.rename_own() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            renamed => renamed.map(|()| true),
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                Err(io::Error::new(error.kind(), "it is mounted alone; mount its directory instead"))
+            }
+            renamed => renamed,
         }
+    }
+
+    fn rename_own(&self) -> io::Result<bool> {
+        let path = path_for(&self.target, &self.id);
+        let open = self.file.metadata()?;
+        let named = path.symlink_metadata()?;
+        if (named.dev(), named.ino()) != (open.dev(), open.ino()) {
+            return Ok(false);
+        }
+        fs::rename(path, &self.target).map(|()| true)
     }
 }
 

@@ -14,9 +14,7 @@ use crate::lease::Lease;
 pub(super) struct Writer {
     pub(super) update: FileUpdate,
     pub(super) own_lease: Option<Lease>,
-    pub(super) callers_lease: Option<Lease>,
-    /// The nodes have reported the end of the caller's lease, which it may not know yet.
-    pub(super) is_broken: bool,
+    pub(super) callers_leases: Vec<Lease>,
     /// What was being done when a step failed, and the cause.
     pub(super) failure: Option<(&'static str, io::Error)>,
     path: PathBuf,
@@ -31,8 +29,7 @@ impl Writer {
         Self {
             update,
             own_lease: None,
-            callers_lease: None,
-            is_broken: false,
+            callers_leases: Vec::new(),
             failure: None,
             path,
             temporary: None,
@@ -55,11 +52,11 @@ impl Writer {
     pub(super) fn advance(&mut self) -> bool {
         let ready = |()| Event::Ready;
         let (action, result) = match self.update.step() {
+            Step::Read => ("read", self.read().map(ready)),
             Step::Create => ("create a temporary file beside", self.create().map(ready)),
             Step::Fence => {
                 ("delete the other temporary files of", self.temporary().delete_others().map(ready))
             }
-            Step::Read => ("read", Snapshot::read(&self.path).map(|old| self.old = old).map(ready)),
             Step::Write => ("write", self.write().map(ready)),
             Step::SyncFile => ("write", self.temporary().file.sync_all().map(ready)),
             Step::Compare => ("read", self.compare()),
@@ -81,9 +78,15 @@ impl Writer {
         true
     }
 
+    fn read(&mut self) -> io::Result<()> {
+        check_resolved(&self.path)?;
+        self.old = Snapshot::read(&self.path)?;
+        Ok(())
+    }
+
     fn create(&mut self) -> io::Result<()> {
         check_resolved(&self.path)?;
-        self.temporary = Some(Temporary::create(&self.path)?);
+        self.temporary = Some(Temporary::create(&self.path, self.old.is_some())?);
         Ok(())
     }
 
@@ -97,15 +100,14 @@ impl Writer {
 
     fn compare(&self) -> io::Result<Event> {
         let is_unchanged = Snapshot::read(&self.path)? == self.old;
-        let is_valid = |lease: &Option<Lease>| lease.as_ref().is_none_or(Lease::is_held);
-        match is_valid(&self.callers_lease) && !self.is_broken {
-            true => Ok(ready_or_conflict(is_unchanged && is_valid(&self.own_lease))),
+        match self.callers_leases.iter().all(Lease::is_held) {
+            true => Ok(ready_or_conflict(is_unchanged && self.own_lease.as_ref().is_none_or(Lease::is_held))),
             false => Ok(Event::LeaseEnded),
         }
     }
 
     fn temporary(&self) -> &Temporary {
-        self.temporary.as_ref().expect("every attempt begins by creating it")
+        self.temporary.as_ref().expect("this step follows its creation")
     }
 }
 

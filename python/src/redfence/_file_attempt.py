@@ -21,7 +21,7 @@ TEMPORARY_NAME = re.compile(rf"{re.escape(INFIX)}([0-9a-f]{{32}})\Z")
 
 
 class FileAttempt:
-    """Call `begin`, then `commit`, and in any case `discard`."""
+    """Call `read`, `prepare` and `commit`, and in any case `discard`."""
 
     def __init__(self, path: str) -> None:
         """`path` is resolved."""
@@ -30,36 +30,41 @@ class FileAttempt:
         self._id = secrets.token_hex(16)
         self._descriptor: int | None = None
         self._old: Snapshot | None = None
+        self._is_kept = False
         # A cancelled task discards the attempt while another thread may be in a step.
         self._busy = threading.Lock()
         self.is_discarded = False
 
-    def begin(self) -> bytes | None:
-        """Fences out the other writers, and returns the file's content."""
+    def read(self) -> bytes | None:
+        """Returns the file's content."""
+        with self._step("read"):
+            self._check_resolved()
+            self._old = _file_snapshot.read(self.path)
+        return self._old.content if self._old else None
+
+    def prepare(self, new: bytes) -> None:
+        """Fences out the other writers, and writes the temporary file."""
+        self._is_kept = self._old is not None and self._old.content == new
         with self._step("create a temporary file beside"):
             self._create()
         with self._step("delete the other temporary files of"):
             self._delete_others()
-        with self._step("read"):
-            self._old = _file_snapshot.read(self.path)
-        return self._old.content if self._old else None
+        if not self._is_kept:
+            with self._step("write"):
+                self._write(new)
 
-    def commit(self, new: bytes, is_held: Callable[[], bool]) -> bool:
+    def commit(self, is_held: Callable[[], bool]) -> bool:
         """Returns false if another writer came first, or a lease has ended."""
-        if self._old and self._old.content == new:
+        with self._step("read"):
+            if _file_snapshot.read(self.path) != self._old or not is_held():
+                return False
+        if self._is_kept:
             # The content may be that of a writer that has not yet synced its rename.
             with self._step("sync the directory of"):
                 self._sync_directory()
             return True
-        with self._step("write"):
-            self._write(new)
-        with self._step("read"):
-            if _file_snapshot.read(self.path) != self._old or not is_held():
-                return False
         with self._step("replace"):
-            try:
-                os.rename(self._temporary(self._id), self.path)
-            except FileNotFoundError:
+            if not self._rename():
                 return False
         try:
             self._sync_directory()
@@ -88,11 +93,14 @@ class FileAttempt:
             except OSError as error:
                 raise OSError(error.errno, f"cannot {action} {self.path}: {error.strerror}") from None
 
-    def _create(self) -> None:
+    def _check_resolved(self) -> None:
         if os.path.realpath(self._directory) != self._directory:
             raise OSError(errno.ELOOP, "its directory was replaced by a symbolic link")
+
+    def _create(self) -> None:
+        self._check_resolved()
         # It gets the mode of an existing file later. The umask decides that of a new one.
-        mode = 0o600 if os.path.exists(self.path) else 0o666
+        mode = 0o600 if self._old else 0o666
         self._descriptor = os.open(self._temporary(self._id), os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
 
     def _delete_others(self) -> None:
@@ -110,6 +118,22 @@ class FileAttempt:
             self._old.check_writable(self.path)
             self._old.copy_metadata_to(self._descriptor)
         _sync(self._descriptor)
+
+    def _rename(self) -> bool:
+        """Returns false if another writer has deleted the file, or a tool such as Git has put a copy in its place."""
+        assert self._descriptor is not None
+        temporary = self._temporary(self._id)
+        try:
+            if not os.path.samestat(os.fstat(self._descriptor), os.lstat(temporary)):
+                return False
+            os.rename(temporary, self.path)
+        except FileNotFoundError:
+            return False
+        except OSError as error:
+            if error.errno == errno.EBUSY:
+                raise OSError(errno.EBUSY, "it is mounted alone; mount its directory instead") from None
+            raise
+        return True
 
     def _sync_directory(self) -> None:
         descriptor = os.open(self._directory, os.O_RDONLY)

@@ -9,11 +9,11 @@ import sys
 from contextlib import suppress
 from dataclasses import dataclass
 
+from . import _file_acl
+from ._file_acl import Ownership
+
 # The attributes that a write in place would clear or recompute.
 DERIVED_ATTRIBUTES = {"security.capability", "security.evm", "security.ima"}
-
-# A new file inherits this from its directory.
-ACL_ATTRIBUTE = "system.posix_acl_access"
 
 
 @dataclass(frozen=True)
@@ -22,8 +22,7 @@ class Snapshot:
 
     content: bytes
     mode: int
-    owner: int
-    group: int
+    ownership: Ownership
     attributes: dict[str, bytes]
 
     def check_writable(self, path: str) -> None:
@@ -33,13 +32,14 @@ class Snapshot:
 
     def copy_metadata_to(self, descriptor: int) -> None:
         """Sets this mode, and as much of the other metadata as this user may set."""
-        for owner in (self.owner, -1):
+        for owner in (self.ownership.owner, -1):
             with suppress(OSError):
-                os.fchown(descriptor, owner, self.group)
+                os.fchown(descriptor, owner, self.ownership.group)
                 break
         if sys.platform == "linux":
+            # A new file inherits an ACL from its directory.
             with suppress(OSError):
-                os.removexattr(descriptor, ACL_ATTRIBUTE)
+                os.removexattr(descriptor, _file_acl.ATTRIBUTE)
             for name, value in self.attributes.items():
                 try:
                     os.setxattr(descriptor, name, value)
@@ -47,6 +47,25 @@ class Snapshot:
                     if error.errno not in (errno.EACCES, errno.EPERM, errno.ENOTSUP):
                         raise
         os.fchmod(descriptor, self.mode)
+        self._keep_access(descriptor)
+
+    def _keep_access(self, descriptor: int) -> None:
+        """Only root can give a file away, so the previous owner and group may need entries in the ACL."""
+        new = _ownership_of(os.fstat(descriptor))
+        if new == self.ownership:
+            return
+        old_acl = self.attributes.get(_file_acl.ATTRIBUTE)
+        if sys.platform == "linux":
+            new_acl = _file_acl.after_transfer(self.mode, old_acl, self.ownership, new)
+            with suppress(OSError):
+                os.setxattr(descriptor, _file_acl.ATTRIBUTE, new_acl)
+                return
+        # Without an ACL, the owner is left with the rights of the group, or of all others.
+        has_group = new.group == self.ownership.group and old_acl is None
+        rights = self.mode >> 3 if has_group else self.mode
+        if new.owner != self.ownership.owner and self.mode >> 6 & 0o6 & ~rights:
+            problem = "its owner would lose access, and no ACL can be set; share it through a group that may write"
+            raise PermissionError(errno.EACCES, problem)
 
 
 def read(path: str) -> Snapshot | None:
@@ -64,9 +83,13 @@ def read(path: str) -> Snapshot | None:
             raise OSError(errno.EINVAL, "it has hard links, which an update would separate; use symbolic links")
         with open(descriptor, "rb", closefd=False) as file:
             content = file.read()
-        return Snapshot(content, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, _attributes_of(descriptor))
+        return Snapshot(content, stat.S_IMODE(status.st_mode), _ownership_of(status), _attributes_of(descriptor))
     finally:
         os.close(descriptor)
+
+
+def _ownership_of(status: os.stat_result) -> Ownership:
+    return Ownership(status.st_uid, status.st_gid)
 
 
 def _attributes_of(descriptor: int) -> dict[str, bytes]:

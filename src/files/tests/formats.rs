@@ -91,6 +91,52 @@ fn a_type_neither_drops_a_field_nor_hides_a_change() {
     assert!(changed("1", |_| Json(f64::NAN)).is_err());
 }
 
+#[test]
+fn a_type_may_omit_an_empty_field_and_read_an_alias() {
+    #[derive(Serialize, Deserialize)]
+    struct Note {
+        #[serde(alias = "name")]
+        title: String,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<String>,
+        #[serde(default, skip_serializing)]
+        #[expect(dead_code, reason = "it is read, but never written")]
+        secret: String,
+        #[serde(default)]
+        text: String,
+    }
+    let unchanged = |old| changed::<Json<Vec<Note>>>(old, Option::unwrap);
+    let new = unchanged(r#"[{"name": "a", "tags": [], "text": ""}, {"title": "b", "text": ""}]"#);
+    assert_eq!(new.unwrap(), r#"[{"text": "", "title": "a"}, {"title": "b", "text": ""}]"#);
+    for (old, field) in [
+        (r#"[{"name": "a", "labels": []}]"#, ".labels"),
+        (r#"[{"name": "a", "secret": "s"}]"#, ".secret"),
+        (r#"[{"title": "a", "body": ""}]"#, ".body"),
+    ] {
+        assert!(unchanged(old).unwrap_err().ends_with(field), "{old}");
+    }
+}
+
+#[test]
+fn the_right_one_of_several_long_integers_is_removed() {
+    let items =
+        ["100000000000000000001", "100000000000000000002", "1e20", r#"{"id": 100000000000000000003}"#];
+    let document = |items: &[&str]| format!("[{}]", items.join(", "));
+    for position in 0..items.len() {
+        let mut expected = items.to_vec();
+        expected.remove(position);
+        let remove = |old: Option<Json<Vec<Value>>>| {
+            let mut values = old.unwrap();
+            values.remove(position);
+            values
+        };
+        assert_eq!(changed(document(&items), remove).unwrap(), document(&expected));
+    }
+    let exact =
+        changed(document(&items[..2]), |old: Option<Json<Vec<u128>>>| Json(old.unwrap()[1..].to_vec()));
+    assert_eq!(exact.unwrap(), document(&items[1..2]));
+}
+
 fn any_json() -> impl Strategy<Value = Value> {
     let scalars = [Value::Null, 0.into(), 1.into(), 1.0.into(), true.into(), "".into(), "я\", [".into()];
     prop::sample::select(scalars.to_vec()).prop_recursive(3, 20, 4, |inner| {

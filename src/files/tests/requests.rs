@@ -41,6 +41,21 @@ async fn only_the_holder_of_the_lock_updates_and_only_while_it_holds() {
 }
 
 #[tokio::test]
+async fn a_lease_that_is_broken_during_the_function_writes_nothing() {
+    let (locks, path, _servers) = set_up().await;
+    fs::write(&path, "old").unwrap();
+    for new in ["old", "new"] {
+        let guard = locks.acquire(&lock_name(&path).unwrap()).await.unwrap();
+        let request = locks.file(&path).under(&guard);
+        let change =
+            async |_| locks.release_owner(guard.resource(), guard.owner()).await.map(|_| new.to_owned());
+        let updated = request.try_update(&change).await;
+        assert!(matches!(updated, Err(FileError::LeaseLost { .. })), "{updated:?}");
+    }
+    assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+}
+
+#[tokio::test]
 async fn a_failed_or_dropped_update_leaves_no_file_and_no_lock() {
     let (locks, path, (folder, _nodes)) = set_up().await;
     let request = locks.file(&path);

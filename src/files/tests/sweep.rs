@@ -1,7 +1,8 @@
-//! The shipped steps of three writers on a real directory, in seeded orders and without a lock.
+//! The shipped steps of three writers on a real directory, in seeded orders, without a lock, and beside a tool that
+//! stashes their temporary files.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use redfence_proto::file::{Event, FileUpdate, Locking, Outcome, Step};
 
@@ -16,6 +17,7 @@ struct Totals {
     lost: usize,
     repeated_attempts: usize,
     kills: usize,
+    restored: usize,
 }
 
 fn new_writer(path: &Path) -> Writer {
@@ -34,14 +36,34 @@ fn step(writer: &mut Writer, line: &str, fences: bool) {
     writer.update.handle(event);
 }
 
+/// Deletes the temporary files, and returns their copies.
+fn stash(file: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let paths = fs::read_dir(file.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    let take = |path: PathBuf| {
+        let content = fs::read(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        (path, content)
+    };
+    paths.filter(|path| path != file).map(take).collect()
+}
+
 fn run(seed: u64, fences: bool, totals: &mut Totals) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().canonicalize().unwrap().join("notes");
     let mut random = fastrand::Rng::with_seed(seed);
     let mut writers: Vec<_> = (0..WRITERS).map(|who| (new_writer(&path), who * LINES)).collect();
     let mut acknowledged = Vec::new();
+    let mut stashed = Vec::new();
     let mut who = 0;
     while !writers.is_empty() {
+        match random.u8(..60) {
+            0 => stashed.extend(stash(&path)),
+            1..20 => {
+                totals.restored += stashed.len();
+                stashed.drain(..).for_each(|(path, content)| fs::write(path, content).unwrap());
+            }
+            _ => {}
+        }
         // A writer usually goes on, so that the others' pauses are long.
         if who >= writers.len() || random.u8(..5) == 0 {
             who = random.usize(..writers.len());
@@ -92,6 +114,7 @@ fn sweep(fences: bool) -> Totals {
 fn no_order_of_steps_loses_a_line() {
     let totals = sweep(true);
     assert_eq!(totals.lost, 0);
+    assert!(totals.restored > 50, "{totals:?}");
     assert!(totals.acknowledged > 300 && totals.repeated_attempts > 100 && totals.kills > 10, "{totals:?}");
 }
 

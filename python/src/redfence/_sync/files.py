@@ -77,20 +77,23 @@ class FileUpdate:
         enclosing = _computing.get()
         leases = [*callers, own] if own else callers
 
-        def begin() -> tuple[bytes | None, Any]:
-            old = attempt.begin()
+        def read() -> tuple[bytes | None, Any]:
+            old = attempt.read()
             return old, decode(self._path, old, self._format)
 
+        def prepare() -> None:
+            attempt.prepare(encode(self._path, new, old, self._format))
+
         def commit() -> bool:
-            content = encode(self._path, new, old, self._format)
-            return attempt.commit(content, lambda: all(lease.held for lease in leases))
+            return attempt.commit(lambda: all(lease.held for lease in leases))
 
         try:
-            old, value = run_blocking(begin)
-            for grant in callers:
-                _confirm(client, grant)
+            old, value = run_blocking(read)
             _computing.set((*enclosing, attempt))
             new = self._change(value)
+            run_blocking(prepare)
+            for grant in callers:
+                _confirm(client, grant)
             return new if run_blocking(commit) else None
         finally:
             _computing.set(enclosing)
