@@ -1,7 +1,8 @@
 // Preloaded into a writer of a file, in any language. It stops the process before a step, or makes that step fail.
 //
-// A test arms a fault by creating the file $FILE_FAULTS-stop-STEP or $FILE_FAULTS-fail-STEP. The process that meets
-// it writes its PID to $FILE_FAULTS-pid. With FILE_NO_FENCE, no other writer's temporary file is deleted.
+// A test arms a fault by creating the file $FILE_FAULTS-FAULT-STEP, where FAULT is stop, fail or busy. The process that
+// meets it writes its PID to $FILE_FAULTS-pid. With FILE_NO_FENCE, no other writer's temporary file is deleted.
+// The steps may come in the order of any release.
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
@@ -22,7 +23,8 @@
 // The state of the current attempt. A process makes one at a time.
 static char temporary[PATH_MAX];
 static int descriptor = -1;
-static int reads;
+static int first_read = -1;
+static bool has_read;
 
 static bool is_armed(const char *fault, const char *step) {
     char marker[PATH_MAX];
@@ -36,12 +38,11 @@ static bool is_armed(const char *fault, const char *step) {
     return REAL(unlink)(marker) == 0;
 }
 
-// Returns whether the step fails, as on a full disk.
+// Returns whether the step fails, as on a full disk or at a mount point.
 static bool fails(const char *step) {
     if (is_armed("stop", step)) raise(SIGSTOP);
-    bool has_failed = is_armed("fail", step);
-    errno = has_failed ? ENOSPC : 0;
-    return has_failed;
+    errno = is_armed("fail", step) ? ENOSPC : is_armed("busy", step) ? EBUSY : 0;
+    return errno != 0;
 }
 
 int open64(const char *path, int flags, ...) {
@@ -52,14 +53,25 @@ int open64(const char *path, int flags, ...) {
     if (strstr(path, INFIX) && flags & O_EXCL) {
         if (fails("create")) return -1;
         snprintf(temporary, sizeof temporary, "%s", path);
-        reads = 0;
         return descriptor = REAL(open64)(path, flags, mode);
     }
-    if (descriptor >= 0 && flags & O_NOFOLLOW && fails(reads++ ? "compare" : "read")) return -1;
-    return REAL(open64)(path, flags, mode);
+    if (!(flags & O_NOFOLLOW) || strcmp(path, getenv("FILE_TARGET")) != 0) return REAL(open64)(path, flags, mode);
+    if (descriptor >= 0 && has_read) return fails("compare") ? -1 : REAL(open64)(path, flags, mode);
+    if (fails("read")) return -1;
+    has_read = true;
+    return first_read = REAL(open64)(path, flags, mode);
 }
 
-DIR *opendir(const char *path) { return descriptor >= 0 && reads == 0 && fails("list") ? NULL : REAL(opendir)(path); }
+// The function follows the first read, so a stop here is a slow function in any language.
+int close(int file) {
+    if (file == first_read) {
+        first_read = -1;
+        fails("function");
+    }
+    return REAL(close)(file);
+}
+
+DIR *opendir(const char *path) { return descriptor >= 0 && fails("list") ? NULL : REAL(opendir)(path); }
 
 ssize_t write(int file, const void *bytes, size_t count) {
     return file == descriptor && fails("write") ? -1 : REAL(write)(file, bytes, count);
@@ -74,7 +86,11 @@ int rename(const char *from, const char *to) {
 }
 
 int unlink(const char *path) {
-    if (strcmp(path, temporary) == 0) descriptor = -1;
-    else if (strstr(path, INFIX) && getenv("FILE_NO_FENCE")) return 0;
+    if (strcmp(path, temporary) == 0) {
+        descriptor = -1;
+        has_read = false;
+    } else if (strstr(path, INFIX) && getenv("FILE_NO_FENCE")) {
+        return 0;
+    }
     return REAL(unlink)(path);
 }

@@ -13,7 +13,7 @@ from support import eventually
 from redfence.server import binary
 
 KINDS = ["rust", "python", "shell", "mcp"]
-STEPS = ["create", "list", "read", "write", "sync-file", "compare", "rename", "sync-directory"]
+STEPS = ["read", "create", "list", "write", "sync-file", "compare", "rename", "sync-directory"]
 
 PYTHON = """
 import sys, redfence
@@ -45,9 +45,10 @@ class FileWriter:
             "rust": [built("redfence-contract"), "append", f"unix://{shared}/node.socket", file],
             "python": [sys.executable, "-c", PYTHON, shared, file],
             "shell": ["sh", "-c", SHELL, binary(), shared, file],
-            "mcp": [binary(), "mcp", f"--shared={shared}", f"--project={file.parent}", "--files", "--ttl=1s"],
+            "mcp": [binary(), "mcp", f"--shared={shared}", f"--project={file.parent}", "--ttl=1s", "--allow-path=."],
         }[kind]
-        environment = {**os.environ, "LD_PRELOAD": str(library), "FILE_FAULTS": str(self._faults), **variables}
+        faults = {"LD_PRELOAD": str(library), "FILE_FAULTS": str(self._faults), "FILE_TARGET": str(file)}
+        environment = {**os.environ, **faults, **variables}
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=environment)
         stack.callback(self._end)

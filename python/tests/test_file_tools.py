@@ -1,9 +1,11 @@
 """`redfence edit`, and the file tools of MCP."""
 
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from stdio_agent import agent
@@ -24,9 +26,14 @@ def options(tmp_path, project):
     return [f"--shared={tmp_path / 'shared'}", f"--project={project}", "--ttl=5m"]
 
 
+@pytest.fixture(params=["--files", "--allow-path=."])
+def files_option(request):
+    return request.param
+
+
 @pytest.fixture
-def one(options):
-    with agent(*options, "--files") as one:
+def one(options, files_option):
+    with agent(*options, files_option) as one:
         yield one
 
 
@@ -34,7 +41,7 @@ def one(options):
 def command(options, project):
     def run(*arguments):
         words = [binary(), options[0], *arguments]
-        return subprocess.run(words, cwd=project, capture_output=True, text=True, timeout=LIMIT)
+        return subprocess.run(words, cwd=project, input="", capture_output=True, text=True, timeout=LIMIT)
 
     return run
 
@@ -96,11 +103,54 @@ def test_edit_keeps_a_json_file_valid(command, project):
     assert command("edit", "new/", "--", "echo", "a").returncode == 74
 
 
+def backups_named_in(stderr):
+    return [Path(path) for path in re.findall(r"content is kept in (.*)", stderr)]
+
+
+@pytest.mark.parametrize("arguments", [["app.py"], ["--file=./app.py"], ["format app.py;"], ["link"]])
+def test_edit_keeps_the_content_if_an_argument_names_the_file(command, project, arguments):
+    (project / "app.py").write_text("x=1\n")
+    (project / "link").symlink_to("app.py")
+    edited = command("edit", "app.py", "--", "sh", "-c", "echo 1 file left unchanged", *arguments)
+    assert edited.returncode == 0 and "warning" in edited.stderr and "redfence run" in edited.stderr
+    [backup] = backups_named_in(edited.stderr)
+    assert backup.read_text() == "x=1\n" and not backup.is_relative_to(project)
+    assert sorted(os.listdir(project)) == ["app.py", "link"]
+
+
+def test_edit_keeps_the_content_that_a_command_has_changed_in_place(command, project):
+    (project / "app.py").write_text("x=1\n")
+    edited = command("edit", "app.py", "--", "sh", "-c", "for f in *.py; do echo 'x = 1' >$f; done; echo formatted")
+    assert "redfence run" in edited.stderr
+    assert [backup.read_text() for backup in backups_named_in(edited.stderr)] == ["x = 1\n"]
+    assert command("edit", "app.py", "--", "cat").stderr == ""
+
+
+def test_edit_keeps_the_latest_ten_backups(command, project):
+    (project / "count").write_text("0\n")
+    for _ in range(12):
+        [backup] = backups_named_in(command("edit", "count", "--", "awk", "{ print $0 + 1 }", "count").stderr)
+    assert (project / "count").read_text() == "12\n"
+    assert sorted(int(path.read_text()) for path in backup.parent.iterdir()) == list(range(2, 12))
+
+
+def test_the_output_of_a_filter_has_a_limit(command, project):
+    for limit in [], ["--max-output=1KiB"]:
+        endless = command("edit", "notes", *limit, "--", "yes")
+        assert (endless.returncode, os.listdir(project)) == (1, [])
+        assert "--max-output" in endless.stderr
+    command("edit", "notes", "--max-output=2", "--", "echo", "a").check_returncode()
+
+
 def test_the_tools_need_their_option(options, command):
     with agent(*options) as plain:
         assert not [tool for tool in plain._ask("tools/list", {})["tools"] if tool["name"].startswith("file")]
     assert "--project" in command("mcp", "--files").stderr
     assert command("serve", "--files").returncode == 2
+    assert "--project" in command("mcp", "--allow-path=notes").stderr
+    for path in "../notes", "":
+        assert command("mcp", "--project=.", f"--allow-path={path}").returncode == 2
+    assert "--allow-path" in command("mcp", "--project=.", "--files").stderr
 
 
 def test_a_whole_write_names_what_it_replaces(one, project):
@@ -115,6 +165,100 @@ def test_a_whole_write_names_what_it_replaces(one, project):
     assert (first["content"], second["content"]) == ("tea\n", "чай\n")
     one.call("file_write", path="notes", content="b", expected_digest=second["digest"])
     assert (project / "notes").read_text() == "b"
+
+
+def test_a_part_of_a_file_does_not_replace_the_whole(one, project):
+    text = "".join(f"fact {number}\n" for number in range(5000))
+    (project / "notes").write_text(text)
+    part = one.call("file_read", path="notes", max_bytes=2000)
+    write = {"path": "notes", "content": "# Facts\n" + part["content"], "expected_digest": part["digest"]}
+    assert "offset 2000" in one.call("file_write", **write)["hint"]
+    one.call("file_read", path="notes", offset=3000)
+    assert one.call("file_write", **write)["code"] == "rejected"
+    assert (project / "notes").read_text() == text
+    one.call("file_read", path="notes", offset=2000, max_bytes=1000)
+    assert one.call("file_write", **write)["outcome"] == "written"
+
+
+@pytest.mark.parametrize("read", ["memory_read", "memory_search"])
+def test_a_part_of_a_value_does_not_replace_the_whole(options, read):
+    with agent(*options, "--tools=tasks") as one:
+        one.call("memory_update", key="notes", value="".join(f"fact {n}\n" for n in range(5000)), expected_version=0)
+        one.call("task_add", queue="q", task="t")
+        claim = one.call("task_claim", queue="q")["claim_id"]
+        found = one.call(read, key="notes", max_bytes=2000)
+        [part] = found.get("items", [found])
+        copy = {"key": "notes", "value": "# Facts\n" + part["value"]}
+        assert "only a part" in one.call("memory_update", **copy, expected_version=1)["hint"]
+        assert "only a part" in one.call("task_complete", claim_id=claim, results=[copy])["hint"]
+        assert one.call("memory_update", key="notes", value="other", expected_version=1)["version"] == 2
+
+
+def test_a_file_below_a_missing_directory_is_missing(one):
+    assert one.call("file_read", path="a/b/notes")["exists"] is False
+    assert "create no directory" in one.call("file_edit", path="a/b/notes", append="a")["hint"]
+
+
+def test_a_record_of_json_lines_is_one_valid_line(one, project):
+    one.call("file_edit", path="log.jsonl", append='{\r\n  "n": 1.10,\n  "s": " a\\n"\n}\n', json=True)
+    for record in '{"n": 2,}', "{}\n{}":
+        assert one.call("file_edit", path="log.jsonl", append=record, json=True)["code"] == "rejected"
+    assert (project / "log.jsonl").read_text() == '{"n": 1.10,"s": " a\\n"}\n'
+
+
+@pytest.mark.parametrize(
+    ("allowed", "reached"),
+    [
+        (["notes"], ["notes"]),
+        (["notes", "docs/"], ["notes", "docs/a"]),
+        (["."], ["notes", "notes.old", ".env", "docs/a", "docs/secret"]),
+        ([".git/config"], [".git/config", "docs/config"]),
+    ],
+)
+def test_the_tools_reach_only_the_allowed_paths(options, project, allowed, reached):
+    for directory in ".git", "docs/.git":
+        (project / directory).mkdir(parents=True)
+    (project / "docs/secret").symlink_to("../.env")
+    (project / "docs/config").symlink_to("../.git/config")
+    paths = ["notes", "notes.old", ".env", ".git/config", ".GIT/config", "docs/a", "docs/.git/config"]
+    with agent(*options, *(f"--allow-path={path}" for path in allowed)) as one:
+        for path in [*paths, "docs/secret", "docs/config"]:
+            code = None if path in reached else "forbidden"
+            assert one.call("file_read", path=path).get("code") == code, path
+            assert one.call("file_edit", path=path, append="a").get("code") == code, path
+
+
+def test_an_agents_lock_of_a_file_excludes_programs(options, command, tmp_path, project):
+    file = project / "notes"
+    with agent(*options, "--allow-path=notes") as one, redfence.shared(directory=tmp_path / "shared") as rf:
+        with rf.lock(str(file), ttl=300):
+            assert one.call("lock_status", resource="notes")["state"] == "held"
+            assert one.call("lock_acquire", resource="notes", purpose="rewrite")["code"] == "busy"
+            eventually(lambda: not rf.locked("notes"))
+
+        lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite", wait_s=30)["lock_id"]
+        with pytest.raises(redfence.Busy):
+            rf.update_file(file, lambda _: "program", wait=0)
+        edit = [binary(), options[0], "edit", file, "--", "sh", "-c", "cat; echo c"]
+        with subprocess.Popen(edit, stderr=subprocess.PIPE, text=True) as waiting:
+            try:
+                assert "held by rewrite" in waiting.stderr.readline()
+                one.call("file_edit", path="notes", append="a")
+                one.call("file_edit", path="notes", append="b", lock_id=lock_id)
+            finally:
+                released = one.call("lock_release", lock_id=lock_id)
+        assert (released["outcome"], file.read_text()) == ("released", "a\nb\nc\n")
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_both_locks_of_a_file_end_if_one_is_broken(options, command, tmp_path, project, is_absolute):
+    names = ["notes", str(project / "notes")]
+    with agent(*options, "--allow-path=notes") as one, redfence.shared(directory=tmp_path / "shared") as rf:
+        lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite")["lock_id"]
+        command("break", names[is_absolute], "--yes", "--reason=test").check_returncode()
+        assert one.call("file_edit", path="notes", append="late", lock_id=lock_id)["code"] == "lock_lost"
+        eventually(lambda: not any(map(rf.locked, names)))
+    assert os.listdir(project) == []
 
 
 def test_a_json_file_stays_valid_and_other_files_are_text(one, project):
@@ -144,9 +288,9 @@ def test_no_path_or_link_leads_outside(one, project):
     assert sorted(os.listdir(project.parent)) == ["project", "project-secret", "shared"]
 
 
-def test_an_edit_waits_for_another_agents_lock_but_not_for_its_own(one, options, tmp_path, project):
+def test_an_edit_waits_for_another_agents_lock_but_not_for_its_own(one, options, files_option, tmp_path, project):
     lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite")["lock_id"]
-    with agent(*options, "--files") as other, redfence.shared(directory=tmp_path / "shared") as rf:
+    with agent(*options, files_option) as other, redfence.shared(directory=tmp_path / "shared") as rf:
         with ThreadPoolExecutor() as pool:
             waiting = pool.submit(other.call, "file_edit", path="notes", append="c")
             eventually(lambda: waiters(rf, "notes"))

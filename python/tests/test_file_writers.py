@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shutil
 import signal
 import stat
 import subprocess
@@ -10,7 +11,7 @@ import tempfile
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ HEADING = "# Notes\n"
 @pytest.fixture
 def file(tmp_path):
     (tmp_path / "project").mkdir()
-    file = tmp_path / "project/notes.md"
+    file = tmp_path.resolve() / "project/notes.md"
     file.write_text(HEADING)
     return file
 
@@ -47,8 +48,8 @@ def start(tmp_path, shared, file):
         yield lambda kind, **variables: FileWriter(stack, kind, shared, file, library, **variables)
 
 
-def lost_lines(writers, shared, file, lines, steps):
-    """Each writer adds at least `lines`. At each step, each is stopped until another has written."""
+def lost_lines(writers, shared, file, lines, steps, meanwhile=None):
+    """Each adds at least `lines`. At each step, each is stopped for `meanwhile`, or until another has written."""
     faults_ended = threading.Event()
     failed = threading.Event()
     acknowledged = {writer.kind: [] for writer in writers}
@@ -67,12 +68,15 @@ def lost_lines(writers, shared, file, lines, steps):
             assert text == HEADING or (text.startswith(HEADING) and text.endswith(">\n")), "half a file"
             failed.wait(0.002)
 
+    def wait_for_another():
+        before = sum(map(len, acknowledged.values()))
+        # Each of the others may still report an earlier write.
+        eventually(lambda: sum(map(len, acknowledged.values())) >= before + len(writers))
+
     def pause(writer, step):
         pid = writer.wait_until_stopped(writer.arm("stop", step))
         try:
-            before = sum(map(len, acknowledged.values()))
-            # Each of the others may still report an earlier write.
-            eventually(lambda: sum(map(len, acknowledged.values())) >= before + len(writers))
+            (meanwhile or wait_for_another)()
         finally:
             os.kill(pid, signal.SIGCONT)
 
@@ -105,6 +109,86 @@ def test_lines_are_lost_if_no_temporary_file_is_deleted(start, shared, file):
     assert lost_lines([start(kind, FILE_NO_FENCE="1") for kind in KINDS], shared, file, 1, ["rename"])
 
 
+@pytest.fixture
+def git(file):
+    """Runs Git in a work tree that ignores the file, but not its temporary files."""
+
+    def run(*words):
+        identity = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
+        environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+        return subprocess.run(["git", *identity, *words], cwd=file.parent, env=environment, capture_output=True)
+
+    (file.parent / ".gitignore").write_text(f"/{file.name}\n")
+    for words in ["init"], ["add", "-A"], ["commit", "-m", "first"]:
+        run(*words).check_returncode()
+    return run
+
+
+def work_with_git(git, directory):
+    """Each of the two sequences deletes and restores every file that Git does not ignore."""
+    (directory / "app.py").write_text(os.urandom(8).hex())
+    for words in ["stash", "--include-untracked"], ["stash", "pop"], ["add", "-A"], ["commit", "-m", "work"]:
+        yield git(*words)
+    yield git("rebase", "--force-rebase", "HEAD~1")
+
+
+@contextmanager
+def stopped_before(step, writer, line):
+    """Yields the future of the writer's result."""
+    marker = writer.arm("stop", step)
+    with ThreadPoolExecutor() as pool:
+        appending = pool.submit(writer.append, line)
+        pid = writer.wait_until_stopped(marker)
+        try:
+            yield appending
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_git_meets_no_temporary_file_during_a_function(start, git, file, kind):
+    with stopped_before("function", start(kind), "a") as appending:
+        for result in work_with_git(git, file.parent):
+            result.check_returncode()
+    assert (appending.result(), file.read_text()) == ("ok", HEADING + "a\n")
+    assert git("ls-files").stdout.split() == [b".gitignore", b"app.py"]
+
+
+def test_every_acknowledged_line_is_there_once_beside_git(start, shared, git, file):
+    results = []
+
+    def meanwhile():
+        # A command fails if another writer's temporary file vanishes under it.
+        results.extend(work_with_git(git, file.parent))
+        git("rebase", "--quit")
+
+    assert lost_lines([start(kind) for kind in KINDS], shared, file, 20, ["function"] * 2, meanwhile) == []
+    assert {"stash", "add", "commit", "rebase"} == {result.args[5] for result in results if result.returncode == 0}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_copy_of_the_temporary_file_is_not_renamed(start, file, tmp_path, kind):
+    with stopped_before("write", start(kind), "a") as appending:
+        [temporary] = file.parent.glob(".notes.md.*")
+        os.replace(shutil.copy(temporary, tmp_path / "copy"), temporary)
+    assert (appending.result(), file.read_text()) == ("ok", HEADING + "a\n")
+    assert os.listdir(file.parent) == [file.name]
+
+
+def test_an_update_that_changes_nothing_fences_an_earlier_holder(start, shared, file):
+    with stopped_before("rename", start("rust"), "late"), redfence.shared(directory=shared) as rf:
+        assert rf.update_file(file, lambda text: text) == HEADING
+        assert os.listdir(file.parent) == [file.name]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_file_that_is_mounted_alone_gets_the_remedy(start, file, kind):
+    writer = start(kind)
+    writer.arm("busy", "rename")
+    assert "mount its directory" in writer.append("a")
+    assert (file.read_text(), os.listdir(file.parent)) == (HEADING, [file.name])
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_full_disk_at_any_step_leaves_the_file_whole(start, file, kind):
     writer = start(kind)
@@ -120,13 +204,8 @@ def test_a_full_disk_at_any_step_leaves_the_file_whole(start, file, kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_editors_change_repeats_the_update(start, file, kind):
-    writer = start(kind)
-    marker = writer.arm("stop", "compare")
-    with ThreadPoolExecutor() as pool:
-        appending = pool.submit(writer.append, "a")
-        pid = writer.wait_until_stopped(marker)
+    with stopped_before("compare", start(kind), "a") as appending:
         file.write_text("edited\n")
-        os.kill(pid, signal.SIGCONT)
     assert (appending.result(), file.read_text()) == ("ok", "edited\na\n")
 
 

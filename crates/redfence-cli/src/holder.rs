@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+#[cfg(unix)]
+use redfence::DistributedLock;
 use redfence::lock::{Label, Overview};
 use serde::Serialize;
 
@@ -36,6 +38,15 @@ impl Holder {
             self.since_unix_ms.map(|since| format_with_age(UNIX_EPOCH + Duration::from_millis(since), now));
         (holder, since.unwrap_or_else(|| "-".to_owned()))
     }
+}
+
+/// Who holds the lock and since when, if it is held and has a label.
+#[cfg(unix)]
+pub(crate) async fn describe_holder(locks: &DistributedLock, lock_name: &str) -> Option<String> {
+    let lock = Overview::of(&locks.inspect(lock_name).await.ok()?, locks.quorum());
+    let label = lock.label.filter(|_| lock.state == redfence::lock::LockState::Held)?;
+    let (holder, since) = Holder::of(Some(&label)).display_parts(SystemTime::now());
+    Some(format!("{holder}, since {since}"))
 }
 
 /// Who waits for a lock, and since when.

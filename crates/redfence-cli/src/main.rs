@@ -35,6 +35,8 @@ mod output;
 #[cfg(feature = "serve")]
 mod overview;
 mod parse;
+#[cfg(unix)]
+mod private_directory;
 mod readmit;
 mod redact;
 mod remedy;

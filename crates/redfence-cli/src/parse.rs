@@ -30,6 +30,20 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a size with an optional binary unit.
+#[cfg(any(unix, feature = "serve"))]
+pub(crate) fn bytes(text: &str) -> Result<usize, String> {
+    let text = text.trim().to_ascii_lowercase();
+    let units = [("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30), ("", 1)];
+    let read = |(unit, size): (&str, usize)| {
+        text.strip_suffix(unit)?.trim().parse::<usize>().ok()?.checked_mul(size)
+    };
+    units
+        .into_iter()
+        .find_map(read)
+        .ok_or_else(|| "use a number of bytes, KiB, MiB or GiB, as in 16MiB".to_owned())
+}
+
 /// Parses the URL of a store.
 #[cfg(any(feature = "serve", feature = "mcp"))]
 pub(crate) fn store(text: &str) -> Result<redfence::memory::StoreUrl, String> {

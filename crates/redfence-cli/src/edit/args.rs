@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use redfence::lock::DEFAULT_TTL;
 
-use crate::parse::{duration, duration_text, ttl};
+use crate::parse::{bytes, duration, duration_text, ttl};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -24,6 +24,10 @@ pub(crate) struct EditArgs {
     /// and with \n line ends, and its output is saved as the file was. A *.json file must stay valid.
     #[arg(long)]
     pub(super) bytes: bool,
+    /// Stop a command that prints more than this, and write nothing [default: 256MiB more than four
+    /// times the file's size].
+    #[arg(long, value_parser = bytes, value_name = "BYTES")]
+    pub(super) max_output: Option<usize>,
     /// How long others wait if this process is paused or killed.
     #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL), value_name = "DURATION")]
     pub(super) ttl: Duration,
@@ -37,6 +41,10 @@ The command reads the file on stdin, and writes the whole new content to stdout.
 another writer came first, so it must have no other effect. If it fails, the file is unchanged, and
 its exit code is returned.
 
+For a command that changes the file in place, such as a formatter, use `redfence run`: here its
+messages would replace the file. If an argument names the file, a warning says where a backup is.
+
 Examples:
   redfence edit todo.json --shared my-app -- jq -s 'add + [\"write tests\"]'
-  redfence edit MEMORY.md --shared my-app -- sh -c 'cat && echo \"Prefers tea.\"'";
+  redfence edit MEMORY.md --shared my-app -- awk '1; END { print \"Prefers tea.\" }'
+  redfence run \"$(realpath app.py)\" --shared my-app -- ruff format app.py";

@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 
 use redfence::files::TextFormat;
 use serde::de::IgnoredAny;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 use super::args::EditArgs;
@@ -17,6 +17,9 @@ use crate::failure::Failure;
 pub(super) const ENCLOSING_EDIT_VARIABLE: &str = "REDFENCE_ENCLOSING_EDIT";
 
 const UTF8_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// What a command may print beyond a multiple of its input, unless `--max-output` is given.
+const OUTPUT_ALLOWANCE: usize = 256 << 20;
 
 /// The new content.
 pub(super) async fn apply(args: &EditArgs, lock_name: &str, old: Vec<u8>) -> Result<Vec<u8>, Failure> {
@@ -73,21 +76,34 @@ async fn run(args: &EditArgs, lock_name: &str, input: &[u8]) -> Result<Vec<u8>, 
             .next("check its name and PATH; for a shell command use -- sh -c '..'")
     })?;
     let mut stdin = child.stdin.take().expect("it is piped");
+    let stdout = child.stdout.take().expect("it is piped");
+    let broken =
+        |error: io::Error| Failure::new(Exit::Output, format!("the pipes of {program:?} failed: {error}"));
     let feed = async move {
         match stdin.write_all(input).await {
             // The command need not read all of its input.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-            fed => fed,
+            fed => fed.map_err(broken),
         }
     };
-    let ((), output) = tokio::try_join!(feed, child.wait_with_output()).map_err(|error: io::Error| {
-        Failure::new(Exit::Output, format!("the pipes of {program:?} failed: {error}"))
-    })?;
-    match output.status.success() {
-        true => Ok(output.stdout),
+    let limit = args.max_output.unwrap_or(input.len().saturating_mul(4).saturating_add(OUTPUT_ALLOWANCE));
+    let collect = async {
+        let mut output = Vec::new();
+        stdout.take((limit as u64).saturating_add(1)).read_to_end(&mut output).await.map_err(broken)?;
+        if output.len() > limit {
+            let what = format!("{program:?} printed more than {limit} bytes, so nothing was written");
+            return Err(Failure::new(Exit::Mismatch, what)
+                .next("if the new content is that large, raise --max-output"));
+        }
+        Ok(output)
+    };
+    let ((), output) = tokio::try_join!(feed, collect)?;
+    let status = child.wait().await.map_err(broken)?;
+    match status.success() {
+        true => Ok(output),
         false => Err(Failure::new(
-            exit_of(output.status),
-            format!("{program:?} failed ({}), so nothing was written", output.status),
+            exit_of(status),
+            format!("{program:?} failed ({status}), so nothing was written"),
         )),
     }
 }

@@ -1,16 +1,23 @@
 //! `redfence edit`: filters a file through a command, as a fenced update.
 
 mod args;
+mod backup;
 mod filter;
+mod in_place;
 
-use redfence::DistributedLock;
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+
 use redfence::files::{self, FileError};
+use redfence::{AcquireError, DistributedLock};
 
 pub(crate) use args::EditArgs;
 
+use self::in_place::InPlaceCheck;
 use crate::exit::Exit;
 use crate::failure::{self, Failure};
 use crate::global::GlobalArgs;
+use crate::output::{NOTICE_DELAY, note};
 use crate::{holder, nodes, run, signals};
 
 pub(crate) async fn run(global: &GlobalArgs, args: EditArgs) -> Result<Exit, Failure> {
@@ -38,27 +45,42 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
         request = request.timeout(timeout);
     }
     // A script that has lost its lock may have computed this edit from outdated content.
-    let is_in_run = run::is_in_run() && is_variable("REDFENCE_RESOURCE", &lock_name)
+    let enclosing = run::enclosing_owners();
+    let is_in_run = !enclosing.is_empty() && is_variable("REDFENCE_RESOURCE", &lock_name)
         || run::is_held_by_enclosing_run(locks, &lock_name).await;
     if is_in_run {
-        request = request.already_locked();
+        request = request.already_locked().while_held_by(enclosing);
     }
+    let is_waiting = Cell::new(true);
+    let in_place = RefCell::new(InPlaceCheck::new(args, &lock_name));
     let apply = async |old: Option<Vec<u8>>| {
-        let new = filter::apply(args, &lock_name, old.unwrap_or_default()).await?;
-        if is_in_run && !run::is_held_by_enclosing_run(locks, &lock_name).await {
-            let what =
-                "the lock of the enclosing redfence run is lost or cannot be checked, so nothing was written";
-            return Err(Failure::new(Exit::Lost, what));
-        }
-        Ok(new)
+        is_waiting.set(false);
+        let old = old.unwrap_or_default();
+        in_place.borrow_mut().before_run(&old);
+        filter::apply(args, &lock_name, old).await
     };
-    let updated = request.try_update(&apply).await;
+    let updated = tokio::select! {
+        biased;
+        updated = request.try_update(&apply) => updated,
+        never = explain_wait(locks, &lock_name, &is_waiting) => match never {},
+    };
     match updated.map_err(FileError::split) {
         Ok(_) => Ok(()),
         Err(Ok(failure)) => Err(failure),
         Err(Err(FileError::Acquire(error))) => {
-            Err(failure::not_acquired(locks, error).await.note(format!("the lock's name is {lock_name}")))
+            let holder = match error {
+                AcquireError::Contended { .. } => holder::describe_holder(locks, &lock_name).await,
+                _ => None,
+            };
+            let held = holder.map(|holder| format!(", and it is held by {holder}")).unwrap_or_default();
+            Err(failure::not_acquired(locks, error)
+                .await
+                .note(format!("the lock's name is {lock_name}{held}")))
         }
+        Err(Err(FileError::LeaseLost { .. })) => Err(Failure::new(
+            Exit::Lost,
+            "the lock of the enclosing redfence run is lost or cannot be checked, so nothing was written",
+        )),
         Err(Err(error @ FileError::Conflicts { .. })) => {
             Err(Failure::new(Exit::NotAcquired, error.to_string())
                 .next("make sure that the command does not change the file itself, and try again"))
@@ -68,6 +90,20 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
         }
         Err(Err(error)) => Err(Failure::new(Exit::Output, error.to_string())),
     }
+}
+
+/// Also without a terminal, since the caller may be an agent that holds the lock itself.
+async fn explain_wait(locks: &DistributedLock, lock_name: &str, is_waiting: &Cell<bool>) -> Infallible {
+    while is_waiting.get() {
+        tokio::time::sleep(NOTICE_DELAY).await;
+        if is_waiting.get()
+            && let Some(holder) = holder::describe_holder(locks, lock_name).await
+            && is_waiting.replace(false)
+        {
+            note!("waiting for the lock of {lock_name}, which is held by {holder}");
+        }
+    }
+    std::future::pending().await
 }
 
 fn is_variable(name: &str, value: &str) -> bool {

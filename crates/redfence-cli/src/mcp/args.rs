@@ -25,8 +25,11 @@ pub(crate) struct McpArgs {
     /// are one lock.
     #[arg(long, value_parser = directory, value_name = "DIR")]
     pub(super) project: Option<PathBuf>,
-    /// Let the model read and change every text file in the --project directory, without losing the
-    /// changes of other writers.
+    /// Let the model read and change this text file of the --project, or those in this directory except
+    /// for .git, without losing the changes of other writers. Repeat it for more paths.
+    #[arg(long, requires = "project", conflicts_with = "files", value_name = "PATH")]
+    pub(super) allow_path: Vec<String>,
+    /// Like --allow-path, for every file of the --project, including .git and its hooks.
     #[arg(long, requires = "project")]
     pub(super) files: bool,
     /// How long a lock or a renewed claim is held unless the model extends it.

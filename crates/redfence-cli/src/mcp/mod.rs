@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::ConfigError;
 use redfence::memory::StoreUrl;
-use redfence_server::mcp::{Terms, serve_stdio_in};
+use redfence_server::mcp::{Project, Terms, serve_stdio_for};
 
 pub(crate) use args::McpArgs;
 #[cfg(feature = "serve")]
@@ -22,9 +22,17 @@ use crate::telemetry::probes::{self, State};
 use crate::{nodes, signals, telemetry};
 
 pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Failure> {
-    if args.files && cfg!(not(unix)) {
-        return Err(Failure::needs_unix("--files"));
+    let has_file_tools = args.files || !args.allow_path.is_empty();
+    if has_file_tools && cfg!(not(unix)) {
+        return Err(Failure::needs_unix(if args.files { "--files" } else { "--allow-path" }));
     }
+    if args.files {
+        note!(
+            "warning: with --files the model can change Git's hooks and read secrets such as .env; name what it \
+             needs instead, as in --allow-path MEMORY.md"
+        );
+    }
+    let project = project(&args)?;
     probes::set(State::NotReady);
     telemetry::serve_metrics(global)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
@@ -60,23 +68,22 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
     probes::start(health, State::Running);
     let terms = Terms { ttl: args.ttl, max_hold: args.max_hold };
     let mut tools: Vec<_> = args.tools.into_iter().map(Into::into).collect();
-    tools.extend(args.files.then_some(redfence_server::mcp::Tools::Files));
+    tools.extend(has_file_tools.then_some(redfence_server::mcp::Tools::Files));
     let embedder = args.embeddings.shared_embedder(global, &*store).await?;
-    match serve_stdio_in(
-        args.project.as_deref(),
-        locks,
-        store,
-        terms,
-        &tools,
-        embedder,
-        signals::stop().map(drop),
-    )
-    .await
-    {
+    match serve_stdio_for(project, locks, store, terms, &tools, embedder, signals::stop().map(drop)).await {
         Ok(()) => Ok(Exit::Ok),
         Err(error) => {
             let next = "start it from a client of the Model Context Protocol: see redfence mcp --help";
             Err(Failure::new(Exit::Usage, error as Box<dyn std::error::Error>).next(next))
         }
     }
+}
+
+fn project(args: &McpArgs) -> Result<Option<Project>, Failure> {
+    let Some(directory) = &args.project else { return Ok(None) };
+    let project =
+        args.allow_path.iter().try_fold(Project::new(directory), |project, path| project.allow_path(path));
+    project.map(Some).map_err(|error| {
+        Failure::new(Exit::Usage, error).next("give --allow-path a file or directory inside --project")
+    })
 }

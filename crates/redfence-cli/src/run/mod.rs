@@ -41,7 +41,8 @@ use rustix::process::Signal;
 
 use args::OnLost;
 pub(crate) use args::RunArgs;
-pub(crate) use waiting::{is_held_by_enclosing_run, is_in_run};
+pub(crate) use state::enclosing_owners;
+pub(crate) use waiting::is_held_by_enclosing_run;
 
 use crate::commands::acquire::outage::OutageWait;
 use crate::exit::Exit;

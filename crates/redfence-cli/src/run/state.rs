@@ -173,7 +173,7 @@ impl LeaseState {
 
 /// The owner values of the runs that wait for this process. A daemon has left their session, and can wait
 /// for their locks like any other client.
-pub(super) fn enclosing_owners() -> Vec<String> {
+pub(crate) fn enclosing_owners() -> Vec<String> {
     let (runs, session) =
         (std::env::var(ENCLOSING_RUNS_VARIABLE).unwrap_or_default(), format!("{}:", own_session()));
     runs.split(' ').filter_map(|run| run.strip_prefix(&session)).map(str::to_owned).collect()

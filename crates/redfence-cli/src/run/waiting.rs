@@ -14,6 +14,7 @@ use super::args::RunArgs;
 use super::state;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::holder::describe_holder;
 use crate::output::{NOTICE_DELAY, note};
 
 /// How often a waiter checks that the nodes are reachable.
@@ -25,7 +26,12 @@ pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallib
     tokio::time::sleep(NOTICE_DELAY).await;
     if std::io::stderr().is_terminal() {
         let permits = args.permits.map(|permits| format!(" --permits {permits}")).unwrap_or_default();
-        note!("waiting for the lock; to see who holds it, run redfence status {lock_name:?}{permits}");
+        match describe_holder(locks, lock_name).await {
+            Some(holder) => note!("waiting for the lock, which is held by {holder}"),
+            None => {
+                note!("waiting for the lock; to see who holds it, run redfence status {lock_name:?}{permits}")
+            }
+        }
     }
     let quorum = locks.quorum();
     // A single slow round trip is not an outage.
@@ -82,11 +88,6 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
     let exit = args.conflict_exit_code.filter(|code| *code != 0).map_or(Exit::NotAcquired, Exit::Command);
     let what = format!("{lock_name:?} is held by an enclosing redfence run, and {why}");
     Err(Failure::new(exit, what).next("run the inner command directly, or give its lock another name"))
-}
-
-/// Whether any `redfence run` waits for this process.
-pub(crate) fn is_in_run() -> bool {
-    !state::enclosing_owners().is_empty()
 }
 
 /// Whether a `redfence run` that waits for this process holds the lock.

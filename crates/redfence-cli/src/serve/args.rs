@@ -7,7 +7,7 @@ use clap::Args;
 use redfence::memory::StoreUrl;
 use redfence_server::serve::{Address, Options};
 
-use crate::parse::{duration, duration_text, store};
+use crate::parse::{bytes, duration, duration_text, store};
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -106,18 +106,6 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 fn mode(text: &str) -> Result<u32, String> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| (0o600..=0o777).contains(mode));
     mode.ok_or_else(|| "use an octal mode from 600 to 777, such as 660".to_owned())
-}
-
-fn bytes(text: &str) -> Result<usize, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let units = [("kib", 1 << 10), ("mib", 1 << 20), ("gib", 1 << 30), ("", 1)];
-    let read = |(unit, size): (&str, usize)| {
-        text.strip_suffix(unit)?.trim().parse::<usize>().ok()?.checked_mul(size)
-    };
-    units
-        .into_iter()
-        .find_map(read)
-        .ok_or_else(|| "use a number of bytes, KiB, MiB or GiB, as in 16MiB".to_owned())
 }
 
 const AFTER_HELP: &str = "\

@@ -1,9 +1,7 @@
 //! Where the files of a shared server are.
 
-use std::fs::DirBuilder;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, AtFlags, CWD, OFlags, accessat};
@@ -12,15 +10,10 @@ use rustix::process::geteuid;
 use super::error::Error;
 use super::files;
 use super::settings::{Settings, digest, resolve};
+use crate::private_directory::{FALLBACK_ROOTS, RUNTIME_ROOT, make_directory, private_directory};
 
 /// `sun_path` has 104 bytes on macOS, and 108 on Linux.
 const MAX_SOCKET_PATH: usize = 100;
-
-/// TMPDIR is ignored, because it can differ between processes that must find the same files.
-const RUNTIME_ROOT: &str = "/tmp";
-
-/// Roots for a directory that cannot be created at its usual path. The first usually survives a reboot.
-const FALLBACK_ROOTS: [&str; 2] = ["/var/tmp", RUNTIME_ROOT];
 
 #[derive(Debug)]
 pub(super) struct ServerPaths {
@@ -180,26 +173,6 @@ fn is_writable(directory: &Path) -> bool {
     accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).is_ok()
 }
 
-/// Creates the directory with mode 0700, and its parents with the default mode.
-fn make_directory(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    DirBuilder::new().mode(0o700).recursive(true).create(path)
-}
-
 fn runtime_file(directory: &Path, suffix: &str) -> io::Result<PathBuf> {
     Ok(private_directory(RUNTIME_ROOT, true)?.join(path_digest(directory) + suffix))
-}
-
-/// This user's directory below a root that all users can write.
-fn private_directory(root: &str, create: bool) -> io::Result<PathBuf> {
-    let user = geteuid().as_raw();
-    let path = Path::new(root).join(format!("redfence-{user}"));
-    if create {
-        make_directory(&path)?;
-    }
-    let found = path.symlink_metadata()?;
-    match found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0 {
-        true => Ok(path),
-        false => Err(io::Error::other(format!("{} is not a private directory of this user", path.display()))),
-    }
 }

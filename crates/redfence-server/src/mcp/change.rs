@@ -1,10 +1,40 @@
 //! An append or a replacement, applied to a text, a JSON string or another JSON document. Performs no I/O.
 
+use rmcp::schemars::{self, JsonSchema};
+use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::rejected;
 use super::result::Refusal;
 use super::text::{encode_value, is_json, text_of};
+
+/// The arguments that `memory_edit` and `file_edit` share.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct EditArguments {
+    /// A line to add to a text, or an item to add to a JSON list. What is missing is created.
+    pub(super) append: Option<String>,
+    /// Instead of `append`: a passage that occurs exactly once.
+    pub(super) old: Option<String>,
+    /// The text that replaces `old`.
+    pub(super) new: Option<String>,
+    /// With `append`: the item is JSON, and not a string. A missing value becomes a list.
+    #[serde(default)]
+    pub(super) json: bool,
+}
+
+impl EditArguments {
+    pub(super) fn change(&self) -> Result<Change<'_>, Refusal> {
+        match (self.append.as_deref(), self.old.as_deref(), self.new.as_deref()) {
+            (Some(text), None, None | Some("")) => Ok(Change::Append(text)),
+            (Some(_), ..) => Err(rejected("append", "cannot be combined with old and new")),
+            (None, Some(old), Some(new)) => Ok(Change::Replace { old, new }),
+            (None, Some(_), None) => {
+                Err(rejected("new", "is required with old; an empty one deletes the passage"))
+            }
+            (None, None, _) => Err(rejected("append", "is required, unless you pass old and new")),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change<'a> {
@@ -12,24 +42,7 @@ pub(super) enum Change<'a> {
     Replace { old: &'a str, new: &'a str },
 }
 
-impl<'a> Change<'a> {
-    /// The change that a tool's arguments ask for.
-    pub(super) fn of(
-        append: Option<&'a str>,
-        old: Option<&'a str>,
-        new: Option<&'a str>,
-    ) -> Result<Self, Refusal> {
-        match (append, old, new) {
-            (Some(text), None, None | Some("")) => Ok(Self::Append(text)),
-            (Some(_), ..) => Err(rejected("append", "cannot be combined with old and new")),
-            (None, Some(old), Some(new)) => Ok(Self::Replace { old, new }),
-            (None, Some(_), None) => {
-                Err(rejected("new", "is required with old; an empty one deletes the passage"))
-            }
-            (None, None, _) => Err(rejected("append", "is required, unless you pass old and new")),
-        }
-    }
-
+impl Change<'_> {
     /// The new value, or why there is none. With `json`, a missing value becomes a list, and an item is parsed.
     pub(super) fn apply(self, value: Option<&[u8]>, json: bool) -> Result<Vec<u8>, String> {
         let value = value.unwrap_or(if json { b"[]" } else { b"" });

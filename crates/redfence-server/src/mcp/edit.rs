@@ -10,7 +10,7 @@ use rmcp::{tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::change::Change;
+use super::change::{Change, EditArguments};
 use super::memory::{refusal_without_effect, write_failed};
 use super::recipes::key_reused;
 use super::result::Refusal;
@@ -32,15 +32,8 @@ const PRIORITY: Duration = Duration::from_secs(6);
 struct Edit {
     /// The name of the value.
     key: String,
-    /// A line to add to a text, or an item to add to a JSON list. A missing value is created.
-    append: Option<String>,
-    /// Instead of `append`: a passage that occurs exactly once in the value.
-    old: Option<String>,
-    /// The text that replaces `old`.
-    new: Option<String>,
-    /// With `append`: the item is JSON, and a missing value becomes a list.
-    #[serde(default)]
-    json: bool,
+    #[serde(flatten)]
+    arguments: EditArguments,
     /// The `lock_id`, if you hold the lock that protects this value.
     lock_id: Option<String>,
     /// The `claim_id`, if you work on a task. Nothing is written once the task is no longer yours.
@@ -72,14 +65,15 @@ impl Session {
 
 impl Session {
     async fn edit(&self, edit: &Edit) -> Result<Value, Refusal> {
-        let change = Change::of(edit.append.as_deref(), edit.old.as_deref(), edit.new.as_deref())?;
+        let change = edit.arguments.change()?;
+        let EditArguments { append, old, new, json } = &edit.arguments;
         // Whether a passage matches tells the caller about the value.
         self.service.reader(&self.client, &edit.key)?;
         let claimed = self.claim_memory(edit.claim_id.as_deref())?;
         let writer = self.service.writer(&self.client, &edit.key)?.under_claim(claimed.as_ref());
         let idempotency_key = edit.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
         let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
-        let request = json!(["edit", edit.append, edit.old, edit.new, edit.json]).to_string();
+        let request = json!(["edit", append, old, new, json]).to_string();
         let idempotency = Idempotency::new(scoped, request);
         let turn = new_operation().0.to_be_bytes();
         let call = Call { edit, change, writer, idempotency_key: &idempotency_key, idempotency, turn };
@@ -88,9 +82,7 @@ impl Session {
             self.service.turns.give_up(&edit.key, &turn).await;
         }
         let mut applied = json!({ "version": edited? });
-        if let Some(hint) =
-            edit.append.as_ref().and_then(|item| malformed_json_hint(&edit.key, item, edit.json))
-        {
+        if let Some(hint) = append.as_ref().and_then(|item| malformed_json_hint(&edit.key, item, *json)) {
             applied["hint"] = hint.into();
         }
         Ok(applied)
@@ -127,7 +119,7 @@ impl Session {
             Read::Missing { version } => (None, version),
             Read::Fenced { .. } => unreachable!("the read has no fence"),
         };
-        let new = call.change.apply(old.as_ref().map(|entry| &entry.value[..]), edit.json);
+        let new = call.change.apply(old.as_ref().map(|entry| &entry.value[..]), edit.arguments.json);
         // The new value contains the old text, which must still not be sent to the embeddings service.
         let source = old.as_ref().and_then(|entry| entry.source.as_ref());
         let opted_out = source.is_some_and(|source| source.state == SourceState::OptedOut);

@@ -1,5 +1,7 @@
 //! What the file tools make of a file's text. Performs no I/O.
 
+use std::path::Path;
+
 use serde::de::IgnoredAny;
 
 use super::change::Change;
@@ -9,7 +11,25 @@ use crate::service::digest::hex_digest;
 
 pub(super) const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// A change of a file. Its name says whether it is JSON, since a text or one line of JSONL can look like it.
+/// What a file's name says about its text. A text or one line of JSON Lines can look like JSON.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum FileFormat {
+    Text,
+    Json,
+    JsonLines,
+}
+
+impl FileFormat {
+    pub(super) fn of(path: &Path) -> Self {
+        match path.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
+            Some("json") => Self::Json,
+            Some("jsonl" | "ndjson") => Self::JsonLines,
+            _ => Self::Text,
+        }
+    }
+}
+
+/// A change of a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FileChange<'a> {
     /// `is_json_item` is as in [`Change::apply`].
@@ -19,7 +39,8 @@ pub(super) enum FileChange<'a> {
 }
 
 impl FileChange<'_> {
-    pub(super) fn apply(self, old: Option<&str>, is_json_file: bool) -> Result<String, Refusal> {
+    pub(super) fn apply(self, old: Option<&str>, format: FileFormat) -> Result<String, Refusal> {
+        let is_json_file = format == FileFormat::Json;
         let text = old.unwrap_or_default();
         let rejected = |problem: String| Refusal::new("rejected", format!("{problem} Nothing was written."));
         let new = match self {
@@ -29,6 +50,11 @@ impl FileChange<'_> {
             Self::Write { content, .. } => content.to_owned(),
             Self::Edit { change: Change::Append(item), is_json_item } if is_json_file => {
                 append_item(text, item, is_json_item).map_err(rejected)?
+            }
+            Self::Edit { change: Change::Append(record), is_json_item: true }
+                if format == FileFormat::JsonLines =>
+            {
+                append_line(text, &as_one_line(record).map_err(rejected)?)
             }
             Self::Edit { change: Change::Append(line), .. } => append_line(text, line),
             Self::Edit { change, .. } => change.apply_to_text(text).map_err(rejected)?,
@@ -49,6 +75,14 @@ fn append_line(text: &str, line: &str) -> String {
     let before = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let after = if line.ends_with('\n') { "" } else { "\n" };
     format!("{text}{before}{line}{after}")
+}
+
+/// Valid JSON has line breaks only between its tokens.
+fn as_one_line(record: &str) -> Result<String, String> {
+    match serde_json::from_str::<IgnoredAny>(record) {
+        Ok(_) => Ok(record.split(['\n', '\r']).map(str::trim_ascii).collect()),
+        Err(error) => Err(format!("`append` is not one valid JSON value ({error}).")),
+    }
 }
 
 fn append_item(text: &str, item: &str, is_json_item: bool) -> Result<String, String> {

@@ -1,6 +1,7 @@
 //! Tools for the text files of the project. Only a session on stdio has a project.
 
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use redfence::files::{self, FileError};
@@ -13,10 +14,10 @@ use rmcp::{tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::change::Change;
+use super::change::EditArguments;
 use super::excerpts::Part;
-use super::file_change::{FileChange, MAX_FILE_BYTES};
-use super::paths;
+use super::file_change::{FileChange, FileFormat, MAX_FILE_BYTES};
+use super::partial_reads::Text;
 use super::result::Refusal;
 use super::session::{Session, not_held};
 use crate::service::digest::hex_digest;
@@ -39,15 +40,8 @@ struct Read {
 struct Edit {
     /// The path, relative to the project.
     path: String,
-    /// A line to add to a text, or an item to add to the list in a .json file. A missing file is created.
-    append: Option<String>,
-    /// Instead of `append`: a passage that occurs exactly once in the file.
-    old: Option<String>,
-    /// The text that replaces `old`.
-    new: Option<String>,
-    /// With `append` to a .json file: the item is JSON, and not a string.
-    #[serde(default)]
-    json: bool,
+    #[serde(flatten)]
+    arguments: EditArguments,
     /// The `lock_id`, if you hold a lock for this work. Nothing is written once it is lost.
     lock_id: Option<String>,
 }
@@ -70,7 +64,6 @@ struct ProjectFile {
     resolved: PathBuf,
     /// The name under which `lock_acquire` locks it.
     relative: String,
-    is_json: bool,
 }
 
 #[tool_router(router = file_tools, vis = "pub(super)")]
@@ -86,8 +79,8 @@ impl Session {
     #[tool(annotations(read_only_hint = false))]
     async fn file_edit(&self, Parameters(edit): Parameters<Edit>) -> CallToolResult {
         let edited = async {
-            let change = Change::of(edit.append.as_deref(), edit.old.as_deref(), edit.new.as_deref())?;
-            let change = FileChange::Edit { change, is_json_item: edit.json };
+            let change =
+                FileChange::Edit { change: edit.arguments.change()?, is_json_item: edit.arguments.json };
             self.change_file(&edit.path, change, edit.lock_id.as_deref()).await?;
             // The caller has not seen the rest of the file, and so gets no digest.
             Ok(json!({ "outcome": "written" }))
@@ -95,7 +88,7 @@ impl Session {
         self.respond(Box::pin(edited).await)
     }
 
-    /// Create a file, or replace the whole of one that you have read. It fails if the file has changed since.
+    /// Create a file, or replace one that you have read to its end. It fails if the file has changed since.
     #[tool(annotations(read_only_hint = false))]
     async fn file_write(&self, Parameters(write): Parameters<Write>) -> CallToolResult {
         let change =
@@ -106,15 +99,33 @@ impl Session {
 }
 
 impl Session {
+    /// Does nothing without a project.
+    pub(super) fn add_file_tools(&mut self) {
+        let Some(project) = &self.project else { return };
+        let mut tools = Self::file_tools();
+        let description = tools.map.get_mut("file_read").and_then(|route| route.attr.description.as_mut());
+        if let Some((description, limits)) = description.zip(project.limits()) {
+            *description = format!("{description} {limits}").into();
+        }
+        self.add_tools(tools);
+    }
+
     fn read_file(&self, Read { path, part }: &Read) -> Result<Value, Refusal> {
         let file = self.project_file(path)?;
-        let text = files::read_file::<String>(&file.resolved).map_err(refusal)?;
-        let mut read = json!({ "exists": text.is_some(), "content": text });
+        let text = match files::read_file::<String>(&file.resolved) {
+            // Its directory is missing.
+            Err(error) if is_not_found(&error) => None,
+            read => read.map_err(refusal)?,
+        };
+        let Some(text) = text else { return Ok(json!({ "exists": false, "content": null })) };
+        let digest = hex_digest(&text);
+        let mut read = part.of(json!({ "exists": true, "content": text }), "content");
+        self.partial_reads().note(Text::File { digest: &digest }, &read, "content");
         // A later part may come from a newer content than the first.
-        if let Some(text) = text.filter(|_| !part.is_continuation()) {
-            read["digest"] = hex_digest(&text).into();
+        if !part.is_continuation() {
+            read["digest"] = digest.into();
         }
-        Ok(part.of(read, "content"))
+        Ok(read)
     }
 
     async fn change_file(
@@ -125,8 +136,8 @@ impl Session {
     ) -> Result<(), Refusal> {
         let file = self.project_file(path)?;
         self.verify(lock_id).await;
-        let given = lock_id.map(|id| self.lease(id)).transpose()?;
-        let own = self.own_lease(&file.relative);
+        let given = lock_id.map(|id| self.leases(id)).transpose()?;
+        let own = self.own_leases(&file.relative);
         let label = match self.caller.agent.as_str() {
             "" => "editing the file".to_owned(),
             agent => Label::of_agent(agent, "editing the file"),
@@ -143,11 +154,21 @@ impl Session {
         }
         // The wait has left time to replace the file with a link.
         let file = self.project_file(path)?;
-        let mut request = locks.file(&file.resolved).ttl(self.terms.ttl).timeout(WAIT).label(&label);
-        if let Some(lease) = given.or(own) {
-            request = request.under(&lease);
-        }
-        let apply = |old: Option<String>| std::future::ready(change.apply(old.as_deref(), file.is_json));
+        let mut leases: Vec<_> = given.into_iter().chain(own).flatten().collect();
+        leases.sort_by(|one, other| one.resource().cmp(other.resource()));
+        leases.dedup_by(|one, other| one.resource() == other.resource());
+        let request =
+            locks.file(&file.resolved).ttl(self.terms.ttl).timeout(WAIT).label(&label).under_all(leases);
+        let format = FileFormat::of(&file.resolved);
+        let apply = |old: Option<String>| {
+            let new = change.apply(old.as_deref(), format).and_then(|new| match change {
+                FileChange::Write { expected_digest: Some(digest), .. } => {
+                    self.partial_reads().check_file(digest).map(|()| new)
+                }
+                _ => Ok(new),
+            });
+            std::future::ready(new)
+        };
         let updated = request.try_update(apply).await;
         if let Some(guard) = guard {
             guard.release().await;
@@ -163,17 +184,22 @@ impl Session {
     }
 
     fn project_file(&self, path: &str) -> Result<ProjectFile, Refusal> {
-        let outside =
-            || Refusal::new("forbidden", "The path leads outside the project. Trying again does not help.");
-        let project = self.project.as_deref().ok_or_else(outside)?;
-        // This comes first, so that no error tells what exists elsewhere.
-        let relative = paths::lock_name(project, path);
-        if Path::new(&relative).is_absolute() || relative.contains("://") {
-            return Err(outside());
-        }
-        let resolved = PathBuf::from(files::lock_name(project.join(&relative)).map_err(refusal)?);
-        if !resolved.starts_with(project) {
-            return Err(outside());
+        let project = self.project.as_deref().expect("the file tools have a project");
+        let forbidden = || {
+            let why = project.limits().unwrap_or_else(|| "The path leads outside the project.".to_owned());
+            Refusal::new("forbidden", format!("{why} Trying again does not help."))
+        };
+        // These come first, so that no error tells what exists elsewhere.
+        let relative = project.relative(path).ok_or_else(forbidden)?;
+        let joined = Some(project.directory.join(&relative))
+            .filter(|path| project.allows(path))
+            .ok_or_else(forbidden)?;
+        let resolved = match files::lock_name(&joined) {
+            Err(error) if is_not_found(&error) => joined,
+            name => PathBuf::from(name.map_err(refusal)?),
+        };
+        if !project.allows(&resolved) {
+            return Err(forbidden());
         }
         // The temporary file of the project itself would be outside it.
         if resolved.is_dir() || path.ends_with('/') {
@@ -185,15 +211,14 @@ impl Session {
                 format!("The file is larger than {} MiB.", MAX_FILE_BYTES >> 20),
             ));
         }
-        let is_json = resolved.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-        Ok(ProjectFile { resolved, relative, is_json })
+        Ok(ProjectFile { resolved, relative })
     }
 
-    /// The caller's lease on this lock, if it has one.
-    fn own_lease(&self, lock_name: &str) -> Option<Lease> {
+    /// The caller's leases on this lock, if it holds it.
+    fn own_leases(&self, lock_name: &str) -> Option<Vec<Lease>> {
         self.held().is_own(&self.caller, lock_name).filter(|is_own| *is_own)?;
         let id = self.held().id_of(lock_name)?;
-        self.lease(&id).ok()
+        self.leases(&id).ok()
     }
 
     async fn file_busy(&self, lock_name: &str, error: AcquireError) -> Refusal {
@@ -205,6 +230,10 @@ impl Session {
     }
 }
 
+fn is_not_found(error: &FileError) -> bool {
+    matches!(error, FileError::Io { source, .. } if source.kind() == ErrorKind::NotFound)
+}
+
 fn refusal(error: FileError) -> Refusal {
     match error {
         FileError::LeaseLost { .. } => not_held(),
@@ -212,6 +241,10 @@ fn refusal(error: FileError) -> Refusal {
             Refusal::new("conflict", format!("{error}. Call again later.")).retry_after(5)
         }
         FileError::NotSynced { .. } => Refusal::new("unknown", format!("{error}. Do not repeat the change.")),
+        _ if is_not_found(&error) => Refusal::new(
+            "rejected",
+            format!("{error}. The file tools create no directory. Nothing was written."),
+        ),
         _ => Refusal::new("rejected", format!("{error}. Nothing was written.")),
     }
 }

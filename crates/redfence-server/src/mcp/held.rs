@@ -1,11 +1,12 @@
 //! The locks of one session, and the agents that they belong to.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use redfence::LostReason;
 use redfence::lock::Label;
+use redfence::{Lease, LostReason};
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,47 +26,92 @@ pub(super) struct AcquireCall {
     contested: AtomicBool,
 }
 
-/// The lease behind a `lock_id`. Dropping it releases the lock, so locks end with their session.
-pub(super) struct LockHandle {
+/// A lease that is released when this is dropped, so that locks end with their session or a cancelled call.
+pub(super) struct SessionLease {
     leases: Arc<LocalLeases>,
-    pub(super) held: Arc<LocalLease>,
+    held: Arc<LocalLease>,
+}
+
+impl SessionLease {
+    pub(super) fn new(leases: &Arc<LocalLeases>, held: Arc<LocalLease>) -> Self {
+        Self { leases: Arc::clone(leases), held }
+    }
+}
+
+impl Deref for SessionLease {
+    type Target = LocalLease;
+
+    fn deref(&self) -> &LocalLease {
+        &self.held
+    }
+}
+
+impl Drop for SessionLease {
+    fn drop(&mut self) {
+        self.leases.abandon(&self.held);
+    }
+}
+
+/// What is behind a `lock_id`.
+pub(super) struct LockHandle {
+    pub(super) held: SessionLease,
+    /// The lock that programs take to update the file of this name.
+    pub(super) file_lock: Option<SessionLease>,
     pub(super) hold: Arc<HoldDeadline>,
     request: Arc<AcquireCall>,
     /// A loss that the nodes have reported before the renewal noticed it.
     lost: Option<LostReason>,
-    _timer: AbortOnDropHandle<()>,
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 impl LockHandle {
     pub(super) fn new(
-        leases: Arc<LocalLeases>,
-        held: Arc<LocalLease>,
+        held: SessionLease,
+        file_lock: Option<SessionLease>,
         hold: Arc<HoldDeadline>,
         request: Arc<AcquireCall>,
     ) -> Self {
-        let (timer_leases, timer_lease) = (Arc::clone(&leases), Arc::clone(&held));
-        let _timer = hold.on_expiry(async move { timer_leases.abandon(&timer_lease) });
-        Self { leases, held, hold, request, lost: None, _timer }
+        let release = |lease: &SessionLease| {
+            let leases = Arc::clone(&lease.leases);
+            let held = Arc::clone(&lease.held);
+            async move { leases.abandon(&held) }
+        };
+        let mut tasks = vec![hold.on_expiry(release(&held))];
+        // The two locks end together, even while the model makes no call.
+        for (first, second) in file_lock.iter().flat_map(|file_lock| [(&held, file_lock), (file_lock, &held)])
+        {
+            let first = first.lease.clone();
+            let release_second = release(second);
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
+                first.lost().await;
+                release_second.await;
+            })));
+        }
+        Self { held, file_lock, hold, request, lost: None, _tasks: tasks }
+    }
+
+    pub(super) fn leases(&self) -> Vec<Lease> {
+        self.all().map(|held| held.lease.clone()).collect()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &SessionLease> {
+        std::iter::once(&self.held).chain(&self.file_lock)
     }
 
     fn purpose(&self) -> &str {
         Label::split(&self.held.options.holder).1
     }
 
+    /// Of two reasons, a release is only the consequence of the other.
     fn lost_reason(&self) -> Option<LostReason> {
-        self.hold.lost_reason(&self.held.lease).or(self.lost)
+        let reasons = self.all().filter_map(|held| self.hold.lost_reason(&held.lease));
+        reasons.min_by_key(|reason| *reason == LostReason::Released).or(self.lost)
     }
 
     /// Whether results may list this lock as the caller's own.
     fn belongs_to(&self, id: &str, caller: &Caller) -> bool {
         caller.lock_id.as_deref() == Some(id)
             || (self.request.agent == caller.agent && !self.request.contested.load(Ordering::Relaxed))
-    }
-}
-
-impl Drop for LockHandle {
-    fn drop(&mut self) {
-        self.leases.abandon(&self.held);
     }
 }
 

@@ -1,10 +1,9 @@
 //! Tools for locks.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::error::AcquireError;
-use redfence::lock::{Label, LockState};
+use redfence::lock::{Label, LockState, Overview};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -13,7 +12,7 @@ use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::held::LockHandle;
+use super::held::{LockHandle, SessionLease};
 use super::paths::lock_prefix;
 use super::progress::{MAX_WAIT_S, capped_wait, progress};
 use super::result::Refusal;
@@ -24,6 +23,9 @@ use crate::service::locks::{LockTarget, NotAcquired, agent_and_holder};
 
 /// The maximum number of locks on one page of a listing.
 const PAGE_SIZE: usize = 100;
+
+const BUSY_HINT: &str = "Somebody else works on this. Do something else first and try again, with a longer wait_s. Do \
+                         not change it without the lock.";
 
 /// The lock to acquire.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -129,8 +131,10 @@ impl Session {
             agent => Label::of_agent(agent, purpose),
         };
         let options = LeaseOptions { renewal: Renewal::Automatic, holder, ttl: self.terms.ttl, max_hold };
-        let held = match lock.acquire(options, capped_wait(*wait_s)).await {
-            Ok(held) => held,
+        let wait = capped_wait(*wait_s);
+        let started = self.service.clock.now();
+        let held = match lock.acquire(options.clone(), wait).await {
+            Ok(held) => SessionLease::new(&self.service.leases, held),
             // The holder's repeated call cannot be distinguished from an identical call of another agent.
             Err(_) if earlier.is_some() && earlier == identical() => {
                 let hint = "An earlier call on this connection holds this lock for the same purpose. If that call \
@@ -139,20 +143,18 @@ impl Session {
                 let refusal = Refusal::new("already_held", hint).retry_after(5);
                 return Err(refusal.with(json!({ "holder": purpose })));
             }
-            Err(error) => {
-                let hint = "Somebody else works on this. Do something else first and try again, with a longer wait_s. Do \
-                            not change it without the lock.";
-                return Err(Self::not_acquired(&lock, error, hint).await);
-            }
+            Err(error) => return Err(Self::not_acquired(&lock, error, BUSY_HINT).await),
         };
-        let handle = LockHandle::new(Arc::clone(&self.service.leases), held, self.new_hold(), request);
+        let wait_left = wait.saturating_sub(self.service.clock.now().since(started));
+        let file_lock = self.acquire_file_lock(resource, options, wait_left).await?;
+        let handle = LockHandle::new(held, file_lock, self.new_hold(), request);
         let id = self.held().insert(handle);
         let mut granted =
             json!({ "lock_id": id, "released_by_itself_after_s": self.terms.max_hold.as_secs() });
         if self
             .project
             .as_ref()
-            .is_some_and(|project| resource.contains('*') || project.join(resource).is_dir())
+            .is_some_and(|project| resource.contains('*') || project.directory.join(resource).is_dir())
         {
             granted["hint"] =
                 "A lock covers only this exact name. Others can still lock the files that a pattern \
@@ -162,10 +164,35 @@ impl Session {
         Ok(granted)
     }
 
+    /// Every agent takes it after the relative name, as the file tools do, so no two wait for each other.
+    async fn acquire_file_lock(
+        &self,
+        resource: &str,
+        options: LeaseOptions,
+        wait: Duration,
+    ) -> Result<Option<SessionLease>, Refusal> {
+        let Some(name) = self.file_lock_name(resource) else { return Ok(None) };
+        let lock = self.service.lock_target(&self.client, &name)?;
+        match lock.acquire(options, wait).await {
+            Ok(held) => Ok(Some(SessionLease::new(&self.service.leases, held))),
+            Err(error) => Err(Self::not_acquired(&lock, error, BUSY_HINT).await),
+        }
+    }
+
+    fn file_lock_name(&self, resource: &str) -> Option<String> {
+        self.project.as_ref()?.file_lock_name(resource)
+    }
+
+    async fn inspect(&self, name: &str) -> Result<Overview, Refusal> {
+        let inspected = self.service.lock_target(&self.client, name)?.inspect().await;
+        inspected.map(|(overview, _)| overview).map_err(|error| Refusal::new("rejected", error.to_string()))
+    }
+
     async fn status(&self, Status { resource, lock_id }: &Status) -> Result<Value, Refusal> {
-        let lock = self.service.lock_target(&self.client, resource)?;
-        let overview = lock.inspect().await;
-        let (overview, _) = overview.map_err(|error| Refusal::new("rejected", error.to_string()))?;
+        let mut overview = self.inspect(resource).await?;
+        if let Some(name) = self.file_lock_name(resource).filter(|_| overview.state == LockState::Free) {
+            overview = self.inspect(&name).await?;
+        }
         self.verify_by_name(resource).await;
         let readers = self.service.readers(resource, &overview).await;
         let holder = self.service.leases.label(resource, &overview);
@@ -195,8 +222,10 @@ impl Session {
     }
 
     async fn list(&self, List { prefix, after }: &List) -> Result<Value, Refusal> {
-        let prefix =
-            &self.project.as_ref().map_or_else(|| prefix.clone(), |project| lock_prefix(project, prefix));
+        let prefix = &self
+            .project
+            .as_ref()
+            .map_or_else(|| prefix.clone(), |project| lock_prefix(&project.directory, prefix));
         self.client.require(Right::Lock, prefix)?;
         let listing = self.service.locks.list().await;
         if listing.failed.len() > self.service.locks.quorum().spare() {

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::claims::{claim_id, parse_claim_id};
 use super::excerpts::{Part, fit_page};
+use super::partial_reads::Text;
 use super::reads::{ClaimReads, Reader};
 use super::result::Refusal;
 use super::session::Session;
@@ -154,6 +155,7 @@ impl Session {
             Read::Missing { version } => (json!({ "value": null, "version": version }), version),
             Read::Fenced { seen } => return Err(self.fenced(arguments.lock_id.as_deref(), seen).await),
         };
+        self.partial_reads().note(Text::Value { key: &arguments.key, version }, &item, "value");
         let replaces = !arguments.part.is_continuation();
         if let Some(claim_reads) = self.claim_reads(arguments.claim_id.as_deref()) {
             claim_reads.note_read(&arguments.key, version, replaces).await.map_err(refusal_without_effect)?;
@@ -199,7 +201,8 @@ impl Session {
                 "Truncated values are excerpts. Never write one back; memory_read returns the whole value.",
             );
         }
-        for entry in &page.entries[..items.len()] {
+        for (entry, item) in page.entries.iter().zip(&items) {
+            self.partial_reads().note(Text::Value { key: &entry.key, version: entry.version }, item, "value");
             self.reads().note_read(self.reader(None), &entry.key, entry.version, false);
         }
         let more = page.more || items.len() < page.entries.len();
@@ -229,6 +232,7 @@ impl Session {
         let writer = self.service.writer(&self.client, &update.key)?.under_claim(claimed.as_ref());
         let idempotency_key = update.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
         let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
+        self.partial_reads().check_value(&update.key, update.expected_version, update.value.as_bytes())?;
         let value = encode_value(&update.value, update.json);
         let content = Content {
             value: Some(&value),
@@ -302,7 +306,9 @@ impl Session {
             "Somebody else has changed this meanwhile, and nothing was written. {next} \
              call memory_update again with expected_version {version}."
         );
-        Err(Refusal::new("conflict", hint).with(json!({ "value": value, "version": version })))
+        let current = json!({ "value": value, "version": version });
+        self.partial_reads().note(Text::Value { key: &update.key, version }, &current, "value");
+        Err(Refusal::new("conflict", hint).with(current))
     }
 
     /// The memory that a claim fences, if the model names one.

@@ -22,8 +22,10 @@ mod hold;
 pub(crate) mod http;
 mod locks;
 mod memory;
+mod partial_reads;
 mod paths;
 mod progress;
+mod project;
 mod queues;
 mod reads;
 mod recipes;
@@ -48,6 +50,7 @@ use rmcp::transport::stdio;
 
 use crate::service::Service;
 use crate::service::client::Client;
+pub use project::Project;
 use session::Session;
 pub use settings::{Terms, Tools};
 
@@ -81,14 +84,30 @@ pub async fn serve_stdio_in(
     embedder: Option<crate::Embedder>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    serve_stdio_for(project.map(Project::new), locks, store, terms, tools, embedder, shutdown).await
+}
+
+/// Like [`serve_stdio_in`], for a project whose files the tools may reach only in part.
+///
+/// # Errors
+/// As [`serve_stdio`].
+pub async fn serve_stdio_for(
+    project: Option<Project>,
+    locks: DistributedLock,
+    store: Arc<dyn Store>,
+    terms: Terms,
+    tools: &[Tools],
+    embedder: Option<crate::Embedder>,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service =
         Service::new(locks, store, Arc::new(SystemClock::default()), usize::MAX).with_embedder(embedder);
     let service = Arc::new(service);
     let mut session = Session::new(Arc::clone(&service), Client::anonymous(), terms, tools);
-    session.project = project.map(Arc::from);
+    session.project = project.map(Arc::new);
     #[cfg(unix)]
-    if project.is_some() && tools.contains(&Tools::Files) {
-        session.add_tools(Session::file_tools());
+    if tools.contains(&Tools::Files) {
+        session.add_file_tools();
     }
     let serving = async {
         let service = session.clone().serve(stdio()).await?;

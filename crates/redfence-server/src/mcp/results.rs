@@ -38,6 +38,13 @@ impl Session {
                     reads.version(writer, &result.key, under_claim.get(&result.key).copied());
             }
         }
+        for TaskResult { key, value, expected, read_version } in &results {
+            if let Some(version) = expected.or(*read_version)
+                && let Err(refusal) = self.partial_reads().check_value(key, version, value)
+            {
+                return Ok(Err(refusal));
+            }
+        }
         // Without results, a lock has nothing to protect.
         let lock_id = lock_id.filter(|_| !results.is_empty());
         let write = self.service.completion(

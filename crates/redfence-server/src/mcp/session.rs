@@ -1,7 +1,6 @@
 //! One MCP session: its locks and claims, and the dispatch of its tool calls.
 
 use std::borrow::Cow;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,8 +21,10 @@ use tokio::task::JoinSet;
 
 use super::caller::{Caller, RecentCalls};
 use super::claims::HeldClaims;
-use super::held::HeldLocks;
+use super::held::{HeldLocks, LockHandle};
 use super::hold::HoldDeadline;
+use super::partial_reads::PartialReads;
+use super::project::Project;
 use super::reads::AgentReads;
 use super::result::{Refusal, tool_result};
 use super::retention::ResultBudget;
@@ -57,10 +58,11 @@ pub(crate) struct Session {
     /// How long extensions can keep a lock or a claim.
     pub(super) total_hold: Duration,
     /// If set, lock names are paths relative to this directory.
-    pub(super) project: Option<Arc<Path>>,
+    pub(super) project: Option<Arc<Project>>,
     held: Arc<Mutex<HeldLocks>>,
     claims: Arc<Mutex<HeldClaims>>,
     reads: Arc<Mutex<AgentReads>>,
+    partial_reads: Arc<Mutex<PartialReads>>,
     recent_calls: Arc<RecentCalls>,
     tools: ToolRouter<Self>,
     max_version: ProtocolVersion,
@@ -82,6 +84,7 @@ impl Session {
             held: Arc::default(),
             claims: Arc::default(),
             reads: Arc::default(),
+            partial_reads: Arc::default(),
             recent_calls: Arc::default(),
             tools: ToolRouter::new(),
             max_version: ProtocolVersion::LATEST,
@@ -135,6 +138,10 @@ impl Session {
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn partial_reads(&self) -> MutexGuard<'_, PartialReads> {
+        self.partial_reads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn new_hold(&self) -> Arc<HoldDeadline> {
         HoldDeadline::begin(Arc::clone(&self.service.clock), self.terms.max_hold, self.total_hold)
     }
@@ -159,11 +166,13 @@ impl Session {
         // Skip the check on ZooKeeper, where a lease cannot be looked up by its owner value. There, only the
         // lease's ZooKeeper session reports a loss.
         let lock_id = lock_id.filter(|_| self.service.locks.capabilities().extend_by_owner);
-        let Some((id, lease)) = lock_id.and_then(|id| Some((id, self.lease(id).ok()?))) else { return };
-        let is_ours = |owner| owner == lease.owner();
-        let found = self.service.locks.resume(lease.resource(), self.terms.ttl, lease.token(), is_ours);
-        if let Err(ExtendError::Lost(reason)) = Box::pin(found).await {
-            self.held().mark_lost(id, reason);
+        let Some(id) = lock_id else { return };
+        for lease in self.leases(id).unwrap_or_default() {
+            let is_ours = |owner| owner == lease.owner();
+            let found = self.service.locks.resume(lease.resource(), self.terms.ttl, lease.token(), is_ours);
+            if let Err(ExtendError::Lost(reason)) = Box::pin(found).await {
+                self.held().mark_lost(id, reason);
+            }
         }
     }
 
@@ -180,8 +189,19 @@ impl Session {
         self.held().get(id).map(|handle| handle.held.lease.clone()).ok_or_else(not_held)
     }
 
+    /// The same, followed by the lease of the file's own lock if the `lock_id` includes that.
+    pub(super) fn leases(&self, id: &str) -> Result<Vec<redfence::Lease>, Refusal> {
+        self.held().get(id).map(LockHandle::leases).ok_or_else(not_held)
+    }
+
     pub(super) async fn release(&self, id: &str) -> Result<&'static str, Refusal> {
         let handle = self.held().remove(id).ok_or_else(not_held)?;
+        // This comes first, so that the next agent does not wait for it.
+        if let Some(file_lock) = &handle.file_lock
+            && self.service.leases.release(file_lock).await == ReleaseOutcome::NotHeld
+        {
+            return Err(not_held());
+        }
         let outcome = self.service.leases.release(&handle.held).await;
         self.service.reservations.release(self.service.fence_of(&handle.held)).await;
         match outcome {
@@ -229,7 +249,7 @@ impl ServerHandler for Session {
         if let (Some(project), Some(given)) = (&self.project, &mut request.arguments)
             && let Some(Value::String(name)) = given.get_mut("resource")
         {
-            *name = paths::lock_name(project, name);
+            *name = paths::lock_name(&project.directory, name);
         }
         let mut mismatch = None;
         if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &mut request.arguments) {

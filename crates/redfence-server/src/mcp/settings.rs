@@ -20,6 +20,6 @@ pub enum Tools {
     Tasks,
     /// Reserve before you spend.
     Budget,
-    /// Read and update the text files of the project. Only [`serve_stdio_in`](super::serve_stdio_in) offers them, on Unix.
+    /// Read and update the text files of the project. They need a session on stdio with a project, on Unix.
     Files,
 }
