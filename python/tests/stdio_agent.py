@@ -22,6 +22,11 @@ class Agent:
     def call(self, tool: str, **arguments: Any) -> Any:
         return self._ask("tools/call", {"name": tool, "arguments": arguments})["structuredContent"]
 
+    def start(self, tool: str, **arguments: Any) -> None:
+        """Does not wait for the result."""
+        self._request = os.urandom(8).hex()
+        self._send({"id": self._request, "method": "tools/call", "params": {"name": tool, "arguments": arguments}})
+
     def cancel_last_call(self) -> None:
         self._send({"method": "notifications/cancelled", "params": {"requestId": self._request}})
 

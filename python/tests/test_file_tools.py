@@ -104,7 +104,7 @@ def test_edit_keeps_a_json_file_valid(command, project):
 
 
 def backups_named_in(stderr):
-    return [Path(path) for path in re.findall(r"content is kept in (.*)", stderr)]
+    return [Path(path) for path in re.findall(r" is kept in (.*)", stderr)]
 
 
 @pytest.mark.parametrize("arguments", [["app.py"], ["--file=./app.py"], ["format app.py;"], ["link"]])
@@ -118,12 +118,14 @@ def test_edit_keeps_the_content_if_an_argument_names_the_file(command, project, 
     assert sorted(os.listdir(project)) == ["app.py", "link"]
 
 
-def test_edit_keeps_the_content_that_a_command_has_changed_in_place(command, project):
-    (project / "app.py").write_text("x=1\n")
+@pytest.mark.parametrize("old", ["x=1\n", "x = 1\n", "x=1\n" * 100_000], ids=["changed", "formatted", "large"])
+def test_edit_keeps_the_content_if_the_command_reads_no_input(command, project, old):
+    (project / "app.py").write_text(old)
     edited = command("edit", "app.py", "--", "sh", "-c", "for f in *.py; do echo 'x = 1' >$f; done; echo formatted")
     assert "redfence run" in edited.stderr
-    assert [backup.read_text() for backup in backups_named_in(edited.stderr)] == ["x = 1\n"]
-    assert command("edit", "app.py", "--", "cat").stderr == ""
+    assert [backup.read_text() for backup in backups_named_in(edited.stderr)] == list(dict.fromkeys([old, "x = 1\n"]))
+    (project / "app.py").write_text(old)
+    assert command("edit", "app.py", "--", "head", "-n", "1").stderr == ""
 
 
 def test_edit_keeps_the_latest_ten_backups(command, project):
@@ -237,6 +239,7 @@ def test_an_agents_lock_of_a_file_excludes_programs(options, command, tmp_path, 
             eventually(lambda: not rf.locked("notes"))
 
         lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite", wait_s=30)["lock_id"]
+        assert [lock["resource"] for lock in one.call("lock_list")["locks"]] == ["notes"]
         with pytest.raises(redfence.Busy):
             rf.update_file(file, lambda _: "program", wait=0)
         edit = [binary(), options[0], "edit", file, "--", "sh", "-c", "cat; echo c"]
@@ -248,6 +251,26 @@ def test_an_agents_lock_of_a_file_excludes_programs(options, command, tmp_path, 
             finally:
                 released = one.call("lock_release", lock_id=lock_id)
         assert (released["outcome"], file.read_text()) == ("released", "a\nb\nc\n")
+
+
+def test_a_cancelled_edit_stops_waiting(options, tmp_path, project):
+    lock_name = str(project / "notes")
+    with agent(*options, "--allow-path=notes") as one, redfence.shared(directory=tmp_path / "shared") as rf:
+        with rf.lock(lock_name, ttl=300):
+            one.start("file_edit", path="notes", append="cancelled")
+            eventually(lambda: waiters(rf, lock_name))
+            one.cancel_last_call()
+            # The answer to a later call shows that the cancellation has been read.
+            one.call("lock_list")
+        one.call("file_edit", path="notes", append="a")
+    assert (project / "notes").read_text() == "a\n"
+
+
+def test_the_release_of_both_locks_reports_no_loss(options):
+    with agent(*options, "--allow-path=notes") as one:
+        for _ in range(30):
+            lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite", wait_s=30)["lock_id"]
+            assert one.call("lock_release", lock_id=lock_id).get("outcome") == "released"
 
 
 @pytest.mark.parametrize("is_absolute", [False, True])

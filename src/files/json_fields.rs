@@ -26,41 +26,40 @@ pub(super) fn dropped_field<T: Serialize + DeserializeOwned>(
         let missing = &fields_of(&stored) - &kept_fields;
         let first = missing.first()?;
         let (name, parent) = first.split_last().expect("a field has a name");
-        // Fields of one name are tried together, since a map can have thousands.
-        let parents: BTreeSet<&[String]> =
-            missing.iter().filter_map(|field| field.strip_suffix(std::slice::from_ref(name))).collect();
-        let altered = |change: &dyn Fn(&[String], &mut Members)| {
+        let siblings = names_below(&kept_fields, parent);
+        // A map can have thousands of objects of one type, which are tried together.
+        let parents: BTreeSet<&[String]> = missing
+            .iter()
+            .filter_map(|field| field.strip_suffix(std::slice::from_ref(name)))
+            .filter(|other| other.len() == parent.len() && names_below(&kept_fields, other) == siblings)
+            .collect();
+        let altered = |change: &dyn Fn(&mut Members)| {
             let mut document = stored.clone();
             visit_objects(&mut document, &mut Field::new(), &mut |path, members| {
                 if parents.contains(path) && members.contains_key(name) {
-                    change(path, members);
+                    change(members);
                 }
             });
             document
         };
 
-        let is_noticed = |probe: &Value| !is_kept_from(&altered(&|_, members| members[name] = probe.clone()));
+        let is_noticed = |probe: &Value| !is_kept_from(&altered(&|members| members[name] = probe.clone()));
         let is_read = is_kept_from(&stored) && [json!("probe"), json!([["probe"]])].iter().any(is_noticed);
-        let without_empty = altered(&|_, members| {
+        let without_empty = altered(&|members| {
             if is_empty(&members[name]) {
                 members.remove(name);
             }
         });
         let renamed_to = |other: &String| {
-            altered(&|path, members| {
-                let is_written = kept_fields.contains(&[path, std::slice::from_ref(other)].concat());
-                if is_written && !members.contains_key(other) {
+            altered(&|members| {
+                if !members.contains_key(other) {
                     let value = members.remove(name).expect("only objects with this member are altered");
                     members.insert(other.clone(), value);
                 }
             })
         };
-        let siblings = kept_fields.iter().filter_map(|field| match field.strip_prefix(parent)? {
-            [sibling] => Some(sibling),
-            _ => None,
-        });
         let equivalent = std::iter::once(without_empty)
-            .chain(siblings.map(renamed_to))
+            .chain(siblings.into_iter().map(renamed_to))
             .take_while(|_| is_read)
             .find(|document| *document != stored && is_kept_from(document));
         match equivalent {
@@ -68,6 +67,11 @@ pub(super) fn dropped_field<T: Serialize + DeserializeOwned>(
             None => return Some(format!(".{}", first.join("."))),
         }
     }
+}
+
+fn names_below<'a>(fields: &'a BTreeSet<Field>, parent: &[String]) -> Vec<&'a String> {
+    let below = fields.range(parent.to_vec()..).take_while(|field| field.starts_with(parent));
+    below.filter(|field| field.len() == parent.len() + 1).filter_map(|field| field.last()).collect()
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(document: &Value) -> Option<Value> {

@@ -69,7 +69,8 @@ pub enum Event {
 pub enum Outcome {
     /// The last result is in the file, and on disk.
     Applied,
-    /// The function left the content as it is. That content is on disk, and no earlier writer can still replace it.
+    /// The function left the content as it is. The directory is synced, and every writer that had already
+    /// checked its leases is fenced.
     Kept,
     /// The last result is in the file, but a power cut may undo it.
     NotSynced,

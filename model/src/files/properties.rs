@@ -34,7 +34,7 @@ impl State {
         })
     }
 
-    /// No earlier holder of the lock replaces a content that an update has read and reported as kept.
+    /// No writer that had checked its leases when an update began replaces the content that this one reports as kept.
     pub(super) fn has_true_kept_contents(&self) -> bool {
         self.outcomes().all(|(writer, outcome)| outcome != Outcome::Kept || !writer.has_missed_write)
     }

@@ -28,7 +28,7 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "no-lost-line" => "the file has every line that was acknowledged or that an editor has saved",
         "durable-lines" => "after a power cut, the file is whole and has every acknowledged line",
         "whole-file" => "a reader never sees a partly written file",
-        "no-late-write" => "no earlier holder replaces a content that an update has reported as unchanged",
+        "no-late-write" => "an update that changes nothing fences the writers that have checked their leases",
         "no-temporary-left" => {
             "an update leaves no temporary file or lock, and removes the files of killed writers"
         }

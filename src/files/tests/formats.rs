@@ -104,6 +104,12 @@ fn a_type_may_omit_an_empty_field_and_read_an_alias() {
         secret: String,
         #[serde(default)]
         text: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<User>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct User {
+        id: u8,
     }
     let unchanged = |old| changed::<Json<Vec<Note>>>(old, Option::unwrap);
     let new = unchanged(r#"[{"name": "a", "tags": [], "text": ""}, {"title": "b", "text": ""}]"#);
@@ -112,6 +118,7 @@ fn a_type_may_omit_an_empty_field_and_read_an_alias() {
         (r#"[{"name": "a", "labels": []}]"#, ".labels"),
         (r#"[{"name": "a", "secret": "s"}]"#, ".secret"),
         (r#"[{"title": "a", "body": ""}]"#, ".body"),
+        (r#"[{"title": "a", "tags": [], "user": {"id": 1, "tags": []}}]"#, ".user.tags"),
     ] {
         assert!(unchanged(old).unwrap_err().ends_with(field), "{old}");
     }

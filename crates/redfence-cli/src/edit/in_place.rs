@@ -1,5 +1,6 @@
 //! Warns of a command that may change the file in place, so that its messages would replace the content.
 
+use std::cell::Cell;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -13,53 +14,53 @@ use crate::output::note;
 /// What separates a path from the other words of a script or an option.
 const SEPARATORS: &[u8] = b" \t\n;&|<>()'\"`=,";
 
-/// Sees the content before each run of the command.
+/// Keeps the content that each suspect run of the command has received.
 pub(super) struct InPlaceCheck<'a> {
     /// The file's resolved path.
     path: &'a str,
     is_named: bool,
-    previous: Option<Vec<u8>>,
-    has_warned: bool,
+    has_warned: Cell<bool>,
 }
 
 impl<'a> InPlaceCheck<'a> {
     pub(super) fn new(args: &EditArgs, path: &'a str) -> Self {
         let is_named = args.command[1..].iter().any(|argument| names_file(argument, path));
-        Self { path, is_named, previous: None, has_warned: false }
+        Self { path, is_named, has_warned: Cell::new(false) }
     }
 
-    pub(super) fn before_run(&mut self, content: &[u8]) {
-        let previous = self.previous.replace(content.to_vec());
-        if previous.as_deref() == Some(content) {
-            return;
-        }
+    pub(super) fn before_run(&self, content: &[u8]) {
         if self.is_named {
-            self.warn("an argument of the command names the file");
-            self.keep(if previous.is_some() { "changed" } else { "previous" }, content);
-        } else if previous.is_some() {
-            // A formatter can also be given a directory, or find its files itself.
-            self.warn("the file has changed while the command ran");
-            self.keep("changed", content);
+            self.warn_and_keep("an argument of the command names the file", content);
         }
     }
 
-    fn warn(&mut self, reason: &str) {
-        if !std::mem::replace(&mut self.has_warned, true) {
+    /// A formatter can also be given a directory, or run in a script.
+    pub(super) fn after_ignored_input(&self, content: &[u8]) {
+        if !self.is_named {
+            self.warn_and_keep("the command has not read its input", content);
+        }
+    }
+
+    fn warn_and_keep(&self, reason: &str, content: &[u8]) {
+        let is_repetition = self.has_warned.replace(true);
+        if !is_repetition {
             note!(
                 "warning: {reason}, and edit replaces the file with what the command prints; for a command that \
                  changes it in place, use redfence run {:?} -- COMMAND",
                 self.path
             );
         }
-    }
-
-    fn keep(&self, adjective: &str, content: &[u8]) {
         if content.is_empty() {
             return;
         }
+        let what = if is_repetition {
+            "the command runs again on a newer content, which"
+        } else {
+            "the previous content"
+        };
         match backup::save(Path::new(self.path), content) {
-            Ok(backup) => note!("the {adjective} content is kept in {}", backup.display()),
-            Err(error) => note!("warning: no backup of the {adjective} content can be kept: {error}"),
+            Ok(backup) => note!("{what} is kept in {}", backup.display()),
+            Err(error) => note!("warning: {what} cannot be kept in a backup: {error}"),
         }
     }
 }

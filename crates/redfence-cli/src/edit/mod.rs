@@ -2,10 +2,11 @@
 
 mod args;
 mod backup;
+mod command;
 mod filter;
 mod in_place;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::convert::Infallible;
 
 use redfence::files::{self, FileError};
@@ -34,7 +35,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: EditArgs) -> Result<Exit, Fai
 async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
     let lock_name =
         files::lock_name(&args.file).map_err(|error| Failure::new(Exit::Output, error.to_string()))?;
-    if is_variable(filter::ENCLOSING_EDIT_VARIABLE, &lock_name) {
+    if is_variable(command::ENCLOSING_EDIT_VARIABLE, &lock_name) {
         return Err(Failure::new(
             Exit::NotAcquired,
             format!("the filter of {lock_name} cannot edit that file itself"),
@@ -52,12 +53,10 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
         request = request.already_locked().while_held_by(enclosing);
     }
     let is_waiting = Cell::new(true);
-    let in_place = RefCell::new(InPlaceCheck::new(args, &lock_name));
+    let in_place = InPlaceCheck::new(args, &lock_name);
     let apply = async |old: Option<Vec<u8>>| {
         is_waiting.set(false);
-        let old = old.unwrap_or_default();
-        in_place.borrow_mut().before_run(&old);
-        filter::apply(args, &lock_name, old).await
+        filter::apply(args, &lock_name, &in_place, old.unwrap_or_default()).await
     };
     let updated = tokio::select! {
         biased;

@@ -10,7 +10,8 @@ use redfence::{AcquireError, Lease};
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
-use rmcp::{tool, tool_router};
+use rmcp::service::RequestContext;
+use rmcp::{RoleServer, tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -18,6 +19,7 @@ use super::change::EditArguments;
 use super::excerpts::Part;
 use super::file_change::{FileChange, FileFormat, MAX_FILE_BYTES};
 use super::partial_reads::Text;
+use super::progress::progress;
 use super::result::Refusal;
 use super::session::{Session, not_held};
 use crate::service::digest::hex_digest;
@@ -77,24 +79,43 @@ impl Session {
     /// Append to a file that other agents also change, or replace one passage. It needs no read or lock, and keeps
     /// their changes.
     #[tool(annotations(read_only_hint = false))]
-    async fn file_edit(&self, Parameters(edit): Parameters<Edit>) -> CallToolResult {
+    async fn file_edit(
+        &self,
+        Parameters(edit): Parameters<Edit>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
         let edited = async {
             let change =
                 FileChange::Edit { change: edit.arguments.change()?, is_json_item: edit.arguments.json };
-            self.change_file(&edit.path, change, edit.lock_id.as_deref()).await?;
-            // The caller has not seen the rest of the file, and so gets no digest.
-            Ok(json!({ "outcome": "written" }))
+            self.change_file(&edit.path, change, edit.lock_id.as_deref()).await
         };
-        self.respond(Box::pin(edited).await)
+        self.respond(unless_cancelled(&context, &edit.path, edited).await)
     }
 
     /// Create a file, or replace one that you have read to its end. It fails if the file has changed since.
     #[tool(annotations(read_only_hint = false))]
-    async fn file_write(&self, Parameters(write): Parameters<Write>) -> CallToolResult {
+    async fn file_write(
+        &self,
+        Parameters(write): Parameters<Write>,
+        context: RequestContext<RoleServer>,
+    ) -> CallToolResult {
         let change =
             FileChange::Write { content: &write.content, expected_digest: write.expected_digest.as_deref() };
-        let written = Box::pin(self.change_file(&write.path, change, write.lock_id.as_deref())).await;
-        self.respond(written.map(|()| json!({ "outcome": "written" })))
+        let written = self.change_file(&write.path, change, write.lock_id.as_deref());
+        self.respond(unless_cancelled(&context, &write.path, written).await)
+    }
+}
+
+/// The result has no digest, since the caller of an edit has not seen the rest of the file.
+async fn unless_cancelled(
+    context: &RequestContext<RoleServer>,
+    path: &str,
+    change: impl Future<Output = Result<(), Refusal>>,
+) -> Result<Value, Refusal> {
+    tokio::select! {
+        biased;
+        () = progress(context, path) => Err(Refusal::cancelled()),
+        changed = Box::pin(change) => changed.map(|()| json!({ "outcome": "written" })),
     }
 }
 

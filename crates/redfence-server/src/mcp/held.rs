@@ -61,7 +61,7 @@ pub(super) struct LockHandle {
     request: Arc<AcquireCall>,
     /// A loss that the nodes have reported before the renewal noticed it.
     lost: Option<LostReason>,
-    _tasks: Vec<AbortOnDropHandle<()>>,
+    tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 impl LockHandle {
@@ -87,7 +87,7 @@ impl LockHandle {
                 release_second.await;
             })));
         }
-        Self { held, file_lock, hold, request, lost: None, _tasks: tasks }
+        Self { held, file_lock, hold, request, lost: None, tasks }
     }
 
     pub(super) fn leases(&self) -> Vec<Lease> {
@@ -174,8 +174,12 @@ impl HeldLocks {
         self.handles.get(id).filter(|handle| handle.lost_reason().is_none())
     }
 
+    /// Takes out a lock that the caller will release.
     pub(super) fn remove(&mut self, id: &str) -> Option<LockHandle> {
-        self.handles.remove(id).filter(|handle| handle.lost_reason().is_none())
+        let mut handle = self.handles.remove(id).filter(|handle| handle.lost_reason().is_none())?;
+        // Otherwise the release of one lock would abandon the other.
+        handle.tasks.clear();
+        Some(handle)
     }
 
     pub(super) fn mark_lost(&mut self, id: &str, reason: LostReason) {

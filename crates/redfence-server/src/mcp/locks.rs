@@ -1,5 +1,6 @@
 //! Tools for locks.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use redfence::lock::error::AcquireError;
@@ -232,8 +233,11 @@ impl Session {
             let hint = "The lock service does not answer. Try again later.";
             return Err(Refusal::new("unavailable", hint).retry_after(5));
         }
-        let mut matching = listing.locks.iter().filter(|&(name, lock)| {
-            name.starts_with(prefix) && Some(name) > after.as_ref() && lock.state != LockState::Free
+        let held = || listing.locks.iter().filter(|(_, lock)| lock.state != LockState::Free);
+        // A file that is locked under both of its names is listed once.
+        let file_locks: HashSet<_> = held().filter_map(|(name, _)| self.file_lock_name(name)).collect();
+        let mut matching = held().filter(|&(name, _)| {
+            name.starts_with(prefix) && Some(name) > after.as_ref() && !file_locks.contains(name)
         });
         let page = matching.by_ref().take(PAGE_SIZE).map(|(name, lock)| {
             let (state, holder) = (lock.state.to_string(), self.service.leases.label(name, lock));

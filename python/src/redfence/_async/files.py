@@ -54,8 +54,7 @@ class AsyncFileUpdate:
         is_locked = any(grant.resource == lock_name for grant in callers)
         lock = AsyncLock(client, lock_name, wait=wait, ttl=ttl, note=None, max_hold=None)
         for attempts in range(MAX_ATTEMPTS):
-            for grant in callers:
-                grant.check()
+            _check(callers)
             if attempts:
                 log.info("repeating the update of %s", self._path)
                 await sleep(random.uniform(0, BASE_PAUSE * 2**attempts))
@@ -67,6 +66,7 @@ class AsyncFileUpdate:
                     await own.release()
             if new is not None:
                 return new
+        _check(callers)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
         raise Conflict(f"no result was written to {self._path}: {why}")
 
@@ -97,6 +97,11 @@ class AsyncFileUpdate:
         finally:
             _computing.set(enclosing)
             attempt.discard()
+
+
+def _check(leases: list[Grant | EnclosingRun]) -> None:
+    for lease in leases:
+        lease.check()
 
 
 async def _confirm(client: AsyncClientLike, lease: Grant | EnclosingRun) -> None:

@@ -55,8 +55,7 @@ class FileUpdate:
         is_locked = any(grant.resource == lock_name for grant in callers)
         lock = Lock(client, lock_name, wait=wait, ttl=ttl, note=None, max_hold=None)
         for attempts in range(MAX_ATTEMPTS):
-            for grant in callers:
-                grant.check()
+            _check(callers)
             if attempts:
                 log.info("repeating the update of %s", self._path)
                 sleep(random.uniform(0, BASE_PAUSE * 2**attempts))
@@ -68,6 +67,7 @@ class FileUpdate:
                     own.release()
             if new is not None:
                 return new
+        _check(callers)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
         raise Conflict(f"no result was written to {self._path}: {why}")
 
@@ -98,6 +98,11 @@ class FileUpdate:
         finally:
             _computing.set(enclosing)
             attempt.discard()
+
+
+def _check(leases: list[Grant | EnclosingRun]) -> None:
+    for lease in leases:
+        lease.check()
 
 
 def _confirm(client: ClientLike, lease: Grant | EnclosingRun) -> None:
