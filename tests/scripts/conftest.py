@@ -31,7 +31,8 @@ class Machine:
     def test(self, *arguments, **variables):
         command = [self.root / "scripts/test", *arguments]
         environment = {"PATH": self.root / "bin", **variables}
-        return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
+        return subprocess.run(command, env=environment, start_new_session=True, **streams)
 
     def called(self, name):
         return [line for line in self.calls.read_text().splitlines() if line.startswith(f"{name} ")]

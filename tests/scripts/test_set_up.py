@@ -111,6 +111,13 @@ def test_after_a_failed_download_the_other_steps_and_tests_run(machine):
         assert f"== {part}: ok" in done.stdout
 
 
+def test_an_interrupt_that_an_installer_handles_ends_the_run(machine):
+    machine.add("apt-get", "trap '' INT; kill -INT 0; exit 1")
+    machine.add("dpkg-deb")
+    assert machine.test().returncode != 0
+    assert machine.called("cargo test") == []
+
+
 def test_the_rust_tests_run_even_if_nextest_cannot_be_installed(machine):
     machine.add("cargo", '[ "$1" = test ]')
     done = machine.test("all")
