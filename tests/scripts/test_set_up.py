@@ -112,9 +112,8 @@ def test_after_a_failed_download_the_other_steps_and_tests_run(machine):
 
 
 def test_an_interrupt_that_an_installer_handles_ends_the_run(machine):
-    machine.add("apt-get", "trap '' INT; kill -INT 0; exit 1")
-    machine.add("dpkg-deb")
-    assert machine.test().returncode != 0
+    machine.add("cargo", """case $1 in install) trap '' INT; kill -INT 0; exit 1 ;; nextest) exit 1 ;; esac""")
+    assert machine.test("all").returncode != 0
     assert machine.called("cargo test") == []
 
 

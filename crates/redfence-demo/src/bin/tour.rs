@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 const NODES: usize = 5;
 const USAGE: u8 = 64;
 
-const NOTE_ON_TIMES: &str = "These are the times of `cargo demo`, an unoptimized build. It is about seven times slower than a release build.\n\
+const NOTE_ON_TIMES: &str = "These are the times of an unoptimized build, about seven times slower than a release build.\n\
     Each core runs one stop at a time, so they overlap.";
 
 type AnyError = Box<dyn Error + Send + Sync>;
