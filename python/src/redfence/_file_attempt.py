@@ -38,7 +38,6 @@ class FileAttempt:
     def read(self) -> bytes | None:
         """Returns the file's content."""
         with self._step("read"):
-            self._check_resolved()
             self._old = _file_snapshot.read(self.path)
         return self._old.content if self._old else None
 
@@ -93,12 +92,9 @@ class FileAttempt:
             except OSError as error:
                 raise OSError(error.errno, f"cannot {action} {self.path}: {error.strerror}") from None
 
-    def _check_resolved(self) -> None:
+    def _create(self) -> None:
         if os.path.realpath(self._directory) != self._directory:
             raise OSError(errno.ELOOP, "its directory was replaced by a symbolic link")
-
-    def _create(self) -> None:
-        self._check_resolved()
         # It gets the mode of an existing file later. The umask decides that of a new one.
         mode = 0o600 if self._old else 0o666
         self._descriptor = os.open(self._temporary(self._id), os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
