@@ -45,7 +45,7 @@ impl Holder {
 pub(crate) async fn describe_holder(locks: &DistributedLock, lock_name: &str) -> Option<String> {
     let lock = Overview::of(&locks.inspect(lock_name).await.ok()?, locks.quorum());
     let label = lock.label.filter(|_| lock.state == redfence::lock::LockState::Held)?;
-    let (holder, since) = Holder::of(Some(&label)).display_parts(SystemTime::now());
+    let (holder, since) = Holder::of(Some(&label)).display_parts(crate::clock::wall());
     Some(format!("{holder}, since {since}"))
 }
 
