@@ -25,6 +25,7 @@ from redfence.server import binary
 pytestmark = pytest.mark.filterwarnings("error::redfence.SharingWarning")
 
 as_root = pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="changes its user")
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
 NOBODY = 65534
 
@@ -149,6 +150,58 @@ def test_an_older_server_is_replaced_and_its_leases_continue(tmp_path: Path) -> 
                 assert other.try_acquire("a") is None
                 assert (pid(tmp_path) != server) == is_replaced
         renewed(lease)
+
+
+def test_a_running_client_replaces_an_older_server_that_another_has_started(tmp_path: Path) -> None:
+    with redfence.shared(directory=tmp_path) as rf:
+        os.kill(pid(tmp_path), signal.SIGKILL)
+        eventually(lambda: subprocess.run([binary(), "list", "--shared", tmp_path], check=False).returncode == 0)
+        older = pid(tmp_path)
+        pretend_version(tmp_path, "0.5.0")
+        assert not rf.locked("a")
+        assert pid(tmp_path) != older
+
+
+def servers_of(directory: Path) -> Iterator[str]:
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"--shared-server\0{directory}" in (process / "cmdline").read_text(errors="replace"):
+                yield process.name
+
+
+def start_killed_servers(directory: Path, kills: int) -> tuple[int, str]:
+    """Runs a command, and kills its first servers while they wait to read their log."""
+    directory.chmod(0o700)
+    os.mkfifo(directory / "node.aof")
+    arguments = [binary(), "list", "--shared", str(directory)]
+    with subprocess.Popen(arguments, stderr=subprocess.PIPE, text=True) as client:
+        killed: set[str] = set()
+
+        def new_servers() -> set[str]:
+            return set(servers_of(directory)) - killed
+
+        for kill in range(1, kills + 1):
+            eventually(new_servers)
+            server = new_servers().pop()
+            os.kill(int(server), signal.SIGSTOP)
+            if kill == kills:
+                (directory / "node.aof").unlink()
+            os.kill(int(server), signal.SIGKILL)
+            killed.add(server)
+        _, errors = client.communicate(timeout=LIMIT)
+    return client.returncode, errors
+
+
+@on_linux
+def test_a_server_that_is_killed_while_it_starts_is_started_again(tmp_path: Path) -> None:
+    status, errors = start_killed_servers(tmp_path, 2)
+    assert status == 0, errors
+
+
+@on_linux
+def test_the_third_kill_of_a_starting_server_is_named(tmp_path: Path) -> None:
+    status, errors = start_killed_servers(tmp_path, 3)
+    assert status == 69 and "SIGKILL" in errors and "space" not in errors
 
 
 @pytest.mark.parametrize("kind", ["read_lock", "write_lock"])

@@ -36,7 +36,8 @@ class Endpoint:
         self.url = (url or os.environ.get("REDFENCE_URL") or DEFAULT_URL).strip()
         self.token = token or _token_from_environment()
         self.start_server: Callable[[], None] | None = None
-        """Called before each address lookup, which follows every failure to connect."""
+        """Called before each address lookup, which follows every failure to connect and every change of that server."""
+        self._known_server: tuple[int, int] | None = None
         self.upgrade_advice: str | None = None
         """How a shared server of an older release is replaced."""
         self.last_answer: float | None = None
@@ -88,17 +89,33 @@ class Endpoint:
     def cached_addresses(self) -> list[Address]:
         """The addresses that are known without blocking."""
         if self._path:
-            return [(socket.AF_UNIX, self._path)]
+            # Another client may have started it, with an older release.
+            has_changed = self.start_server is not None and self._present_server() != self._known_server
+            return [] if has_changed else [(socket.AF_UNIX, self._path)]
         addresses, expiry = self._addresses
         return addresses if now() < expiry else []
 
     def look_up(self) -> None:
         """Refreshes the addresses. This can block."""
-        if self.start_server is not None and not self.closed:
-            self.start_server()
+        try:
+            if self.start_server is not None and not self.closed:
+                self.start_server()
+        finally:
+            self.note_server()
         if not self._path:
             found = socket.getaddrinfo(self.host, self._port, type=socket.SOCK_STREAM)
             self._addresses = [(each[0], each[4]) for each in found], now() + DNS_CACHE_SECONDS
+
+    def note_server(self) -> None:
+        """Records that the version of the present server has been checked."""
+        self._known_server = self._present_server()
+
+    def _present_server(self) -> tuple[int, int] | None:
+        """Each server creates its socket anew."""
+        with suppress(OSError):
+            status = os.stat(self._path or "")
+            return status.st_ino, status.st_mtime_ns
+        return None
 
     def reserve(self) -> None:
         """Keeps a descriptor for heartbeats. `take` closes this placeholder just before a connection is opened."""

@@ -167,9 +167,14 @@ class Exchange:
             except OSError:
                 pass
             yield "lookup"
-            if self._error is not None:
-                raise OSError(str(self._error)) from self._error
-            return (yield from self._connect_to_any())
+            lookup_error, self._error = self._error, None
+            try:
+                # A shared server can be running although the check of its version has failed.
+                return (yield from self._connect_to_any())
+            except OSError:
+                if lookup_error is None:
+                    raise
+            raise OSError(str(lookup_error)) from lookup_error
         finally:
             self.timeout = timeout
 

@@ -127,6 +127,7 @@ def _shared(
         endpoint.upgrade_advice = server.outdated
 
     endpoint.start_server = start_server
+    endpoint.note_server()
     endpoint.upgrade_advice = server.outdated
     endpoint.last_answer = now()
     return client

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use clap::Args;
+use rustix::io::Errno;
 use serde::Serialize;
 use tokio::process::Command;
 
@@ -109,7 +110,11 @@ async fn run_in_child(handle: &ServerHandle) -> Result<(), Error> {
     let mut command = Command::new(&handle.program);
     configure(&mut command, handle).env_remove(METRICS_VARIABLE).stderr(Stdio::piped());
     let failed = |error| handle.paths.file_error(error);
-    let output = command.spawn().map_err(failed)?.wait_with_output().await.map_err(failed)?;
+    let output = match command.spawn().map_err(failed)?.wait_with_output().await {
+        // `run` reaps every child. The caller finds out whether there is a server now.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::CHILD) => return Ok(()),
+        output => output.map_err(failed)?,
+    };
     output.status.success().then_some(()).ok_or_else(|| Error::of_attach(&output))
 }
 

@@ -1,7 +1,7 @@
 //! Why a shared server cannot be used.
 
 use std::path::PathBuf;
-use std::process::Output;
+use std::process::{ExitStatus, Output};
 use std::{fmt, io};
 
 use crate::exit::Exit;
@@ -16,6 +16,8 @@ pub(super) enum Error {
     Outdated(PathBuf),
     /// The directory, and the end of the server's log.
     NotStarted(PathBuf, String),
+    /// How often the server was started, how the last one has ended, and the end of its log.
+    Killed(u32, ExitStatus, String),
     Timeout(PathBuf),
     /// `redfence attach` has failed with this exit code and message.
     Attach(Exit, String),
@@ -69,6 +71,13 @@ impl fmt::Display for Error {
                 directory.display()
             ),
             Self::NotStarted(_, log) => write!(f, "redfence serve did not start: {log}"),
+            Self::Killed(starts, status, log) => {
+                write!(
+                    f,
+                    "redfence serve was stopped {starts} times while it started, at last with {status}"
+                )?;
+                if log.is_empty() { Ok(()) } else { write!(f, ": {log}") }
+            }
             Self::Attach(_, message) => f.write_str(message),
             Self::Timeout(directory) => {
                 write!(f, "redfence serve did not start in time; see {}/server.log", directory.display())
@@ -83,7 +92,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match error {
             Error::Name => Exit::Usage,
-            Error::NotStarted(..) | Error::Timeout(_) => Exit::NoQuorum,
+            Error::NotStarted(..) | Error::Killed(..) | Error::Timeout(_) => Exit::NoQuorum,
             Error::Attach(exit, _) => exit,
             _ => Exit::Configuration,
         };

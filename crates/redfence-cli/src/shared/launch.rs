@@ -2,13 +2,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use redfence::lock::clock::{Clock, SystemClock};
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::process::{Signal, kill_process};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -19,7 +21,10 @@ use super::upgrade::{self, Replacement};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The shell exits at once, so no process manager sees the server as a child of its worker.
+/// How often a server is started if each is killed before it is ready.
+const MAX_STARTS: u32 = 3;
+
+/// The shell exits at once, so no process manager sees the command as a child of its worker.
 const DETACH_SCRIPT: &str = r#"exec 3<&0; "$@" <&3 3<&- &"#;
 
 /// Returns when a server accepts connections. Starts one if there is none, or if an older one can be replaced.
@@ -34,10 +39,12 @@ async fn await_server(handle: &ServerHandle) -> Result<RunningServer, Error> {
     let until = clock.now() + START_TIMEOUT;
     let paths = &handle.paths;
     let failed = |error| paths.file_error(error);
-    let mut is_new = false;
+    let mut started: Option<Child> = None;
+    let mut starts = 0;
     let mut stopped = None;
     let mut awaited_lock = None;
     while clock.now() < until {
+        let is_new = started.is_some();
         match handle.find().await? {
             Some(running) if stopped.is_some() && running.pid == stopped => {}
             Some(running)
@@ -57,21 +64,29 @@ async fn await_server(handle: &ServerHandle) -> Result<RunningServer, Error> {
                     Some(waiter) => waiter.await.map_err(io::Error::other).flatten().map(Some),
                     None => try_lock(handle),
                 };
-                match lock.map_err(failed)? {
-                    Some(_) if is_new => {
-                        return Err(Error::NotStarted(paths.directory.clone(), end_of_log(handle)));
+                if let Some(lock) = lock.map_err(failed)? {
+                    // The lock is free, so the server has ended.
+                    if let Some(server) = &mut started {
+                        check_restart(handle, server.wait().await.map_err(failed)?, starts)?;
                     }
-                    Some(lock) => {
-                        launch(handle, lock).await?;
-                        is_new = true;
-                    }
-                    None => {}
+                    started = Some(launch(handle, lock)?);
+                    starts += 1;
                 }
             }
         }
         sleep(POLL_INTERVAL).await;
     }
     Err(Error::Timeout(paths.directory.clone()))
+}
+
+/// Fails unless the server was stopped from outside, and may be started again. After SIGTERM, it exits with 0.
+fn check_restart(handle: &ServerHandle, status: ExitStatus, starts: u32) -> Result<(), Error> {
+    let was_stopped = status.signal().is_some() || status.success();
+    match (was_stopped, starts < MAX_STARTS) {
+        (true, true) => Ok(()),
+        (true, false) => Err(Error::Killed(starts, status, end_of_log(handle))),
+        (false, _) => Err(Error::NotStarted(handle.paths.directory.clone(), end_of_log(handle))),
+    }
 }
 
 fn open_lock(handle: &ServerHandle) -> io::Result<File> {
@@ -106,9 +121,11 @@ pub(super) fn detached(program: &Path) -> Command {
     command
 }
 
-async fn launch(handle: &ServerHandle, lock: File) -> Result<(), Error> {
+/// The server is a child of this process, which learns how it has ended, and which exits soon.
+fn launch(handle: &ServerHandle, lock: File) -> Result<Child, Error> {
     let ServerHandle { paths, settings, .. } = handle;
-    let mut command = detached(&handle.program);
+    let mut command = Command::new(&handle.program);
+    command.process_group(0);
     command.args(["serve", "--stop-with-stdin"]).args(&settings.flags);
     command.arg("--listen").arg(format!("unix:{}", paths.socket(files::HTTP_SOCKET)?.display()));
     command.arg("--shared-server").arg(&paths.directory);
@@ -122,7 +139,7 @@ async fn launch(handle: &ServerHandle, lock: File) -> Result<(), Error> {
     command.env_remove(crate::global::LOG_FORMAT_VARIABLE);
     command.envs(settings.variables()).env("REDFENCE_STORE", settings.store_in(&paths.directory));
     redirect(handle, &mut command, lock).map_err(|error| paths.file_error(error))?;
-    command.status().await.map(drop).map_err(|error| paths.file_error(error))
+    command.spawn().map_err(|error| paths.file_error(error))
 }
 
 fn redirect(handle: &ServerHandle, command: &mut Command, lock: File) -> io::Result<()> {
