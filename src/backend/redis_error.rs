@@ -22,6 +22,11 @@ impl Fault {
         let Self::Redis(error) = self else { return false };
         !error.is_timeout() && (error.is_unrecoverable_error() || error.is_connection_dropped())
     }
+
+    /// Whether the request was sent, and has waited in vain.
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Self::Redis(error) if error.is_timeout())
+    }
 }
 
 impl From<Fault> for NodeError {
@@ -75,6 +80,10 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
         _ if is_sentinel(&text) => NodeError::Unsupported(
             "it does not run scripts; if it is a Sentinel, write redis+sentinel://HOST:PORT/NAME".to_owned(),
         ),
+        _ if text.contains("accessing undeclared key") => NodeError::Unsupported(format!(
+            "it refuses the keys that redfence's scripts do not declare ({text}); on Dragonfly, start the server with \
+             --default_lua_flags=allow-undeclared-keys"
+        )),
         _ if is_unsupported(&text) => NodeError::Unsupported(text),
         (_, "WRONGTYPE" | "NOTTL") => NodeError::NotALock(text),
         (_, "NEWERFORMAT") => NodeError::NewerFormat(error.detail().unwrap_or_default().to_owned()),
@@ -101,4 +110,19 @@ pub(crate) fn explain(error: &RedisError, sent: bool) -> NodeError {
 /// Whether the ACL has stopped a script at one of its commands. What the script did before that stays.
 pub(crate) fn is_denied_in_script(error: &RedisError) -> bool {
     error.to_string().contains("user_script") && matches!(explain(error, true), NodeError::Denied(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_of_undeclared_keys_is_permanent_and_has_the_remedy() {
+        let reply = b"-ERR Error running script (call to f_1): @user_script:9: script tried accessing undeclared key, key: k\r\n";
+        let refusal =
+            redis::parse_redis_value(reply).and_then(redis::Value::extract_error).expect_err("an error");
+        let error = explain(&refusal, true);
+        assert!(error.is_permanent(), "{error}");
+        assert!(error.to_string().contains("allow-undeclared-keys"), "{error}");
+    }
 }
