@@ -38,7 +38,7 @@ const REPLICATED: Deployment = Deployment {
     kind: "redis-replicated",
     name: "One Redis address with replicas",
     guaranteed: "As one server, if every replica that can be promoted is waited for (wait=N). Otherwise there can be two holders while the old primary accepts writes.",
-    failover: "No locks until the address has moved, and no new ones during the quarantine after it.",
+    failover: "No locks until the address has moved, and no new ones during the quarantine after it. If replicas are waited for, no locks or extensions until a lost replica is rebuilt; Cluster mode or three independent nodes avoid that.",
     tested: REDIS_VERSIONS,
 };
 
@@ -46,7 +46,7 @@ const INFO_DENIED: Deployment = Deployment {
     kind: "redis-hidden",
     name: "One Redis address that denies INFO",
     guaranteed: "Increasing tokens, as far as the servers' clocks agree. A failover can admit a second holder at once, unless replicas are waited for (wait=N).",
-    failover: "No locks until the address has moved.",
+    failover: "No locks until the address has moved. If replicas are waited for, no locks or extensions until a lost replica is rebuilt; Cluster mode or three independent nodes avoid that.",
     tested: REDIS_VERSIONS,
 };
 
