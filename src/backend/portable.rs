@@ -2,11 +2,12 @@
 
 use super::Backend;
 use super::redlock::{AwaitedReplies, LeaseStatus};
-use crate::lease::Label;
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeAnswer, Report};
+use crate::lease::{Label, ReleaseReport};
+use crate::proto::session::ReleaseOutcome;
 use crate::proto::validity::valid_until;
-use crate::proto::{Owner, Ttl, Verdict};
+use crate::proto::{Owner, Ttl};
 
 impl Backend {
     /// Looks for a lease that was granted with `ttl`. If a stored value is that lease's, `recognize` returns
@@ -37,10 +38,18 @@ impl Backend {
         (LeaseStatus::Held(until), self.single_report(NodeAnswer::Ready))
     }
 
-    /// Like [`find`](Self::find), for a known owner value.
-    pub(crate) async fn check(&self, lock_name: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
+    /// Like [`find`](Self::find), for a known owner value. With `is_valid`, the caller can rely on the lease
+    /// meanwhile, and so does not wait for slow nodes.
+    pub(crate) async fn check(
+        &self,
+        lock_name: &str,
+        owner: Owner,
+        ttl: Ttl,
+        is_valid: bool,
+    ) -> (LeaseStatus, Report) {
+        let wait_for = if is_valid { AwaitedReplies::PromptQuorum } else { AwaitedReplies::Quorum };
         match self.as_redlock() {
-            Some(redlock) => redlock.check(lock_name, owner, ttl).await,
+            Some(redlock) => redlock.check(lock_name, owner, ttl, wait_for).await,
             None => self.find(lock_name, ttl, |found| (found == owner).then_some(owner)).await,
         }
     }
@@ -64,20 +73,26 @@ impl Backend {
             }
             report => report?,
         };
-        let status = match self.verdict(&report, &NodeAnswer::Extended) {
-            Verdict::Won => LeaseStatus::Held(valid_until(start, ttl, self.drift())),
-            Verdict::Lost => LeaseStatus::Lost,
-            Verdict::Pending => LeaseStatus::Unknown,
+        let status = match sole_answer(&report) {
+            Some(NodeAnswer::Extended) => LeaseStatus::Held(valid_until(start, ttl, self.drift())),
+            Some(NodeAnswer::NotMine) => LeaseStatus::Lost,
+            _ => LeaseStatus::Unknown,
         };
         Ok((status, report))
     }
 
     /// Releases the lease. `token` is passed on to waiters as a hint.
-    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
-        match self.as_redlock() {
-            Some(redlock) => redlock.release(lock_name, owner, ttl, token).await,
-            None => self.release_owner(lock_name, owner).await,
+    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> ReleaseReport {
+        if let Some(redlock) = self.as_redlock() {
+            return redlock.release(lock_name, owner, ttl, token).await;
         }
+        let report = self.release_owner(lock_name, owner).await;
+        let outcome = match sole_answer(&report) {
+            Some(NodeAnswer::Released) => ReleaseOutcome::Released,
+            Some(NodeAnswer::NotMine) => ReleaseOutcome::NotHeld,
+            _ => ReleaseOutcome::Unknown,
+        };
+        ReleaseReport { outcome, report }
     }
 
     /// Whether [`release`](Self::release) repeats an unanswered request in the background.
@@ -90,10 +105,9 @@ impl Backend {
         let Some(redlock) = self.as_redlock() else { return false };
         redlock.was_released(owner, report).await
     }
+}
 
-    /// Whether a quorum has answered `done`, or cannot any more.
-    pub(crate) fn verdict(&self, report: &Report, done: &NodeAnswer) -> Verdict {
-        let count = |wanted: &NodeAnswer| report.count(|answer| answer == wanted);
-        self.quorum().verdict(count(done), count(&NodeAnswer::NotMine))
-    }
+/// The answer of a service that reaches agreement by itself.
+fn sole_answer(report: &Report) -> Option<&NodeAnswer> {
+    report.iter().next().map(|service| &service.answer)
 }

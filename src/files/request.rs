@@ -11,8 +11,8 @@ use super::error::FileError;
 use super::target::resolve;
 use super::writer::Writer;
 use crate::lease::Lease;
-use crate::lease::error::{AcquireError, ExtendError};
-use crate::lock::{DEFAULT_TTL, DistributedLock, LockGuard, LockState, Overview};
+use crate::lease::error::AcquireError;
+use crate::lock::{DistributedLock, LockGuard, LockState, Overview};
 
 /// Python's `_async/files.py` has the same two values.
 const MAX_ATTEMPTS: u32 = 10;
@@ -183,7 +183,7 @@ impl FileRequest {
     /// deletes the temporary file.
     async fn has_lease_ended(&self, lock_name: &str) -> bool {
         for lease in &self.leases {
-            if self.is_broken(lease).await {
+            if self.locks.is_known_lost(lease).await {
                 return true;
             }
         }
@@ -193,16 +193,6 @@ impl FileRequest {
         let Ok(reports) = self.locks.inspect(lock_name).await else { return true };
         let lock = Overview::of(&reports, self.locks.quorum());
         lock.state != LockState::Held || lock.holder.is_none_or(|owner| !self.owners.contains(&owner))
-    }
-
-    /// If the nodes cannot say, the lease's known validity decides.
-    async fn is_broken(&self, lease: &Lease) -> bool {
-        if !self.locks.capabilities().extend_by_owner {
-            return false;
-        }
-        let found =
-            self.locks.resume(lease.resource(), DEFAULT_TTL, lease.token(), |owner| owner == lease.owner());
-        matches!(found.await, Err(ExtendError::Lost(_)))
     }
 
     async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {

@@ -254,6 +254,16 @@ fn attempts_made(count: u32) -> String {
     format!("{count} attempt{}", if count == 1 { "" } else { "s" })
 }
 
+/// The advice if more than `spare` nodes have let a request time out.
+fn timeout_advice(report: &Report, spare: usize) -> &'static str {
+    match report.count(NodeAnswer::is_late) > spare.min(report.len().saturating_sub(1)) {
+        true => {
+            "; if they are slow or distant, raise the node timeout (--node-timeout, or node_timeout in Rust)"
+        }
+        false => "",
+    }
+}
+
 /// Why a lock was not acquired. Releases have been sent to every node.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -290,8 +300,9 @@ pub enum AcquireError {
     },
     /// Too few nodes are reachable and voting. Retry later; `redfence doctor` shows the cause.
     #[error(
-        "no quorum for {resource:?}: {needed} of {nodes} nodes are needed (waited {waited:.1?}, {}) [{report}]",
-        attempts_made(*.attempts)
+        "no quorum for {resource:?}: {needed} of {nodes} nodes are needed (waited {waited:.1?}, {}){} [{report}]",
+        attempts_made(*.attempts),
+        timeout_advice(.report, .nodes.saturating_sub(*.needed))
     )]
     NoQuorum {
         /// The lock name.

@@ -157,6 +157,13 @@ pub enum NodeAnswer {
     Failed(NodeError),
 }
 
+impl NodeAnswer {
+    /// Whether the request was sent, and no reply has come.
+    pub(crate) fn is_late(&self) -> bool {
+        matches!(self, Self::Silent | Self::Failed(NodeError::NoAnswer(_)))
+    }
+}
+
 impl fmt::Display for NodeAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

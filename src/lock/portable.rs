@@ -12,9 +12,9 @@ use super::handle::DistributedLock;
 use crate::backend::LeaseStatus;
 use crate::lease::error::ExtendError;
 use crate::lease::report::{NodeAnswer, Report};
-use crate::lease::{Cause, Label, ReleaseReport};
+use crate::lease::{Cause, Label, Lease, ReleaseReport};
 use crate::proto::session::{LostReason, ReleaseOutcome};
-use crate::proto::{FencingToken, Owner, Timestamp, Ttl, Verdict};
+use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 use crate::spans;
 
 /// The pause between releases that the service has not answered.
@@ -82,6 +82,14 @@ impl DistributedLock {
             _ => Err(ExtendError::Lost(LostReason::QuorumGone)),
         }
     }
+
+    /// For the file tools and MCP: whether the nodes report within the node timeout that this lease has ended, which its
+    /// holder would learn only at its next extension. ZooKeeper cannot look a lease up.
+    #[doc(hidden)]
+    pub async fn is_known_lost(&self, lease: &Lease) -> bool {
+        let check = self.inner.backend.check(lease.resource(), lease.owner(), Ttl::MIN, true);
+        self.capabilities().extend_by_owner && Box::pin(check).await.0 == LeaseStatus::Lost
+    }
 }
 
 impl PortableLease {
@@ -147,7 +155,9 @@ impl PortableLease {
     /// # Errors
     /// [`ExtendError::Lost`] if it is not held, [`ExtendError::NoQuorum`] if too few nodes answer.
     pub async fn verify(&self) -> Result<(), ExtendError> {
-        self.learn(self.locks.inner.backend.check(&self.lock_name, self.owner, self.ttl).await).await
+        let is_valid = !self.remaining().is_zero();
+        self.learn(self.locks.inner.backend.check(&self.lock_name, self.owner, self.ttl, is_valid).await)
+            .await
     }
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
@@ -179,13 +189,8 @@ impl PortableLease {
     pub async fn release(&self) -> ReleaseReport {
         let (backend, span) = (&self.locks.inner.backend, spans::release(&self.lock_name, self.owner));
         let token = self.token.map_or(0, FencingToken::get);
-        let report =
+        let ReleaseReport { outcome, report } =
             backend.release(&self.lock_name, self.owner, self.ttl, token).instrument(span.clone()).await;
-        let outcome = match backend.verdict(&report, &NodeAnswer::Released) {
-            Verdict::Won => ReleaseOutcome::Released,
-            Verdict::Lost => ReleaseOutcome::NotHeld,
-            Verdict::Pending => ReleaseOutcome::Unknown,
-        };
         if outcome == ReleaseOutcome::Unknown && !backend.repeats_releases() {
             self.keep_releasing();
         }

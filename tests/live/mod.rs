@@ -41,6 +41,7 @@ mod restoration;
 mod risks;
 mod semaphore;
 pub(crate) mod setup;
+mod slow_nodes;
 mod tokens;
 mod ttl;
 mod waiting;

@@ -4,8 +4,8 @@
 //! `world` has the hosts and the faults that can be injected, and logs every event. `swarm` derives a
 //! configuration and its faults from a seed, and runs it. `checker` then checks the log against the model's
 //! invariants and the executable specification. `sweep` runs many seeds and sums their results. `progress`
-//! derives a second run from each seed, in which no key expires. Most other modules are scripted tests, built
-//! on `harness`. `docs/testing.md` explains how to run and replay seeds.
+//! derives a second run from each seed, in which no key expires, and `slow_nodes` a third. Most other modules are
+//! scripted tests, built on `harness`. `docs/testing.md` explains how to run and replay seeds.
 
 mod by_owner;
 mod checker;
@@ -23,6 +23,7 @@ mod reports;
 mod retries;
 mod round_trips;
 mod scripted;
+mod slow_nodes;
 mod swarm;
 mod sweep;
 mod timeline;

@@ -8,7 +8,8 @@ use crate::swarm::config::Strategy;
 use crate::sweep::Sweep;
 
 /// Mutants that a sweep detects within a few seeds.
-const QUICKLY_DETECTED: [&str; 10] = [
+const QUICKLY_DETECTED: [&str; 11] = [
+    "extension-times-out",
     "extension-without-vote",
     "extension-ignores-epoch",
     "tombstone-ignored",

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use redfence_proto::mutant::Mutants;
 use redfence_testing::marks::Mark;
 
-use crate::progress;
 use crate::swarm::Run;
 use crate::swarm::config::{RunConfig, Strategy};
 use crate::timeline::MUTUAL_EXCLUSION;
+use crate::{progress, slow_nodes};
 
 /// Entries of the log that a failure prints.
 const REPORTED_ENTRIES: usize = 60;
@@ -124,6 +124,8 @@ impl Sweep {
         let run = std::panic::catch_unwind(|| crate::swarm::run(&config));
         let progress_run = (self.strategy == Strategy::Fenced)
             .then(|| std::panic::catch_unwind(|| progress::run(seed, self.mutants)));
+        let slow_run = (self.strategy == Strategy::Fenced)
+            .then(|| std::panic::catch_unwind(|| slow_nodes::run(seed, self.mutants)));
         let mut summary = lock(summary);
         match run {
             Ok(run) => summary.add(seed, &run),
@@ -142,6 +144,11 @@ impl Sweep {
         });
         if let Some(text) = failure {
             summary.failures.entry(seed).or_insert(text + &progress::replay_command(seed));
+        }
+        if let Some(text) =
+            slow_run.and_then(|run| run.map_or_else(|panic| Some(panic_message(&*panic)), Result::err))
+        {
+            summary.failures.entry(seed).or_insert(format!("{text}\n{}", slow_nodes::replay_command(seed)));
         }
         summary.failures.get(&seed)?.lines().last().map(str::to_owned)
     }

@@ -43,8 +43,8 @@ pub struct Lane<R, A> {
     /// The earliest request in flight.
     first: Option<R>,
     pipelined: Option<Box<PipelinedRelease<R, A>>>,
-    /// The reply to a pipelined release that removed the key but must be resent. It replaces the second
-    /// reply, which can only report a missing key.
+    /// The reply to a pipelined release that may have removed the key, but must be resent. It replaces a second
+    /// reply that reports a missing key (`R31`).
     removal_reply: Option<Box<A>>,
     waiting: VecDeque<R>,
 }
@@ -109,7 +109,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
     }
 
     /// Takes the reply to the request for which `matches` is true. Returns that request if the reply counts
-    /// now. If an earlier copy of a release removed the key, its reply replaces this one. Call
+    /// now. If an earlier copy of a release may have removed the key, its reply replaces this one. Call
     /// [`early_release`](Self::early_release) next.
     pub fn answer(&mut self, matches: impl Fn(&R) -> bool, reply: &mut A) -> Option<R> {
         let Some(first) = self.first.take_if(|first| matches(first)) else {
@@ -118,7 +118,9 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
             return None;
         };
         self.pipelined.iter_mut().for_each(|pipelined| pipelined.previous_connection = first.connection());
-        if let Some(removal_reply) = self.removal_reply.take().filter(|_| reply.effect() == Effect::Absent) {
+        // After a failure, keep the earlier reply for the next repetition.
+        let removal_reply = self.removal_reply.take_if(|_| reply.effect() != Effect::Failed);
+        if let Some(removal_reply) = removal_reply.filter(|_| reply.effect() == Effect::Absent) {
             *reply = *removal_reply;
         }
         Some(first)
@@ -138,7 +140,7 @@ impl<R: Ordered, A: Outcome> Lane<R, A> {
             return Some(Box::new((release, reply)));
         }
         // Resend the release, because it may have been executed before the preceding request, or not at all.
-        self.removal_reply = (reply.effect() == Effect::Removed).then(|| Box::new(reply));
+        self.removal_reply = (reply.effect() != Effect::Absent).then(|| Box::new(reply));
         self.waiting.push_front(release);
         None
     }

@@ -304,6 +304,10 @@ mod list {
             ServerCountsTwice "server-counts-twice";
             /// A server that one node has left counts for another in rounds that began earlier.
             DepartureIgnored "departure-ignored";
+            /// A repeated release that finds no key counts against the lease, although the first reply was lost.
+            RepetitionRefutes "repetition-refutes";
+            /// An extension waits only for the node timeout.
+            ExtensionTimesOut "extension-times-out";
         }
         /// Mutants of queued acquisitions.
         QUEUE {

@@ -2,10 +2,23 @@
 
 use core::time::Duration;
 
-use crate::Timestamp;
+use crate::{Timestamp, Ttl};
 
 /// A connection that has been unused for this long may have died without notice.
 pub const IDLE: Duration = Duration::from_secs(1);
+
+/// The longest that a reply to an extension may take, whatever the TTL.
+pub const MAX_SLOW_REPLY: Duration = Duration::from_secs(3);
+
+/// How long each reply of a quorum may take without costing a lease of this TTL (`R32`).
+pub fn slow_reply(ttl: Ttl) -> Duration {
+    Duration::from_millis(ttl.as_millis() / 10).min(MAX_SLOW_REPLY)
+}
+
+/// How long to wait for each reply about a lease of this TTL. It leaves room for a reply that is just in time.
+pub fn reply_limit(ttl: Ttl) -> Duration {
+    slow_reply(ttl) * 5 / 4
+}
 
 /// The most requests in flight to a node that has stopped replying. More could not help, and each costs
 /// memory.

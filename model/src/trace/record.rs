@@ -227,6 +227,7 @@ fn violation_label(property: &str) -> &str {
         "lock-order" => "an older holder comes last",
         "no-expired-grant" => "acquired after expiry",
         "no-free-quorum" => "a rival could acquire",
+        "true-loss" => "a valid lease is reported as not held",
         "finality" => "an ended lease is extended",
         other => other,
     }

@@ -67,6 +67,9 @@ pub(crate) struct Failure<E> {
     pub(crate) is_timeout: bool,
 }
 
+/// The most attempts that continue after the attempt timeout.
+const MAX_OVERLAPPING: usize = 16;
+
 type Opened<D> = Arc<Open<<D as Dial>::Connection>>;
 type Outcome<D> = Result<Opened<D>, Failure<<D as Dial>::Error>>;
 
@@ -86,9 +89,11 @@ struct State<D: Dial> {
     latest: Option<Outcome<D>>,
     /// How many outcomes have been published in `latest`.
     outcomes: u64,
-    /// The attempt that callers wait for, and the one that continues after the attempt timeout.
+    /// The attempt that callers wait for, and those that continue after the attempt timeout.
     awaited: Option<Attempt>,
-    slow: Option<Attempt>,
+    slow: Vec<Attempt>,
+    /// Until then, several attempts may continue. Otherwise only one does.
+    overlap_until: Option<Timestamp>,
     attempts: u64,
     /// Whether the connection and the attempts are on the background thread.
     is_shared: bool,
@@ -101,8 +106,15 @@ struct Attempt {
 
 impl<D: Dial> Slot<D> {
     pub(crate) fn new(dialer: D, network: Arc<Network>, attempt_timeout: Duration) -> Arc<Self> {
-        let state =
-            State { latest: None, outcomes: 0, awaited: None, slow: None, attempts: 0, is_shared: false };
+        let state = State {
+            latest: None,
+            outcomes: 0,
+            awaited: None,
+            slow: Vec::new(),
+            overlap_until: None,
+            attempts: 0,
+            is_shared: false,
+        };
         let (dialer, state) = (Arc::new(dialer), Mutex::new(state));
         Arc::new(Self {
             dialer,
@@ -117,7 +129,7 @@ impl<D: Dial> Slot<D> {
     fn state(&self) -> MutexGuard<'_, State<D>> {
         let (is_shared, mut state) = (self.network.executor.is_shared(), self.state.lock());
         if is_shared && !std::mem::replace(&mut state.is_shared, true) {
-            (state.latest, state.awaited, state.slow) = (None, None, None);
+            (state.latest, state.awaited, state.slow) = (None, None, Vec::new());
             self.changed.notify_waiters();
         }
         state
@@ -167,6 +179,14 @@ impl<D: Dial> Slot<D> {
             }
             changed.await;
         }
+    }
+
+    /// Lets several attempts continue until then. If the server is slow and the first attempt has died without
+    /// notice, no other could finish within the attempt timeout.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "for the Redis nodes of a lock"))]
+    pub(crate) fn overlap_attempts(&self, until: Timestamp) {
+        let mut state = self.state();
+        state.overlap_until = state.overlap_until.max(Some(until));
     }
 
     /// Waits up to `limit` for a connection or an error. Steps with their own time limit do not count.
@@ -235,7 +255,8 @@ impl<D: Dial> Slot<D> {
         // While a call to the credentials provider is unfinished, start further ones only at growing
         // intervals, because a provider may charge for each call.
         let is_due = matches!(&state.latest, Some(Err(Failure { consecutive: 2 | 4 | 8 | 16, .. })));
-        let should_dial = state.slow.is_none() || is_due || !self.network.setup.is_running(Step::Credentials);
+        let should_dial =
+            state.slow.is_empty() || is_due || !self.network.setup.is_running(Step::Credentials);
         let task = AttemptHandle { slot: Arc::downgrade(self), id };
         let (dialer, network) = (Arc::clone(&self.dialer), Arc::clone(&self.network));
         let (attempt_timeout, limit) = (self.attempt_timeout, self.limit());
@@ -265,10 +286,11 @@ struct AttemptHandle<D: Dial> {
 }
 
 impl<D: Dial> AttemptHandle<D> {
-    /// Removes the attempt from the slot, and tells whether it was the slow one.
+    /// Removes the attempt from the slot, and tells whether it was a slow one.
     fn unregister(&self, state: &mut State<D>) -> Option<(Attempt, bool)> {
-        let take = |held: &mut Option<Attempt>| held.take_if(|attempt| attempt.id == self.id);
-        take(&mut state.awaited).zip(Some(false)).or_else(|| take(&mut state.slow).zip(Some(true)))
+        let is_own = |attempt: &mut Attempt| attempt.id == self.id;
+        let awaited = state.awaited.take_if(is_own).zip(Some(false));
+        awaited.or_else(|| state.slow.extract_if(.., is_own).next().zip(Some(true)))
     }
 
     /// Publishes a result, or a timeout for `None`. Returns whether the attempt continues.
@@ -283,7 +305,7 @@ impl<D: Dial> AttemptHandle<D> {
                 let open =
                     Open { connection, generation: state.outcomes, since: now, activity: Activity::new(now) };
                 slot.dialer.opened(&open);
-                (state.awaited, state.slow) = (None, None);
+                (state.awaited, state.slow, state.overlap_until) = (None, Vec::new(), None);
                 Ok(Arc::new(open))
             }
             Err(error) => {
@@ -292,9 +314,11 @@ impl<D: Dial> AttemptHandle<D> {
                 Err(Failure { error, at: now, consecutive, is_slow: was_slow || is_timeout, is_timeout })
             }
         });
-        let continues = may_continue && is_timeout && state.slow.is_none();
+        let may_overlap = state.overlap_until.is_some_and(|until| now < until);
+        let max_slow = if may_overlap { MAX_OVERLAPPING } else { 1 };
+        let continues = may_continue && is_timeout && state.slow.len() < max_slow;
         if continues {
-            state.slow = Some(attempt);
+            state.slow.push(attempt);
         }
         slot.changed.notify_waiters();
         continues

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
+use redfence::lock::error::ExtendError;
 use redfence::lock::report::NodeAnswer;
-use redfence::lock::{PortableLease, ReleaseOutcome};
+use redfence::lock::{PortableLease, ReleaseOutcome, ReleaseReport};
 use redfence::{DistributedLock, FencingToken};
 use redfence_proto::validity::valid_until;
 use redfence_proto::{Drift, Owner, Timestamp, Ttl};
@@ -67,17 +68,30 @@ impl Caller {
     }
 
     pub(crate) async fn extend(&self, handle: LeaseHandle, lease: &PortableLease, ttl: Duration) -> bool {
+        self.try_extend(handle, lease, ttl).await.is_ok()
+    }
+
+    pub(crate) async fn try_extend(
+        &self,
+        handle: LeaseHandle,
+        lease: &PortableLease,
+        ttl: Duration,
+    ) -> Result<(), ExtendError> {
         let started_at = self.log.now();
-        lease.extend(ttl).await.map(|()| self.log_validity(handle, started_at, lease.valid_until())).is_ok()
+        lease.extend(ttl).await.map(|()| self.log_validity(handle, started_at, lease.valid_until()))
     }
 
     pub(crate) async fn release(&self, lease: &PortableLease) -> bool {
+        self.release_with_report(lease).await.outcome == ReleaseOutcome::Released
+    }
+
+    pub(crate) async fn release_with_report(&self, lease: &PortableLease) -> ReleaseReport {
         self.log.add(self.host, LogEvent::Revoking(lease.owner()));
-        let released = lease.release().await.outcome == ReleaseOutcome::Released;
-        if released {
+        let release = lease.release().await;
+        if release.outcome == ReleaseOutcome::Released {
             self.log.add(self.host, LogEvent::Revoked(lease.owner()));
         }
-        released
+        release
     }
 
     /// Returns whether a quorum extended the lock, which is how `extend_owner` says to read its report.

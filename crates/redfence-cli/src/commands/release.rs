@@ -45,7 +45,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: ReleaseArgs) -> Result<Exit, 
         _ => {}
     }
     let not_held = ("nothing to release", "to see who holds it, run redfence status RESOURCE");
-    let unknown =
-        ("too few nodes confirmed the release of", "try again; remaining keys expire with their TTL");
+    let unknown = (
+        "too few nodes confirmed the release of",
+        "try again, with a longer --node-timeout if the nodes are slow; remaining keys expire with their TTL",
+    );
     outcome.into_result(&args.resource, &report, not_held, unknown)
 }

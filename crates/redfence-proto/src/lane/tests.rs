@@ -91,9 +91,23 @@ fn an_early_release_counts_only_if_the_node_executed_it_after_the_grant() {
                 continue;
             }
             assert_eq!((counted, next(&mut lane)), (vec![(Round::Grant, GRANTED)], Some(Round::Release)));
-            let expected = if *early == failed { Effect::Absent } else { *early };
-            assert_eq!(answer(&mut lane, Round::Release, Effect::Absent), [(Round::Release, expected)]);
+            assert_eq!(answer(&mut lane, Round::Release, Effect::Absent), [(Round::Release, *early)]);
         }
+    }
+}
+
+#[test]
+fn a_missing_key_proves_nothing_after_a_lost_reply_and_a_failed_repetition() {
+    for early in [Effect::Removed, Effect::Failed] {
+        let mut lane = Lane::default();
+        push(&mut lane, Round::Grant, Some(1));
+        assert!(push(&mut lane, Round::Release, Some(2)));
+        answer(&mut lane, Round::Grant, GRANTED);
+        answer(&mut lane, Round::Release, early);
+        assert_eq!(next(&mut lane), Some(Round::Release));
+        assert_eq!(answer(&mut lane, Round::Release, Effect::Failed), [(Round::Release, Effect::Failed)]);
+        assert!(push(&mut lane, Round::Release, Some(3)));
+        assert_eq!(answer(&mut lane, Round::Release, Effect::Absent), [(Round::Release, early)]);
     }
 }
 

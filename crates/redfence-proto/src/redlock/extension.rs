@@ -153,6 +153,11 @@ impl<const MAX: usize> Extension<MAX> {
         config.quorum.all().without(self.votes.nodes()).without(self.denied).without(self.failed)
     }
 
+    /// How long the round waits for replies.
+    pub(super) fn timeout(&self, config: &Config) -> Duration {
+        config.extension_timeout(self.ttl)
+    }
+
     pub(super) fn has_won(&self) -> bool {
         self.won
     }

@@ -73,7 +73,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
 
     pub(super) fn next_wake(&self, keys: &KeyTracker, config: &Config) -> Timestamp {
         let extension_timer = match self.open_extension() {
-            Some(extension) => Some(extension.start + config.node_timeout),
+            Some(extension) => Some(extension.start + extension.timeout(config)),
             None => self.next_auto_extension(),
         };
         [extension_timer, self.next_restoration(keys, config)]
@@ -165,7 +165,7 @@ impl<const MAX: usize> HeldPhase<MAX> {
         now: Timestamp,
         out: &mut Vec<Output>,
     ) {
-        if self.open_extension().is_some_and(|extension| now >= extension.start + config.node_timeout) {
+        if self.open_extension().is_some_and(|extension| now >= extension.start + extension.timeout(config)) {
             self.fail_extension(config, now, out);
         }
         if !self.outcome_pending && self.next_auto_extension().is_some_and(|at| now >= at) {
@@ -185,8 +185,13 @@ impl<const MAX: usize> HeldPhase<MAX> {
 
     /// Reports that the extension reached no quorum, and schedules an early retry.
     fn fail_extension(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {
-        let Some(round) = self.open_round() else { return };
-        let sooner = |auto: AutoExtend| now + (auto.interval / 4).max(Duration::from_millis(1));
+        let Some(extension) = self.open_extension() else { return };
+        let round = extension.round;
+        // The wait for slow nodes counts as part of the pause, so that a dead one does not delay the retry.
+        let waited =
+            now.since(extension.start).min(extension.timeout(config)).saturating_sub(config.node_timeout);
+        let sooner =
+            |auto: AutoExtend| now + (auto.interval / 4).saturating_sub(waited).max(Duration::from_millis(1));
         (self.outcome_pending, self.next_extension_at) = (false, config.extend.map(sooner));
         out.push(Output::Event(Event::NotExtended { round, reason: ExtendFailure::NoQuorum }));
     }

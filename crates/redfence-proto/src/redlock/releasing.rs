@@ -294,7 +294,11 @@ impl<const MAX: usize> ReleasePhase<MAX> {
         // Ignore a missing key at a node without a vote, which may have lost the key of a valid
         // lease (`R27`).
         let non_voters = self.tombstones.nodes_where(|epoch| epoch.is_none() && config.compares_epochs());
-        match config.quorum.verdict(self.released.len(), self.absent.without(non_voters).len()) {
+        // Nor does it prove anything where an earlier release, whose reply was lost, may have deleted it (`R31`).
+        let in_doubt =
+            if mutated!(config.mutants, RepetitionRefutes) { NodeSet::EMPTY } else { self.reply_lost };
+        let refuting = self.absent.without(non_voters).without(in_doubt);
+        match config.quorum.verdict(self.released.len(), refuting.len()) {
             Verdict::Won if !self.is_final(config) => Verdict::Pending,
             verdict => verdict,
         }

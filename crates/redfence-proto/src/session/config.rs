@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use crate::mutant::{Mutants, mutated};
+use crate::patience::slow_reply;
 use crate::retry::Backoff;
 use crate::tally::Quorum;
 use crate::time::Timestamp;
@@ -20,7 +21,8 @@ pub struct Config {
     pub ttl: Ttl,
     /// The allowance for clock drift.
     pub drift: Drift,
-    /// How long one attempt, one extension or one release may wait for nodes; above zero.
+    /// How long one attempt or one release may wait for nodes; above zero. An extension
+    /// [may wait longer](Self::extension_timeout).
     pub node_timeout: Duration,
     /// Automatic extension, if wanted.
     pub extend: Option<AutoExtend>,
@@ -35,7 +37,20 @@ pub struct Config {
     pub mutants: Mutants,
 }
 
+/// The slow replies that an extension waits for: up to two to give a dead connection up, two to connect, one each
+/// for the handshake and the request, and one to spare.
+const SLOW_REPLIES: u32 = 7;
+
 impl Config {
+    /// How long an extension to `ttl` waits for nodes (`R32`). A new round would discard the replies to this one, so
+    /// with a shorter wait, slow nodes would never extend the lease.
+    pub fn extension_timeout(&self, ttl: Ttl) -> Duration {
+        match mutated!(self.mutants, ExtensionTimesOut) {
+            true => self.node_timeout,
+            false => self.node_timeout.max(slow_reply(ttl) * SLOW_REPLIES),
+        }
+    }
+
     /// The end of validity of keys that were requested at `start` with this TTL.
     pub(crate) fn valid_until(&self, start: Timestamp, ttl: Ttl) -> Timestamp {
         let drift = if mutated!(self.mutants, NoDrift) { Drift::NONE } else { self.drift };

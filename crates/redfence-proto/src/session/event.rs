@@ -121,9 +121,9 @@ pub enum LostReason {
 pub enum ReleaseOutcome {
     /// A quorum of nodes deleted this owner's key.
     Released,
-    /// The lock was no longer held: too many nodes did not have this owner's key.
+    /// The lease had ended before the release: too many nodes did not have this owner's key.
     NotHeld,
-    /// Too few nodes replied. The release is repeated in the background, and any remaining key expires with
+    /// Too few nodes replied, or a reply was lost. The release is repeated in the background, and any remaining key expires with
     /// its TTL.
     Unknown,
 }

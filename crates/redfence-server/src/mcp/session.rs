@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use redfence::ReleaseOutcome;
-use redfence::lock::error::ExtendError;
 use redfence::memory::Fence;
+use redfence::{LostReason, ReleaseOutcome};
 use rmcp::handler::server::router::tool::ToolRouter;
 use rmcp::handler::server::tool::ToolCallContext;
 use rmcp::model::{
@@ -163,15 +162,10 @@ impl Session {
     /// Asks the nodes whether a lock is still held, since its renewal notices a `break` only later. If they
     /// cannot say, its known validity decides.
     pub(super) async fn verify(&self, lock_id: Option<&str>) {
-        // Skip the check on ZooKeeper, where a lease cannot be looked up by its owner value. There, only the
-        // lease's ZooKeeper session reports a loss.
-        let lock_id = lock_id.filter(|_| self.service.locks.capabilities().extend_by_owner);
         let Some(id) = lock_id else { return };
         for lease in self.leases(id).unwrap_or_default() {
-            let is_ours = |owner| owner == lease.owner();
-            let found = self.service.locks.resume(lease.resource(), self.terms.ttl, lease.token(), is_ours);
-            if let Err(ExtendError::Lost(reason)) = Box::pin(found).await {
-                self.held().mark_lost(id, reason);
+            if self.service.locks.is_known_lost(&lease).await {
+                self.held().mark_lost(id, LostReason::QuorumGone);
             }
         }
     }

@@ -62,6 +62,8 @@ pub(crate) struct LocalLease {
     exceeded_max_hold: AtomicBool,
     /// `None` once the lock was released or left to its TTL. Extensions share it.
     guard: RwLock<Option<LockGuard>>,
+    /// Ends the wait of extensions, which would keep `guard` locked while the nodes are silent.
+    ending: CancellationToken,
     /// Counts this lease against `--max-leases`.
     _permit: OwnedSemaphorePermit,
 }
@@ -118,6 +120,7 @@ impl LocalLeases {
             client,
             options,
             guard: RwLock::new(Some(guard)),
+            ending: CancellationToken::new(),
             _permit: permit,
         });
         self.held().insert(held.id.clone(), Arc::clone(&held));
@@ -199,7 +202,11 @@ impl LocalLeases {
         if ttl > held.lease.remaining() {
             let guard = held.guard.read().await;
             let guard = guard.as_ref().ok_or(ExtendError::Lost(LostReason::Released))?;
-            match guard.extend(ttl).await {
+            let extended = held.ending.run_until_cancelled(guard.extend(ttl)).await;
+            let is_stopping = self.stop.is_cancelled();
+            let ended =
+                if is_stopping { ExtendError::Shutdown } else { ExtendError::Lost(LostReason::Released) };
+            match extended.ok_or(ended)? {
                 // A concurrent, later heartbeat has overtaken this one, and reports the result.
                 Ok(_) | Err(ExtendError::Overtaken) => {}
                 Err(error) => return Err(error),
@@ -213,7 +220,7 @@ impl LocalLeases {
 
     pub(crate) async fn release(&self, held: &LocalLease) -> ReleaseOutcome {
         self.held().remove(&held.id);
-        // Waits for an extension that is under way: it must not come after the release.
+        held.ending.cancel();
         match held.guard.write().await.take() {
             Some(guard) => guard.release().await.outcome,
             None => ReleaseOutcome::NotHeld,
@@ -236,6 +243,7 @@ impl LocalLeases {
     pub(crate) async fn leave_to_expire(&self) {
         let all: Vec<_> = self.held().drain().map(|(_, held)| held).collect();
         for held in all {
+            held.ending.cancel();
             if let Some(guard) = held.guard.write().await.take() {
                 guard.keep();
             }

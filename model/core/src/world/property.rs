@@ -55,6 +55,8 @@ pub enum Property {
     Finality,
     /// Once a holder has completed its release, no quorum has its key.
     StaysReleased,
+    /// A release reports that the lock was not held only if the lease had ended before it.
+    TrueLoss,
     /// One undisturbed rejoin would make all nodes vote in one epoch, without waiting.
     Recoverable,
     /// A client holds the lock.
@@ -133,6 +135,7 @@ impl Property {
             Self::NoFreeQuorum => "no-free-quorum",
             Self::Finality => "finality",
             Self::StaysReleased => "stays-released",
+            Self::TrueLoss => "true-loss",
             Self::Recoverable => "recoverable",
             Self::Promised => "promised",
             Self::Ended => "ended",
@@ -177,6 +180,7 @@ impl Property {
             | Self::NoFreeQuorum
             | Self::Finality
             | Self::StaysReleased
+            | Self::TrueLoss
             | Self::Recoverable
             | Self::HoldBounded => Kind::Always,
             _ => Kind::Sometimes,
@@ -281,6 +285,7 @@ impl Property {
                 let is_done = client.session.as_ref().is_some_and(|session| session.is_done());
                 !is_done || keys(state, index) <= N / 2
             }),
+            Self::TrueLoss => !state.breaches.false_loss,
             Self::Recoverable => is_recoverable(settings, state.nodes),
             Self::Promised => {
                 state.lease.promised > 0

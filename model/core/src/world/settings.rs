@@ -94,6 +94,8 @@ pub struct Settings {
     pub late_wake: bool,
     /// Records the order of grants at each node, for the `takeover-order` property.
     pub takeovers: bool,
+    /// Records whether each release began within the validity, for [`TrueLoss`](super::Property::TrueLoss).
+    pub judges_releases: bool,
     /// Which faults may happen, and how often each.
     pub faults: Faults,
     /// Enables symmetry reduction, which merges states that differ only in the numbering of nodes and
@@ -269,6 +271,7 @@ impl Settings {
         roster: false,
         late_wake: false,
         takeovers: false,
+        judges_releases: false,
         faults: Faults::NONE,
         symmetric: true,
         mutants: Mutants::NONE,

@@ -77,6 +77,8 @@ pub struct Client<const N: usize> {
     pub outdated: bool,
     /// The client's latest extension or check began after the lease was ended by owner value.
     pub too_late: bool,
+    /// The client awaits the outcome of a release that began while the lease was valid.
+    pub releases_in_time: bool,
 }
 
 impl<const N: usize> Default for Client<N> {
@@ -92,6 +94,7 @@ impl<const N: usize> Default for Client<N> {
             before: 0,
             outdated: false,
             too_late: false,
+            releases_in_time: false,
         }
     }
 }
@@ -162,6 +165,8 @@ pub struct Breaches {
     pub wake_up_loop: bool,
     /// A round won although it began after its lease was ended by owner value.
     pub finality: bool,
+    /// A release that began while its lease was valid has reported that it was not held.
+    pub false_loss: bool,
 }
 
 impl Breaches {
@@ -178,6 +183,7 @@ impl Breaches {
             revival,
             wake_up_loop,
             finality,
+            false_loss,
         } = self;
         let all = [
             token,
@@ -190,6 +196,7 @@ impl Breaches {
             revival,
             wake_up_loop,
             finality,
+            false_loss,
         ];
         all.into_iter().fold(0, |bits, broken| bits << 1 | u16::from(broken))
     }

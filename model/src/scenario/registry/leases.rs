@@ -10,7 +10,7 @@ use crate::scenario::Scenario;
 use crate::world::Move::{Do, Join, Serve};
 use crate::world::Property::{
     self, Conflict, Ended, Extended, Finality, Joined, MutualExclusion, NoFreeQuorum, Promised, Quarantined,
-    QuorumLocked, Recoverable, Restored, StaysReleased, Survives,
+    QuorumLocked, Recoverable, Restored, StaysReleased, Survives, TrueLoss,
 };
 use crate::world::{
     Action, Faults, JoinTask, Move, Reduction, Settings, Stateless, Time, Topology, Workload,
@@ -67,7 +67,7 @@ const PORTABLE: Settings = Settings {
 const SEQUENTIAL_JOINS: Settings = Settings { atomic_reads: true, in_turn: true, ..HELD };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [copies(), rounds(), breaks_and_releases(), bootstraps(), replacements()].concat()
+    [copies(), rounds(), breaks_and_releases(), reported_losses(), bootstraps(), replacements()].concat()
 }
 
 /// A scenario named `m-MUTANT`, in which that mutant must violate the given property in the given number of
@@ -381,6 +381,62 @@ fn breaks_and_releases() -> Vec<Scenario> {
                 &[violated(StaysReleased, 27)],
             ),
         ),
+    ]
+}
+
+fn reported_losses() -> Vec<Scenario> {
+    let lossy = Faults { loss: 2, repeat: 1, ..NONE };
+    let judged = Settings {
+        judges_releases: true,
+        release_rounds: 2,
+        reduction: Reduction::None,
+        joiners: &[],
+        ticks: 1,
+        ..HELD
+    };
+    let by_holder = Settings { release: true, ..faults(judged, lossy) };
+    let by_owner = Settings {
+        clients: 2,
+        agents: 1,
+        portable: true,
+        prefix: const { &[begin(A), Serve(A, &[0, 1]), Do(Action::GiveUp { client: A, node: 2 }), hand_over()] },
+        ..faults(judged, Faults { end: 1, loss: 3, ..lossy })
+    };
+    let rejoined = Settings {
+        joiners: ONE_JOINER,
+        atomic_reads: true,
+        ticks: 0,
+        ..faults(by_owner, Faults { end: 1, loss: 1, ..WIPE })
+    };
+    vec![
+        scenario(
+            "r14-holder-release",
+            "replies to a holder's release are lost, and requests repeated: it reports no false loss",
+            by_holder,
+            39_406,
+            &[holds(TrueLoss)],
+        ),
+        scenario(
+            "r14-portable-release",
+            "the same for a release by owner value, which does not know where the keys are",
+            by_owner,
+            16_990,
+            &[holds(TrueLoss), reached(Ended)],
+        ),
+        caught_mutant(
+            "m-repetition-refutes",
+            "a repeated release finds no key, and reports a loss",
+            by_owner,
+            (TrueLoss, 15),
+        ),
+        scenario(
+            "r14-rejoin-during-release",
+            "a rejoin drops a lease whose release has reached only one node: the others report a loss",
+            rejoined,
+            0,
+            &[violated(TrueLoss, 23)],
+        )
+        .excluded_by("undisturbed-releases"),
     ]
 }
 

@@ -69,6 +69,13 @@ async fn a_silent_attempt_does_not_hide_a_server_that_has_returned() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_silent_attempt_does_not_hide_a_slow_server_from_a_holder() {
+    let slot = slot(&[60, 3, 3, 3, 3, 3, 3], None);
+    slot.overlap_attempts(slot.network.clock.now() + SECOND * 6);
+    assert_eq!(**slot.connect(SECOND * 6).await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_provider_that_hangs_is_asked_again_at_growing_intervals() {
     let slot = slot(&[9, 9, 0], Some(Step::Credentials));
     assert!(join_all((0..10).map(|_| slot.connect(SECOND))).await.iter().all(Result::is_ok));

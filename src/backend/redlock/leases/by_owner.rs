@@ -13,9 +13,10 @@ use super::owner_session::{AwaitedReplies, OwnerCallResult, read_holder, stored_
 use crate::backend::redlock::nodes::listing;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::reply::text;
-use crate::lease::Label;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
+use crate::lease::{Label, ReleaseReport};
 use crate::proto::operation::Ending;
+use crate::proto::patience::reply_limit;
 use crate::proto::redlock::{Output, Session};
 use crate::proto::rejoin::Goal;
 use crate::proto::session::{Config, ExtendFailure, ReleaseOutcome};
@@ -55,8 +56,14 @@ impl Redlock {
     }
 
     /// Asks for how long a lease that was granted with `ttl` is valid.
-    pub(crate) async fn check(&self, lock_name: &str, owner: Owner, ttl: Ttl) -> (LeaseStatus, Report) {
-        self.round(Session::check, lock_name, owner, ttl, AwaitedReplies::Quorum).await
+    pub(crate) async fn check(
+        &self,
+        lock_name: &str,
+        owner: Owner,
+        ttl: Ttl,
+        wait_for: AwaitedReplies,
+    ) -> (LeaseStatus, Report) {
+        self.round(Session::check, lock_name, owner, ttl, wait_for).await
     }
 
     /// Like [`check`](Self::check), for the first owner that `recognize` returns for a node's value.
@@ -66,17 +73,16 @@ impl Redlock {
         ttl: Ttl,
         mut recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
-        let mut found =
-            self.search(self.cluster.quorum.all(), lock_name, &mut recognize, AwaitedReplies::Quorum).await;
+        let mut found = self.search(self.cluster.quorum.all(), lock_name, &mut recognize, Some(ttl)).await;
         if found.as_ref().is_err_and(|report| self.is_refuted(report)) {
             let voters = match self.voters(lock_name, ttl).await {
                 Ok(voters) => voters,
                 Err(report) => return (LeaseStatus::Unknown, report),
             };
-            found = self.search(voters, lock_name, recognize, AwaitedReplies::Quorum).await;
+            found = self.search(voters, lock_name, recognize, Some(ttl)).await;
         }
         match found {
-            Ok(owner) => self.check(lock_name, owner, ttl).await,
+            Ok(owner) => self.check(lock_name, owner, ttl, AwaitedReplies::Quorum).await,
             Err(report) if self.is_refuted(&report) => (LeaseStatus::Lost, report),
             Err(report) => (LeaseStatus::Unknown, report),
         }
@@ -85,22 +91,26 @@ impl Redlock {
     /// Finds enough voting nodes to prove that a lease is not held (`R27`). It does so by checking an owner
     /// value that no lease uses.
     async fn voters(&self, lock_name: &str, ttl: Ttl) -> Result<NodeSet, Report> {
-        match self.check(lock_name, Owner::from_bits(0), ttl).await {
+        match self.check(lock_name, Owner::from_bits(0), ttl, AwaitedReplies::Quorum).await {
             (LeaseStatus::Lost, report) => Ok(report.nodes_with(&NodeAnswer::NotMine)),
             (_, report) => Err(report),
         }
     }
 
-    /// Reads the lock key on these nodes, and returns the first owner value that `recognize` accepts.
+    /// Reads the lock key on these nodes, and returns the first owner value that `recognize` accepts. With the
+    /// `ttl` of a lease, it waits as an extension does, and only until the result is known.
     async fn search(
         &self,
         nodes: NodeSet,
         lock_name: &str,
         mut recognize: impl FnMut(Owner) -> Option<Owner>,
-        wait_for: AwaitedReplies,
+        ttl: Option<Ttl>,
     ) -> Result<Owner, Report> {
         let (keys, mut report) = (Arc::new(self.cluster.keys(lock_name)), self.cluster.silent_report());
-        let mut answers = self.cluster.request_each(nodes, |node| read_holder(node, Arc::clone(&keys)));
+        let timeout =
+            ttl.map_or(self.cluster.settings.node_timeout, |ttl| self.config(ttl, 0).extension_timeout(ttl));
+        let read = |node| read_holder(node, Arc::clone(&keys), ttl.map(reply_limit));
+        let mut answers = self.cluster.request_each_within(nodes, timeout, read);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(holder) => match holder.and_then(|(stored, _)| recognize(stored)) {
@@ -109,7 +119,7 @@ impl Redlock {
                 },
                 Err(error) => report.set(node, NodeAnswer::Failed(error)),
             }
-            if wait_for == AwaitedReplies::Quorum && self.is_refuted(&report) {
+            if ttl.is_some() && self.is_refuted(&report) {
                 break;
             }
         }
@@ -121,7 +131,7 @@ impl Redlock {
     }
 
     /// Releases a portable lease. `token` is passed on to waiters as a hint.
-    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> Report {
+    pub(crate) async fn release(&self, lock_name: &str, owner: Owner, ttl: Ttl, token: u64) -> ReleaseReport {
         let notice = ReleaseNotice { best: token, process: self.cluster.notifications.process(owner) };
         self.end(lock_name, owner, (Ending::Released, Some(ttl)), notice, AwaitedReplies::Quorum).await.0
     }
@@ -133,7 +143,7 @@ impl Redlock {
             (found.converted() == owner.converted() || found == Owner::CONFLICT).then_some(found)
         };
         let all = self.cluster.quorum.all();
-        let mut found = self.search(all, lock_name, recognize, AwaitedReplies::All).await;
+        let mut found = self.search(all, lock_name, recognize, None).await;
         // Make sure that enough nodes vote before reporting the lease as absent, because a node that has not
         // answered may have the only key of a valid lease.
         if let Err(report) = &found
@@ -144,7 +154,7 @@ impl Redlock {
                 return report;
             }
             // Read the keys again, because a rejoin may have copied the lease meanwhile.
-            found = self.search(all, lock_name, recognize, AwaitedReplies::All).await;
+            found = self.search(all, lock_name, recognize, None).await;
         }
         match found {
             Ok(found) => {
@@ -152,7 +162,10 @@ impl Redlock {
                 // the smaller, because some nodes may not have converted their key yet.
                 let owner = if found == Owner::CONFLICT { owner } else { owner.min(found) };
                 let ending = (Ending::Released, None);
-                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await.0
+                self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All)
+                    .await
+                    .0
+                    .report
             }
             Err(report) => report,
         }
@@ -175,7 +188,7 @@ impl Redlock {
                 join_all(nodes.iter().map(|node| listing::evict(node, &keys, value))).await;
                 continue;
             };
-            let (report, is_final) =
+            let (ReleaseReport { report, .. }, is_final) =
                 self.end(lock_name, owner, ending, ReleaseNotice::default(), AwaitedReplies::All).await;
             for line in report.iter().filter(|line| matches!(line.answer, NodeAnswer::Failed(_))) {
                 tracing::warn!(node = %line.address, error = %line.answer, "the lock was not broken here");
@@ -233,7 +246,7 @@ impl Redlock {
         }
     }
 
-    /// Releases or breaks a lease. Returns the nodes' answers, and whether the lease's end is
+    /// Releases or breaks a lease. Returns the outcome, and whether the lease's end is
     /// [final](Session::is_final).
     async fn end(
         &self,
@@ -242,16 +255,30 @@ impl Redlock {
         (ending, ttl): (Ending, Option<Ttl>),
         notice: ReleaseNotice,
         wait_for: AwaitedReplies,
-    ) -> (Report, bool) {
+    ) -> (ReleaseReport, bool) {
         let begin = move |config: &Config, owner, now, out: &mut Vec<Output>| {
             Session::end(config, owner, ending, now, out)
         };
         let call = self.call((lock_name, owner, ttl.unwrap_or(Ttl::MIN)), notice, wait_for, begin);
         let OwnerCallResult { outcome, report, is_final, .. } = call.await;
-        match outcome {
-            Some(Event::Released(ReleaseOutcome::Released)) => (report, is_final),
-            _ => (self.without_quorum(report, &NodeAnswer::Released, epoch_mismatch()), is_final),
+        let outcome = match outcome {
+            Some(Event::Released(outcome)) => outcome,
+            _ => ReleaseOutcome::Unknown,
+        };
+        let mut report = match outcome {
+            ReleaseOutcome::Released => report,
+            _ => self.without_quorum(report, &NodeAnswer::Released, epoch_mismatch()),
+        };
+        // Nor must it look like a loss that the session has not found.
+        if outcome == ReleaseOutcome::Unknown && self.is_refuted(&report) {
+            let lost =
+                NodeError::NoAnswer("the key is gone, but the reply to an earlier release was lost".into());
+            report
+                .nodes_with(&NodeAnswer::NotMine)
+                .iter()
+                .for_each(|node| report.set(node, NodeAnswer::Failed(lost.clone())));
         }
+        (ReleaseReport { outcome, report }, is_final)
     }
 
     /// Replaces the answers `done` with `instead` if they form a quorum. Callers count the answers in a

@@ -31,7 +31,7 @@ pub(super) enum DriverMessage {
     Command(u64, Option<Box<Command>>),
     /// A new connection, and its generation.
     Pump(NodeId, u64, Box<Pump>),
-    NodeReturned,
+    NodeReturned(NodeId),
 }
 
 pub(super) struct Driver {
@@ -118,7 +118,7 @@ impl Driver {
                 DriverMessage::Pump(node, generation, pump) => {
                     self.sockets.push(Socket { node, generation, pump, commands: VecDeque::new() });
                 }
-                DriverMessage::NodeReturned => self.table.node_returned(),
+                DriverMessage::NodeReturned(node) => self.table.node_returned(node),
             }
         }
     }

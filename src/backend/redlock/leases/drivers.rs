@@ -36,8 +36,8 @@ impl Drivers {
     }
 
     /// Tells every session that a node which was away votes again.
-    pub(super) fn node_returned(&self) {
-        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(DriverMessage::NodeReturned)));
+    pub(super) fn node_returned(&self, node: NodeId) {
+        self.inboxes.lock().iter().for_each(|(_, inbox)| drop(inbox.send(DriverMessage::NodeReturned(node))));
     }
 
     /// Returns the inbox of the current runtime's driver, and starts that driver if necessary.

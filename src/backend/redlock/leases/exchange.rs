@@ -10,6 +10,7 @@ use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{Answer, Precedence, ReleaseNotice, RequestId, SessionRequest};
 use crate::lease::report::NodeAnswer;
 use crate::proto::lane::{Lane, Ordered};
+use crate::proto::patience::reply_limit;
 use crate::proto::redlock::{Operation, Output, Session};
 use crate::proto::servers::{Departures, begins_round};
 use crate::proto::session::Config;
@@ -28,6 +29,8 @@ pub(super) struct Exchange {
     pub(super) latest_id: RequestId,
     /// Whether a release may be sent behind an unanswered request.
     pub(super) pipelines_release: bool,
+    /// Whether an extension or a check waits for slow nodes (`R32`).
+    pub(super) is_patient: bool,
     /// How its grants relate to the wait list.
     pub(super) precedence: Precedence,
     /// The notice for waiters that a release carries. By default it has the largest counter that the session
@@ -81,6 +84,7 @@ impl Exchange {
             lanes: cluster.nodes.iter().map(|_| Lane::default()).collect(),
             latest_id: RequestId { session: 0, serial: 0 },
             pipelines_release: true,
+            is_patient: true,
             precedence: Precedence::Unordered,
             notice: None,
             counting: (Round::Grant, cluster.identities.departures()),
@@ -105,8 +109,19 @@ impl Exchange {
         // A holder that restores its key does not queue.
         let precedence = if round == Round::Grant { self.precedence.clone() } else { Precedence::Unordered };
         self.latest_id.serial = self.latest_id.serial.wrapping_add(1);
-        let request =
-            Arc::new(SessionRequest::new(self.latest_id, &self.keys, operation, notice, precedence));
+        let ttl = match operation {
+            Operation::Extend { ttl, .. } | Operation::Renew { ttl, .. } => ttl,
+            _ => self.config.ttl,
+        };
+        let patience = (self.is_patient && matches!(round, Round::Extend(_))).then(|| reply_limit(ttl));
+        let request = Arc::new(SessionRequest::new(
+            self.latest_id,
+            &self.keys,
+            operation,
+            notice,
+            precedence,
+            patience,
+        ));
         for node in to.iter() {
             let sent = NodeRequest { node, round, request: Arc::clone(&request), span: Span::none() };
             if let Some(sent) = self.lanes[node.index()].push(sent, self.pipelines_release) {

@@ -116,9 +116,12 @@ impl SessionHandler for LeaseSession {
             SessionInput::Command(command) => self.command(command),
             SessionInput::Time => self.input(Input::Wake),
             SessionInput::Joined(round, joined) => self.extend_again(round, joined, outbox),
-            SessionInput::NodeReturned => {
+            SessionInput::NodeReturned(node) => {
                 let is_joining = self.extending.is_some_and(|latest| latest.is_joining);
-                let is_extending = is_joining || self.exchange.session.extending().is_some();
+                // A round in which this node has failed may wait long for a dead one.
+                let has_failed = matches!(self.answers[node.index()], NodeAnswer::Failed(_))
+                    && self.exchange.lanes[node.index()].is_idle();
+                let is_extending = is_joining || (self.exchange.session.extending().is_some() && !has_failed);
                 if self.monitored.is_some() && self.exchange.config.extend.is_some() && !is_extending {
                     self.input(Input::Extend { ttl: self.exchange.session.ttl(&self.exchange.config) });
                 }
@@ -506,7 +509,9 @@ impl LeaseSession {
         let (lock_name, owner) = (self.lock_name.as_str(), || self.exchange.session.owner().short());
         let report = self.report();
         let cause = (reason == ExtendFailure::NoQuorum).then(|| Cause::of_no_quorum(&report).as_str());
-        tracing::warn!(resource = lock_name, owner = owner(), round, %reason, cause, nodes = %report, "not extended");
+        if reason != ExtendFailure::Released {
+            tracing::warn!(resource = lock_name, owner = owner(), round, %reason, cause, nodes = %report, "not extended");
+        }
         if let Some(lease) = &self.lease {
             lease.refused(report);
         }

@@ -1,6 +1,7 @@
 //! The short session that extends, checks or ends a lease that is known only by its owner value.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{join, try_join3};
 use tokio::sync::oneshot;
@@ -34,6 +35,8 @@ const RELEASE_TIMEOUT_FACTOR: u32 = 4;
 pub(crate) enum AwaitedReplies {
     /// Only those that are needed for the outcome.
     Quorum,
+    /// The same, but within the node timeout: the caller can do without an outcome.
+    PromptQuorum,
     /// Those of all nodes, so that the report is complete.
     All,
 }
@@ -55,6 +58,8 @@ struct OwnerSession {
     wait_for: AwaitedReplies,
     /// The request under way at each node, by serial number. The session itself sets no time limit.
     waits: Vec<Option<(u32, Wait)>>,
+    /// Until when an extension or a check that has no outcome waits beyond those limits.
+    patient_until: Timestamp,
     /// The round whose answers the report shows.
     round: Option<Round>,
     result: OwnerCallResult,
@@ -76,7 +81,10 @@ impl Redlock {
         let (cluster, (result_sender, decision)) = (&self.cluster, oneshot::channel());
         let node_timeout = cluster.settings.node_timeout * RELEASE_TIMEOUT_FACTOR;
         let rounds = u8::try_from(ttl.as_duration().as_secs()).unwrap_or(u8::MAX).max(RELEASE_ROUNDS);
-        let config = Config { node_timeout, ..self.config(ttl, rounds) };
+        let config = self.config(ttl, rounds);
+        let extension_timeout = config.extension_timeout(ttl);
+        let config = Config { node_timeout, ..config };
+        let is_patient = wait_for != AwaitedReplies::PromptQuorum;
         let undecided = OwnerCallResult {
             outcome: None,
             report: cluster.silent_report(),
@@ -90,6 +98,7 @@ impl Redlock {
             // reply to a copy that timed out could be mistaken for the reply to the new one.
             exchange: Exchange {
                 pipelines_release: false,
+                is_patient,
                 notice: Some(notice),
                 ..Exchange::new(cluster, keys, config, |config, out| {
                     begin(config, stored_owner(cluster, owner), cluster.clock.now(), out)
@@ -99,6 +108,11 @@ impl Redlock {
             unconverted: (stored_owner(cluster, owner) != owner).then_some(owner),
             wait_for,
             waits: vec![None; cluster.nodes.len()],
+            patient_until: if is_patient {
+                cluster.clock.now() + extension_timeout
+            } else {
+                Timestamp::ORIGIN
+            },
             round: None,
             result,
             result_sender: Some(result_sender),
@@ -132,11 +146,14 @@ impl SessionHandler for OwnerSession {
             SessionInput::Time => {
                 let cluster = Arc::clone(&self.exchange.cluster);
                 for node in cluster.nodes.iter() {
+                    let earliest = self.earliest_timeout();
                     if let Some((serial, wait)) = &mut self.waits[node.id.index()]
-                        && wait.until() <= cluster.clock.now()
+                        && wait.until().max(earliest) <= cluster.clock.now()
                         && let Err(error) = cluster.prolong(wait, node)
                     {
-                        let timed_out = (node.id, *serial, Answer::failed(error));
+                        // Even a request that still waits for its connection may yet be executed.
+                        let answer = Answer::new(Reply::Unknown, NodeAnswer::Failed(error));
+                        let timed_out = (node.id, *serial, answer);
                         self.receive(timed_out, &mut own);
                     }
                 }
@@ -165,7 +182,7 @@ impl SessionHandler for OwnerSession {
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        let limits = self.waits.iter().flatten().map(|(_, wait)| wait.until());
+        let limits = self.waits.iter().flatten().map(|(_, wait)| wait.until().max(self.earliest_timeout()));
         limits.chain(self.exchange.session.poll_timeout(&self.exchange.config)).min()
     }
 
@@ -175,6 +192,12 @@ impl SessionHandler for OwnerSession {
 }
 
 impl OwnerSession {
+    /// No request times out earlier. Once the outcome is known, a dead node costs only the node timeout.
+    fn earliest_timeout(&self) -> Timestamp {
+        let is_undecided = self.result.outcome.is_none() && matches!(self.round, Some(Round::Extend(_)));
+        if is_undecided { self.patient_until } else { Timestamp::ORIGIN }
+    }
+
     fn receive(&mut self, (node, serial, mut answer): (NodeId, u32, Answer), outbox: &mut Outbox) {
         // This session never pipelines a release, so there is no second reply to handle.
         if let (Some(round), _) = self.exchange.receive((node, serial, &mut answer), &self.span, outbox) {
@@ -246,12 +269,17 @@ async fn send_singly(
         let node_pipeline = NodePipeline::new(&node, &Pipeline::new(vec![request]), node.context.clock.now());
         return Ok(node_pipeline.send().await.remove(0));
     };
-    Ok(match read_holder(node, Arc::clone(&request.keys)).await?.filter(|(holder, _)| *holder == owner) {
-        Some((_, remaining_ttl)) => {
-            Answer::new(Reply::Held { remaining_ttl, epoch: None }, NodeAnswer::Ready)
-        }
-        None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
-    })
+    Ok(
+        match read_holder(node, Arc::clone(&request.keys), request.patience)
+            .await?
+            .filter(|(holder, _)| *holder == owner)
+        {
+            Some((_, remaining_ttl)) => {
+                Answer::new(Reply::Held { remaining_ttl, epoch: None }, NodeAnswer::Ready)
+            }
+            None => Answer::new(Reply::NotMine, NodeAnswer::NotMine),
+        },
+    )
 }
 
 /// The value of the owner's key on the nodes.
@@ -260,7 +288,11 @@ pub(super) fn stored_owner(cluster: &Cluster, owner: Owner) -> Owner {
 }
 
 /// Reads the owner of a lock key, and its remaining TTL in milliseconds.
-pub(super) async fn read_holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Option<(Owner, u64)>, NodeError> {
+pub(super) async fn read_holder(
+    node: Arc<Node>,
+    keys: Arc<Keys>,
+    patience: Option<Duration>,
+) -> Result<Option<(Owner, u64)>, NodeError> {
     let (node, keys) = (&node, &keys);
     // Read the value before and after `PTTL`, to be sure that the TTL belongs to this owner.
     let reading = |connection: Connection, _| async move {
@@ -271,7 +303,7 @@ pub(super) async fn read_holder(node: Arc<Node>, keys: Arc<Keys>) -> Result<Opti
         checked?;
         Ok::<_, Fault>(read)
     };
-    let (before, ttl_ms, after) = node.link.repeatable(reading).await?;
+    let (before, ttl_ms, after) = node.link.repeatable(patience, reading).await?;
     let value = before.filter(|before| after.as_ref() == Some(before));
     let owner = value.and_then(|value| String::from_utf8(value).ok()?.parse().ok());
     Ok(owner.zip(u64::try_from(ttl_ms).ok()))

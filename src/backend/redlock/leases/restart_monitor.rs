@@ -91,7 +91,7 @@ impl RestartMonitor {
             };
             let before = std::mem::replace(status, NodeStatus { connection, votes });
             if votes && before != *status && before != NodeStatus::CONNECTING {
-                self.drivers.node_returned();
+                self.drivers.node_returned(line.node);
             }
             handshakes.push(handshake);
         }

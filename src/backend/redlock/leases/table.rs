@@ -33,7 +33,7 @@ pub(super) enum SessionInput {
     /// The round of a failed extension, and whether the nodes have rejoined since.
     Joined(u32, bool),
     /// A node that was away votes again.
-    NodeReturned,
+    NodeReturned(NodeId),
 }
 
 /// Work that the driver polls in its own task. It yields inputs, each with the ID of its session.
@@ -114,9 +114,9 @@ impl SessionTable {
         }
     }
 
-    pub(super) fn node_returned(&mut self) {
+    pub(super) fn node_returned(&mut self, node: NodeId) {
         let all: Vec<_> = self.sessions.keys().copied().collect();
-        all.into_iter().for_each(|id| self.deliver(id, SessionInput::NodeReturned));
+        all.into_iter().for_each(|id| self.deliver(id, SessionInput::NodeReturned(node)));
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {

@@ -177,12 +177,25 @@ impl Cluster {
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
+        self.request_each_within(nodes, self.settings.node_timeout, request)
+    }
+
+    /// Like [`request_each`](Self::request_each), with `timeout` in place of the node timeout.
+    pub(crate) fn request_each_within<T: Send + 'static, F>(
+        &self,
+        nodes: NodeSet,
+        timeout: Duration,
+        request: impl Fn(Arc<Node>) -> F,
+    ) -> Answers<'_, T>
+    where
+        F: Future<Output = Result<T, NodeError>> + Send + 'static,
+    {
         let round = self.identities.departures();
         let one = |id: NodeId| {
             let node = &self.nodes[id.index()];
             let pending_reply = request(Arc::clone(node)).boxed();
             let counted = move |answer| self.identities.check_round(id, round).map(|()| answer);
-            async move { (id, self.with_timeout(node, pending_reply).await.flatten().and_then(counted)) }
+            async move { (id, self.within(timeout, node, pending_reply).await.flatten().and_then(counted)) }
                 .boxed()
         };
         nodes.iter().map(one).collect()
@@ -208,10 +221,20 @@ impl Cluster {
         node: &Node,
         pending_reply: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NodeError> {
+        self.within(self.settings.node_timeout, node, pending_reply).await
+    }
+
+    async fn within<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        node: &Node,
+        pending_reply: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, NodeError> {
         self.connect().await;
-        let (mut pending_reply, mut wait) = (self.executor.spawn(pending_reply), self.wait());
+        let mut pending_reply = self.executor.spawn(pending_reply);
+        let mut wait = Wait::new(self.clock.now(), timeout);
         loop {
-            match tokio::time::timeout(self.settings.node_timeout, &mut pending_reply).await {
+            match tokio::time::timeout(timeout, &mut pending_reply).await {
                 Ok(answer) => return answer.map_err(|_| self.timed_out()),
                 Err(_) => self.prolong(&mut wait, node)?,
             }

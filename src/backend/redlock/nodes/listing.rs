@@ -49,7 +49,7 @@ pub(crate) async fn locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String,
                 (_, page) => Ok(page?),
             }
         };
-        let (next, keys) = node.link.repeatable(scanning).await?;
+        let (next, keys) = node.link.repeatable(None, scanning).await?;
         // COUNT is only a hint, and the embedded node returns all keys at once.
         for keys in keys.chunks(2 * SCAN_COUNT) {
             read_locks(node, prefix, keys, &mut found).await?;

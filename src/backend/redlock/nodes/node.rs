@@ -95,14 +95,17 @@ impl Node {
     /// Sends a command that has nothing to do with a vote, and that may be done twice.
     pub(crate) async fn query<T: FromRedisValue>(&self, arguments: impl ToRedisArgs) -> Result<T, NodeError> {
         let arguments = &arguments.to_redis_args();
-        Ok(self.link.repeatable(|connection, _| async move { connection.query(arguments).await }).await?)
+        Ok(self
+            .link
+            .repeatable(None, |connection, _| async move { connection.query(arguments).await })
+            .await?)
     }
 
     /// Reads these keys. One that cannot be read has an error as its value.
     pub(crate) async fn get(&self, keys: &[String]) -> Result<Vec<Value>, NodeError> {
         Ok(self
             .link
-            .repeatable(|connection, _| async move { connection.execute_each("GET", keys).await })
+            .repeatable(None, |connection, _| async move { connection.execute_each("GET", keys).await })
             .await?)
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use redis::{RedisError, Value};
@@ -29,6 +30,8 @@ pub(crate) struct NodePipeline {
     pub(crate) pipeline: Arc<Pipeline>,
     began: Timestamp,
     admission: Admission,
+    /// The longest of its requests.
+    patience: Option<Duration>,
 }
 
 impl Drop for NodePipeline {
@@ -41,17 +44,27 @@ impl NodePipeline {
     pub(crate) fn new(node: &Arc<Node>, pipeline: &Arc<Pipeline>, now: Timestamp) -> Arc<Self> {
         let longest = pipeline.requests.iter().filter_map(|request| request.ttl()).max();
         node.context.max_ttl_ms.fetch_max(longest.map_or(0, Ttl::as_millis), Ordering::Relaxed);
+        let patience = pipeline.requests.iter().filter_map(|request| request.patience).max();
         let admission = match node.traffic.lock().enter(now, node.context.limits.idle_reply) {
             // A release is never resent here. Its session repeats it, and can interpret the second reply.
             Admission::AfterPause if pipeline.first().is_release() => Admission::Send,
+            // Acquisitions that have timed out must not crowd extensions out. Each lease has one in flight.
+            Admission::Refuse if patience.is_some() => Admission::Send,
             admission => admission,
         };
-        Arc::new(Self { node: Arc::clone(node), pipeline: Arc::clone(pipeline), began: now, admission })
+        Arc::new(Self {
+            node: Arc::clone(node),
+            pipeline: Arc::clone(pipeline),
+            began: now,
+            admission,
+            patience,
+        })
     }
 
     /// Whether the pipeline can be written to this connection at once.
     pub(crate) fn is_direct(&self, connection: &Connection, generation: u64) -> bool {
         self.admission == Admission::Send
+            && self.patience.is_none()
             && self.node.has_current_handshake(generation, self.began)
             && self.node.counts(connection)
             && connection.replicas().is_none()
@@ -98,8 +111,10 @@ impl NodePipeline {
                     let text = "unresponsive, with earlier requests still pending";
                     return self.failed(NodeError::Unreachable(text.into()));
                 }
-                Admission::AfterPause => Box::pin(self.send_after_idle()).await,
-                Admission::Send => self.send_once(false).await.unwrap_or_else(|failure| self.failed(failure)),
+                Admission::Send if self.patience.is_none() => {
+                    self.send_once(false).await.unwrap_or_else(|failure| self.failed(failure))
+                }
+                Admission::Send | Admission::AfterPause => Box::pin(self.send_and_resend()).await,
             };
             self.record_answers(&self.pipeline.requests, answers)
         }))
@@ -109,10 +124,12 @@ impl NodePipeline {
         vec![Answer::failed(error.into()); self.pipeline.requests.len()]
     }
 
-    /// Sends on an idle connection, which may be dead. If no reply comes soon, sends again on a new one.
-    async fn send_after_idle(&self) -> Vec<Answer> {
+    /// If no reply comes soon, sends again on a new connection, and still reads the old one.
+    async fn send_and_resend(&self) -> Vec<Answer> {
         let node = &self.node;
-        let (answers, is_repeated) = node.link.after_idling(|again| Box::pin(self.send_once(again))).await;
+        let is_idle = self.admission == Admission::AfterPause;
+        let send = |again| Box::pin(self.send_once(again));
+        let (answers, is_repeated) = node.link.resending(is_idle, self.patience.is_some(), send).await;
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
         match is_repeated && self.pipeline.first().was_sent(node.id) {
             true => answers.into_iter().map(Answer::resent).collect(),
@@ -139,7 +156,7 @@ impl NodePipeline {
             let answers = self.validate(&connection, answers).await?;
             Ok::<_, Fault>(Box::pin(self.replicated(connection, answers)).await)
         };
-        node.link.with_connection(send).await
+        node.link.with_patience(self.patience, send).await
     }
 
     fn is_unconfirmed(&self, answer: &Answer, epoch: u64) -> bool {

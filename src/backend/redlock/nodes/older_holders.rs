@@ -161,7 +161,7 @@ impl Node {
                 found => Ok::<_, Fault>(found?),
             }
         };
-        self.link.repeatable(searching).await
+        self.link.repeatable(None, searching).await
     }
 
     /// Looks for a lease of 0.3.0, first among `keys` and then by scanning the node.

@@ -86,7 +86,7 @@ impl Node {
             }
             Ok::<_, Fault>(handshake)
         };
-        let handshake = self.link.repeatable(peeking).await?;
+        let handshake = self.link.repeatable(None, peeking).await?;
         self.unusable_reason().map_or(Ok(handshake), Err)
     }
 
@@ -97,7 +97,7 @@ impl Node {
             let Some(replicas) = connection.replicas() else { return Ok(()) };
             replicas.acknowledge(&mut connection.clone()).await
         };
-        self.link.repeatable(replicated).await?;
+        self.link.repeatable(None, replicated).await?;
         match self.query::<()>(("SET", self.context.layout.placeholder_keys().lock, "", "XX")).await {
             // The embedded node of 0.5.0 and earlier has no XX.
             Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
+use std::time::Duration;
 
 use redis::aio::ConnectionLike;
 use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError, ToRedisArgs, Value};
@@ -18,12 +19,28 @@ use crate::backend::connect::{Activity, Peer};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
+use crate::proto::patience::MAX_SLOW_REPLY;
 use crate::proto::servers::Identity;
 use crate::sync::Mutex;
 
 /// A handle on which requests are queued.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection(Arc<Shared>);
+pub(crate) struct Connection(Arc<Shared>, Option<Arc<Patience>>);
+
+/// Keeps the connection open for the handles that wait for slow replies, also after it has been replaced.
+#[derive(Debug)]
+struct Patience {
+    limit: Duration,
+    shared: Arc<Shared>,
+}
+
+impl Drop for Patience {
+    fn drop(&mut self) {
+        let mut queue = self.shared.queue.lock();
+        queue.patient_users -= 1;
+        wake(queue);
+    }
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -36,6 +53,8 @@ struct Shared {
     peer: Peer,
     /// When the latest request with a reply was sent.
     activity: Activity,
+    /// How long the latest reply has taken, in microseconds.
+    round_trip: AtomicU64,
     info_access: Mutex<InfoAccess>,
     /// `None` unless failovers are expected.
     replicas: Option<Replicas>,
@@ -45,12 +64,26 @@ struct Shared {
 pub(super) struct Queue {
     /// Requests that have not left yet.
     pub(super) unsent: Vec<u8>,
-    /// Who receives each reply, and when the request was queued. `None` once the request has timed out.
-    pub(super) waiting: VecDeque<Option<(Recipient, Timestamp)>>,
+    pub(super) waiting: VecDeque<Waiting>,
     /// Wakes the task that runs the pump.
     pub(super) pump: Option<Waker>,
     /// Why the connection accepts no more requests. Earlier ones may still be answered.
     pub(super) end: Option<RedisError>,
+    /// How many users may still add requests after the end.
+    pub(super) patient_users: usize,
+    /// The pump is gone, so no request can be answered.
+    pub(super) is_closed: bool,
+}
+
+/// A request without a reply.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    /// `None` once the request has timed out.
+    pub(super) recipient: Option<Recipient>,
+    /// When it was queued.
+    pub(super) since: Timestamp,
+    /// How long it waits at least, even if the connection counts as stalled.
+    pub(super) patience: Duration,
 }
 
 #[derive(Debug)]
@@ -62,8 +95,8 @@ pub(super) enum Recipient {
 
 impl Connection {
     pub(super) fn new(clock: Arc<dyn Clock>, peer: Peer, replicas: Option<Replicas>) -> Self {
-        let (queue, superseded, identity, counts, info_access) = Default::default();
-        Self(Arc::new(Shared {
+        let (queue, superseded, identity, counts, round_trip, info_access) = Default::default();
+        let shared = Shared {
             activity: Activity::new(clock.now()),
             clock,
             queue,
@@ -71,9 +104,32 @@ impl Connection {
             identity,
             counts,
             peer,
+            round_trip,
             info_access,
             replicas,
-        }))
+        };
+        Self(Arc::new(shared), None)
+    }
+
+    /// A handle whose requests wait for `limit`. A stalled connection is replaced as early as ever, but it
+    /// goes on serving this handle.
+    pub(super) fn with_patience(&self, limit: Duration) -> Self {
+        self.queue().patient_users += 1;
+        Self(Arc::clone(&self.0), Some(Arc::new(Patience { limit, shared: Arc::clone(&self.0) })))
+    }
+
+    pub(super) fn note_round_trip(&self, round_trip: Duration) {
+        self.0.round_trip.store(round_trip.min(MAX_SLOW_REPLY).as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// After how long a silence the connection counts as dead. Replacing that of a node which is known to be slow
+    /// would only add the round trips of connecting.
+    pub(super) fn silence_limit(&self, limit: Duration) -> Duration {
+        limit.max(Duration::from_micros(self.0.round_trip.load(Ordering::Relaxed)) * 5 / 4)
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.0.clock.now()
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -173,11 +229,15 @@ impl Connection {
     }
 
     fn enqueue(&self, commands: &[u8], answers: impl IntoIterator<Item = oneshot::Sender<Value>>) {
-        let now = self.0.clock.now();
+        let since = self.now();
+        let patience = self.1.as_ref().map_or(Duration::ZERO, |patience| patience.limit);
+        let waiting = |sender| Waiting { recipient: Some(Recipient::Caller(sender)), since, patience };
+        // Without an identity, the request may depend on a handshake that the end has dropped.
+        let outlasts_end = self.1.is_some() && self.identity() != Identity::Unknown;
         let mut queue = self.queue();
-        if queue.end.is_none() {
+        if queue.end.is_none() || (outlasts_end && !queue.is_closed) {
             queue.unsent.extend_from_slice(commands);
-            queue.waiting.extend(answers.into_iter().map(|sender| Some((Recipient::Caller(sender), now))));
+            queue.waiting.extend(answers.into_iter().map(waiting));
             wake(queue);
         }
     }

@@ -1,6 +1,7 @@
 //! How a node is reached: TCP, TLS, a Unix socket, or whatever a [`Connector`] opens.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use redis::{AsyncConnectionConfig, ConnectionAddr, ProtocolVersion, RedisError};
 
@@ -27,11 +28,11 @@ impl Dialer {
         }
     }
 
-    /// Opens a stream, and logs in there.
+    /// Opens a stream, and logs in there. Also returns how long the login has taken.
     pub(crate) async fn dial(
         &self,
         server: &ConnectionAddr,
-    ) -> Result<(Box<dyn ByteStream>, Peer), NodeError> {
+    ) -> Result<(Box<dyn ByteStream>, Peer, Duration), NodeError> {
         let stream = match &self.connector {
             Some(connector) => {
                 let (connector, address) = (Arc::clone(connector), server.to_string());
@@ -47,10 +48,12 @@ impl Dialer {
         let settings = self.access.login(&self.target, server).await?.set_protocol(ProtocolVersion::RESP3);
         // The client library logs in, and gives the stream back.
         let mut lent = LentStream::new(stream);
+        let clock = &self.access.network.clock;
+        let sent = clock.now();
         let login = lent.log_in(server, &settings, AsyncConnectionConfig::new()).await.map(drop);
         login.map_err(|error| tls_error(&error).unwrap_or_else(|| login_error(&error)))?;
         let kept = || NodeError::Unreachable("the client library has kept the connection".to_owned());
-        Ok((lent.take_back().ok_or_else(kept)?, peer))
+        Ok((lent.take_back().ok_or_else(kept)?, peer, clock.now().since(sent)))
     }
 
     /// Whether connecting can involve a name lookup, TLS or a credentials provider.

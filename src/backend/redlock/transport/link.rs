@@ -101,10 +101,23 @@ impl Link {
         &self,
         work: impl FnOnce(Connection, u64) -> F,
     ) -> Result<T, Fault> {
-        let parts = |open: Arc<Open<Established>>| (open.connection.clone(), open.generation);
+        self.with_patience(None, work).await
+    }
+
+    /// Like [`with_connection`](Self::with_connection). With a `patience`, each reply may take that long, and so may each
+    /// round trip of connecting.
+    pub(crate) async fn with_patience<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
+        &self,
+        patience: Option<Duration>,
+        work: impl FnOnce(Connection, u64) -> F,
+    ) -> Result<T, Fault> {
+        let parts = |open: Arc<Open<Established>>| match patience {
+            Some(limit) => (open.connection.with_patience(limit), open.generation),
+            None => (open.connection.clone(), open.generation),
+        };
         let (connection, generation) = match self.slot.current().map(parts) {
             Some(parts) => parts,
-            None => parts(Box::pin(self.open()).await?),
+            None => parts(Box::pin(self.open_within(patience)).await?),
         };
         let fault = match work(connection.clone(), generation).await.map_err(Into::into) {
             Ok(value) => return Ok(value),
@@ -126,42 +139,71 @@ impl Link {
     ) -> Option<T> {
         let (Opener { dialer, clock, limits, .. }, setup) = (self.opener(), &self.slot.network.setup);
         let working = async {
-            let (stream, peer) = dialer.dial(&dialer.locate().await.ok()?.address).await.ok()?;
+            let (stream, peer, _) = dialer.dial(&dialer.locate().await.ok()?.address).await.ok()?;
             let connection = Connection::new(Arc::clone(clock), peer, None);
             Some(Pump::new(connection.clone(), stream, limits.stall, drop).drive(work(connection)).await)
         };
         setup.timeout(self.connect_timeout + limits.stall, working).await.ok()?
     }
 
-    /// Like [`with_connection`](Self::with_connection), for work that may be done twice. It is repeated if an idle
-    /// connection turns out to be dead.
+    /// Like [`with_patience`](Self::with_patience), for work that may be done twice. It is repeated if the connection
+    /// was idle or there is a `patience`, and the connection turns out to be dead.
     pub(crate) async fn repeatable<T, E: Into<Fault>, F: Future<Output = Result<T, E>>>(
         &self,
+        patience: Option<Duration>,
         work: impl Fn(Connection, u64) -> F,
     ) -> Result<T, Fault> {
-        let send = |_| Box::pin(self.with_connection(&work));
-        if self.is_idle() { self.after_idling(send).await.0 } else { send(false).await }
+        let send = |_| Box::pin(self.with_patience(patience, &work));
+        self.resending(self.is_idle(), patience.is_some(), send).await.0
     }
 
-    /// Sends a request, and repeats it on a new connection if the current one is dead. The argument of `send`
-    /// is true for the repetition. Also returns whether the request was repeated.
-    pub(crate) async fn after_idling<T, F: Future<Output = Result<T, Fault>>>(
+    /// Sends a request. After an idle period, or if it is patient, repeats it on a new connection once the current one
+    /// seems dead, and takes the first reply. The argument of `send` is true for the repetition. Also returns whether the
+    /// request was repeated.
+    pub(crate) async fn resending<T, F: Future<Output = Result<T, Fault>>>(
         &self,
+        is_idle: bool,
+        is_patient: bool,
         send: impl Fn(bool) -> F,
     ) -> (Result<T, Fault>, bool) {
+        if !is_idle && !is_patient {
+            return (send(false).await, false);
+        }
         let reused = self.slot.current().map(|open| (open.connection.clone(), open.generation));
         let second = async {
-            reused.iter().for_each(|(_, generation)| self.close(*generation, "unresponsive after a pause"));
+            reused.iter().for_each(|(_, generation)| self.close(*generation, "unresponsive"));
             send(true).await
         };
+        let Limits { idle_reply, stall, .. } = self.opener().limits;
+        let limit = if is_idle { idle_reply } else { stall };
+        let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
         let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
-        let is_silent =
-            || before.is_some_and(|(connection, before)| connection.activity().latest() == before);
-        repeat_once(send(false), self.opener().limits.idle_reply, is_silent, Fault::is_broken, second).await
+        // On a busy connection, a reply to an earlier request does not show that it is still alive.
+        let started = self.opener().clock.now();
+        let is_silent = || {
+            before.is_some_and(|(connection, before)| {
+                let answered = connection.activity().latest();
+                if is_idle { answered == before } else { answered <= started }
+            })
+        };
+        let is_dead = |fault: &Fault| fault.is_broken() || (is_patient && fault.is_timeout());
+        repeat_once(send(false), limit, is_silent, is_dead, second).await
     }
 
     pub(crate) fn is_idle(&self) -> bool {
         self.slot.current().is_some_and(|open| open.connection.activity().is_idle(self.opener().clock.now()))
+    }
+
+    /// Waits for an attempt that has outlasted its timeout, and continues in the background.
+    async fn open_within(&self, patience: Option<Duration>) -> Result<Arc<Open<Established>>, NodeError> {
+        let Some(patience) = patience else { return self.open().await };
+        // One round trip opens the stream, and one logs in.
+        let until = self.opener().clock.now() + patience * 2;
+        self.slot.overlap_attempts(until);
+        let opened = self.open().await;
+        let is_slow = opened.is_err() && self.slot.failure().is_some_and(|failure| failure.is_timeout);
+        let left = until.since(self.opener().clock.now());
+        if is_slow && !left.is_zero() { self.slot.connect(left).await } else { opened }
     }
 
     async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {

@@ -94,7 +94,7 @@ impl Dial for Opener {
             discovering();
             let server = self.dialer.locate().await?;
             discovering();
-            let (stream, peer) = self.dialer.dial(&server.address).await?;
+            let (stream, peer, round_trip) = self.dialer.dial(&server.address).await?;
             let (id, observer, clock) = (self.id, Arc::clone(&self.observer), Arc::clone(&self.clock));
             let on_push = move |push: PushInfo| match push.kind {
                 PushKind::Disconnection => observer.closed(id),
@@ -103,6 +103,7 @@ impl Dial for Opener {
             let replicas =
                 Replicas::new(target, group.clone(), server, self.limits.idle_reply, Arc::clone(&clock));
             let connection = Connection::new(clock, peer, replicas);
+            connection.note_round_trip(round_trip);
             let pump = Mutex::new(Some(Pump::new(connection.clone(), stream, self.limits.stall, on_push)));
             Ok(Established { connection, pump, observer: (id, Arc::clone(&self.observer)) })
         })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use redis::{PushInfo, PushKind, RedisError, Value};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-use super::connection::{Connection, Recipient, closed};
+use super::connection::{Connection, Queue, Recipient, Waiting, closed};
 use super::resp::{self, Unparsed};
 use crate::backend::connector::ByteStream;
 use crate::proto::Timestamp;
@@ -32,7 +32,7 @@ pub(crate) struct Pump {
     reading: Vec<u8>,
     /// The replies to the commands queued with [`send`](Self::send), in order.
     pub(crate) replies: VecDeque<Result<Value, RedisError>>,
-    /// A request that has waited so long ends the connection.
+    /// A request that has waited so long ends the connection, unless the node is known to be slow.
     stall: Duration,
     deadline: Option<Timestamp>,
     is_over: bool,
@@ -67,7 +67,8 @@ impl Pump {
     pub(crate) fn send(&mut self, commands: &[u8], count: usize, now: Timestamp) {
         let mut queue = self.connection.queue();
         queue.unsent.extend_from_slice(commands);
-        queue.waiting.extend((0..count).map(|_| Some((Recipient::Host, now))));
+        let waiting = |_| Waiting { recipient: Some(Recipient::Host), since: now, patience: Duration::ZERO };
+        queue.waiting.extend((0..count).map(waiting));
     }
 
     /// Reads and delivers whatever has arrived.
@@ -108,35 +109,40 @@ impl Pump {
         self.is_over && self.replies.is_empty()
     }
 
-    /// Fails the requests that have waited too long, and ends the connection if there are any. Later
-    /// requests may still be answered, because a node that was paused continues where it stopped.
+    /// Ends the connection if it has stalled, and fails the requests that have waited too long. The others may
+    /// still be answered, because a node that was paused continues where it stopped.
     pub(crate) fn expire(&mut self, now: Timestamp) {
+        let stall = self.connection.silence_limit(self.stall);
         let mut queue = self.connection.queue();
-        let open = queue.waiting.iter_mut().filter(|waiting| waiting.is_some());
-        let overdue = open.map_while(|waiting| waiting.take_if(|(_, since)| *since + self.stall <= now));
+        if next_deadline(&queue, stall).is_none_or(|deadline| now < deadline) {
+            return;
+        }
+        let is_overdue = |waiting: &&mut Waiting| waiting.since + stall.max(waiting.patience) <= now;
+        let overdue =
+            queue.waiting.iter_mut().filter(is_overdue).filter_map(|waiting| waiting.recipient.take());
         let overdue: Vec<_> = overdue.collect();
         drop(queue);
-        if !overdue.is_empty() {
-            let message = format!("no response for {:?}", self.stall);
-            self.give_up(overdue, io::Error::new(io::ErrorKind::TimedOut, message).into());
-        }
+        self.give_up(
+            overdue,
+            io::Error::new(io::ErrorKind::TimedOut, format!("no response for {stall:?}")).into(),
+        );
     }
 
     fn fail(&mut self, reason: RedisError) {
         self.give_up([], reason.clone());
         let waiting = std::mem::take(&mut self.connection.queue().waiting);
-        self.give_up(waiting.into_iter().flatten(), reason);
+        self.give_up(waiting.into_iter().filter_map(|waiting| waiting.recipient), reason);
         (self.is_over, self.deadline) = (true, None);
     }
 
-    fn give_up(&mut self, requests: impl IntoIterator<Item = (Recipient, Timestamp)>, reason: RedisError) {
+    fn give_up(&mut self, requests: impl IntoIterator<Item = Recipient>, reason: RedisError) {
         // Report the disconnection first, before a caller can notice it and reconnect.
         if !self.connection.has_ended() {
             (self.on_push)(PushInfo { kind: PushKind::Disconnection, data: Vec::new() });
             self.connection.queue().end.get_or_insert(reason);
         }
         // Other recipients see their channel close, and read the reason from the connection.
-        let own = requests.into_iter().filter(|(recipient, _)| matches!(recipient, Recipient::Host));
+        let own = requests.into_iter().filter(|recipient| matches!(recipient, Recipient::Host));
         self.replies.extend(own.map(|_| Err(self.connection.reason())));
     }
 
@@ -146,8 +152,8 @@ impl Pump {
             if self.writing.is_empty() {
                 std::mem::swap(&mut queue.unsent, &mut self.writing);
             }
-            self.deadline = queue.waiting.iter().flatten().next().map(|(_, since)| *since + self.stall);
-            self.is_over = queue.end.is_some() && self.deadline.is_none();
+            self.deadline = next_deadline(&queue, self.connection.silence_limit(self.stall));
+            self.is_over = queue.end.is_some() && self.deadline.is_none() && queue.patient_users == 0;
             queue.pump.get_or_insert_with(|| context.waker().clone());
             drop(queue);
             if self.writing.is_empty() {
@@ -182,10 +188,13 @@ impl Pump {
                 Poll::Pending => break Ok(()),
             }
         };
+        let now = self.connection.now();
         let mut rest = &self.reading[..];
         loop {
             match resp::parse(&mut rest) {
-                Ok(value) => self.replies.extend(deliver(&self.connection, &self.on_push, value).map(Ok)),
+                Ok(value) => {
+                    self.replies.extend(deliver(&self.connection, &self.on_push, value, now).map(Ok))
+                }
                 Err(Unparsed::Incomplete) => break,
                 Err(Unparsed::Invalid(error)) => return Err(error),
             }
@@ -200,6 +209,7 @@ impl Drop for Pump {
     fn drop(&mut self) {
         let mut queue = self.connection.queue();
         queue.end.get_or_insert_with(closed);
+        queue.is_closed = true;
         let waiting = std::mem::take(&mut queue.waiting);
         // Unlock the queue first, because the callers that are woken next need to lock it.
         drop(queue);
@@ -207,8 +217,22 @@ impl Drop for Pump {
     }
 }
 
+/// When the connection stalls or, after its end, when the next request times out.
+fn next_deadline(queue: &Queue, stall: Duration) -> Option<Timestamp> {
+    let mut open = queue.waiting.iter().filter(|waiting| waiting.recipient.is_some());
+    match queue.end {
+        None => open.next().map(|waiting| waiting.since + stall),
+        Some(_) => open.map(|waiting| waiting.since + stall.max(waiting.patience)).min(),
+    }
+}
+
 /// Passes a value to its recipient, or returns it if that is the host.
-fn deliver(connection: &Connection, on_push: &(dyn Fn(PushInfo) + Send), mut value: Value) -> Option<Value> {
+fn deliver(
+    connection: &Connection,
+    on_push: &(dyn Fn(PushInfo) + Send),
+    mut value: Value,
+    now: Timestamp,
+) -> Option<Value> {
     match value {
         Value::Push { kind, data } if !matches!(kind, PushKind::Subscribe | PushKind::Unsubscribe) => {
             on_push(PushInfo { kind, data });
@@ -217,8 +241,10 @@ fn deliver(connection: &Connection, on_push: &(dyn Fn(PushInfo) + Send), mut val
         Value::ServerError(ref error) => value = connection.note_failover(error).unwrap_or(value),
         _ => {}
     }
-    let (recipient, sent) = connection.queue().waiting.pop_front()??;
-    connection.activity().note(sent);
+    let Waiting { recipient, since, .. } = connection.queue().waiting.pop_front()?;
+    connection.note_round_trip(now.since(since));
+    let recipient = recipient?;
+    connection.activity().note(since);
     match recipient {
         Recipient::Host => Some(value),
         Recipient::Caller(sender) => {

@@ -126,7 +126,7 @@ mod tests {
         let operation = Operation::Acquire { owner: Owner::from_bits(1), ttl: Ttl::MIN, hint: 5 };
         let id = RequestId { session: 0, serial: 0 };
         let member =
-            SessionRequest::new(id, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer);
+            SessionRequest::new(id, &keys, operation, ReleaseNotice::default(), Precedence::Newcomer, None);
         let members: Vec<_> = std::iter::repeat_n(Arc::new(member), 3).collect();
         let granted = |listed: &[i64]| {
             let epoch = Value::BulkString(b"7".to_vec());

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use redis::{Cmd, RedisError, RedisWrite, ToRedisArgs, Value};
 
@@ -43,6 +44,8 @@ pub(crate) struct SessionRequest {
     /// Published to waiters, if this is a release.
     pub(super) notice: ReleaseNotice,
     pub(super) precedence: Precedence,
+    /// How long a reply may take, if that can be longer than a connection's usual limit.
+    pub(crate) patience: Option<Duration>,
     /// On which connection to each node it was queued.
     queued: [AtomicU64; MAX_NODES],
 }
@@ -54,8 +57,17 @@ impl SessionRequest {
         operation: Operation,
         notice: ReleaseNotice,
         precedence: Precedence,
+        patience: Option<Duration>,
     ) -> Self {
-        Self { id, operation, keys: Arc::clone(keys), notice, precedence, queued: Default::default() }
+        Self {
+            id,
+            operation,
+            keys: Arc::clone(keys),
+            notice,
+            precedence,
+            patience,
+            queued: Default::default(),
+        }
     }
 
     /// Whether it extends or checks a lease.

@@ -43,9 +43,10 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
 
     pub(super) fn begin_stateless(&mut self, id: u8, round: Stateless, slow: u8) {
         self.spend_fault(round.budget());
+        let releases_in_time = round == Stateless::Release && self.releases_in_time(0);
         let agent = &mut self.state.clients[usize::from(id)];
         let (attempt, clock) = (agent.attempt + 1, -slow.cast_signed());
-        *agent = Client { attempt, clock, app: App::Acting, ..Client::default() };
+        *agent = Client { attempt, clock, app: App::Acting, releases_in_time, ..Client::default() };
         let mut outputs = OUTPUTS.take();
         agent.session = Some(round.begin(self.config, agent.now(), &mut outputs));
         self.apply_outputs(id, outputs);
@@ -91,6 +92,10 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
     fn apply_outputs(&mut self, id: u8, mut outputs: Vec<Output>) {
         let mut lost = false;
         for output in outputs.drain(..) {
+            if let Output::Event(Event::Released(outcome)) = output {
+                let was_valid = std::mem::take(&mut self.state.clients[usize::from(id)].releases_in_time);
+                self.state.breaches.false_loss |= was_valid && outcome == ReleaseOutcome::NotHeld;
+            }
             match output {
                 Output::Send { round: Round::Release, .. }
                     if self.settings.reduction >= Reduction::LoseReleases => {}
@@ -172,8 +177,14 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
         self.state.issued |= 1 << client.token;
     }
 
+    /// Whether the outcome of a release of this holder's lease, if it begins now, must not be a loss.
+    fn releases_in_time(&self, holder: usize) -> bool {
+        self.settings.judges_releases && self.state.valid_holders().any(|index| index == holder)
+    }
+
     /// Releases a lock that the holder has finished with or lost. A write that is under way continues.
     pub(super) fn release(&mut self, id: u8) {
+        self.state.clients[usize::from(id)].releases_in_time |= self.releases_in_time(id.into());
         let app = &mut self.state.clients[usize::from(id)].app;
         if !matches!(app, App::Checked | App::Sent) {
             *app = App::Over;
