@@ -29,5 +29,6 @@ mod semaphore;
 mod service;
 #[cfg(all(feature = "etcd", feature = "zookeeper"))]
 mod sessions;
+mod slow_service;
 
 pub(crate) use child::run_if_child;

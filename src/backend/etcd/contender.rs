@@ -22,6 +22,7 @@ use super::members::{Failed, Members};
 use crate::backend::queue::{Contender, QueueError, names};
 use crate::lease::Label;
 use crate::lease::report::NodeError;
+use crate::proto::patience::reply_limit;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
@@ -156,10 +157,10 @@ impl EtcdContender {
     }
 
     /// Fails with [`QueueError::Gone`] if the key no longer exists. The read is linearizable.
-    async fn check_key_exists(&self, deadline: Timestamp) -> Result<(), QueueError> {
-        let read = self
-            .members
-            .send_until(deadline, |mut etcd| async move { etcd.get(self.key.as_str(), None).await });
+    async fn check_key_exists(&self, deadline: Timestamp, patience: Duration) -> Result<(), QueueError> {
+        let read = self.members.send_patiently(deadline, patience, |mut etcd| async move {
+            etcd.get(self.key.as_str(), None).await
+        });
         let (read, revision) = (read.await.map_err(failed)?, self.revision.load(Ordering::Acquire));
         match read.kvs().first() {
             Some(key) if key.create_revision() == revision => Ok(()),
@@ -276,8 +277,10 @@ impl Contender for EtcdContender {
     /// a keep-alive alone does not show that the lock is held.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
         let deadline = self.members.deadline(limit);
-        let alive = async { keep_alive(&self.members, self.lease, deadline).await.map_err(gone_or_failed) };
-        try_join(alive, self.check_key_exists(deadline)).await.map(drop)
+        let patience = reply_limit(self.ttl).min(limit);
+        let alive =
+            async { keep_alive(&self.members, self.lease, deadline, patience).await.map_err(gone_or_failed) };
+        try_join(alive, self.check_key_exists(deadline, patience)).await.map(drop)
     }
 
     async fn wait_until_gone(&self) {
@@ -334,10 +337,15 @@ impl EtcdContender {
 }
 
 /// Sends one keep-alive, and waits for its confirmation.
-pub(super) async fn keep_alive(members: &Members, lease: i64, deadline: Timestamp) -> Result<(), Failed> {
+pub(super) async fn keep_alive(
+    members: &Members,
+    lease: i64,
+    deadline: Timestamp,
+    patience: Duration,
+) -> Result<(), Failed> {
     // Each call uses a new stream, so the reply cannot belong to an earlier keep-alive.
     members
-        .send_until(deadline, move |mut etcd| async move { etcd.lease_keep_alive(lease).await })
+        .send_patiently(deadline, patience, move |mut etcd| async move { etcd.lease_keep_alive(lease).await })
         .await
         .map(drop)
 }

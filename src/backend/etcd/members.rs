@@ -173,6 +173,20 @@ impl Members {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        self.send_patiently(deadline, Duration::ZERO, request).await
+    }
+
+    /// Like [`send_until`](Self::send_until). Silent members are disconnected at the deadline, but the reply of each
+    /// still counts if it comes within `patience`.
+    pub(super) async fn send_patiently<T, F>(
+        &self,
+        deadline: Timestamp,
+        patience: Duration,
+        request: impl Fn(Client) -> F,
+    ) -> Result<T, Failed>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
         let members = self.in_order();
         let mut sent: Vec<SentRequest> = Vec::new();
         let mut open = FuturesUnordered::new();
@@ -180,11 +194,26 @@ impl Members {
         // remainder.
         let budget = deadline.since(self.clock.now());
         let share = budget / u32::try_from(members.len()).unwrap_or(1);
-        for (index, member) in members.iter().enumerate() {
-            sent.push(SentRequest { member: member.clone(), since: self.clock.now(), reported_error: None });
-            let request = &request;
-            open.push(async move { (index, member.send(self.node_timeout / 2, request).await) });
-            let until = if sent.len() == members.len() { deadline } else { self.clock.now() + share };
+        let mut untried = members.iter().enumerate();
+        let mut is_overdue = false;
+        while !is_overdue {
+            let until = match untried.next() {
+                Some((index, member)) => {
+                    let (since, request) = (self.clock.now(), &request);
+                    sent.push(SentRequest { member: member.clone(), since, reported_error: None });
+                    open.push(async move { (index, member.send(self.node_timeout / 2, request).await) });
+                    if sent.len() == members.len() { deadline } else { since + share }
+                }
+                None => {
+                    is_overdue = true;
+                    let unanswered: Vec<_> =
+                        sent.iter().filter(|sent| sent.reported_error.is_none()).collect();
+                    unanswered.iter().for_each(|sent| sent.member.disconnect());
+                    let until = unanswered.last().map(|sent| sent.since + patience);
+                    let Some(until) = until.filter(|until| *until > self.clock.now()) else { break };
+                    until
+                }
+            };
             while let Some((index, answer)) = self.next_until(until, open.next()).await {
                 let (not_found, refused, error) = match answer {
                     Ok(answer) => {
@@ -202,9 +231,6 @@ impl Members {
             }
         }
         drop(open);
-        for unanswered in sent.iter().filter(|sent| sent.reported_error.is_none()) {
-            unanswered.member.disconnect();
-        }
         Err(Failed { report: self.report(sent, budget), not_found: false })
     }
 

@@ -27,6 +27,7 @@ use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection};
+use crate::proto::patience::reply_limit;
 use crate::proto::{Drift, Owner, Ttl};
 
 /// Keys per response. With the longest names they take under 2 MiB, and gRPC accepts 4 MiB.
@@ -78,9 +79,14 @@ impl Etcd {
         }
     }
 
-    async fn get(&self, key: &[u8], options: GetOptions) -> Result<GetResponse, NodeError> {
+    async fn get(
+        &self,
+        key: &[u8],
+        options: GetOptions,
+        patience: Duration,
+    ) -> Result<GetResponse, NodeError> {
         let read = || {
-            self.members.send(|mut etcd| {
+            self.members.send_patiently(self.members.deadline(Duration::MAX), patience, |mut etcd| {
                 let options = options.clone();
                 async move { etcd.get(key, Some(options)).await }
             })
@@ -100,7 +106,7 @@ impl Etcd {
             .with_limit(PAGE_SIZE);
         let (mut keys, mut from) = (Vec::new(), key_prefix.as_bytes().to_vec());
         loop {
-            let mut read = self.get(&from, page.clone()).await?;
+            let mut read = self.get(&from, page.clone(), Duration::ZERO).await?;
             keys.append(&mut read.take_kvs());
             match keys.last() {
                 Some(last) if read.more() => from = [last.key(), b"\0"].concat(),
@@ -109,13 +115,20 @@ impl Etcd {
         }
     }
 
-    async fn first_key(&self, queue: &str) -> Result<Option<KeyValue>, NodeError> {
-        Ok(self.get(key_prefix(queue).as_bytes(), contender::oldest()).await?.take_kvs().pop())
+    async fn first_key(&self, queue: &str, patience: Duration) -> Result<Option<KeyValue>, NodeError> {
+        Ok(self.get(key_prefix(queue).as_bytes(), contender::oldest(), patience).await?.take_kvs().pop())
     }
 
-    async fn time_to_live(&self, lease: i64) -> Result<LeaseTimeToLiveResponse, NodeError> {
-        let time_to_live =
-            self.members.send(move |mut etcd| async move { etcd.lease_time_to_live(lease, None).await });
+    async fn time_to_live(
+        &self,
+        lease: i64,
+        patience: Duration,
+    ) -> Result<LeaseTimeToLiveResponse, NodeError> {
+        let time_to_live = self.members.send_patiently(
+            self.members.deadline(Duration::MAX),
+            patience,
+            move |mut etcd| async move { etcd.lease_time_to_live(lease, None).await },
+        );
         time_to_live.await.map_err(members::Failed::into_first_error)
     }
 }
@@ -153,10 +166,10 @@ impl Service for Etcd {
     }
 
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let Some(first) = self.first_key(queue).await? else {
+        let Some(first) = self.first_key(queue, Duration::ZERO).await? else {
             return Ok(Inspection::free());
         };
-        let time_to_live = self.time_to_live(first.lease()).await?;
+        let time_to_live = self.time_to_live(first.lease(), Duration::ZERO).await?;
         let remaining = u64::try_from(time_to_live.ttl()).ok().map(Duration::from_secs);
         Ok(Inspection { remaining, ..holder(&first) })
     }
@@ -179,20 +192,27 @@ impl Service for Etcd {
         revoked.await.map_err(members::Failed::into_first_error)
     }
 
-    async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {
-        let first = match self.first_key(queue).await {
+    async fn prolong(&self, queue: &str, owner: Owner, ttl: Ttl) -> ExtendOutcome {
+        let patience = reply_limit(ttl);
+        let first = match self.first_key(queue, patience).await {
             Ok(Some(key)) if belongs_to(&key, owner) => key,
             Ok(_) => return ExtendOutcome::NotFirst,
             Err(error) => return ExtendOutcome::Failed(error),
         };
-        let granted = match self.time_to_live(first.lease()).await {
+        let granted = match self.time_to_live(first.lease(), patience).await {
             Ok(time_to_live) => Duration::from_secs(u64::try_from(time_to_live.granted_ttl()).unwrap_or(0)),
             Err(error) => return ExtendOutcome::Failed(error),
         };
-        if ttl > granted {
+        if ttl.as_duration() > granted {
             return ExtendOutcome::Shorter { granted };
         }
-        match contender::keep_alive(&self.members, first.lease(), self.members.deadline(Duration::MAX)).await
+        match contender::keep_alive(
+            &self.members,
+            first.lease(),
+            self.members.deadline(Duration::MAX),
+            patience,
+        )
+        .await
         {
             Ok(()) => ExtendOutcome::Done,
             Err(failed) if failed.is_not_found() => ExtendOutcome::NotFirst,

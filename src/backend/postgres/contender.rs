@@ -8,9 +8,11 @@ use super::errors;
 use super::link::{Link, WaitLimits};
 use super::request::{Argument, Encoded, EntryId, boolean_result, call};
 use super::watches::{Interest, Watches};
+use crate::backend::connect::repeat_once;
 use crate::backend::queue::{Contender, QueueError};
 use crate::lease::Label;
 use crate::lease::report::NodeError;
+use crate::proto::patience::{reply_limit, slow_reply};
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Ttl};
 
@@ -54,6 +56,11 @@ impl PostgresContender {
     fn renewal_limits(&self, limit: Duration) -> WaitLimits {
         let limits = self.link.renewal_limits();
         WaitLimits { limit, reuse_wait: limits.reuse_wait.min(self.ttl.as_duration() / 8), ..limits }
+    }
+
+    /// The limits for a holder's requests. Giving one up would close the connections that renewals need.
+    fn patient_limits(&self, limit: Duration) -> WaitLimits {
+        WaitLimits { patience: reply_limit(self.ttl), ..self.renewal_limits(limit) }
     }
 
     fn entry(&self) -> Result<EntryId, QueueError> {
@@ -102,13 +109,24 @@ impl Contender for PostgresContender {
         let Ok(entry) = self.entry() else { return };
         let label = Encoded::new(&label.written());
         let query = self.call("sign", [Argument::Number(entry.token), Argument::Text(&label)]);
-        if let Err(error) = self.link.query(self.link.renewal_limits(), &query).await {
+        if let Err(error) = self.link.query(self.patient_limits(Duration::MAX), &query).await {
             tracing::debug!(%error, "no label");
         }
     }
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        match self.call_on_entry("renew", self.renewal_limits(limit)).await? {
+        let renew = || Box::pin(self.call_on_entry("renew", self.patient_limits(limit)));
+        let silence_timeout = slow_reply(self.ttl);
+        let renewed = if silence_timeout > self.link.node_timeout() && limit == Duration::MAX {
+            // The connection may be dead, so try another too. A failure before then is the machine's to repeat.
+            let is_repeated = AtomicBool::new(false);
+            let is_silent = || !is_repeated.swap(true, Ordering::Relaxed);
+            let awaits_second = |_: &QueueError| is_repeated.load(Ordering::Relaxed);
+            repeat_once(renew(), silence_timeout, is_silent, awaits_second, renew()).await.0
+        } else {
+            renew().await
+        };
+        match renewed? {
             Some(true) => Ok(()),
             Some(false) | None => Err(QueueError::Gone),
         }
@@ -119,7 +137,7 @@ impl Contender for PostgresContender {
         let watch = self.watches.watch(entry, &self.queue, Interest::Loss);
         loop {
             watch.woken().await;
-            if matches!(self.call_on_entry("look", self.renewal_limits(Duration::MAX)).await, Ok(None)) {
+            if matches!(self.call_on_entry("look", self.patient_limits(Duration::MAX)).await, Ok(None)) {
                 return;
             }
         }

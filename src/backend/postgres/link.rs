@@ -1,4 +1,5 @@
-//! Runs the lock's requests on pooled connections. Each reply is due within the node timeout.
+//! Runs the lock's requests on pooled connections. Each reply is due within the node timeout, unless a holder
+//! waits for it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,12 +33,18 @@ pub(super) struct WaitLimits {
     pub(super) may_connect: bool,
     /// How long to wait for the pool's only connection before opening a second one.
     pub(super) reuse_wait: Duration,
+    /// How long a reply may take, if that is longer than the node timeout.
+    pub(super) patience: Duration,
 }
 
 impl WaitLimits {
     /// The limits for a write that may be the first request of its process.
-    pub(super) const FIRST_WRITE: Self =
-        Self { limit: Duration::MAX, may_connect: true, reuse_wait: Duration::ZERO };
+    pub(super) const FIRST_WRITE: Self = Self {
+        limit: Duration::MAX,
+        may_connect: true,
+        reuse_wait: Duration::ZERO,
+        patience: Duration::ZERO,
+    };
 }
 
 pub(super) struct Link {
@@ -170,13 +177,21 @@ impl Link {
         self.within(limits, entering).await
     }
 
+    pub(super) fn node_timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    fn reply_timeout(&self, limits: WaitLimits) -> Duration {
+        self.timeout.max(limits.patience)
+    }
+
     async fn within(
         &self,
         limits: WaitLimits,
         request: impl Future<Output = Result<Vec<Row>, NodeError>>,
     ) -> Result<Vec<Row>, NodeError> {
         let connecting = if limits.may_connect { self.setup_timeout() } else { Duration::ZERO };
-        let limit = limits.limit.min(self.timeout + connecting);
+        let limit = limits.limit.min(self.reply_timeout(limits) + connecting);
         let timed_out =
             |_| NodeError::NoAnswer(self.connector().explain(format!("timed out after {limit:.1?}")));
         let request = std::pin::pin!(request);
@@ -206,11 +221,15 @@ impl Link {
                     return Ok(Vec::new());
                 };
                 sent.store(true, Ordering::Release);
-                let statement = transaction(query, self.timeout);
-                let error = match run_to_completion(Arc::clone(self).execute(connection, statement)).await? {
-                    Ok(rows) => return Ok(rows),
-                    Err(error) => error,
-                };
+                let reply_timeout = self.reply_timeout(limits);
+                let statement = transaction(query, reply_timeout);
+                let error =
+                    match run_to_completion(Arc::clone(self).execute(connection, statement, reply_timeout))
+                        .await?
+                    {
+                        Ok(rows) => return Ok(rows),
+                        Err(error) => error,
+                    };
                 if is_rollback(&error) {
                     sent.store(false, Ordering::Release);
                 }
@@ -244,7 +263,7 @@ impl Link {
     }
 
     async fn primary(&self, limits: WaitLimits) -> Result<Object<Connector>, NodeError> {
-        let idle_check_timeout = limits.may_connect.then_some(self.timeout);
+        let idle_check_timeout = limits.may_connect.then_some(self.reply_timeout(limits));
         let session =
             checkout(&self.pool, idle_check_timeout).await.map_err(|error| errors::of_connection(&error))?;
         if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
@@ -288,6 +307,7 @@ impl Link {
         self: Arc<Self>,
         connection: Connection,
         statement: String,
+        reply_timeout: Duration,
     ) -> Result<Result<Vec<Row>, tokio_postgres::Error>, NodeError> {
         let Connection { session, _permits } = connection;
         let mut in_use = InUse(None);
@@ -296,7 +316,7 @@ impl Link {
         let reply = tokio::select! {
             biased;
             reply = session.client.simple_query(&statement) => Ok(reply),
-            why = self.connector().give_up(session, self.timeout) => Err(NodeError::NoAnswer(why)),
+            why = self.connector().give_up(session, reply_timeout) => Err(NodeError::NoAnswer(why)),
         };
         let is_usable = reply.as_ref().is_ok_and(|reply| {
             reply.as_ref().err().is_none_or(|error| {

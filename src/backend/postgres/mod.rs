@@ -34,6 +34,7 @@ use crate::lease::clock::{Clock, Entropy};
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeError, Report};
 use crate::lease::{Capabilities, Inspection, Label};
+use crate::proto::patience::reply_limit;
 use crate::proto::{Owner, Ttl};
 
 const BACKEND: &str = "postgres";
@@ -96,26 +97,27 @@ impl Postgres {
     }
 
     /// The holder of one queue, or with null, those of all queues.
-    async fn holders(&self, queue: Argument<'_>) -> Result<Vec<Holder>, NodeError> {
+    async fn holders(&self, queue: Argument<'_>, patience: Duration) -> Result<Vec<Holder>, NodeError> {
         self.link
-            .query(self.link.read_limits(), &call("holders", &[queue]))
+            .query(WaitLimits { patience, ..self.link.read_limits() }, &call("holders", &[queue]))
             .await?
             .iter()
             .map(Holder::read)
             .collect()
     }
 
-    async fn extend(&self, queue: &Encoded, owner: Owner, ttl: Duration) -> Result<ExtendOutcome, NodeError> {
-        let holder = self.holders(Argument::Text(queue)).await?.pop();
+    async fn extend(&self, queue: &Encoded, owner: Owner, ttl: Ttl) -> Result<ExtendOutcome, NodeError> {
+        let patience = reply_limit(ttl);
+        let holder = self.holders(Argument::Text(queue), patience).await?.pop();
         let Some(holder) = holder.filter(|holder| holder.owner == owner.to_string()) else {
             return Ok(ExtendOutcome::NotFirst);
         };
-        if ttl > holder.ttl {
+        if ttl.as_duration() > holder.ttl {
             return Ok(ExtendOutcome::Shorter { granted: holder.ttl });
         }
         let arguments = [Argument::Text(queue), Argument::Owner(owner), Argument::Number(holder.token)];
-        let renewed =
-            boolean_result(&self.link.query(WaitLimits::FIRST_WRITE, &call("renew", &arguments)).await?);
+        let limits = WaitLimits { patience, ..WaitLimits::FIRST_WRITE };
+        let renewed = boolean_result(&self.link.query(limits, &call("renew", &arguments)).await?);
         Ok(if renewed == Some(true) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
     }
 }
@@ -137,11 +139,11 @@ impl Service for Postgres {
     }
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
-        Ok(self.holders(Argument::Null).await?.into_iter().map(Holder::inspection).collect())
+        Ok(self.holders(Argument::Null, Duration::ZERO).await?.into_iter().map(Holder::inspection).collect())
     }
 
     async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let holder = self.holders(Argument::Text(&Encoded::queue(queue))).await?.pop();
+        let holder = self.holders(Argument::Text(&Encoded::queue(queue)), Duration::ZERO).await?.pop();
         Ok(holder.map_or_else(Inspection::free, |holder| holder.inspection().1))
     }
 
@@ -158,7 +160,7 @@ impl Service for Postgres {
         Ok(boolean_result(&self.link.query(WaitLimits::FIRST_WRITE, &query).await?) == Some(true))
     }
 
-    async fn prolong(&self, queue: &str, owner: Owner, ttl: Duration) -> ExtendOutcome {
+    async fn prolong(&self, queue: &str, owner: Owner, ttl: Ttl) -> ExtendOutcome {
         self.extend(&Encoded::queue(queue), owner, ttl).await.unwrap_or_else(ExtendOutcome::Failed)
     }
 }

@@ -12,12 +12,14 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::link::Link;
+use super::link::{Link, WaitLimits};
 use super::listener::Listener;
 use super::request::{Argument, Encoded, EntryId, call};
 use crate::backend::connect::Executor;
 use crate::lease::clock::Clock;
 use crate::lease::report::NodeError;
+use crate::proto::Ttl;
+use crate::proto::patience::reply_limit;
 
 /// Without notifications, the pause between polls grows from the first to the second of these.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
@@ -197,7 +199,11 @@ impl WatchRegistry {
             let waiting =
                 batch.iter().map(|(_, interest)| u64::from(*interest == Interest::FirstInQueue)).collect();
             let query = call("poll", &[slots, tokens, waiting].map(Argument::Numbers));
-            for row in self.link.query(self.link.renewal_limits(), &query).await? {
+            // Giving a request up closes the idle connections, which holders need while the server is slow.
+            let has_holder = batch.iter().any(|(_, interest)| *interest == Interest::Loss);
+            let patience = if has_holder { reply_limit(Ttl::MAX) } else { Duration::ZERO };
+            let limits = WaitLimits { patience, ..self.link.renewal_limits() };
+            for row in self.link.query(limits, &query).await? {
                 self.wake(EntryId { slot: row.get(0)?, token: row.get(1)? });
             }
         }

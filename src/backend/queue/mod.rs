@@ -221,7 +221,7 @@ impl<S: Service> Queue<S> {
     ) -> Result<Report, ConfigError> {
         let asked = ttl.as_duration();
         let outcome =
-            self.after_connecting(self.service.prolong(&self.queue(lock_name), owner, asked).map(Ok)).await;
+            self.after_connecting(self.service.prolong(&self.queue(lock_name), owner, ttl).map(Ok)).await;
         let answer = match outcome.unwrap_or_else(ExtendOutcome::Failed) {
             ExtendOutcome::Done => NodeAnswer::Extended,
             ExtendOutcome::NotFirst => NodeAnswer::NotMine,

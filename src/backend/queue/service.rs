@@ -72,12 +72,12 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
     fn evict(&self, queue: &str, owner: Owner) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
     /// Renews an owner's entry if it is first in its queue and its granted TTL is at least `ttl`.
-    fn prolong(&self, queue: &str, owner: Owner, ttl: Duration)
-    -> impl Future<Output = ExtendOutcome> + Send;
+    fn prolong(&self, queue: &str, owner: Owner, ttl: Ttl) -> impl Future<Output = ExtendOutcome> + Send;
 }
 
 /// Manages the queue entry of one acquisition. Except for the two `wait_until` methods, every call ends
-/// within the service's timeout, or within `limit` if that is shorter.
+/// within the service's timeout, or within `limit` if that is shorter. A renewal also waits for a
+/// [slow reply](crate::proto::patience::reply_limit).
 pub(crate) trait Contender: Send + Sync + 'static {
     /// The name of the service.
     const SERVICE: &'static str;

@@ -116,7 +116,7 @@ impl Service for ScriptedService {
         unreachable!("not asked")
     }
 
-    async fn prolong(&self, _: &str, _: Owner, _: Duration) -> ExtendOutcome {
+    async fn prolong(&self, _: &str, _: Owner, _: Ttl) -> ExtendOutcome {
         unreachable!("not asked")
     }
 }

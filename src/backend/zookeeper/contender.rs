@@ -17,6 +17,7 @@ use super::znodes::{Znode, in_order};
 use crate::backend::queue::{Contender, QueueError, names};
 use crate::lease::Label;
 use crate::lease::report::NodeError;
+use crate::proto::patience::reply_limit;
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 
@@ -290,7 +291,10 @@ impl Contender for ZooKeeperContender {
 
     /// Renews with a write, because a partitioned server would still answer reads.
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let (session, deadline) = (self.session()?, self.sessions.deadline(limit));
+        let session = self.session()?;
+        // `within` keeps a fifth of the time for diagnosing a failure.
+        let patience = (reply_limit(self.ttl) * 5 / 4).min(limit);
+        let deadline = self.sessions.deadline(limit).max(self.sessions.clock().now() + patience);
         let path = self.path.get().ok_or(QueueError::Gone)?;
         let text = self.labeled_value.get().unwrap_or(&self.owner);
         let written = retry_on_connection_loss(|| session.client.set_data(path, text.as_bytes(), None));

@@ -183,7 +183,7 @@ impl Service for ZooKeeper {
         }
     }
 
-    async fn prolong(&self, _: &str, _: Owner, _: Duration) -> ExtendOutcome {
+    async fn prolong(&self, _: &str, _: Owner, _: Ttl) -> ExtendOutcome {
         ExtendOutcome::Impossible
     }
 }

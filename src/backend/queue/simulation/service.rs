@@ -252,7 +252,7 @@ impl<const SESSIONS: bool> Service for SimulatedService<SESSIONS> {
         unreachable!("not asked")
     }
 
-    async fn prolong(&self, _: &str, _: Owner, _: Duration) -> ExtendOutcome {
+    async fn prolong(&self, _: &str, _: Owner, _: Ttl) -> ExtendOutcome {
         unreachable!("not asked")
     }
 }

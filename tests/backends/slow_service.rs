@@ -1,0 +1,37 @@
+//! A slow service costs time, not the lock.
+
+use std::time::Duration;
+
+use redfence::lock::ReleaseOutcome;
+
+use crate::backends::service::ServiceKind::{self, Etcd, Postgres, ZooKeeper};
+use crate::backends::service::{NAME, ProxiedService, ms, warm_up};
+use crate::backends::support::{SHORT_DEADLINE, live};
+
+const TTL: Duration = Duration::from_secs(30);
+const SLOW_REPLY: Duration = ms(1_000);
+
+#[live(multi_thread, on = [Etcd, ZooKeeper, Postgres])]
+async fn an_extension_waits_for_a_reply_that_outlasts_the_node_timeout(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let locks = proxied.locks();
+    warm_up(&locks).await;
+    let guard = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    // The label is written in the background.
+    guard.extend(TTL).await.expect("held");
+    proxied.proxy.delay(ms(0), SLOW_REPLY);
+    let remaining = guard.extend(TTL).await.expect("the service has answered");
+    assert!(remaining < TTL - SLOW_REPLY, "validity counts from the request");
+    assert_ne!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
+}
+
+#[live(multi_thread, on = [Etcd, Postgres])]
+async fn so_does_an_extension_by_owner_value(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let locks = proxied.locks();
+    warm_up(&locks).await;
+    let lease = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire_portable().await.expect("free");
+    proxied.proxy.delay(ms(0), SLOW_REPLY);
+    lease.extend(TTL).await.expect("the service has answered");
+    assert_ne!(lease.release().await.outcome, ReleaseOutcome::NotHeld);
+}
