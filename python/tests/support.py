@@ -41,7 +41,7 @@ def waiters(client: redfence.Client | redfence.AsyncClient, resource: str) -> li
 
 def hasten(lease):
     """Makes the next heartbeat due now, so that a test can use a long TTL."""
-    # The client never has two heartbeats of one lease in flight.
+    # While a heartbeat is in flight, the next is not scheduled.
     if lease._tenure.due != math.inf:
         lease._tenure.due = 0
         lease._heartbeats.watch(lease._tenure)

@@ -33,6 +33,9 @@ MAX_CONCURRENT_HEARTBEATS = 32
 # The longest sleep. A lease whose first heartbeat is due later than this need not wake the thread.
 TICK = 1.0
 
+# How long the response to a heartbeat still counts after another has been sent.
+LATE_RESPONSE_TIMEOUT = 30.0
+
 log = logging.getLogger("redfence")
 
 
@@ -41,6 +44,8 @@ class _Job:
     exchange: Exchange
     done: Callable[[Exchange], object]
     expiry: float = math.inf
+    heartbeat: tuple[Tenure, float] | None = None
+    """The lease and the time of sending, for a heartbeat that is not overdue."""
 
 
 class _Alarm(socket.socket):
@@ -153,7 +158,10 @@ class Heartbeats:
         for descriptor, job in list(self._jobs.items()):
             if descriptor in active or job.expiry <= now():
                 del self._jobs[descriptor]
-                self._advance(job, timed_out=descriptor not in active)
+                if descriptor not in active and job.heartbeat and job.exchange.need == "read":
+                    self._jobs[descriptor] = self._await_late_response(job.exchange, *job.heartbeat)
+                else:
+                    self._advance(job, timed_out=descriptor not in active)
         if alarm.fileno() in active:
             alarm.recv(4096)
             self._scan()
@@ -211,20 +219,35 @@ class Heartbeats:
         request = self._endpoint.encode("POST", f"{tenure.path}/heartbeat", headers, body)
         exchange = Exchange(self._endpoint, request, timeout, reserved=True)
         self._in_flight += 1
-        self._advance(_Job(exchange, partial(self._record, tenure, now())))
+        sent = now()
+        self._advance(_Job(exchange, partial(self._finish, tenure, sent), heartbeat=(tenure, sent)))
 
-    def _record(self, tenure: Tenure, sent: float, heartbeat: Exchange) -> None:
-        self._in_flight -= 1
+    def _finish(self, tenure: Tenure, sent: float, heartbeat: Exchange) -> None:
+        self._schedule_next(tenure, sent, failed=not self._record(tenure, sent, heartbeat))
+
+    def _await_late_response(self, heartbeat: Exchange, tenure: Tenure, sent: float) -> _Job:
+        """The server may only be slow, so the next heartbeat does not replace this one."""
+        self._schedule_next(tenure, sent, failed=True)
+        expiry = now() + min(tenure.deadline.remaining(), LATE_RESPONSE_TIMEOUT)
+        return _Job(heartbeat, partial(self._record, tenure, sent), expiry)
+
+    def _record(self, tenure: Tenure, sent: float, heartbeat: Exchange) -> bool:
+        """Returns whether the lease was extended."""
         self._endpoint.reserve()
-        failed = True
         try:
             tenure.deadline.extend(sent, heartbeat.result().json())
-            failed = False
+            return True
         except LeaseLost as error:
             tenure.end(tenure.ended() or error.reason)
         except (RedfenceError, KeyError, TypeError) as error:
             log.info("a heartbeat for %r failed: %r", tenure.resource, error)
-        tenure.due = now() + tenure.deadline.pause(failed)
+        return False
+
+    def _schedule_next(self, tenure: Tenure, sent: float, failed: bool) -> None:
+        self._in_flight -= 1
+        # The validity counts from the sending, and so does the third of it after which the next is due.
+        head_start = 0.0 if failed else (now() - sent) * 2 / 3
+        tenure.due = now() + max(0.01, tenure.deadline.pause(failed) - head_start)
         self._next_scan = min(self._next_scan, tenure.due)
 
     def _advance(self, job: _Job, timed_out: bool = False) -> None:

@@ -1,5 +1,7 @@
 //! A lock service and a store behind proxies, and their faults.
 
+use std::time::Duration;
+
 use redfence_testing::{
     Cluster, EtcdCluster, Options, PostgresServer, Proxy, RedisCluster, RedisServer, Restart, SentinelGroup,
     ZooKeeperEnsemble, require_etcd, require_postgres, require_redis, require_zookeeper,
@@ -129,6 +131,11 @@ fn serve_with_proxies(
         match request.text("op") {
             "connect" => proxies.iter().for_each(Proxy::pass),
             "cut" => proxies.iter().for_each(Proxy::cut),
+            "black-hole" => proxies.iter().for_each(Proxy::black_hole),
+            "delay" => {
+                let delay = Duration::from_millis(request.number("ms"));
+                proxies.iter().for_each(|proxy| proxy.delay(Duration::ZERO, delay));
+            }
             "cut-node" => proxies[request.number("node") as usize].cut(),
             "cut-store" => store_proxy.cut(),
             "drop-store-replies" => store_proxy.drop_replies(),

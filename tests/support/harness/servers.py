@@ -24,9 +24,17 @@ class Backend:
         """Makes both unreachable."""
         self._call("cut")
 
-    def _call(self, op: str) -> Any:
+    def black_hole(self) -> None:
+        """Silently drops all their traffic."""
+        self._call("black-hole")
+
+    def delay(self, seconds: float) -> None:
+        """Delays each of their replies."""
+        self._call("delay", ms=round(seconds * 1000))
+
+    def _call(self, op: str, **arguments: object) -> Any:
         assert self._process.stdout
-        print(json.dumps({"id": 0, "op": op}), file=self._process.stdin, flush=True)
+        print(json.dumps({"id": 0, "op": op, **arguments}), file=self._process.stdin, flush=True)
         answer = self._process.stdout.readline()
         assert answer, f"{self._process.args!r} has ended"
         return json.loads(answer)["result"]

@@ -86,7 +86,8 @@ class AsyncWorker:
             if claim is not None:
                 await self._work_on(claim)
         except StaleClaim as loss:
-            log.warning("a task of the queue %r was cancelled, or went to another worker: %s", self.tasks.name, loss)
+            causes = "was cancelled, went to another worker, or could not be renewed in the store"
+            log.warning("a task of the queue %r %s: %s", self.tasks.name, causes, loss)
         except RedfenceError as error:
             # A server that has never answered probably has another address.
             if not _is_transient(error) or self.tasks.transport.endpoint.last_answer is None:

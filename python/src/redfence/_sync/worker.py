@@ -87,7 +87,8 @@ class Worker:
             if claim is not None:
                 self._work_on(claim)
         except StaleClaim as loss:
-            log.warning("a task of the queue %r was cancelled, or went to another worker: %s", self.tasks.name, loss)
+            causes = "was cancelled, went to another worker, or could not be renewed in the store"
+            log.warning("a task of the queue %r %s: %s", self.tasks.name, causes, loss)
         except RedfenceError as error:
             # A server that has never answered probably has another address.
             if not _is_transient(error) or self.tasks.transport.endpoint.last_answer is None:
