@@ -23,6 +23,10 @@ class PythonSuite:
         (self.folder / "src").symlink_to(checkout / "python/src")
         # A test compares the package's blocking client with the output of its generator.
         shutil.copy(checkout / "python/make_sync.py", self.folder)
+        # These helpers stop a writer of a file at its system calls, whose order is no part of a release.
+        for helper in "tests/file_faults.c", "tests/file_writers.py":
+            if (self.folder / helper).exists():
+                shutil.copy(checkout / "python" / helper, self.folder / helper)
         # The tests of the Node.js example look for their npm packages here.
         (release / "target").mkdir()
         (release / "target/interop").symlink_to(checkout / "target/interop")
