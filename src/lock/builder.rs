@@ -273,9 +273,9 @@ impl LockBuilder {
     /// With automatic extension: the time from one extension to the next. Default: a third of the
     /// validity.
     ///
-    /// If no node answers an extension, the next one is sent after `node_timeout + interval / 4`, and an
-    /// unresponsive node is reconnected after `max(2 * node_timeout, 1 s)`. To survive one lost round, the
-    /// interval plus the longer of these delays must be less than the validity. With the default interval,
+    /// An extension waits for each reply for a tenth of the TTL, up to 3 s, and an unresponsive node is reconnected
+    /// after `max(2 * node_timeout, 1 s)`. A failed one is repeated after `interval / 4` at the latest. To survive a dead
+    /// connection, the interval plus these delays must be less than the validity. With the default interval,
     /// that needs a TTL above 1.6 s for a node timeout of 500 ms, and above 16 s for 5 s.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
         self.defaults.extend_interval = Some(interval);
@@ -380,9 +380,12 @@ impl LockBuilder {
         let clock = self.clock.unwrap_or_else(|| Arc::new(SystemClock::default()));
         let entropy = self.entropy.unwrap_or_else(|| Arc::new(SystemEntropy::default()));
         let mode = self.backend.mode;
+        let node_timeout = self.backend.node_timeout;
         let backend = Backend::new(self.backend, clock, entropy)?;
         let id = self.backend_id.unwrap_or_else(|| backend.default_id());
         let (defaults, label, local_queues) = (self.defaults, self.label, Default::default());
-        Ok(DistributedLock { inner: Arc::new(Inner { backend, defaults, id, label, local_queues, mode }) })
+        Ok(DistributedLock {
+            inner: Arc::new(Inner { backend, defaults, id, label, local_queues, mode, node_timeout }),
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! The lock client, and the state that its clones share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::check::{self, Defaults};
 use super::local_queues::LocalQueues;
@@ -48,6 +49,7 @@ pub(super) struct Inner {
     pub(super) label: Option<Arc<str>>,
     pub(super) local_queues: LocalQueues,
     pub(super) mode: Mode,
+    pub(super) node_timeout: Duration,
 }
 
 impl DistributedLock {

@@ -96,7 +96,7 @@ impl MinHoldRequest {
             // Retry for as long as the lease lasts, because other machines may have seen the lock held and
             // skipped the job.
             let ttl = || hold.extension(&lease, end).unwrap_or(ttl);
-            let extended = locks.extend_with_retries(&guard, ttl, || false).await;
+            let extended = locks.extend_with_retries(&guard, ttl, || None).await;
             if !hold.is_stored(&lease, end) {
                 extended?;
                 // Only the maximum hold shortens an extension that succeeds.

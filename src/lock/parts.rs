@@ -46,19 +46,40 @@ impl DistributedLock {
         }
     }
 
-    /// Extends a lease during an acquisition. It retries a transient failure until the lease is lost or `is_over`.
+    /// Awaits an extension that is part of an acquisition. It waits for slow nodes only while the acquisition has
+    /// time `left`, and otherwise for the node timeout.
+    pub(crate) async fn await_extension<T>(
+        &self,
+        left: Option<Duration>,
+        extension: impl Future<Output = T>,
+    ) -> Option<T> {
+        let Some(left) = left else { return Some(extension.await) };
+        tokio::select! {
+            biased;
+            outcome = extension => Some(outcome),
+            () = self.clock().sleep(left.max(self.inner.node_timeout)) => None,
+        }
+    }
+
+    /// Extends a lease during an acquisition. It retries a transient failure until the lease is lost or no time is `left`.
     pub(crate) async fn extend_with_retries(
         &self,
         guard: &LockGuard,
         ttl: impl Fn() -> Duration,
-        is_over: impl Fn() -> bool,
+        left: impl Fn() -> Option<Duration>,
     ) -> Result<(), AcquireError> {
         let (lock_name, started, mut attempts) = (guard.resource().to_owned(), self.clock().now(), 0);
         let report = loop {
             attempts += 1;
-            match guard.extend(ttl()).await {
+            let Some(outcome) = self.await_extension(left(), guard.extend(ttl())).await else {
+                let silence = self.inner.backend.no_reply_error(&lock_name);
+                return Err(silence.after(self.clock().now().since(started), attempts));
+            };
+            match outcome {
                 Ok(_) => return Ok(()),
-                Err(ExtendError::NoQuorum { .. } | ExtendError::Overtaken) if !is_over() => {
+                Err(ExtendError::NoQuorum { .. } | ExtendError::Overtaken)
+                    if left() != Some(Duration::ZERO) =>
+                {
                     self.clock().sleep(RETRY_PAUSE).await;
                 }
                 Err(ExtendError::NoQuorum { report, .. }) => break report,

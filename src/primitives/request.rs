@@ -130,6 +130,10 @@ impl Deadline<'_> {
         self.timeout.is_some_and(|timeout| self.elapsed() >= timeout)
     }
 
+    pub(super) fn left(self) -> Option<Duration> {
+        self.timeout.map(|timeout| timeout.saturating_sub(self.elapsed()))
+    }
+
     /// Gives a request the remaining time.
     pub(super) fn limit(self, request: LockRequest) -> LockRequest {
         match self.timeout {

@@ -120,7 +120,7 @@ impl RwLockDriver<'_> {
                 }
                 Step::Refresh if self.initial_ttl().is_some() => self.raise_ttl(gate).await?,
                 Step::Refresh => {
-                    gate.refresh().await;
+                    self.settings.locks.await_extension(self.deadline.left(), gate.refresh()).await;
                     Input::Done
                 }
                 Step::Grant => {
@@ -160,7 +160,9 @@ impl RwLockDriver<'_> {
     }
 
     async fn confirm_gate(&self, mut gate: HeldLocks) -> Input {
-        let is_extended = gate.extend(self.temporary.ttl).await;
+        let extension = gate.extend(self.temporary.ttl);
+        let is_extended =
+            self.settings.locks.await_extension(self.deadline.left(), extension).await == Some(true);
         // Awaiting the release costs a round trip, and is needed only if the caller's next request could
         // overtake it.
         if !is_extended || !self.settings.locks.keeps_order() {
@@ -173,7 +175,7 @@ impl RwLockDriver<'_> {
         let Settings { locks, ttl, .. } = self.settings;
         gate.stop_renewing();
         let Some(guard) = gate.get(0) else { return Ok(Input::Refused) };
-        match locks.extend_with_retries(guard, || *ttl, || self.deadline.is_over()).await {
+        match locks.extend_with_retries(guard, || *ttl, || self.deadline.left()).await {
             Ok(()) => Ok(Input::Done),
             Err(outage @ AcquireError::NoQuorum { .. }) => Err(outage),
             Err(_) => Ok(Input::Refused),

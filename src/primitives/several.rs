@@ -78,8 +78,10 @@ impl Request<All> {
                     has_waited |= position > 0 && is_long_wait(deadline.elapsed().saturating_sub(begun));
                 }
                 // The result is not needed, because `held.valid()` below reveals a loss.
-                Step::Refresh if has_waited => _ = held.extend(settings.ttl).await,
-                Step::Refresh => held.refresh().await,
+                Step::Refresh if has_waited => {
+                    settings.locks.await_extension(deadline.left(), held.extend(settings.ttl)).await;
+                }
+                Step::Refresh => _ = settings.locks.await_extension(deadline.left(), held.refresh()).await,
                 Step::Grant => return Ok(MultiGuard::new(held.into_guards())),
                 Step::Fail(position) => break lost(&names[position], held.get(position)),
             }

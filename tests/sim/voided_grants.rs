@@ -87,12 +87,15 @@ fn a_grant_whose_batch_failed() {
 #[test]
 fn a_grant_whose_request_panicked() {
     let (mut harness, client) = on_a_bare_quorum();
-    // On an idle connection, a request runs as a future of its own. It reads the clock after the reply.
+    // On an idle connection, a request runs as a future of its own. It reads the clock after the reply,
+    // once the connection has noted the round trip.
     harness.run_for(SECOND * 2);
     harness.world.set_latency(client.host, Host::Node(X), SECOND / 10);
     attempt(&client, JOB);
     let owner = await_key(&mut harness, X);
-    harness.world.pause_switch(client.host).on_point(PausePoint::ClockRead, || panic!("an injected panic"));
+    let switch = harness.world.pause_switch(client.host).clone();
+    let arm = move || switch.on_point(PausePoint::ClockRead, || panic!("an injected panic"));
+    harness.world.pause_switch(client.host).on_point(PausePoint::ClockRead, arm);
     assert_voided(harness, owner);
 }
 
