@@ -234,5 +234,6 @@ def test_the_examples_of_files_add_to_one_file(tmp_path):
     for page in "README.md", "docs/files.md":
         subprocess.run([sys.executable, "-c", example(page, "python", "update_file")], check=True, timeout=LIMIT)
     shell(example("docs/files.md", "sh"))
-    assert (tmp_path / "MEMORY.md").read_text() == "The client prefers tea.\n" * 2 + "The deadline is Friday.\n"
+    notes = "The client prefers tea.\n" * 2 + "The deadline is Friday.\n"
+    assert (tmp_path / "MEMORY.md").read_text() == "# Memory\n" + notes
     assert json.loads((tmp_path / "todo.json").read_text()) == ["write tests", "review"]
