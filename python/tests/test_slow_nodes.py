@@ -122,6 +122,22 @@ def test_holders_outlast_three_ttls_of_slow_replies(stack, kind, count):
 
 
 @pytest.mark.long
+def test_jobs_outlast_silent_connections_to_the_slowest_nodes(stack):
+    backend = Backend(stack, "redis")
+    jobs = []
+    # The connections die at another point of each job's cycle of extensions.
+    for number in range(10):
+        jobs.append(start_job(stack, backend.url, f"run/{number}"))
+        time.sleep(TTL / 30)
+    backend.delay(TTL * 0.095)
+    time.sleep(TTL / 3)
+    backend.abandon()
+    backend.delay(TTL * 0.095)
+    time.sleep(TTL)
+    assert [job.poll() for job in jobs] == [None] * len(jobs)
+
+
+@pytest.mark.long
 def test_holders_that_are_cut_off_are_told_within_their_ttl(stack):
     backend = Backend(stack, "redis")
     leases, jobs, model, lock_ids = start_holders(stack, backend, 3)

@@ -143,6 +143,7 @@ fn serve_with_proxies(
                 request.reply(direct_store);
                 continue;
             }
+            "abandon" => proxies.iter().for_each(Proxy::abandon),
             "reset" => proxies.iter().for_each(Proxy::reset),
             "restart" => restart(request.number("node") as usize),
             op => panic!("unknown operation {op}"),

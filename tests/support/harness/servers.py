@@ -28,6 +28,10 @@ class Backend:
         """Silently drops all their traffic."""
         self._call("black-hole")
 
+    def abandon(self) -> None:
+        """Silently drops the traffic of their open connections."""
+        self._call("abandon")
+
     def delay(self, seconds: float) -> None:
         """Delays each of their replies."""
         self._call("delay", ms=round(seconds * 1000))

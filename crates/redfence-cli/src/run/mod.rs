@@ -79,7 +79,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, Fail
     let busy_address = metrics::serve(global, &args).await?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let locks = nodes::client_with(global, |mut builder| {
-        if let Some(interval) = extension::interval(global.backend.as_deref(), args.ttl) {
+        if let Some(interval) = extension::interval(global.backend.as_deref(), &args, schedule.notice()) {
             builder = builder.extend_interval(interval);
         }
         OutageWait::observe(outage.as_ref(), builder.clock(Arc::clone(&clock)))

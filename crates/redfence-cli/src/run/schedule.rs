@@ -71,6 +71,15 @@ impl Schedule {
         self.margin = self.margin.min(validity / 20);
     }
 
+    /// How long before the end of the lease the command gets its first signal.
+    pub(super) fn notice(&self) -> Duration {
+        match self.on_lost {
+            OnLost::Term => self.margin + self.grace,
+            OnLost::Kill => self.margin,
+            OnLost::Ignore => Duration::ZERO,
+        }
+    }
+
     /// Records the start of the command, from which `--max-hold` counts.
     pub(super) fn command_started(&mut self, now: Timestamp) {
         self.end = self.max_hold.map_or(NEVER, |max_hold| now + max_hold);
