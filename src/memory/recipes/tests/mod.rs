@@ -35,6 +35,8 @@ struct FaultyStore {
     requests: AtomicUsize,
     micros: AtomicU64,
     fault: Mutex<Option<Fault>>,
+    /// What each request takes beyond a millisecond.
+    delay_ms: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +72,7 @@ impl FaultyStore {
     }
 
     async fn request<T>(&self, send: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(1 + self.delay_ms.load(Relaxed))).await;
         let (number, fault) = (self.requests.fetch_add(1, Relaxed), *self.fault.lock().unwrap());
         match fault {
             Some(Fault::CrashAt(crash_at)) if number > crash_at => {

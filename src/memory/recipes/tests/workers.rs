@@ -52,6 +52,17 @@ async fn workers_drain_a_queue_and_keep_the_error_of_a_dead_task() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_worker_keeps_its_claim_while_each_request_takes_a_tenth_of_the_ttl() {
+    let store = FaultyStore::new();
+    let (queue, budget) = queue_and_budget(&store, 1000).await;
+    queue.clone().max_attempts(1).add("t", b"").await.unwrap();
+    store.delay_ms.store(3_000, Relaxed);
+    let completed = queue.worker("w").ttl(SECOND * 30).budget(&budget, 10).run(echo).await.unwrap();
+    assert_eq!(completed, 1);
+    assert_eq!(spent_and_reserved(&budget).await, (7, 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_uses_no_attempt() {
     let (queue, budget) = queue_and_budget(&FaultyStore::new(), 25).await;
     queue.clone().max_attempts(1).add("t", b"").await.unwrap();

@@ -3,10 +3,10 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::daemon::Daemon;
+use super::daemon::{Api, Daemon};
 use crate::command;
 use crate::servers::Servers;
-use crate::support::{DEADLINE, KillOnDrop, SHORT_DEADLINE, Stopwatch, wait_until};
+use crate::support::{DEADLINE, KillOnDrop, Proxy, SHORT_DEADLINE, Stopwatch, wait_until};
 
 #[test]
 fn without_a_quorum_the_client_learns_which_nodes_are_missing() {
@@ -24,6 +24,27 @@ fn without_a_quorum_the_client_learns_which_nodes_are_missing() {
     assert!(held["ms_left"].as_u64().unwrap() > 0, "{held}");
     assert_eq!(daemon.get("/readyz").expect(503).json()["ready"], false);
     daemon.get("/healthz").expect(200);
+}
+
+#[test]
+fn a_release_ends_the_wait_of_a_heartbeat_on_silent_nodes() {
+    let nodes = Servers::start(1);
+    let proxy = Proxy::to(nodes.urls().trim_start_matches("redis://").parse().unwrap());
+    let daemon = Daemon::start_as(command(&["serve", "--allow-weak-quorum", "--nodes", &proxy.url()]), &[]);
+    // This server keeps the guard of a writer, which its heartbeats and its release share.
+    let request =
+        serde_json::json!({ "resource": "r", "mode": "write", "ttl_ms": 300_000, "wait_ms": 60_000 });
+    let granted = daemon.post("/v1/leases", &request).expect(201).json();
+    let id = granted["lease_id"].as_str().unwrap();
+    assert!(nodes.query::<bool>(0, &["PEXPIRE", "r", "200000"]));
+    proxy.hold_replies();
+    std::thread::scope(|threads| {
+        let api = Api::at(&daemon.url);
+        let heartbeat = threads.spawn(move || api.heartbeat(id));
+        wait_until(SHORT_DEADLINE, || nodes.query::<u64>(0, &["PTTL", "r"]) > 200_000);
+        daemon.release(id);
+        heartbeat.join().unwrap().expect(410);
+    });
 }
 
 #[test]
