@@ -231,10 +231,20 @@ impl Backend {
         &'a self,
         lock_name: &'a str,
     ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
+        self.inspect_patiently(lock_name, Duration::ZERO)
+    }
+
+    /// Like [`inspect`](Self::inspect). Each reply of a queue's service may take `patience`.
+    #[allow(unused_variables, reason = "without the feature of such a service")]
+    fn inspect_patiently<'a>(
+        &'a self,
+        lock_name: &'a str,
+        patience: Duration,
+    ) -> BoxFuture<'a, Report<Result<Inspection, NodeError>>> {
         Box::pin(async move {
             dispatch!(self,
                 redlock => redlock.cluster.inspect(lock_name, WriteCheck::None).await,
-                queue => queue.inspect(lock_name).await)
+                queue => queue.inspect(lock_name, patience).await)
         })
     }
 

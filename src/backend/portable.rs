@@ -1,10 +1,13 @@
 //! Requests about a lease that is known only by its owner value.
 
+use std::time::Duration;
+
 use super::Backend;
 use super::redlock::{AwaitedReplies, LeaseStatus};
 use crate::lease::error::ConfigError;
 use crate::lease::report::{NodeAnswer, Report};
 use crate::lease::{Label, ReleaseReport};
+use crate::proto::patience::reply_limit;
 use crate::proto::session::ReleaseOutcome;
 use crate::proto::validity::valid_until;
 use crate::proto::{Owner, Ttl};
@@ -19,12 +22,21 @@ impl Backend {
         ttl: Ttl,
         recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
-        if let Some(redlock) = self.as_redlock() {
-            return redlock.find(lock_name, ttl, recognize).await;
+        match self.as_redlock() {
+            Some(redlock) => redlock.find(lock_name, ttl, recognize).await,
+            None => self.find_in_queue(lock_name, reply_limit(ttl), recognize).await,
         }
+    }
+
+    async fn find_in_queue(
+        &self,
+        lock_name: &str,
+        patience: Duration,
+        recognize: impl FnMut(Owner) -> Option<Owner>,
+    ) -> (LeaseStatus, Report) {
         let start = self.clock().now();
-        let inspection = match self.inspect(lock_name).await.into_iter().next().map(|service| service.answer)
-        {
+        let report = self.inspect_patiently(lock_name, patience).await;
+        let inspection = match report.into_iter().next().map(|service| service.answer) {
             Some(Ok(inspection)) => inspection,
             Some(Err(error)) => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Failed(error))),
             None => return (LeaseStatus::Unknown, self.single_report(NodeAnswer::Silent)),
@@ -48,9 +60,10 @@ impl Backend {
         is_valid: bool,
     ) -> (LeaseStatus, Report) {
         let wait_for = if is_valid { AwaitedReplies::PromptQuorum } else { AwaitedReplies::Quorum };
+        let patience = if is_valid { Duration::ZERO } else { reply_limit(ttl) };
         match self.as_redlock() {
             Some(redlock) => redlock.check(lock_name, owner, ttl, wait_for).await,
-            None => self.find(lock_name, ttl, |found| (found == owner).then_some(owner)).await,
+            None => self.find_in_queue(lock_name, patience, |found| (found == owner).then_some(owner)).await,
         }
     }
 

@@ -273,10 +273,10 @@ impl LockBuilder {
     /// With automatic extension: the time from one extension to the next. Default: a third of the
     /// validity.
     ///
-    /// An extension waits for each reply for a tenth of the TTL, up to 3 s, and an unresponsive node is reconnected
-    /// after `max(2 * node_timeout, 1 s)`. A failed one is repeated after `interval / 4` at the latest. To survive a dead
-    /// connection, the interval plus these delays must be less than the validity. With the default interval,
-    /// that needs a TTL above 1.6 s for a node timeout of 500 ms, and above 16 s for 5 s.
+    /// An extension waits for each reply for a tenth of the TTL, up to 3 s. It replaces an unresponsive connection
+    /// after `node_timeout / 2` at the earliest, and `max(2 * node_timeout, 1 s)` at the latest, unless the node is known
+    /// to be slower. A failed one is repeated within `interval / 4`. With the default interval, a lease survives a dead
+    /// connection if its TTL is at least four node timeouts.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
         self.defaults.extend_interval = Some(interval);
         self

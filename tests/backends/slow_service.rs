@@ -35,3 +35,15 @@ async fn so_does_an_extension_by_owner_value(kind: ServiceKind) {
     lease.extend(TTL).await.expect("the service has answered");
     assert_ne!(lease.release().await.outcome, ReleaseOutcome::NotHeld);
 }
+
+/// A server does this at the first heartbeat of a lease that another has granted.
+#[live(multi_thread, on = [Etcd, Postgres])]
+async fn so_does_resuming_a_lease(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let locks = proxied.locks();
+    warm_up(&locks).await;
+    let lease = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire_portable().await.expect("free");
+    proxied.proxy.delay(ms(0), SLOW_REPLY);
+    let resumed = locks.resume(NAME, TTL, None, |owner| owner == lease.owner()).await;
+    assert_eq!(resumed.expect("the service has answered").owner(), lease.owner());
+}

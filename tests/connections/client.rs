@@ -24,6 +24,7 @@ pub(crate) enum Client {
 pub(crate) struct Settings {
     pub(crate) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(crate) store_timeout: Option<Duration>,
+    pub(crate) has_default_node_timeout: bool,
 }
 
 impl Client {
@@ -38,8 +39,11 @@ impl Client {
     }
 
     pub(crate) async fn open(deployment: &Deployment, settings: Settings) -> Result<Self, String> {
-        let (mut locks, mut store) =
-            (DistributedLock::builder().node_timeout(NODE_TIMEOUT), StoreOptions::default());
+        let mut locks = DistributedLock::builder();
+        let mut store = StoreOptions::default();
+        if !settings.has_default_node_timeout {
+            locks = locks.node_timeout(NODE_TIMEOUT);
+        }
         if let Some(provider) = settings.credentials {
             (locks, store) = (locks.credentials(provider.clone()), store.credentials(provider));
         }

@@ -5,4 +5,5 @@ mod client;
 mod deployment;
 mod resolver;
 mod several_addresses;
+mod slow_replies;
 mod zookeeper;

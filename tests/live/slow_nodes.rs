@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redfence::DistributedLock;
 use redfence::lock::error::AcquireError;
+use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
 
 use crate::live::setup::{NAME, ProxiedNodes, ms, warm_up, within_deadline};
@@ -86,4 +87,22 @@ async fn twenty_holders_outlast_three_ttls_of_slow_replies_and_learn_of_a_partit
         assert!(proxied.nodes.count_with(guard.resource(), &guard.owner().to_string()) >= 2);
     });
     within_deadline(join_all(losses)).await;
+}
+
+#[live]
+async fn an_extension_outlasts_a_reset_during_the_login() {
+    let proxied = ProxiedNodes::start(3);
+    let holder = default_client(&proxied).await;
+    let lease = holder.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire_portable().await.expect("free");
+    let proxies = Proxy::before_each(&proxied.nodes);
+    proxies.iter().for_each(Proxy::hold_replies);
+    let locks = DistributedLock::builder().nodes(proxies.iter().map(Proxy::url)).build().expect("a lock");
+    let reset = async {
+        eventually(SHORT_DEADLINE, || proxies.iter().all(|proxy| proxy.requests_of("HELLO") > 0)).await;
+        proxies.iter().for_each(Proxy::reset);
+        proxies.iter().for_each(Proxy::pass);
+    };
+    let (report, ()) = tokio::join!(locks.extend_owner(NAME, lease.owner(), TTL), reset);
+    let report = report.expect("a valid request");
+    assert!(report.count(|answer| *answer == NodeAnswer::Extended) >= 2, "{report}");
 }

@@ -19,7 +19,7 @@ use crate::world::caller::{Caller, LeaseHandle};
 use crate::world::{Host, World, WorldConfig};
 
 const TICK: Duration = Duration::from_millis(20);
-const TTL_SECONDS: [u64; 4] = [5, 10, 30, 40];
+const TTL_SECONDS: [u64; 6] = [2, 3, 5, 10, 30, 40];
 
 /// How a lease is kept.
 #[derive(Clone, Copy, Debug)]

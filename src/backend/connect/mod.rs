@@ -10,6 +10,7 @@ mod network;
 mod peer;
 mod resolver;
 mod retry;
+mod round_trip;
 mod setup;
 mod slot;
 
@@ -22,6 +23,7 @@ pub(crate) use resolver::Addresses;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) use resolver::distinct_servers;
 pub(crate) use retry::repeat_once;
+pub(crate) use round_trip::RoundTrip;
 #[cfg(feature = "postgres-no-provider")]
 pub(crate) use setup::{SETUP_TIMEOUT, Step};
 pub(crate) use slot::{Dial, Failure, Open, Slot};

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::activity::Activity;
 use super::network::Network;
 use super::retry::repeat_once;
+use super::round_trip::RoundTrip;
 use super::setup::Step;
 use crate::proto::Timestamp;
 use crate::sync::Mutex;
@@ -79,6 +80,7 @@ pub(crate) struct Slot<D: Dial> {
     attempt_timeout: Duration,
     /// The shortest time that a request has taken. A distant server must not be taken for a silent one.
     round_trip: Mutex<Option<Duration>>,
+    pub(crate) latest_round_trip: RoundTrip,
     state: Mutex<State<D>>,
     /// Signals a change of `state`. It wakes callers in the order of waiting, which keeps simulations
     /// deterministic.
@@ -121,6 +123,7 @@ impl<D: Dial> Slot<D> {
             network,
             attempt_timeout,
             round_trip: Mutex::default(),
+            latest_round_trip: RoundTrip::default(),
             state,
             changed: Notify::new(),
         })
@@ -217,13 +220,15 @@ impl<D: Dial> Slot<D> {
             let sent = clock.now();
             let reply = request(Arc::clone(&open)).await?;
             open.activity.note(clock.now());
+            self.latest_round_trip.note(clock.now().since(sent));
             let mut fastest = self.round_trip.lock();
             *fastest = Some(clock.now().since(sent).min(fastest.unwrap_or(Duration::MAX)));
             Ok(reply)
         };
         let on_new_connection = Box::pin(async { send(self.connect(self.limit()).await?).await });
         let Some(open) = self.current() else { return on_new_connection.await };
-        let silence_timeout = silence_timeout.max(self.round_trip.lock().unwrap_or_default() * 2);
+        let fastest = self.round_trip.lock().unwrap_or_default();
+        let silence_timeout = silence_timeout.max(fastest * 2).max(self.latest_round_trip.allowance());
         let second = async {
             self.close(open.generation);
             on_new_connection.await

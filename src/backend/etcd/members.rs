@@ -176,8 +176,8 @@ impl Members {
         self.send_patiently(deadline, Duration::ZERO, request).await
     }
 
-    /// Like [`send_until`](Self::send_until). Silent members are disconnected at the deadline, but the reply of each
-    /// still counts if it comes within `patience`.
+    /// Like [`send_until`](Self::send_until). Silent members are disconnected at the deadline, or later if they
+    /// are known to be slow. The reply of each still counts if it comes within `patience`.
     pub(super) async fn send_patiently<T, F>(
         &self,
         deadline: Timestamp,
@@ -188,6 +188,9 @@ impl Members {
         F: Future<Output = Result<T, Error>>,
     {
         let members = self.in_order();
+        let allowance =
+            members.first().map_or(Duration::ZERO, |member| member.slot.latest_round_trip.allowance());
+        let deadline = deadline.max(self.clock.now() + allowance.min(patience));
         let mut sent: Vec<SentRequest> = Vec::new();
         let mut open = FuturesUnordered::new();
         // Each member gets an equal share of the time before the next is tried too. The last gets the

@@ -165,11 +165,11 @@ impl Service for Etcd {
         Ok(queues.into_iter().collect())
     }
 
-    async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let Some(first) = self.first_key(queue, Duration::ZERO).await? else {
+    async fn inspect(&self, queue: &str, patience: Duration) -> Result<Inspection, NodeError> {
+        let Some(first) = self.first_key(queue, patience).await? else {
             return Ok(Inspection::free());
         };
-        let time_to_live = self.time_to_live(first.lease(), Duration::ZERO).await?;
+        let time_to_live = self.time_to_live(first.lease(), patience).await?;
         let remaining = u64::try_from(time_to_live.ttl()).ok().map(Duration::from_secs);
         Ok(Inspection { remaining, ..holder(&first) })
     }

@@ -8,13 +8,15 @@ use super::errors;
 use super::link::{Link, WaitLimits};
 use super::request::{Argument, Encoded, EntryId, boolean_result, call};
 use super::watches::{Interest, Watches};
-use crate::backend::connect::repeat_once;
 use crate::backend::queue::{Contender, QueueError};
 use crate::lease::Label;
 use crate::lease::report::NodeError;
 use crate::proto::patience::{reply_limit, slow_reply};
 use crate::proto::queue::{Enqueued, Liveness, WaitMode};
 use crate::proto::{FencingToken, Owner, Ttl};
+
+/// The slow replies that a renewal waits for: one to give a dead connection up, three to connect, and its own.
+const SLOW_REPLIES: u32 = 5;
 
 #[derive(Debug)]
 pub(crate) struct PostgresContender {
@@ -115,18 +117,13 @@ impl Contender for PostgresContender {
     }
 
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
-        let renew = || Box::pin(self.call_on_entry("renew", self.patient_limits(limit)));
-        let silence_timeout = slow_reply(self.ttl);
-        let renewed = if silence_timeout > self.link.node_timeout() && limit == Duration::MAX {
-            // The connection may be dead, so try another too. A failure before then is the machine's to repeat.
-            let is_repeated = AtomicBool::new(false);
-            let is_silent = || !is_repeated.swap(true, Ordering::Relaxed);
-            let awaits_second = |_: &QueueError| is_repeated.load(Ordering::Relaxed);
-            repeat_once(renew(), silence_timeout, is_silent, awaits_second, renew()).await.0
-        } else {
-            renew().await
-        };
-        match renewed? {
+        let mut limits = self.patient_limits(limit);
+        if slow_reply(self.ttl) > self.link.node_timeout() {
+            // The test of an idle connection replaces a dead one long before a slow reply is overdue.
+            limits.may_connect = true;
+            limits.limit = limit.min(slow_reply(self.ttl) * SLOW_REPLIES);
+        }
+        match self.call_on_entry("renew", limits).await? {
             Some(true) => Ok(()),
             Some(false) | None => Err(QueueError::Gone),
         }

@@ -263,7 +263,7 @@ impl Link {
     }
 
     async fn primary(&self, limits: WaitLimits) -> Result<Object<Connector>, NodeError> {
-        let idle_check_timeout = limits.may_connect.then_some(self.reply_timeout(limits));
+        let idle_check_timeout = limits.may_connect.then_some(self.timeout);
         let session =
             checkout(&self.pool, idle_check_timeout).await.map_err(|error| errors::of_connection(&error))?;
         if session.primary_id.is_some() { Ok(session) } else { Err(errors::read_only()) }
@@ -315,7 +315,7 @@ impl Link {
         // The statement is never cancelled: that could expose a commit that no synchronous standby has.
         let reply = tokio::select! {
             biased;
-            reply = session.client.simple_query(&statement) => Ok(reply),
+            reply = self.connector().timed(session, session.client.simple_query(&statement)) => Ok(reply),
             why = self.connector().give_up(session, reply_timeout) => Err(NodeError::NoAnswer(why)),
         };
         let is_usable = reply.as_ref().is_ok_and(|reply| {

@@ -86,7 +86,6 @@ struct Holder {
     queue: String,
     owner: String,
     token: u64,
-    ttl: Duration,
     remaining: Duration,
     label: Option<Label>,
 }
@@ -106,19 +105,24 @@ impl Postgres {
             .collect()
     }
 
+    /// Finds the entry and renews it in one round trip.
     async fn extend(&self, queue: &Encoded, owner: Owner, ttl: Ttl) -> Result<ExtendOutcome, NodeError> {
-        let patience = reply_limit(ttl);
-        let holder = self.holders(Argument::Text(queue), patience).await?.pop();
-        let Some(holder) = holder.filter(|holder| holder.owner == owner.to_string()) else {
+        let query = format!(
+            "SELECT ttl_ms, CASE WHEN ttl_ms >= {} THEN redfence_lock.renew(name, owner, token) END \
+             FROM redfence_lock.holders({}) WHERE owner = {}",
+            ttl.as_millis(),
+            Argument::Text(queue),
+            Argument::Owner(owner),
+        );
+        let limits = WaitLimits { patience: reply_limit(ttl), ..self.link.read_limits() };
+        let Some(holder) = self.link.query(limits, &query).await?.pop() else {
             return Ok(ExtendOutcome::NotFirst);
         };
-        if ttl.as_duration() > holder.ttl {
-            return Ok(ExtendOutcome::Shorter { granted: holder.ttl });
+        let granted = Duration::from_millis(holder.get(0)?);
+        if ttl.as_duration() > granted {
+            return Ok(ExtendOutcome::Shorter { granted });
         }
-        let arguments = [Argument::Text(queue), Argument::Owner(owner), Argument::Number(holder.token)];
-        let limits = WaitLimits { patience, ..WaitLimits::FIRST_WRITE };
-        let renewed = boolean_result(&self.link.query(limits, &call("renew", &arguments)).await?);
-        Ok(if renewed == Some(true) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
+        Ok(if holder.is_true(1) { ExtendOutcome::Done } else { ExtendOutcome::NotFirst })
     }
 }
 
@@ -142,8 +146,8 @@ impl Service for Postgres {
         Ok(self.holders(Argument::Null, Duration::ZERO).await?.into_iter().map(Holder::inspection).collect())
     }
 
-    async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
-        let holder = self.holders(Argument::Text(&Encoded::queue(queue)), Duration::ZERO).await?.pop();
+    async fn inspect(&self, queue: &str, patience: Duration) -> Result<Inspection, NodeError> {
+        let holder = self.holders(Argument::Text(&Encoded::queue(queue)), patience).await?.pop();
         Ok(holder.map_or_else(Inspection::free, |holder| holder.inspection().1))
     }
 
@@ -171,7 +175,6 @@ impl Holder {
             queue: row.get(0)?,
             owner: row.get(1)?,
             token: row.get(2)?,
-            ttl: Duration::from_millis(row.get(3)?),
             remaining: Duration::from_millis(row.get(4)?),
             label: row.text(5).and_then(names::decoded).and_then(|label| Label::read(&label)),
         })

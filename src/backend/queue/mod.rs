@@ -155,8 +155,12 @@ impl<S: Service> Queue<S> {
         self.tasks.wait().await;
     }
 
-    pub(crate) async fn inspect(&self, lock_name: &str) -> Report<Result<Inspection, NodeError>> {
-        let answer = self.after_connecting(self.service.inspect(&self.queue(lock_name))).await;
+    pub(crate) async fn inspect(
+        &self,
+        lock_name: &str,
+        patience: Duration,
+    ) -> Report<Result<Inspection, NodeError>> {
+        let answer = self.after_connecting(self.service.inspect(&self.queue(lock_name), patience)).await;
         Report::from_iter([NodeReport { node: NodeId::new(0), address: self.address(), answer }])
     }
 
@@ -165,7 +169,7 @@ impl<S: Service> Queue<S> {
         lock_name: &str,
         check: WriteCheck,
     ) -> Report<Result<Inspection, NodeError>> {
-        let mut inspection = self.inspect(lock_name).await;
+        let mut inspection = self.inspect(lock_name, Duration::ZERO).await;
         if inspection.is_ready()
             && let Err(error) = self.service.check_writable(&self.queue(lock_name)).await
             && (check == WriteCheck::User || !matches!(error, NodeError::Denied(_)))
@@ -178,7 +182,7 @@ impl<S: Service> Queue<S> {
     pub(crate) async fn survey_permits(&self, semaphore: &str, size: Size) -> Survey {
         let locks = (0..size.get()).map(|index| permit_name(semaphore, index)).chain([queue_name(semaphore)]);
         let read = |lock: String| async move {
-            let holder = self.service.inspect(&self.queue(&lock)).await?.holder;
+            let holder = self.service.inspect(&self.queue(&lock), Duration::ZERO).await?.holder;
             let taken = |holder: String| Sighting::Taken(holder.parse().ok().and_then(Size::recorded));
             Ok::<_, NodeError>(holder.map_or(Sighting::Free, taken))
         };

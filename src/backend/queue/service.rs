@@ -60,8 +60,12 @@ pub(crate) trait Service: fmt::Debug + Send + Sync + 'static {
     /// The encoded name and the holder of each queue that is not empty.
     fn list(&self) -> impl Future<Output = Result<Vec<(String, Inspection)>, NodeError>> + Send;
 
-    /// Reads the holder of a queue.
-    fn inspect(&self, queue: &str) -> impl Future<Output = Result<Inspection, NodeError>> + Send;
+    /// Reads the holder of a queue. Each reply may take `patience`, if that is longer than the service's timeout.
+    fn inspect(
+        &self,
+        queue: &str,
+        patience: Duration,
+    ) -> impl Future<Output = Result<Inspection, NodeError>> + Send;
 
     /// Fails if the service answers reads but would refuse a new entry. Changes nothing.
     fn check_writable(&self, _queue: &str) -> impl Future<Output = Result<(), NodeError>> + Send {

@@ -108,7 +108,7 @@ impl Service for ScriptedService {
         vec!["scripted".to_owned()]
     }
 
-    async fn inspect(&self, _: &str) -> Result<Inspection, NodeError> {
+    async fn inspect(&self, _: &str, _: Duration) -> Result<Inspection, NodeError> {
         unreachable!("not asked")
     }
 

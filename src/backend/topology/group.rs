@@ -1,5 +1,6 @@
 //! Finds the primary of a Sentinel group or of a cluster's slot, by asking all known members at once.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,12 +14,16 @@ use super::view::{Members, Server, View};
 use super::{Target, cluster, sentinel};
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
+use crate::proto::Timestamp;
 use crate::proto::election::{self, Elected, Electorate, Purpose, Undecided};
 use crate::proto::namespace::hash_tag;
 use crate::proto::scripts::Slot;
 
 /// How long the remaining members may take once enough have named a primary.
 const GRACE_PERIOD: Duration = Duration::from_millis(50);
+
+/// The replies that an extension can need until its primary is confirmed, or a new connection has found it.
+const REPLIES_PER_EXTENSION: u32 = 5;
 
 /// A Sentinel group or a cluster.
 pub(crate) struct Group {
@@ -29,6 +34,8 @@ pub(crate) struct Group {
     /// The members in the latest slot map. They keep discovery working if those in the URL fail.
     known_members: Mutex<Members>,
     pub(super) connections: Connections,
+    /// Until when an extension may depend on the members' replies, in microseconds.
+    patient_until: AtomicU64,
 }
 
 type Election = election::Election<ConnectionAddr, Members>;
@@ -51,19 +58,27 @@ impl Group {
                 access,
                 slot,
                 known_members: Mutex::default(),
+                patient_until: AtomicU64::new(0),
             })
         })
     }
 
+    /// Announces an extension whose replies may each take `patience` (`R32`). Until it can have ended, silence does not
+    /// fail a search for the primary, whoever has begun it: all requests share the connection that it would fail.
+    pub(crate) fn expect_slow_replies(&self, patience: Duration) {
+        let until = self.access.network.clock.now() + patience * REPLIES_PER_EXTENSION;
+        self.patient_until.fetch_max(until.as_micros(), Ordering::Relaxed);
+    }
+
     /// Finds the current primary.
     pub(crate) async fn locate(&self) -> Result<Server, NodeError> {
-        Ok(self.find(None).await??.primary)
+        Ok(self.find(None, true).await??.primary)
     }
 
     /// Succeeds if the members name this primary and report no failover. Without `by_majority`, also if
     /// none answers.
     pub(super) async fn confirm(&self, primary: &Server, by_majority: bool) -> Result<(), NodeError> {
-        let found = match self.find(Some(primary)).await {
+        let found = match self.find(Some(primary), by_majority).await {
             Err(_) if !by_majority => return Ok(()),
             found => found??,
         };
@@ -82,10 +97,12 @@ impl Group {
         Ok(())
     }
 
-    /// The outer error means that no member named a server. `known` has just answered as a primary.
+    /// The outer error means that no member named a server. `known` has just answered as a primary. Without
+    /// `needs_replies`, the caller accepts silence, so slow members are not waited for.
     fn find<'a>(
         &'a self,
         known: Option<&'a Server>,
+        needs_replies: bool,
     ) -> BoxFuture<'a, Result<Result<FoundPrimary, NodeError>, NodeError>> {
         Box::pin(async move {
             let seeds: Vec<_> = self.target.seeds.iter().map(|seed| seed.addr().clone()).collect();
@@ -97,7 +114,7 @@ impl Group {
             };
             let purpose = if known.is_some() { Purpose::Confirmation } else { Purpose::Discovery };
             let mut election = Election::new(electorate, purpose, &seeds, &primaries, &replicas);
-            let error = self.collect_views(&mut election, known).await;
+            let error = self.collect_views(&mut election, known, needs_replies).await;
             let dispute = match election.result() {
                 Ok(Elected { primary, detail, by_majority }) => {
                     *self.known_members.lock().unwrap_or_else(PoisonError::into_inner) = detail.clone();
@@ -118,7 +135,12 @@ impl Group {
 
     /// Passes the views that arrive in time to `election`. Returns an error of another member, preferably a
     /// permanent one, or else a timeout.
-    async fn collect_views(&self, election: &mut Election, known: Option<&Server>) -> NodeError {
+    async fn collect_views(
+        &self,
+        election: &mut Election,
+        known: Option<&Server>,
+        needs_replies: bool,
+    ) -> NodeError {
         let query = |member: ConnectionAddr| async move {
             let view = match self.target.topology {
                 Topology::Sentinel => sentinel::query(&self.connections, &member, known).await,
@@ -132,28 +154,24 @@ impl Group {
         let limit =
             if known.is_some() { self.access.confirmation_timeout } else { self.access.discovery_timeout };
         let mut error = None::<NodeError>;
-        let mut record = |(address, view): (ConnectionAddr, Result<(String, View), NodeError>)| {
-            match view {
-                Ok((id, view)) => election.hear(Server { address, id }, view),
-                Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => error = Some(new),
-                Err(_) => {}
-            }
-            election.has_enough()
-        };
-        let querying = async {
-            while open.next().await.is_some_and(|reply| !record(reply)) {}
-            let rest = async {
-                while let Some(reply) = open.next().await {
-                    record(reply);
-                }
-            };
-            let _ = tokio::time::timeout(GRACE_PERIOD, rest).await;
-        };
         let setup = &self.access.network.setup;
+        let answering = receive(&mut open, election, &mut error);
         let _ = match known {
-            Some(_) => tokio::time::timeout(limit, querying).await,
-            None => setup.timeout(limit, querying).await,
+            Some(_) => tokio::time::timeout(limit, answering).await,
+            None => setup.timeout(limit, answering).await,
         };
+        // A reported failover or failure decides the search as early as without an extension.
+        let is_only_slow = match election.result() {
+            Ok(_) => known.is_some() && !election.has_enough(),
+            Err(undecided) => {
+                matches!(undecided, Undecided::Silence) && open.len() * 2 > election.members().len()
+            }
+        };
+        let patient_until = Timestamp::from_micros(self.patient_until.load(Ordering::Relaxed));
+        let patience = patient_until.since(self.access.network.clock.now());
+        if needs_replies && is_only_slow && !patience.is_zero() {
+            let _ = tokio::time::timeout(patience, receive(&mut open, election, &mut error)).await;
+        }
         let timed_out = || {
             NodeError::Unreachable(with_tls_hint(
                 setup.explain(format!("no primary was found within {limit:?}")),
@@ -161,4 +179,30 @@ impl Group {
         };
         error.unwrap_or_else(timed_out)
     }
+}
+
+/// A member's address, and its own ID with its view.
+type MemberReply = (ConnectionAddr, Result<(String, View), NodeError>);
+
+/// Passes replies to `election` until it has enough, and for a grace period after that.
+async fn receive(
+    open: &mut FuturesUnordered<impl Future<Output = MemberReply>>,
+    election: &mut Election,
+    error: &mut Option<NodeError>,
+) {
+    let mut record = |(address, view): MemberReply| {
+        match view {
+            Ok((id, view)) => election.hear(Server { address, id }, view),
+            Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => *error = Some(new),
+            Err(_) => {}
+        }
+        election.has_enough()
+    };
+    while open.next().await.is_some_and(|reply| !record(reply)) {}
+    let rest = async {
+        while let Some(reply) = open.next().await {
+            record(reply);
+        }
+    };
+    let _ = tokio::time::timeout(GRACE_PERIOD, rest).await;
 }

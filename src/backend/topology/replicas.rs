@@ -96,11 +96,10 @@ impl Replicas {
         &self,
         connection: &mut impl ConnectionLike,
     ) -> Result<(), NodeError> {
-        if self.group.is_some() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
+        let called_at = self.clock.now();
+        if self.needs_observation(called_at) {
             let mut state = self.state.lock().await;
-            if !self.has_failed() && self.age().is_none_or(|age| age >= OBSERVE_INTERVAL) {
-                self.record_failure(self.observe(&mut state.replication, connection).await);
-            }
+            self.observe_if_needed(&mut state, connection, called_at).await;
         }
         self.outcome()
     }
@@ -108,9 +107,10 @@ impl Replicas {
     /// Succeeds once the writes that this connection has completed are sufficiently replicated. Concurrent
     /// callers share one `WAIT`.
     pub(crate) async fn acknowledge(&self, connection: &mut impl ConnectionLike) -> Result<(), NodeError> {
+        let called_at = self.clock.now();
         let started_before = self.waits_started.load(Ordering::Acquire);
-        self.check_still_primary(connection).await?;
         let mut state = self.state.lock().await;
+        self.observe_if_needed(&mut state, connection, called_at).await;
         if state.last_completed_wait <= started_before && !self.has_failed() {
             let sequence = self.waits_started.fetch_add(1, Ordering::AcqRel) + 1;
             self.record_failure(self.wait(&mut state.replication, connection).await);
@@ -119,9 +119,23 @@ impl Replicas {
         self.outcome()
     }
 
-    fn age(&self) -> Option<Duration> {
+    /// The age of an observation counts until the call, so that the callers who have waited for a slow one share it.
+    fn needs_observation(&self, called_at: Timestamp) -> bool {
         let observed_at = self.observed_at.load(Ordering::Acquire);
-        (observed_at != u64::MAX).then(|| self.clock.now().since(Timestamp::from_micros(observed_at)))
+        let is_recent = observed_at != u64::MAX
+            && called_at.since(Timestamp::from_micros(observed_at)) < OBSERVE_INTERVAL;
+        self.group.is_some() && !is_recent
+    }
+
+    async fn observe_if_needed(
+        &self,
+        state: &mut State,
+        connection: &mut impl ConnectionLike,
+        called_at: Timestamp,
+    ) {
+        if !self.has_failed() && self.needs_observation(called_at) {
+            self.record_failure(self.observe(&mut state.replication, connection).await);
+        }
     }
 
     fn record_failure(&self, result: Result<(), NodeError>) {

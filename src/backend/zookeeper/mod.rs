@@ -143,7 +143,9 @@ impl Service for ZooKeeper {
 
     async fn list(&self) -> Result<Vec<(String, Inspection)>, NodeError> {
         let (_, queues) = self.children(&format!("/{}", names::ROOT)).await?;
-        let inspect = |queue: String| async move { self.inspect(&queue).await.map(|found| (queue, found)) };
+        let inspect = |queue: String| async move {
+            self.inspect(&queue, Duration::ZERO).await.map(|found| (queue, found))
+        };
         let mut inspections = futures_util::stream::iter(queues).map(inspect).buffered(LIST_CONCURRENCY);
         let mut held = Vec::new();
         while let Some((queue, inspection)) = inspections.try_next().await? {
@@ -154,7 +156,8 @@ impl Service for ZooKeeper {
         Ok(held)
     }
 
-    async fn inspect(&self, queue: &str) -> Result<Inspection, NodeError> {
+    /// No lease is looked up here by its owner value, so no caller has a patience.
+    async fn inspect(&self, queue: &str, _: Duration) -> Result<Inspection, NodeError> {
         let (session, znodes) = self.znodes(queue).await?;
         for znode in znodes {
             let deadline = self.sessions.deadline(Duration::MAX);

@@ -103,7 +103,7 @@ impl Transport {
         let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra_timeout));
         let reply = tokio::select! {
             biased;
-            reply = self.execute(session, effect, statement, params) => reply,
+            reply = connector.timed(session, self.execute(session, effect, statement, params)) => reply,
             why = connector.give_up(session, limit) => {
                 // Cancel only reads. Cancelling a write that waits for a synchronous standby would make its
                 // commit visible before any standby has it.

@@ -3,35 +3,51 @@
 use std::time::Duration;
 
 use deadpool::managed::{Object, PoolError};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use tokio::time::timeout;
 
 use super::ConnectError;
 use super::pool::{Connector, NotOpened, Pool};
+use crate::proto::Ttl;
+use crate::proto::patience::reply_limit;
 
 /// An idle connection, or else a new one. With `idle_check_timeout`, one that has been unused for a while
-/// must first answer within that time, because a statement that is lost on it would have an unknown outcome.
-/// The caller bounds the wait.
+/// must first answer, because a statement that is lost on it would have an unknown outcome. After that time, another
+/// connection is opened too. The caller bounds the wait.
 pub(crate) async fn checkout(
     pool: &Pool,
     idle_check_timeout: Option<Duration>,
 ) -> Result<Object<Connector>, ConnectError> {
     let network = &pool.manager().network;
-    loop {
-        let session = network.executor.run(Box::pin(get(pool.clone()))).await?;
-        let is_idle = session.activity.is_idle(network.clock.now());
-        if let Some(idle_check_timeout) = idle_check_timeout.filter(|_| is_idle)
-            && !matches!(timeout(idle_check_timeout, session.client.check_connection()).await, Ok(Ok(())))
-        {
-            // Close all idle connections: the pool is LIFO, so the others have been unused for at least as
-            // long.
-            drop(Object::take(session));
-            pool.retain(|_, _| false);
-            continue;
+    let take = || network.executor.run(Box::pin(get(pool.clone())));
+    let mut session = take().await?;
+    while let Some(limit) = idle_check_timeout.filter(|_| session.activity.is_idle(network.clock.now())) {
+        let mut checking = Box::pin(check(pool.manager(), InUse(Some(session))).fuse());
+        if let Ok(Some(session)) = timeout(pool.manager().silence_limit(limit), &mut checking).await {
+            return Ok(session);
         }
-        session.activity.note(network.clock.now());
-        return Ok(session);
+        // Close all idle connections: the pool is LIFO, so the others have been unused for at least as long.
+        pool.retain(|_, _| false);
+        // The server may only be slow, so the check continues, unless the new connection needs its place in the pool.
+        let status = pool.status();
+        if status.size >= status.max_size {
+            checking.set(Fuse::terminated());
+        }
+        session = tokio::select! {
+            biased;
+            Ok(Some(session)) = timeout(reply_limit(Ttl::MAX), checking) => session,
+            other = take() => other?,
+        };
     }
+    session.activity.note(network.clock.now());
+    Ok(session)
+}
+
+/// Returns the connection once it has answered. Otherwise it is closed.
+async fn check(connector: &Connector, mut in_use: InUse) -> Option<Object<Connector>> {
+    let session = in_use.0.as_ref()?;
+    connector.timed(session, session.client.check_connection()).await.ok()?;
+    in_use.0.take()
 }
 
 async fn get(pool: Pool) -> Result<Object<Connector>, ConnectError> {

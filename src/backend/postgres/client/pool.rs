@@ -145,7 +145,7 @@ pub(crate) struct Session {
     pub(crate) notifications: Option<UnboundedReceiver<Notification>>,
     tls: Option<MakeRustlsConnect>,
     peer: Peer,
-    /// When the connection was last taken from the pool.
+    /// When the connection was last taken from the pool, or last answered.
     pub(super) activity: Activity,
     /// Whether the connection runs on the background thread.
     is_shared: bool,
@@ -194,6 +194,25 @@ impl Connector {
             self.primary.observe(id);
         }
         Ok(session)
+    }
+
+    /// Awaits the reply to one request, and notes how long it has taken.
+    pub(crate) async fn timed<T>(
+        &self,
+        session: &Session,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let clock = &self.network.clock;
+        let sent = clock.now();
+        let reply = request.await?;
+        session.activity.note(clock.now());
+        self.throttle.round_trip.note(clock.now().since(sent));
+        Ok(reply)
+    }
+
+    /// After how long a silence a connection counts as dead.
+    pub(super) fn silence_limit(&self, limit: Duration) -> Duration {
+        limit.max(self.throttle.round_trip.allowance())
     }
 
     /// Resolves with the reason to stop waiting for a reply on this connection.

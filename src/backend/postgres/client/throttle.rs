@@ -1,15 +1,17 @@
 //! Lets a client open one connection at a time, with a pause after each attempt.
 //!
 //! A login occupies one of the server's `max_connections` from its start, so clients that overlap their
-//! attempts can fill a server that is slow after a restart.
+//! attempts can fill a server that is slow after a restart. Logins overlap only while the server answers
+//! requests, and does so slowly: each extension then occupies a connection for long, and leases would expire before the
+//! pool has grown.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::ConnectError;
-use crate::backend::connect::Network;
+use crate::backend::connect::{Network, RoundTrip};
 use crate::backend::fault::{ErrorClass, with_causes};
 use crate::proto::Timestamp;
 
@@ -26,7 +28,15 @@ const MAX_PAUSE_AFTER_SUCCESS: Duration = Duration::from_millis(250);
 /// as long.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What counts as a slow reply, and the time between logins that overlap.
+const SLOW_REPLY: Duration = Duration::from_millis(300);
+
+/// The round trips of opening a connection with TLS and a password.
+const LOGIN_ROUND_TRIPS: u32 = 7;
+
 pub(super) struct ConnectThrottle {
+    /// Of any connection to this database.
+    pub(super) round_trip: RoundTrip,
     network: Arc<Network>,
     /// Held during an attempt. The second mutex is for the background thread, which must not wait for a
     /// runtime that is blocked.
@@ -53,12 +63,17 @@ struct Outage {
 /// The right to open a connection.
 pub(super) struct ConnectPermit<'a> {
     throttle: &'a ConnectThrottle,
-    _guard: tokio::sync::MutexGuard<'a, ()>,
+    guard: tokio::sync::MutexGuard<'a, ()>,
 }
 
 impl ConnectThrottle {
     pub(super) fn new(network: Arc<Network>) -> Self {
-        Self { network, locks: Default::default(), history: Mutex::default() }
+        Self {
+            round_trip: RoundTrip::default(),
+            network,
+            locks: Default::default(),
+            history: Mutex::default(),
+        }
     }
 
     /// Waits for earlier attempts and for the pause. If one of them fails, its error is returned.
@@ -76,12 +91,32 @@ impl ConnectThrottle {
         if let Some(at) = not_before.filter(|at| *at > now) {
             sleep(at.since(now)).await;
         }
-        Ok(ConnectPermit { throttle: self, _guard: guard })
+        Ok(ConnectPermit { throttle: self, guard })
     }
 
     /// Why the latest attempt failed, if it did.
     pub(super) fn failure(&self) -> Option<String> {
         self.history().outage.as_ref().map(|outage| outage.cause.clone())
+    }
+
+    fn answers_slowly(&self) -> bool {
+        self.round_trip.allowance() > SLOW_REPLY && self.history().outage.is_none()
+    }
+
+    async fn repeat_silent_attempts<F: Future>(&self, dial: impl Fn() -> F) -> F::Output {
+        let mut limit = FIRST_ATTEMPT_TIMEOUT;
+        loop {
+            let mut dialing = std::pin::pin!(dial());
+            if let Ok(result) = self.network.setup.timeout(limit, &mut dialing).await {
+                return result;
+            }
+            // A reply may have shown only meanwhile that the server is slow.
+            let extra = (self.round_trip.allowance() * LOGIN_ROUND_TRIPS).saturating_sub(limit);
+            if let Ok(result) = timeout(extra, dialing).await {
+                return result;
+            }
+            limit *= 2;
+        }
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -95,14 +130,19 @@ impl ConnectPermit<'_> {
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        let (started, mut timeout) = (self.throttle.network.clock.now(), FIRST_ATTEMPT_TIMEOUT);
+        let Self { throttle, guard } = self;
+        let started = throttle.network.clock.now();
+        let mut guard = Some(guard);
+        let mut attempts = std::pin::pin!(throttle.repeat_silent_attempts(dial));
         let result = loop {
-            match self.throttle.network.setup.timeout(timeout, dial()).await {
+            match timeout(SLOW_REPLY, &mut attempts).await {
                 Ok(result) => break result,
-                Err(_) => timeout *= 2,
+                Err(_) if throttle.answers_slowly() => drop(guard.take()),
+                Err(_) => {}
             }
         };
-        let (now, mut history) = (self.throttle.network.clock.now(), self.throttle.history());
+        let now = throttle.network.clock.now();
+        let mut history = throttle.history();
         let earlier = history.outage.take();
         let pause = match &result {
             Ok(_) => {
@@ -160,6 +200,20 @@ mod tests {
             }
             assert_eq!(attempts.load(Ordering::Relaxed), round);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn logins_overlap_and_continue_while_replies_are_slow() {
+        let throttle = throttle();
+        throttle.round_trip.note(FIRST_ATTEMPT_TIMEOUT / 2);
+        let attempts = AtomicU32::new(0);
+        let dial = || async {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            sleep(FIRST_ATTEMPT_TIMEOUT * 2).await;
+            Ok::<_, ConnectError>(attempts.load(Ordering::Relaxed))
+        };
+        let caller = || async { throttle.permit().await.unwrap().open("server", dial).await.unwrap() };
+        assert_eq!(tokio::join!(caller(), caller()), (2, 2));
     }
 
     #[tokio::test(start_paused = true)]

@@ -244,7 +244,7 @@ impl<const SESSIONS: bool> Service for SimulatedService<SESSIONS> {
         unreachable!("not asked")
     }
 
-    async fn inspect(&self, _: &str) -> Result<Inspection, NodeError> {
+    async fn inspect(&self, _: &str, _: Duration) -> Result<Inspection, NodeError> {
         unreachable!("not asked")
     }
 

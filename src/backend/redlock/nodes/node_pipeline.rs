@@ -129,7 +129,7 @@ impl NodePipeline {
         let node = &self.node;
         let is_idle = self.admission == Admission::AfterPause;
         let send = |again| Box::pin(self.send_once(again));
-        let (answers, is_repeated) = node.link.resending(is_idle, self.patience.is_some(), send).await;
+        let (answers, is_repeated) = node.link.resending(is_idle, self.patience, send).await;
         let answers = answers.unwrap_or_else(|failure| self.failed(failure));
         match is_repeated && self.pipeline.first().was_sent(node.id) {
             true => answers.into_iter().map(Answer::resent).collect(),

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
@@ -15,11 +15,10 @@ use redis::{Cmd, FromRedisValue, Pipeline, RedisError, RedisFuture, ServerError,
 use tokio::sync::oneshot;
 
 use super::info_access::InfoAccess;
-use crate::backend::connect::{Activity, Peer};
+use crate::backend::connect::{Activity, Peer, RoundTrip};
 use crate::backend::topology::Replicas;
 use crate::lease::clock::Clock;
 use crate::proto::Timestamp;
-use crate::proto::patience::MAX_SLOW_REPLY;
 use crate::proto::servers::Identity;
 use crate::sync::Mutex;
 
@@ -53,8 +52,7 @@ struct Shared {
     peer: Peer,
     /// When the latest request with a reply was sent.
     activity: Activity,
-    /// How long the latest reply has taken, in microseconds.
-    round_trip: AtomicU64,
+    round_trip: RoundTrip,
     info_access: Mutex<InfoAccess>,
     /// `None` unless failovers are expected.
     replicas: Option<Replicas>,
@@ -119,13 +117,12 @@ impl Connection {
     }
 
     pub(super) fn note_round_trip(&self, round_trip: Duration) {
-        self.0.round_trip.store(round_trip.min(MAX_SLOW_REPLY).as_micros() as u64, Ordering::Relaxed);
+        self.0.round_trip.note(round_trip);
     }
 
-    /// After how long a silence the connection counts as dead. Replacing that of a node which is known to be slow
-    /// would only add the round trips of connecting.
+    /// After how long a silence the connection counts as dead.
     pub(super) fn silence_limit(&self, limit: Duration) -> Duration {
-        limit.max(Duration::from_micros(self.0.round_trip.load(Ordering::Relaxed)) * 5 / 4)
+        limit.max(self.0.round_trip.allowance())
     }
 
     pub(super) fn now(&self) -> Timestamp {

@@ -111,6 +111,9 @@ impl Link {
         patience: Option<Duration>,
         work: impl FnOnce(Connection, u64) -> F,
     ) -> Result<T, Fault> {
+        if let (Some(patience), Some(group)) = (patience, &self.dialer().group) {
+            group.expect_slow_replies(patience);
+        }
         let parts = |open: Arc<Open<Established>>| match patience {
             Some(limit) => (open.connection.with_patience(limit), open.generation),
             None => (open.connection.clone(), open.generation),
@@ -154,7 +157,7 @@ impl Link {
         work: impl Fn(Connection, u64) -> F,
     ) -> Result<T, Fault> {
         let send = |_| Box::pin(self.with_patience(patience, &work));
-        self.resending(self.is_idle(), patience.is_some(), send).await.0
+        self.resending(self.is_idle(), patience, send).await.0
     }
 
     /// Sends a request. After an idle period, or if it is patient, repeats it on a new connection once the current one
@@ -163,9 +166,10 @@ impl Link {
     pub(crate) async fn resending<T, F: Future<Output = Result<T, Fault>>>(
         &self,
         is_idle: bool,
-        is_patient: bool,
+        patience: Option<Duration>,
         send: impl Fn(bool) -> F,
     ) -> (Result<T, Fault>, bool) {
+        let is_patient = patience.is_some();
         if !is_idle && !is_patient {
             return (send(false).await, false);
         }
@@ -175,7 +179,8 @@ impl Link {
             send(true).await
         };
         let Limits { idle_reply, stall, .. } = self.opener().limits;
-        let limit = if is_idle { idle_reply } else { stall };
+        // A short lease could expire before a busy connection counts as stalled.
+        let limit = patience.filter(|_| !is_idle).map_or(idle_reply, |limit| limit.clamp(idle_reply, stall));
         let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
         let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
         // On a busy connection, a reply to an earlier request does not show that it is still alive.
@@ -194,16 +199,27 @@ impl Link {
         self.slot.current().is_some_and(|open| open.connection.activity().is_idle(self.opener().clock.now()))
     }
 
-    /// Waits for an attempt that has outlasted its timeout, and continues in the background.
+    /// With a `patience`, waits for an attempt that has outlasted its timeout, and repeats one that was reset.
     async fn open_within(&self, patience: Option<Duration>) -> Result<Arc<Open<Established>>, NodeError> {
         let Some(patience) = patience else { return self.open().await };
+        let clock = &self.opener().clock;
+        let started = clock.now();
         // One round trip opens the stream, and one logs in.
-        let until = self.opener().clock.now() + patience * 2;
-        self.slot.overlap_attempts(until);
-        let opened = self.open().await;
-        let is_slow = opened.is_err() && self.slot.failure().is_some_and(|failure| failure.is_timeout);
-        let left = until.since(self.opener().clock.now());
-        if is_slow && !left.is_zero() { self.slot.connect(left).await } else { opened }
+        let limit = patience * 2;
+        self.slot.overlap_attempts(started + limit);
+        let mut opened = self.open().await;
+        let left = (started + limit).since(clock.now());
+        if opened.is_err() && !left.is_zero() && self.slot.failure().is_some_and(|failure| failure.is_timeout)
+        {
+            opened = self.slot.connect(left).await;
+        }
+        let is_new_and_transient = |failure: Failure<NodeError>| {
+            failure.at >= started && !failure.is_timeout && !failure.error.is_permanent()
+        };
+        if opened.is_err() && self.slot.failure().is_some_and(is_new_and_transient) {
+            opened = self.slot.connect(limit.max(self.connect_timeout)).await;
+        }
+        opened
     }
 
     async fn open(&self) -> Result<Arc<Open<Established>>, NodeError> {

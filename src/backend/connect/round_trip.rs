@@ -1,0 +1,22 @@
+//! Tells a slow server from a dead connection.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::proto::patience::MAX_SLOW_REPLY;
+
+/// How long the latest reply has taken, in microseconds.
+#[derive(Debug, Default)]
+pub(crate) struct RoundTrip(AtomicU64);
+
+impl RoundTrip {
+    pub(crate) fn note(&self, round_trip: Duration) {
+        self.0.store(round_trip.min(MAX_SLOW_REPLY).as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// How long the next reply may take before its connection counts as dead, whatever the timeout. Replacing the
+    /// connection to a server that is known to be slow would only add the round trips of connecting.
+    pub(crate) fn allowance(&self) -> Duration {
+        Duration::from_micros(self.0.load(Ordering::Relaxed)) * 5 / 4
+    }
+}

@@ -1,0 +1,167 @@
+//! With default settings, holders keep their locks and claims while every reply is slow (`R32`).
+
+use std::time::Duration;
+
+use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
+use redfence::DistributedLock;
+use redfence::lock::ReleaseOutcome;
+use redfence::memory::SharedMemory;
+use redfence::memory::recipes::TaskQueue;
+use redfence_testing::{DEADLINE, Proxy, live};
+use tokio::time::{sleep, timeout};
+
+use super::client::{Client, Settings};
+use super::deployment::BackendKind::{self, Cluster, Postgres, PostgresStore, Sentinel};
+use super::deployment::{Deployment, Topology};
+
+const TTL: Duration = Duration::from_secs(30);
+const HOLD: Duration = Duration::from_secs(70);
+const BREAKAGE_AT: Duration = Duration::from_secs(28);
+const HOLDERS: usize = 20;
+
+/// Keeps one lease for `HOLD`, and ends it. The error describes its loss.
+type Holder = LocalBoxFuture<'static, Result<(), String>>;
+
+/// The delays of the table in `docs/connections.md`.
+fn delay(kind: BackendKind) -> Duration {
+    match kind {
+        Sentinel | Cluster | Postgres | PostgresStore => Duration::from_millis(1_200),
+        _ => Duration::from_secs(2),
+    }
+}
+
+#[live(on = [Sentinel, Cluster])]
+async fn extensions_find_and_confirm_a_slow_primary_together(kind: BackendKind) {
+    let deployment = Deployment::start(kind, Topology::Smallest);
+    Client::connected(&deployment).await;
+    let Client::Locks(locks) = default_client(&deployment).await else { unreachable!("not a store") };
+    let mut guards = Vec::new();
+    for number in 0..HOLDERS {
+        let name = format!("guard/{number}");
+        guards.push(locks.lock(&name).ttl(TTL * 10).timeout(DEADLINE).acquire().await.expect("free"));
+    }
+    for proxy in deployment.proxies() {
+        proxy.delay(Duration::ZERO, Duration::from_millis(700));
+        proxy.reset();
+    }
+    // Extensions that begin at the same moment would be one request.
+    let extensions = guards.iter().zip(0..).map(async |(guard, index)| {
+        sleep(Duration::from_millis(20) * index).await;
+        guard.extend(TTL * 10).await.expect("every server has answered");
+    });
+    join_all(extensions).await;
+}
+
+#[live(on = BackendKind::ALL, within = HOLD * 2)]
+#[ignore = "long"]
+async fn holders_outlast_slow_replies(kind: BackendKind) {
+    hold_while_slow(kind, |_| {}).await;
+}
+
+#[live(on = BackendKind::ALL, within = HOLD * 2)]
+#[ignore = "long"]
+async fn holders_outlast_slow_replies_and_a_reset(kind: BackendKind) {
+    hold_while_slow(kind, Proxy::reset).await;
+}
+
+/// A statement of the PostgreSQL store waits for 10 s on a connection that dies under it, which can cost a claim.
+#[live(on = BackendKind::except(&[PostgresStore]), within = HOLD * 2)]
+#[ignore = "long"]
+async fn holders_outlast_slow_replies_and_silent_connections(kind: BackendKind) {
+    hold_while_slow(kind, Proxy::abandon).await;
+}
+
+async fn hold_while_slow(kind: BackendKind, break_connections: fn(&Proxy)) {
+    let deployment = Deployment::start(kind, Topology::Smallest);
+    Client::connected(&deployment).await;
+    let holders = start_holders(&deployment).await;
+
+    let slow_down = || deployment.proxies().for_each(|proxy| proxy.delay(Duration::ZERO, delay(kind)));
+    slow_down();
+    let breakage = async {
+        sleep(BREAKAGE_AT).await;
+        deployment.proxies().for_each(break_connections);
+        slow_down();
+    };
+    let (outcomes, ()) = tokio::join!(join_all(holders), breakage);
+    let losses: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+    assert!(losses.is_empty(), "{} losses on {kind:?}: {losses:?}", losses.len());
+}
+
+async fn default_client(deployment: &Deployment) -> Client {
+    let settings = Settings { has_default_node_timeout: true, ..Settings::default() };
+    Client::open(deployment, settings).await.expect("a client")
+}
+
+/// Each kind of holder has a client of its own, so that none profits from another's connections.
+async fn start_holders(deployment: &Deployment) -> Vec<Holder> {
+    let mut holders = Vec::new();
+    let client = default_client(deployment).await;
+    for number in 0..HOLDERS {
+        let name = format!("guard/{number}");
+        holders.push(match &client {
+            Client::Locks(locks) => guard(locks, &name).await,
+            Client::Store(store) => claim(SharedMemory::shared(store.clone()), &name).await,
+        });
+    }
+    if deployment.kind != BackendKind::ZooKeeper
+        && let Client::Locks(locks) = default_client(deployment).await
+    {
+        for number in 0..HOLDERS {
+            holders.push(portable(&locks, &format!("portable/{number}")).await);
+        }
+    }
+    holders
+}
+
+async fn guard(locks: &DistributedLock, name: &str) -> Holder {
+    let guard = locks.lock(name).ttl(TTL).auto_extend(true).timeout(DEADLINE).acquire().await.expect("free");
+    async move {
+        if let Ok(reason) = timeout(HOLD, guard.lost()).await {
+            return Err(format!("guard: {reason}"));
+        }
+        check_release(guard.release().await.outcome)
+    }
+    .boxed_local()
+}
+
+/// Extends as a remote holder does, which gives its lease up at the deadline.
+async fn portable(locks: &DistributedLock, name: &str) -> Holder {
+    let lease = locks.lock(name).ttl(TTL).timeout(DEADLINE).acquire_portable().await.expect("free");
+    async move {
+        let heartbeats = async {
+            let mut errors = Vec::new();
+            loop {
+                sleep(lease.remaining().saturating_sub(TTL * 2 / 3).max(TTL / 50)).await;
+                match timeout(lease.remaining(), lease.extend(TTL)).await {
+                    Ok(Ok(_)) => errors.clear(),
+                    Ok(Err(error)) if !lease.remaining().is_zero() => errors.push(error.to_string()),
+                    _ => return format!("portable: expired after {errors:?}"),
+                }
+            }
+        };
+        if let Ok(loss) = timeout(HOLD, heartbeats).await {
+            return Err(loss);
+        }
+        check_release(lease.release().await.outcome)
+    }
+    .boxed_local()
+}
+
+async fn claim(memory: SharedMemory, task: &str) -> Holder {
+    let queue = TaskQueue::new(memory, "work");
+    queue.add(task, b"").await.expect("a store");
+    let guard = queue.acquire("worker", TTL).await.expect("a store").expect("a task");
+    async move {
+        guard.run(sleep(HOLD)).await.map_err(|error| error.to_string())?;
+        guard.complete().await.map_err(|error| error.to_string())
+    }
+    .boxed_local()
+}
+
+fn check_release(outcome: ReleaseOutcome) -> Result<(), String> {
+    match outcome {
+        ReleaseOutcome::NotHeld => Err("the release reports a loss".to_owned()),
+        _ => Ok(()),
+    }
+}
