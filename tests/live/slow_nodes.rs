@@ -8,7 +8,7 @@ use redfence::lock::error::AcquireError;
 use redfence::lock::report::NodeAnswer;
 use redfence::lock::{LostReason, ReleaseOutcome};
 
-use crate::live::setup::{NAME, ProxiedNodes, ms, warm_up, within_deadline};
+use crate::live::setup::{NAME, ProxiedNodes, ms, warm_up};
 use crate::live::support::{DEADLINE, Proxy, SHORT_DEADLINE, eventually, live};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ async fn twenty_holders_outlast_three_ttls_of_slow_replies_and_learn_of_a_partit
         assert_eq!(guard.lost().await, LostReason::Expired);
         assert!(proxied.nodes.count_with(guard.resource(), &guard.owner().to_string()) >= 2);
     });
-    within_deadline(join_all(losses)).await;
+    tokio::time::timeout(TTL + SHORT_DEADLINE, join_all(losses)).await.expect("every holder is told");
 }
 
 #[live]
