@@ -43,6 +43,14 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
             "a function runs under the lock if its update is locked, or has left a stalled queue"
         }
         "quick-function-unlocked" => "only a slow function makes later updates begin with the lock",
+        "key-freed-with-call" => "an update holds no key once its call has ended",
+        "key-freed-after-death" => "a dead process holds a key for at most 10 s",
+        "key-freed-at-limit" => "a hung function has priority for at most three runs",
+        "five-runs" => "the function of a slow update runs at most five times",
+        "one-run" => "the function of an update that has reserved its key runs once",
+        "next-run-begins" => "a slow update ends, or begins its next run, within a bounded time",
+        "all-priorities-or-none" => "an update has the priorities of all its keys, or of none",
+        "cycle-ends" => "a lock holder waits for a priority no longer than its limit",
         "one-vote" => "no round counts one server for two nodes",
         "no-deadlock" => "no clients wait for each other in a cycle",
         "all-or-none" => "a caller receives its leases only if all were valid after its last wait",

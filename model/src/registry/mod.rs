@@ -12,6 +12,7 @@ mod locks;
 mod meaning;
 mod memory;
 mod primitives;
+mod priorities;
 mod queue;
 mod recovery;
 mod search;
@@ -30,7 +31,7 @@ pub use meaning::meaning;
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 19] = [
+    let models: [Vec<Entry>; 20] = [
         main,
         queue::entries(),
         locks::any_client(),
@@ -47,6 +48,7 @@ pub fn everything() -> Vec<Entry> {
         store::entries(),
         memory::updates(),
         memory::update_queue(),
+        priorities::entries(),
         workers::tasks(),
         workers::embeddings(),
         files::entries(),

@@ -9,6 +9,8 @@ mod fence;
 pub mod fencing;
 mod guarded;
 mod operation;
+#[doc(hidden)]
+pub mod priority;
 pub mod receipt;
 pub mod update;
 
