@@ -1,6 +1,7 @@
 //! Checks that the production code refines the proved rules. Every step of its nodes, sessions and rejoins
 //! must be a step of `rules/version-2.rules` and `rules/exclusion.rules`, or with copied servers of
-//! `rules/seats.rules`. The tests evaluate the same text that the solvers check.
+//! `rules/seats.rules`. A store's steps must be those of `rules/fence.rules`. The tests evaluate
+//! the same text that the solvers check.
 //!
 //! The production sources are built with mutants (`model/proto`), to show that the tests detect a deviation.
 
@@ -8,6 +9,7 @@ mod attempts;
 mod clients;
 mod copies;
 mod exclusion;
+mod fence;
 mod joins;
 mod lists;
 #[path = "../../../crates/redfence-proto/src/rejoin/tests/pump.rs"]
