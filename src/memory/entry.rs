@@ -111,6 +111,7 @@ impl<'a> Fetch<'a> {
 pub(super) struct Metadata {
     pub(super) version: u64,
     pub(super) created: Option<i64>,
+    /// A key without a value has this only after an expiry, which tells that from a removal.
     pub(super) updated: Option<i64>,
     pub(super) expires: Option<i64>,
     pub(super) ttl: Option<i64>,

@@ -74,6 +74,8 @@ impl StoredValue {
 #[derive(Default)]
 struct KeyState {
     version: u64,
+    /// Whether an expiry has created `version`.
+    has_expired: bool,
     recorded_tokens: Vec<RecordedToken>,
     reserved_until: Option<i64>,
     applied: VecDeque<AppliedWrite>,
@@ -177,6 +179,14 @@ impl Store for InProcessStore {
     /// Takes no lock, so a long search cannot delay the probe.
     async fn ready(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        Ok(self
+            .state()
+            .key_states
+            .get(key)
+            .is_some_and(|state| state.version == version && state.has_expired))
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
@@ -314,7 +324,9 @@ impl Tables for InProcessTables {
         embeddings: Option<Vec<Vec<f32>>>,
     ) -> Result<(), StoreError> {
         let old = self.take(key);
-        self.key_state(key).version = metadata.version;
+        let key_state = self.key_state(key);
+        key_state.version = metadata.version;
+        key_state.has_expired = value.is_none() && metadata.updated.is_some();
         let Some(value) = value else { return Ok(()) };
         let (embeddings, source) = match (embeddings, old) {
             (None, Some(old)) => (old.embeddings, old.source.map(EmbeddingSource::outdated)),

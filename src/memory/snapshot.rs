@@ -25,8 +25,9 @@ impl Snapshot {
 
 /// Reads `key` through `take`, and records any expiry first.
 ///
-/// A reader that cannot record it, such as a read-only role, gets no value at version 0, so a write that expects
+/// A reader that may not record it, such as a read-only role, gets no value at version 0, so a write that expects
 /// this version meets a conflict. Any later version could still belong to a value, through a commit in progress.
+/// Any other failure fails the read.
 pub(super) async fn read<F>(
     store: &dyn Store,
     key: &str,
@@ -44,9 +45,17 @@ where
         if is_reserved(key) {
             return Ok(Read::Missing { version: 0 });
         }
-        if let Err(error) = store.commit(&[Put::check(key)], new_operation()).await {
-            tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
-            return Ok(Read::Missing { version: 0 });
+        match store.commit(&[Put::check(key)], new_operation()).await {
+            Ok(_) => {}
+            Err(error @ (StoreError::Denied { .. } | StoreError::Refused { .. })) => {
+                tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
+                return Ok(Read::Missing { version: 0 });
+            }
+            // The caller has written nothing, so it has no outcome to resolve.
+            Err(StoreError::Unknown { store, source }) => {
+                return Err(StoreError::Unavailable { store, source });
+            }
+            Err(error) => return Err(error),
         }
     }
 }

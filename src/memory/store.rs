@@ -236,6 +236,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether the key is at `version`, and an expiry has created that version. Whoever has read the version before
+    /// it has then missed no write. False after a removal, and if the store cannot tell.
+    #[doc(hidden)]
+    async fn is_expiry(&self, _key: &str, _version: u64) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
     /// Whether a server of 0.4.0 or 0.5.0 is known to use this store.
     #[doc(hidden)]
     fn has_older_server(&self) -> bool {

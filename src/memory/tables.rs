@@ -258,7 +258,8 @@ fn remove_if_expired<T: Tables>(tables: &mut T, key: &str, now: i64) -> Result<M
         return tables.forget(key).map(|()| Metadata::default());
     }
     change_fencing(tables, key, |fencing| fencing.note_expiry(metadata.version))?;
-    let metadata = Metadata { version: metadata.version + 1, ..Metadata::default() };
+    let metadata =
+        Metadata { version: metadata.version + 1, updated: metadata.expires, ..Metadata::default() };
     tables.put(key, metadata, None, Some(Vec::new()))?;
     Ok(metadata)
 }

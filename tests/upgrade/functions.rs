@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use redfence::FencingToken;
-use redfence::memory::{BackendId, Change, Fence, Fetch, PostgresStore, Read, Store, Written};
-use redfence_testing::{DEADLINE, PostgresServer, live, require_postgres};
+use redfence::memory::{
+    BackendId, Change, Expiry, Fence, Fetch, PostgresStore, Put, Read, Store, Written, new_operation,
+};
+use redfence_testing::{DEADLINE, PostgresServer, eventually_async, live, require_postgres};
 
 use crate::upgrade::{Fixture, Result};
 
@@ -48,6 +50,26 @@ async fn postgres_functions_protect_without_the_owner(fixture: Fixture) -> Resul
     assert_eq!(write_after_an_update(&user, "key").await?, Written::Fenced { seen: fence(6).token });
     assert_eq!(user.read("key", None).await?, Read::Value { value: b"update".to_vec(), version: 1 });
     Ok(())
+}
+
+#[live(on = Fixture::with_schema(2), needs = require_postgres)]
+async fn postgres_tells_an_expiry_from_a_removal_once_the_owner_has_opened_it(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    let user = open_as_user(fixture, &server).await?;
+    assert!(!reports_an_expiry(&user, "before").await?);
+    PostgresStore::open_within(&PostgresServer::url_at(server.addr(), "postgres"), DEADLINE * 10).await?;
+    assert!(reports_an_expiry(&user, "after").await?);
+    Ok(())
+}
+
+async fn reports_an_expiry(store: &dyn Store, key: &str) -> Result<bool> {
+    let brief = Put::set(key, b"x").expiry(Expiry::After(Duration::from_millis(1)));
+    store.commit(&[brief], new_operation()).await?;
+    eventually_async(DEADLINE, || async {
+        matches!(store.read(key, None).await, Ok(Read::Missing { version: 2 }))
+    })
+    .await;
+    Ok(store.is_expiry(key, 2).await?)
 }
 
 /// Restores the release's store, and opens it with a role that does not own its tables.

@@ -135,6 +135,10 @@ impl Store for DeferredStore {
         self.opened().await?.forget(key).await
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        self.opened().await?.is_expiry(key, version).await
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         self.opened().await?.backend().await
     }

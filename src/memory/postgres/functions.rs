@@ -9,13 +9,19 @@ use crate::memory::{Finding, StoreError};
 const IS_CURRENT: &str =
     "SELECT 1 FROM pg_attribute WHERE attrelid = 'redfence_value'::regclass AND attname = 'source'";
 
+/// The function of 0.6.0 is safe: its expiries look like removals. A role that cannot replace it therefore gets no error.
+const CAN_UPGRADE_EXPIRY: &str =
+    "SELECT 1 FROM pg_proc WHERE oid = to_regprocedure('redfence_expire(text, integer)')
+    AND strpos(prosrc, 'updated = NULL') > 0 AND pg_has_role(proowner, 'USAGE')
+    AND has_schema_privilege(pronamespace, 'CREATE') AND NOT current_setting('transaction_read_only')::bool";
+
 pub(super) async fn is_current(transport: &Transport) -> Result<bool, StoreError> {
     Ok(!transport.query(IS_CURRENT, &[]).await?.is_empty())
 }
 
 /// This requires the role that owns the tables. Writes nothing if the functions are current.
 pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
-    if is_current(transport).await? {
+    if is_current(transport).await? && transport.query(CAN_UPGRADE_EXPIRY, &[]).await?.is_empty() {
         return Ok(());
     }
     // The lock timeout is short because writers queue behind a waiting ALTER TABLE, for example during a backup.
@@ -25,15 +31,16 @@ pub(super) async fn upgrade(transport: &Transport) -> Result<(), StoreError> {
            PERFORM set_config('search_path', relnamespace::regnamespace::text, true)
              FROM pg_class WHERE oid = 'redfence_store'::regclass;
            PERFORM set_config('lock_timeout', '1s', true);
-           IF EXISTS ({IS_CURRENT}) THEN
-             RETURN;
+           IF NOT EXISTS ({IS_CURRENT}) THEN
+             {}
+             {}
            END IF;
-           {}
            {}
          END $install$",
         transport.lock_timeout_ms,
         include_str!("sources.sql"),
-        include_str!("functions.sql")
+        include_str!("functions.sql"),
+        include_str!("expire.sql")
     );
     transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await.map(drop)
 }

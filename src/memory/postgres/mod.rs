@@ -424,6 +424,13 @@ impl Store for PostgresStore {
         Ok(findings)
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        let statement = "SELECT 1 FROM redfence_value WHERE key = $1 AND version = $2 AND value IS NULL AND updated IS NOT NULL";
+        let key = self.transport.key_encoding.encode(checked_key(key)?);
+        let params: Params<'_> = &[(&key, Type::TEXT), (&version.cast_signed(), Type::INT8)];
+        Ok(!self.transport.query(statement, params).await?.is_empty())
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         let row = self.transport.store_row("SELECT backend FROM redfence_store").await?;
         Ok(get::<&str>(&row, "backend").map(BackendId::new))

@@ -17,7 +17,12 @@ use crate::memory::{StoreError, StoreOptions, upgrade};
 /// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty database.
 pub(super) const MIGRATIONS: [&str; 2] = [
     include_str!("schema_1.sql"),
-    concat!(include_str!("schema_2.sql"), include_str!("sources.sql"), include_str!("functions.sql")),
+    concat!(
+        include_str!("schema_2.sql"),
+        include_str!("sources.sql"),
+        include_str!("functions.sql"),
+        include_str!("expire.sql")
+    ),
 ];
 
 const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;

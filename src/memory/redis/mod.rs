@@ -292,6 +292,11 @@ impl Store for RedisStore {
         Ok(findings)
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        let mut reply = self.layout.maintain(SideEffect::None, "expiry", &[checked_key(key)?]).await?;
+        Ok(reply.number() == Some(version))
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         Ok(self.layout.maintain(SideEffect::None, "backend", &[]).await?.text().map(BackendId::new))
     }

@@ -249,6 +249,13 @@ impl Store for SqliteStore {
         self.backend().await.map(drop)
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        let sql =
+            "SELECT 1 FROM entry WHERE key = ?1 AND version = ?2 AND value IS NULL AND updated IS NOT NULL";
+        let params = (checked_key(key)?.to_owned(), version.cast_signed());
+        self.reader.run(move |connection| Ok(connection.prepare(sql)?.exists(params)?)).await
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         self.reader.run(|connection| SqliteTables(connection).backend()).await
     }

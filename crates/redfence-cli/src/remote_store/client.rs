@@ -84,6 +84,14 @@ impl Store for RemoteStore {
         Ok(Page { entries: entries.into_iter().map(Into::into).collect(), more })
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        match self.pool.call(Request::IsExpiry { key: key.to_owned(), version }).await {
+            // A server of 0.6.0 or earlier cannot tell.
+            Err(StoreError::Refused { .. }) => Ok(false),
+            answer => answer,
+        }
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         Ok(self.pool.call::<Option<String>>(Request::Backend).await?.map(BackendId::new))
     }

@@ -117,6 +117,7 @@ impl StoreService {
             Request::Count(prefix) => encoded(store.count(&prefix).await),
             Request::CountUnembedded(prefix) => encoded(store.count_unembedded(&prefix).await),
             Request::CountUnranked(query) => encoded(store.count_unranked(&query).await),
+            Request::IsExpiry { key, version } => encoded(store.is_expiry(&key, version).await),
             Request::Touch(keys) => {
                 encoded(store.touch(&Vec::from_iter(keys.iter().map(String::as_str))).await)
             }

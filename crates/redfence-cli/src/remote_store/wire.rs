@@ -33,6 +33,10 @@ pub(super) enum Request {
     Count(String),
     CountUnembedded(String),
     CountUnranked(Query),
+    IsExpiry {
+        key: String,
+        version: u64,
+    },
     Touch(Vec<String>),
     Backend,
     ChangeBackend {

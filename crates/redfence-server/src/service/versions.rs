@@ -14,3 +14,13 @@ pub(crate) fn version_of<T>(read: &Read<T>) -> Option<u64> {
 pub(super) async fn has_changed(store: &dyn Store, key: &str, known: u64) -> Result<bool, StoreError> {
     Ok(version_of(&store.read(key, None).await?) != Some(known))
 }
+
+/// Whether nothing but an expiry lies between the version that a client has `read` and the `current` one.
+pub(super) async fn has_only_expired(
+    store: &dyn Store,
+    key: &str,
+    read: Option<u64>,
+    current: u64,
+) -> Result<bool, StoreError> {
+    Ok(read.and_then(|read| read.checked_add(1)) == Some(current) && store.is_expiry(key, current).await?)
+}

@@ -162,6 +162,10 @@ impl Store for ClaimFencedStore {
         self.store.set_vector_index(index).await
     }
 
+    async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
+        self.store.is_expiry(key, version).await
+    }
+
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
         self.store.backend().await
     }

@@ -10,6 +10,12 @@ function requests.backend()
   return {writes, 'ok', stored_backend}
 end
 
+-- Returns the key's version if an expiry has created it, and otherwise null.
+function requests.expiry(key)
+  local entry, expired = load(key, 'expired')
+  return {writes, 'ok', expired == entry.version and expired}
+end
+
 -- Recorded tokens are tagged with the store's generation, so incrementing it discards them all.
 function requests.change_backend(from, to)
   if stored_backend == to then return {writes, 'ok'} end
