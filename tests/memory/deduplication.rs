@@ -63,6 +63,13 @@ async fn a_forgotten_key_restarts_at_version_0(kind: StoreKind) {
 #[live(multi_thread, on = StoreKind::PERSISTENT)]
 async fn a_server_crash_loses_no_acknowledged_write(kind: StoreKind) {
     let mut fixture = Fixture::start_dedicated(kind).await;
+    assert_writes_survive_a_crash(&mut fixture).await;
+}
+
+pub(crate) async fn assert_writes_survive_a_crash(fixture: &mut Fixture) {
+    // A crash must not undo the store's creation, so that only the writes are at stake.
+    drop(fixture.open().await);
+    fixture.commit_asynchronously();
     let store = fixture.open().await;
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(6))).await, applied(1));
     // Token 7 is recorded only by a read.
@@ -71,7 +78,11 @@ async fn a_server_crash_loses_no_acknowledged_write(kind: StoreKind) {
     fixture.crash_and_restart().await;
     let store = fixture.open().await;
     assert_eq!(write(&*store, "k", set(b"x", 1).under(&fence(6))).await, applied(1));
-    assert_eq!(write(&*store, "k", set(b"y", 2).under(&fence(6))).await, fenced(7));
+    assert_eq!(
+        write(&*store, "k", set(b"y", 2).under(&fence(6))).await,
+        fenced(7),
+        "the crash lost a commit"
+    );
     assert_eq!(store.backend().await.expect("a reply"), Some(fence(0).backend));
     assert_eq!(store.keys("", None, 9).await.expect("a reply"), ["k"]);
 }

@@ -1,14 +1,16 @@
 //! A read without a token finds a value expired, while another transaction is changing it, or without the right to
 //! record the expiry. A direct connection to the database moves the deadline, and plays the other transaction.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use redfence::memory::{Expiry, Put, Read, Store, Written, new_operation};
+use redfence::memory::{Expiry, Put, Read, Store, StoreError, Written, new_operation};
 
 use crate::case::{read, set, value_at, write};
+use crate::database::Database;
 use crate::fixture::{Fixture, StoreKind};
 use crate::outages::open;
-use crate::support::{DEADLINE, eventually_async, live};
+use crate::support::live;
 
 const DATABASES: [StoreKind; 2] = [StoreKind::Sqlite, StoreKind::Postgres];
 
@@ -49,65 +51,48 @@ async fn a_read_only_user_finds_an_expired_value_missing(kind: StoreKind) {
     assert_eq!(read(&*reader, "k").await, Read::Missing { version: 2 });
 }
 
+#[live(multi_thread, on = StoreKind::POSTGRES)]
+async fn a_read_fails_while_it_cannot_record_an_expiry(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = fixture.open().await;
+    let database = Database::connect(&fixture, kind).await;
+    write_expired(&*store, &database, "k").await;
+    let fill_disk = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
+        CREATE TRIGGER fail BEFORE UPDATE ON redfence_value EXECUTE FUNCTION fail()";
+    database.execute(fill_disk).await;
+    let failure = store.read("k", None).await;
+    assert!(matches!(failure, Err(StoreError::Unavailable { .. })), "{failure:?}");
+    database.execute("DROP FUNCTION fail CASCADE").await;
+    assert_eq!(read(&*store, "k").await, Read::Missing { version: 2 });
+}
+
+#[live(multi_thread, on = StoreKind::POSTGRES)]
+async fn a_write_of_another_key_spares_a_value_that_is_being_renewed(kind: StoreKind) {
+    assert_eq!(renew_beside_another_write(&Fixture::start(kind).await).await, value_at(b"x", 2));
+}
+
+/// Writes another key while a renewal that spans the deadline is committing, and returns the renewed key.
+pub(crate) async fn renew_beside_another_write(fixture: &Fixture) -> Read<Vec<u8>> {
+    let store = fixture.open().await;
+    let database = Database::connect(fixture, StoreKind::Postgres).await;
+    write_expired(&*store, &database, "k").await;
+    database.execute("BEGIN").await;
+    database.update("k", "version = 2, expires = NULL, ttl = NULL").await;
+    let mut other = pin!(write(&*store, "other", set(b"y", 1)));
+    let is_blocked = tokio::select! {
+        _ = &mut other => false,
+        () = database.wait_for_the_snapshot(&*store) => true,
+    };
+    database.execute("COMMIT").await;
+    if is_blocked {
+        other.await;
+    }
+    read(&*store, "k").await
+}
+
 /// Stores version 1 with a deadline that has passed, and that no request has noticed.
 async fn write_expired(store: &dyn Store, database: &Database, key: &str) {
     let put = Put::set(key, b"x").expiry(Expiry::After(Duration::from_secs(3600)));
     store.commit(&[put], new_operation()).await.expect("a reply");
     database.update(key, "expires = 1").await;
-}
-
-/// A direct connection to the store's database.
-enum Database {
-    Sqlite(rusqlite::Connection),
-    Postgres(tokio_postgres::Client),
-}
-
-impl Database {
-    async fn connect(fixture: &Fixture, kind: StoreKind) -> Self {
-        if kind == StoreKind::Sqlite {
-            return Self::Sqlite(rusqlite::Connection::open(fixture.file()).expect("a connection"));
-        }
-        let (client, connection) =
-            tokio_postgres::connect(&fixture.url(kind), tokio_postgres::NoTls).await.expect("a connection");
-        tokio::spawn(connection);
-        Self::Postgres(client)
-    }
-
-    async fn execute(&self, statements: &str) {
-        match self {
-            Self::Sqlite(connection) => connection.execute_batch(statements).expect(statements),
-            Self::Postgres(client) => client.batch_execute(statements).await.expect(statements),
-        }
-    }
-
-    async fn update(&self, key: &str, change: &str) {
-        let table = if matches!(self, Self::Sqlite(_)) { "entry" } else { "redfence_value" };
-        self.execute(&format!("UPDATE {table} SET {change} WHERE key = '{key}'")).await;
-    }
-
-    /// Waits until a read that `store` has begun has seen the key as it was before this connection's transaction.
-    async fn wait_for_the_snapshot(&self, store: &dyn Store) {
-        match self {
-            // The reading connection serves its requests in order.
-            Self::Sqlite(_) => drop(store.backend().await.expect("a reply")),
-            Self::Postgres(client) => {
-                let blocked = "SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))";
-                eventually_async(DEADLINE, || async {
-                    !client.query_typed(blocked, &[]).await.expect("rows").is_empty()
-                })
-                .await;
-            }
-        }
-    }
-
-    async fn read_only_url(&self, fixture: &Fixture) -> String {
-        match self {
-            Self::Sqlite(_) => format!("sqlite:file:{}?mode=ro", fixture.file().display()),
-            Self::Postgres(_) => {
-                self.execute("CREATE USER onlooker; GRANT SELECT ON ALL TABLES IN SCHEMA public TO onlooker")
-                    .await;
-                fixture.url(StoreKind::Postgres).replacen("tester@", "onlooker@", 1)
-            }
-        }
-    }
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     DEADLINE, Options, Port, PostgresServer, RedisServer, Restart, Variant, eventually_async,
-    require_feature, require_postgres, require_redis, scratch_folder,
+    require_feature, require_postgres, require_redis, scratch_folder, wait_until,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,6 +172,15 @@ impl Fixture {
                 Ok(Arc::new(RedisStore::open_within(&url, PREFIX, timeout).await?))
             }
         }
+    }
+
+    /// Makes a dedicated PostgreSQL server acknowledge commits long before it writes them, unless a transaction objects.
+    pub(crate) fn commit_asynchronously(&self) {
+        let Storage::Postgres { server, .. } = &self.storage else { return };
+        server.sql("ALTER SYSTEM SET synchronous_commit = off");
+        server.sql("ALTER SYSTEM SET wal_writer_delay = '10s'");
+        server.sql("SELECT pg_reload_conf()");
+        wait_until(DEADLINE, || server.sql("SHOW synchronous_commit") == "off");
     }
 
     /// Crashes and restarts the server. An SQLite file has no server; the test drops its connections instead.

@@ -11,11 +11,13 @@ mod checks;
 mod child;
 mod computed_embeddings;
 mod contract;
+mod database;
 mod deduplication;
 #[cfg(feature = "sqlite")]
 mod documents;
 mod dumps;
 mod expiring_reads;
+mod expiry_or_removal;
 mod fixture;
 mod history_expiry;
 mod inputs;
@@ -31,6 +33,7 @@ mod race;
 mod random_histories;
 mod redis_server;
 mod reservations;
+mod sql_mutants;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod vector_index;

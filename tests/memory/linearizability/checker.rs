@@ -15,14 +15,12 @@ use crate::fixture::StoreKind;
 pub(super) struct Allowances {
     /// How far the store's clock may be behind the recorded times, in microseconds.
     pub(super) clock_lag: i64,
-    /// Whether an unfenced read may fail to record an expiry. It then reports no value at version 0.
-    pub(super) unrecorded_expiry: bool,
 }
 
 impl Allowances {
     /// The embedded node counts whole milliseconds, from a reading of the wall clock that a busy machine delays.
     pub(super) fn of(kind: StoreKind) -> Self {
-        Self { clock_lag: if kind == StoreKind::Embedded { 1_000_000 } else { 0 }, unrecorded_expiry: false }
+        Self { clock_lag: if kind == StoreKind::Embedded { 1_000_000 } else { 0 } }
     }
 }
 
@@ -63,7 +61,6 @@ enum Step {
         request: Request,
         during: Interval,
         reply: Reply,
-        may_skip_recording: bool,
     },
     Open {
         request: Request,
@@ -78,9 +75,8 @@ impl Step {
         let request = call.request;
         let earliest = call.start.time - allowances.clock_lag;
         let during = Interval { earliest, latest: call.end.map_or(i64::MAX, |(end, _)| end.time) };
-        let may_skip_recording = allowances.unrecorded_expiry && request == Request::UNFENCED_READ;
         match call.end {
-            Some((_, reply)) => Self::Answered { request, during, reply, may_skip_recording },
+            Some((_, reply)) => Self::Answered { request, during, reply },
             None => Self::Open { request, during },
         }
     }
@@ -88,10 +84,7 @@ impl Step {
     /// The states that this step can lead to from `key`.
     fn successors(self, key: &Key) -> Vec<Key> {
         match self {
-            Self::Answered { request, during, reply, may_skip_recording } => {
-                if may_skip_recording && key.unrecorded_expiry(during) == Some(reply) {
-                    return vec![key.clone()];
-                }
+            Self::Answered { request, during, reply } => {
                 let answer = |mut key: Key| key.answers(request, during, reply).then_some(key);
                 key.found(during).filter_map(answer).collect()
             }

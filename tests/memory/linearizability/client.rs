@@ -10,7 +10,7 @@ use redfence_proto::memory::fencing::{LockToken, Reading};
 
 use super::history::{Call, now};
 use super::request::{Reply, Request, Write, duration};
-use super::workload::Workload;
+use super::workload::{CLIENTS, RecordedKey, Workload};
 use crate::support::{DEADLINE, Deadline};
 
 const MIXED_REQUESTS: usize = 16;
@@ -49,11 +49,13 @@ impl Client {
     }
 
     pub(super) async fn mix_requests(mut self) {
-        self.send_random_requests(MIXED_REQUESTS).await;
+        self.send_random_requests(MIXED_REQUESTS / 2).await;
+        self.use_second_key().await;
+        self.send_random_requests(MIXED_REQUESTS / 2).await;
     }
 
     /// The first client renews the value just before it expires. The others read just after that time, and write
-    /// with the version that they have read.
+    /// with the version that they have read. The last one begins with the second key, whose write meets the renewal.
     pub(super) async fn meet_at_the_deadline(mut self) {
         let token = self.one_in(4).then(|| self.token());
         let first = self.send(Request::Read { token, reading: Reading::Plain }).await;
@@ -61,6 +63,10 @@ impl Client {
             if self.number == 0 {
                 wait_for(deadline - self.rng.i64(self.write_time / 4..=self.write_time)).await;
             } else {
+                if self.number == CLIENTS - 1 {
+                    wait_for(deadline - self.rng.i64(0..=self.write_time / 2)).await;
+                    self.use_second_key().await;
+                }
                 wait_for(deadline).await;
                 self.send(Request::UNFENCED_READ).await;
             }
@@ -135,25 +141,39 @@ impl Client {
         self.send(Request::UNFENCED_READ).await
     }
 
-    /// Repeats the request until it has a reply.
+    /// Writes and reads the second key. A client does so at most once.
+    async fn use_second_key(&mut self) {
+        let workload = Arc::clone(&self.workload);
+        let write = Write { id: self.number as u64 + 1, ttl: Some(self.pick(&TTLS)), ..Write::default() };
+        self.send_to(&workload.second, Request::Write(write)).await;
+        self.send_to(&workload.second, Request::UNFENCED_READ).await;
+    }
+
     async fn send(&mut self, request: Request) -> Reply {
+        let workload = Arc::clone(&self.workload);
+        let reply = self.send_to(&workload.first, request).await;
+        self.learn(reply);
+        reply
+    }
+
+    /// Repeats the request until it has a reply.
+    async fn send_to(&mut self, target: &RecordedKey, request: Request) -> Reply {
         let deadline = Deadline::after(DEADLINE);
         loop {
-            if let Some(reply) = self.attempt(request).await {
-                self.learn(reply);
+            if let Some(reply) = self.attempt(target, request).await {
                 return reply;
             }
             deadline.check(request);
         }
     }
 
-    async fn attempt(&mut self, request: Request) -> Option<Reply> {
+    async fn attempt(&mut self, target: &RecordedKey, request: Request) -> Option<Reply> {
         let patience = (self.workload.cancels && self.one_in(10)).then(|| 1 << self.rng.u32(..8));
-        let recorder = &self.workload.recorder;
+        let recorder = &target.recorder;
         let mut call = Call { client: self.number, request, start: recorder.event(), end: None };
         let result = tokio::select! {
             biased;
-            result = request.send(&*self.store, &self.workload.key) => Some(result),
+            result = request.send(&*self.store, &target.key) => Some(result),
             () = give_up(patience) => None,
         };
         match result {
@@ -169,7 +189,7 @@ impl Client {
                     StoreError::Unavailable { .. } => {}
                     _ => panic!("seed {}: {request:?}: {error:?}", self.workload.seed),
                 }
-                recorder.history().failures += 1;
+                self.workload.first.recorder.history().failures += 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }

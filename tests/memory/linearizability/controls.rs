@@ -61,8 +61,6 @@ fn assert_rejects(calls: &[Call], wrong: Reply) {
     let mut doctored = calls.to_vec();
     doctored.last_mut().and_then(|call| call.end.as_mut()).expect("a reply").1 = wrong;
     assert!(!passes(&doctored, Allowances::default()), "{wrong:?} is accepted");
-    let under_faults = Allowances { unrecorded_expiry: true, ..Allowances::default() };
-    assert!(!passes(&doctored, under_faults), "{wrong:?} is accepted under faults");
 }
 
 #[live(on = [StoreKind::InProcess])]
@@ -96,18 +94,9 @@ async fn an_expiry_at_the_wrong_time_is_not_linearizable(_: StoreKind) {
 }
 
 #[live(on = [StoreKind::InProcess])]
-async fn an_unrecorded_expiry_is_linearizable_only_under_faults(_: StoreKind) {
-    let under_faults = Allowances { unrecorded_expiry: true, ..Allowances::default() };
-    let read_at = |time| [expiring(), call(time, time + 1, READ, Reply::Missing { version: 0 })];
-    assert!(!passes(&read_at(110), Allowances::default()));
-    assert!(passes(&read_at(110), under_faults));
-    assert!(!passes(&read_at(90), under_faults));
-
-    let after = |request, reply| [expiring(), call(104, 105, request, reply), read_at(110)[1]];
-    assert!(passes(&after(Request::Touch, Reply::Touched), under_faults));
-    assert!(!passes(&after(READ, Reply::Missing { version: 2 }), under_faults));
-    assert!(!passes(&after(update(2, 1), Reply::Conflict { value: None, version: 2 }), under_faults));
-    assert!(!passes(&after(set(2), applied(3)), under_faults));
+async fn a_version_that_returns_to_0_is_not_linearizable(_: StoreKind) {
+    let calls = [expiring(), call(110, 111, READ, Reply::Missing { version: 2 })];
+    assert_rejects(&calls, Reply::Missing { version: 0 });
 }
 
 #[live(on = [StoreKind::InProcess])]

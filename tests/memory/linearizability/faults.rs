@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::checker::{self, Allowances};
 use super::coverage::{self, Coverage};
 use super::workload::{CLIENTS, Workload};
 use crate::fixture::{Fixture, STORE_TIMEOUT, StoreKind};
@@ -57,7 +56,6 @@ async fn histories_under_faults_are_linearizable(kind: StoreKind) {
         stores.push(fixture.open_at(address, STORE_TIMEOUT).await.expect("the store opens"));
     }
     let stores: Arc<[_]> = stores.into();
-    let allowances = Allowances { unrecorded_expiry: true, ..Allowances::of(kind) };
     let required = [&coverage::WITHOUT_FAULTS[..], &coverage::OF_FAULTS].concat();
     let mut coverage = Coverage::new(soak(70, 420), &required);
     while let Some(seed) = coverage.next_seed() {
@@ -69,12 +67,12 @@ async fn histories_under_faults_are_linearizable(kind: StoreKind) {
             async move { workload.run(&stores).await }
         });
         let calls = fastrand::Rng::with_seed(seed).usize(..=MOST_CALLS_BEFORE_A_FAULT);
-        while workload.recorder.history().calls.len() < calls && !clients.is_finished() {
+        while workload.first.recorder.history().calls.len() < calls && !clients.is_finished() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         fault.strike(&mut fixture, &proxy).await;
         let history = clients.await.expect("the clients finish");
-        checker::assert_linearizable(&history, allowances, seed);
+        workload.assert_linearizable(kind);
         coverage.add(&history);
         proxy.forget();
     }
@@ -89,8 +87,9 @@ async fn histories_with_cancelled_calls_are_linearizable(kind: StoreKind) {
     let stores = super::connect(&fixture).await;
     let mut coverage = Coverage::new(soak(70, 420), &coverage::OF_FAULTS);
     while let Some(seed) = coverage.next_seed() {
-        let history = Arc::new(Workload { cancels: true, ..Workload::new(seed) }).run(&stores).await;
-        checker::assert_linearizable(&history, Allowances::of(kind), seed);
+        let workload = Arc::new(Workload { cancels: true, ..Workload::new(seed) });
+        let history = workload.run(&stores).await;
+        workload.assert_linearizable(kind);
         coverage.add(&history);
     }
     eprintln!("measured {}: {coverage}", kind.name());

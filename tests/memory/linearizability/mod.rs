@@ -20,7 +20,7 @@ use std::sync::Arc;
 use redfence::memory::Store;
 
 use crate::fixture::{Fixture, StoreKind};
-use crate::support::{live, soak};
+use crate::support::{DEADLINE, Deadline, live, soak};
 use checker::Allowances;
 use coverage::{Coverage, Mark};
 use workload::{CLIENTS, Workload};
@@ -34,16 +34,31 @@ async fn concurrent_histories_are_linearizable(kind: StoreKind) {
     required.retain(|mark| (kind, *mark) != (StoreKind::InProcess, Mark::RaceAtTheDeadline));
     let mut coverage = Coverage::new(soak(24, 1000), &required);
     while let Some(seed) = coverage.next_seed() {
-        let history = Arc::new(Workload::new(seed)).run(&stores).await;
+        let workload = Arc::new(Workload::new(seed));
+        let history = workload.run(&stores).await;
         assert_eq!(history.failures, 0, "seed {seed}: a request failed without a fault\n{history}");
-        checker::assert_linearizable(&history, Allowances::of(kind), seed);
+        workload.assert_linearizable(kind);
         coverage.add(&history);
     }
     eprintln!("measured {}: {coverage}", kind.name());
 }
 
+/// Runs aimed histories until one is not linearizable, and returns their number. Panics if that takes too long.
+pub(crate) async fn find_violation(stores: &[Arc<dyn Store>], kind: StoreKind) -> u64 {
+    let deadline = Deadline::after(2 * DEADLINE);
+    let mut count = 0;
+    loop {
+        let history = Arc::new(Workload::new(2 * count + 1)).run(stores).await;
+        count += 1;
+        if !checker::is_linearizable(&history, Allowances::of(kind)) {
+            return count;
+        }
+        deadline.check(format_args!("{count} aimed histories are linearizable"));
+    }
+}
+
 /// One connection for each client.
-async fn connect(fixture: &Fixture) -> Vec<Arc<dyn Store>> {
+pub(crate) async fn connect(fixture: &Fixture) -> Vec<Arc<dyn Store>> {
     let mut stores = Vec::new();
     for _ in 0..CLIENTS {
         stores.push(fixture.open().await);

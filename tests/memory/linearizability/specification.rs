@@ -30,9 +30,6 @@ struct Lifetime {
 pub(super) struct Key {
     guarded: Guarded<u64>,
     lifetime: Option<Lifetime>,
-    /// The value has expired, and no call has reported or replaced it. The store need not have recorded that yet:
-    /// a touch, for one, only skips such a value.
-    is_expiry_unreported: bool,
 }
 
 impl Key {
@@ -40,12 +37,6 @@ impl Key {
     pub(super) fn found(&self, during: Interval) -> impl Iterator<Item = Self> {
         let may_live = self.lifetime.is_none_or(|lifetime| during.earliest < lifetime.deadline.latest);
         may_live.then(|| self.clone()).into_iter().chain(self.expired_by(during.latest))
-    }
-
-    /// What a reader is told that finds the value expired, and cannot record that.
-    pub(super) fn unrecorded_expiry(&self, during: Interval) -> Option<Reply> {
-        let is_expired = self.is_expiry_unreported || self.expired_by(during.latest).is_some();
-        is_expired.then_some(Reply::Missing { version: 0 })
     }
 
     /// Executes a request, and returns whether it can have this reply.
@@ -59,9 +50,6 @@ impl Key {
                 ttl,
                 deadline: Interval { earliest: deadline, latest: deadline },
             }));
-        }
-        if matches!(reply, Reply::Missing { .. } | Reply::Conflict { .. }) {
-            self.is_expiry_unreported = false;
         }
         self.execute(request, during) == reply
     }
@@ -81,7 +69,7 @@ impl Key {
         self.lifetime?;
         let mut guarded = self.guarded.clone();
         guarded.expire(time);
-        guarded.value().is_none().then_some(Self { guarded, lifetime: None, is_expiry_unreported: true })
+        guarded.value().is_none().then_some(Self { guarded, lifetime: None })
     }
 
     fn read(&mut self, token: Option<LockToken<'_>>, reading: Reading) -> Reply {
@@ -102,7 +90,6 @@ impl Key {
         match spec::commit(vec![put], Operation(id.into()), STOPPED_CLOCK) {
             Ok(spec::Commit { versions, replayed }) => {
                 if !replayed {
-                    self.is_expiry_unreported = false;
                     self.start_ttl(ttl, during);
                 }
                 Reply::Applied { version: versions[0], replayed }

@@ -7,13 +7,11 @@ use async_trait::async_trait;
 use redfence::memory::{Committed, Entry, Fetch, Operation, Put, Read, Store};
 use rusqlite::{Connection, OptionalExtension};
 
-use super::checker::{Allowances, is_linearizable};
 use super::history::now;
 use super::request::duration;
-use super::workload::Workload;
 use crate::case::StoreResult;
 use crate::fixture::{Fixture, StoreKind};
-use crate::support::{DEADLINE, Deadline, live, store_wrapper};
+use crate::support::{live, store_wrapper};
 
 #[live(multi_thread, on = StoreKind::SQLITE)]
 #[ignore = "long"]
@@ -24,14 +22,8 @@ async fn a_store_that_only_reports_an_expiry_is_not_linearizable(kind: StoreKind
         Arc::new(FaultyStore { inner, file })
     };
     let stores: Vec<_> = super::connect(&fixture).await.into_iter().map(wrap).collect();
-    let deadline = Deadline::after(2 * DEADLINE);
-    for (count, seed) in (1..).zip((1..).step_by(2)) {
-        let history = Arc::new(Workload::new(seed)).run(&stores).await;
-        if !is_linearizable(&history, Allowances::of(kind)) {
-            return eprintln!("measured {}: the fault shows in aimed history {count}", kind.name());
-        }
-        deadline.check(format_args!("{count} aimed histories are linearizable"));
-    }
+    let count = super::find_violation(&stores, kind).await;
+    eprintln!("measured {}: the fault shows in aimed history {count}", kind.name());
 }
 
 /// Reads without a token as release 0.5.0 did.
