@@ -13,6 +13,7 @@ import redis
 from harness.servers import Node
 from stdio_agent import agent
 from support import LIMIT, eventually, waiters
+from test_updates import take_priority
 
 import redfence
 from redfence.server import binary
@@ -88,6 +89,7 @@ def work(url, prefix="", token=None):
         tasks.add(f"{prefix}begun", "secret")
         stack.enter_context(tasks.claim(f"{prefix}tester", 300))
         tasks.add(f"{prefix}later", "secret")
+        assert take_priority(rf, f"{prefix}plan")
         budget.open(900)
         budget.reserve(100).settle(70)
         budget.reserve(200)
@@ -202,6 +204,12 @@ def test_a_stopped_server_is_shown_until_it_returns(page):
         eventually(lambda: not texts(page, ".outdated, #problem"))
 
 
+def test_the_page_shows_a_held_key(page, shared, link):
+    assert take_priority(shared, "plan")
+    page.goto(link)
+    eventually(lambda: rows(page, "held") == [["plan", "priority", ANY]])
+
+
 def test_the_token_of_open_is_needed_and_allows_nothing_else(shared, link):
     shared.memory.write("k", "secret")
     url, token = link.split("#token=")
@@ -219,6 +227,7 @@ def test_a_right_and_a_prefix_limit_sections_and_totals(guarded, right):
     response = ask(guarded, token_of(right))
     seen, sizes = response.json(), {section: int(section in VISIBLE[right]) for section in SECTIONS}
     assert seen["totals"] == {section: len(seen[section]) for section in SECTIONS} == sizes
+    assert [row["key"] for row in seen["held_keys"]] == ["a/plan"] * sizes["queues"]
     assert "b/" not in response.text and "secret" not in response.text
     parts = {part["name"].split()[0] for part in seen["health"]}
     assert parts == {*["locks", "node"] * sizes["locks"], *["store"] * sizes["queues"]}

@@ -33,9 +33,8 @@ def leases(client):
 
 
 def reserve(lease, key):
-    """Reserves a key as a locked update does."""
-    with pytest.raises(ZeroDivisionError):
-        lease._client.memory.update(key, lambda _: 1 / 0, lease=lease)
+    """Reserves a key until the lease writes it or ends."""
+    lease._client.memory._read(key, {**lease._header(), "redfence-reserve": "true"}, lease)
 
 
 def blocking(client, key, change, **options):
@@ -77,7 +76,7 @@ def take_priority(client, key, name="other"):
     """Whether another update gets the key's priority at once. It keeps it for an hour."""
     headers = {"redfence-turn": name, "redfence-priority-ms": str(HOUR_MS), "redfence-wait-ms": "0"}
     try:
-        client.memory._read(key, headers, None)
+        client.memory.raw._read(key, headers, None)
     except redfence.Busy:
         return False
     return True
@@ -207,7 +206,9 @@ def test_an_error_of_the_function_is_raised_once_and_frees_the_key(rf, key, upda
 
 
 @pytest.mark.parametrize("other", ["rf", "far"])
-@pytest.mark.parametrize("options", [{"wait": 0}, {"wait": 0.2}, {"wait": 0.2, "idempotency_key": "k"}, {"lock": True}])
+@pytest.mark.parametrize(
+    "options", [{"wait": 0}, {"wait": 0.2}, {"wait": 0.2, "idempotency_key": "k"}, {"wait": 1, "lock": True}]
+)
 def test_a_priority_makes_no_other_update_fail(request, rf, key, update, other, options):
     assert take_priority(request.getfixturevalue(other), key)
     change = Overtaken(rf, key, 0)
@@ -241,7 +242,7 @@ def test_a_priority_fails_no_lock_and_no_write(rf, key):
     assert rf.memory.write(key, 2, expected=1) == 2
 
 
-def test_an_update_with_priority_yields_to_a_locked_one(rf, far, key, update, endless_priority):
+def test_an_update_with_priority_yields_to_a_locked_one_that_does_not_wait(rf, far, key, update, endless_priority):
     inside, resume, runs = threading.Event(), threading.Event(), []
 
     def locked(count):
@@ -251,7 +252,7 @@ def test_an_update_with_priority_yields_to_a_locked_one(rf, far, key, update, en
         return count + 10
 
     def start_locked():
-        holders.append(pool.submit(far.memory.update, key, locked, lock=True))
+        holders.append(pool.submit(far.memory.update, key, locked, lock=True, wait=0))
         assert inside.wait(LIMIT)
 
     holders = []

@@ -320,3 +320,31 @@ fn by_default_only_a_slow_function_keeps_a_key_locked() {
         });
     }
 }
+
+#[test]
+fn a_locked_update_waits_for_a_priority_without_the_lock() {
+    let (mut harness, store, clients) = harness(1);
+    let (client, memory) = &clients[0];
+    let memory = memory.clone();
+    store.state().priority = 1.0;
+    let call = client.start(async move |_| quick_increment(&memory, Locked).await);
+    harness.run_for(SECOND * 5);
+    assert_eq!((store.state().history.len(), harness.world.key(0, KEY)), (0, None));
+    store.state().priority = 0.0;
+    harness.run_for(SECOND / 2);
+    assert_eq!(store.state().history.len(), 1);
+    assert!(harness.finish(&call).waited);
+}
+
+#[test]
+fn the_wait_for_a_priority_leaves_the_whole_wait_for_the_lock() {
+    let (mut harness, store, clients) = harness(1);
+    let memory = clients[0].1.clone().lock_timeout(SECOND * 2);
+    store.state().priority = 1.0;
+    harness.call(&clients[0].0, async move |caller| {
+        let guard = caller.locks.acquire(KEY).await.expect("free");
+        let updates = join_all((0..3).map(|_| quick_increment(&memory, Locked)));
+        join(updates, after(SECOND * 7 / 2, async { guard.release().await })).await;
+    });
+    assert_eq!(store.state().history.len(), 3);
+}

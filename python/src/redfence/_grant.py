@@ -54,13 +54,14 @@ class Wanted:
         value: str = "",
         awaits_server: bool = False,
         leases: tuple[Grant, ...] = (),
+        query: str = "",
     ) -> None:
         self.awaits_server = awaits_server
         """Whether to wait even for a server that has never answered."""
         self.leases = leases
         """The leases of the call that needs this lock."""
         several = isinstance(resource, list)
-        self.path = "/v1/leases/batch" if several else "/v1/leases"
+        self.path = "/v1/leases/batch" if several else "/v1/leases" + query
         self.waits = wait != 0
         self._until = None if wait is None else now() + wait
         # The allowance for clock error grows with the wait, and must leave most of a short TTL.
@@ -100,6 +101,11 @@ class Wanted:
 
     def pause_after(self, error: RedfenceError, server_known: bool) -> float | None:
         """Seconds until the next request, or `None` to give up. A server that never answered is not waited for."""
+        if isinstance(error, Busy):
+            if error.problem.get("reason") == "priority":
+                return None
+            # An update that already waits for the lock yields to no later priority.
+            self.path = self.path.partition("?")[0]
         if self._left() <= 0:
             return 0.0 if self._must_end and isinstance(error, Busy) and not self._polling else None
         if isinstance(error, Busy) and not self._polling:

@@ -1,4 +1,4 @@
-"""The thread that extends all leases of a client, and cleans up after interrupted calls.
+"""The thread that renews a client's leases and the keys of its updates, and cleans up after interrupted calls.
 
 Requests overlap, so a slow one delays no other lease. Callers never wait for a mutex here, because
 a finalizer or a signal handler can release a lease at any point in any thread.
@@ -24,6 +24,7 @@ from ._deadline import now
 from ._endpoint import Endpoint
 from ._exchange import TIMEOUT, Exchange
 from ._fork import this_process
+from ._held_keys import HeldKeys
 from ._polling import ready
 from ._tenure import Tenure, lease_path
 from .errors import LeaseLost, RedfenceError
@@ -61,6 +62,7 @@ class Heartbeats:
     def __init__(self, endpoint: Endpoint) -> None:
         self.tenures: set[Tenure] = set()
         self._kept: set[Tenure] = set()
+        self._updates: set[HeldKeys] = set()
         self._endpoint = endpoint
         self._process = this_process()
         self._running = threading.Lock()
@@ -79,6 +81,31 @@ class Heartbeats:
         self.tenures.add(tenure)
         if tenure.due < self._next_scan:
             self._wake()
+
+    def renew(self, held: HeldKeys, until: float) -> None:
+        """Renews an update's keys until that time, or until `forget`."""
+        held.until = until
+        held.schedule()
+        self._used = True
+        self._updates.add(held)
+        if held.due < self._next_scan:
+            self._wake()
+
+    def forget(self, held: HeldKeys) -> None:
+        """Stops renewing an update's keys."""
+        held.has_ended = True
+        self._updates.discard(held)
+
+    def give_up(self, paths: list[str], headers: Mapping[str, str]) -> None:
+        """Tries once to free an update's keys in the background, one after another."""
+
+        def go_on(previous: Exchange) -> None:
+            with suppress(RedfenceError):
+                previous.result()
+                self.give_up(paths[1:], headers)
+
+        if paths and not self._endpoint.closed:
+            self._submit(_Job(Exchange(self._endpoint, self._endpoint.encode("DELETE", paths[0], headers)), go_on))
 
     def withdraw(self, acquire: Exchange) -> None:
         """Takes over an interrupted acquire, and releases the lock if it was granted nonetheless."""
@@ -142,7 +169,8 @@ class Heartbeats:
                 self._running.release()
 
     def _has_work(self) -> bool:
-        return bool(self._used or self.tenures or self._kept or self._inbox or self._jobs or self._in_flight)
+        has_timers = self.tenures or self._kept or self._updates
+        return bool(self._used or has_timers or self._inbox or self._jobs or self._in_flight)
 
     def _turn(self, alarm: socket.socket) -> None:
         while self._inbox:
@@ -195,7 +223,31 @@ class Heartbeats:
                 tenure.due = math.inf
                 self._due.append(tenure)
             earliest = min(earliest, tenure.due)
+        for held in self._updates.copy():
+            if self._endpoint.closed:
+                self._updates.discard(held)
+            elif time < held.until:
+                if held.due <= time:
+                    self._send_renewal(held)
+                earliest = min(earliest, held.due)
         self._next_scan = earliest
+
+    def _send_renewal(self, held: HeldKeys) -> None:
+        held.due = math.inf
+        held.schedule()
+        paths = list(held.paths.values())
+
+        def finish(renewal: Exchange) -> None:
+            held.answered_at = now()
+            try:
+                renewal.result()
+            except RedfenceError as error:
+                log.debug("an update's keys were not renewed: %r", error)
+            # A renewal that arrives after the end of its call reserves the keys again.
+            if held.has_ended:
+                self.give_up(paths, held.headers)
+
+        self._advance(_Job(Exchange(self._endpoint, held.renewal(self._endpoint)), finish))
 
     def _send(self, tenure: Tenure) -> None:
         if tenure.abandoned() and not tenure.ended():

@@ -1,13 +1,17 @@
-"""The keys that stay reserved until the running function of a locked update returns."""
+"""What stays held until the running function of an update returns."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 from ._blocks import current_worker
 
 _held: list[tuple[object, str, object]] = []
+
+# One element for each enclosing function. A task that a function starts shares the list, and so sees it end.
+_awaited: ContextVar[list[None] | None] = ContextVar("redfence_awaited", default=None)
 
 
 @contextmanager
@@ -22,6 +26,23 @@ def holding(transport: object, keys: Iterable[str]) -> Iterator[None]:
             _held.remove(entry)
 
 
+@contextmanager
+def awaited() -> Iterator[None]:
+    """Surrounds a function that other updates wait for, because of its priority or its lock."""
+    functions = _awaited.get() or []
+    _awaited.set(functions)
+    functions.append(None)
+    try:
+        yield
+    finally:
+        functions.pop()
+
+
+def is_awaited() -> bool:
+    """Whether the caller is within a function that other updates wait for."""
+    return bool(_awaited.get())
+
+
 def is_own(transport: object, key: str) -> bool:
-    """Whether the current thread or task is within such a function."""
+    """Whether the current thread or task is within the function of a locked update of the key."""
     return (transport, key, current_worker()) in _held

@@ -19,7 +19,6 @@ use super::queues::{Inheritance, QueueEntry};
 use super::{Edit, ResendBudget, Revision, SharedMemory, Strategy, UpdateError, Updated};
 use crate::lock::error::{AcquireError, ConfigError};
 use crate::lock::{DistributedLock, LockGuard};
-use crate::memory::fault::with_causes;
 use crate::memory::{
     Entry, Fetch, Idempotency, KeyedWrite, Operation, Priority, REMEMBERED, Read, StoreError,
 };
@@ -29,8 +28,13 @@ use crate::spans;
 
 tokio::task_local! {
     /// Set while an update's function runs. An update that the function starts does not join its key's queue,
-    /// because it could wait there for the enclosing update.
-    static COMPUTING: ();
+    /// because it could wait there for the enclosing update. It is true under a lock.
+    static COMPUTING: bool;
+}
+
+/// Whether the caller is within the function of a locked update, which an update with priority may be waiting for.
+fn is_under_lock() -> bool {
+    COMPUTING.try_with(|is_locked| *is_locked).unwrap_or(false)
 }
 
 pub(super) struct UpdateDriver<'a> {
@@ -47,7 +51,7 @@ pub(super) struct UpdateDriver<'a> {
     time_queued: Option<Duration>,
     /// When the current write began to wait for a lock holder's reservation.
     yielding_since: Option<Timestamp>,
-    /// The priority that writes without a lease wait for. `None` once that wait is over.
+    /// The priority that an acquisition or a write without a lease waits for. `None` once that wait is over.
     priority: Option<Priority>,
     /// When the current write was first sent.
     first_sent_at: Option<Timestamp>,
@@ -148,7 +152,7 @@ impl<'a> UpdateDriver<'a> {
             let UpdateLog { memory, key, strategy } = self.log;
             // Skip the queue in a nested update, and outside a Tokio runtime: waiting needs Tokio's timers,
             // and an update without conflicts must work without them.
-            if COMPUTING.try_with(|()| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
+            if COMPUTING.try_with(|_| ()).is_ok() || tokio::runtime::Handle::try_current().is_err() {
                 return;
             }
             let entry = memory.queues.join(key, strategy, &*memory.clock);
@@ -203,12 +207,13 @@ impl<'a> UpdateDriver<'a> {
     /// Runs the work while the key stays reserved. Returns `None` if the lease ends first.
     async fn compute<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let (interrupted, computed) = (self.interrupted(), CancellationToken::new());
+        let is_locked = self.lease.is_some() || is_under_lock();
         let computing = async {
             let _done = computed.clone().drop_guard();
             tokio::select! {
                 biased;
                 () = interrupted => None,
-                result = COMPUTING.scope((), work) => Some(result),
+                result = COMPUTING.scope(is_locked, work) => Some(result),
             }
         };
         let reserving = self.lease.as_mut().map(|lease| lease.keep_reserved(&*self.memory.clock, &computed));
@@ -298,9 +303,9 @@ impl<'a> UpdateDriver<'a> {
         }
         self.conflicts_before_lock.get_or_insert(conflicts);
         let guard = match self.lock(locks, memory.lock_name.as_deref().unwrap_or(self.key)).await {
-            Err(AcquireError::Config(
+            Err(UpdateError::Acquire(AcquireError::Config(
                 ConfigError::ReservedResource { .. } | ConfigError::NamespacedResource { .. },
-            )) if memory.lock_name.is_none() => {
+            ))) if memory.lock_name.is_none() => {
                 self.lock(locks, &format!("memory:{}", self.key.replace(LOCK_INFIX, "redfence:lock/")))
                     .await?
             }
@@ -309,13 +314,43 @@ impl<'a> UpdateDriver<'a> {
         Ok(Event::Acquired(self.lease.insert(KeyLease::new(guard, &memory.store, self.key)).guard.token()))
     }
 
-    async fn lock(&mut self, locks: &DistributedLock, lock_name: &str) -> Result<LockGuard, AcquireError> {
+    /// The update that this one must wait for before it locks. Only a store that has used up its time is an error.
+    async fn priority_holder(&mut self) -> Result<Option<Entry>, StoreError> {
+        let SharedMemory { store, clock, .. } = self.memory;
+        let Some(priority) = self.priority.as_ref().filter(|_| !is_under_lock()) else { return Ok(None) };
+        let sent_at = clock.now();
+        match priority.holder(&**store).await {
+            Err(_) if self.resend_budget.allows_resend(clock.now().since(sent_at), false) => Ok(None),
+            holder => holder,
+        }
+    }
+
+    async fn wait_for_priority(&mut self, holder: &Entry) {
+        let SharedMemory { store, clock, limits, .. } = self.memory;
+        // In the queue, the following updates would count this time as waiting for the lock.
+        self.queue_entry = None;
+        self.waited = true;
+        if let Some(priority) = self.priority.take() {
+            priority.wait_for(&**store, &**clock, holder, limits.lock_timeout).await;
+        }
+    }
+
+    async fn lock(&mut self, locks: &DistributedLock, lock_name: &str) -> Result<LockGuard, UpdateError> {
         let lock = || locks.lock(lock_name).auto_extend(true);
-        match lock().try_acquire().await {
+        // A priority is rare, so the check shares the round trip of the first attempt.
+        let (mut attempt, holder) = join(lock().try_acquire(), self.priority_holder()).await;
+        if let Some(holder) = holder? {
+            if let Ok(guard) = attempt {
+                guard.release().await;
+            }
+            self.wait_for_priority(&holder).await;
+            attempt = lock().try_acquire().await;
+        }
+        match attempt {
             Err(AcquireError::Contended { .. }) => self.waited = true,
             // Nodes may be rejoining or briefly unreachable, so continue with a waiting acquisition.
             Err(error) if error.is_retryable() => {}
-            acquired => return acquired,
+            acquired => return Ok(acquired?),
         }
         let time_queued = self.time_queued.filter(|_| self.machine.leases_lost() == 0).unwrap_or_default();
         let mut acquired =
@@ -325,7 +360,7 @@ impl<'a> UpdateDriver<'a> {
         {
             *waited += time_queued;
         }
-        acquired
+        Ok(acquired?)
     }
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
@@ -482,21 +517,7 @@ impl<'a> UpdateDriver<'a> {
             Outcome::LeaseLost => UpdateError::LeaseLost { attempts },
             Outcome::TokensBehind { seen, offered } => UpdateError::TokensBehind { seen, offered },
             Outcome::Failed => cause(),
-            Outcome::Unknown => {
-                // Wrap any other error in `Unknown`, because its message may say "nothing was done", which is
-                // true only of the last request.
-                let source = match cause() {
-                    UpdateError::Store(error @ StoreError::Unknown { .. }) => error,
-                    error => {
-                        let source = format!("a later request failed too ({})", with_causes(&error));
-                        StoreError::Unknown {
-                            store: self.memory.store.name().to_owned(),
-                            source: source.into(),
-                        }
-                    }
-                };
-                UpdateError::Unknown { operation: self.operation_id, source }
-            }
+            Outcome::Unknown => cause().into_unknown(self.memory.store.name(), self.operation_id),
         };
         self.memory.report(self.key, &error);
         Err(error)

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join};
+use redfence_proto::memory::priority::period;
 use redfence_proto::memory::update::queue::Limits;
 use tokio_util::sync::CancellationToken;
 
 use crate::lock::LockGuard;
 use crate::lock::clock::Clock;
-use crate::memory::{Entry, Fence, Fetch, Read, Store, StoreError};
+use crate::memory::{Entry, Fence, Fetch, Priority, Read, Store, StoreError};
 
-/// The longest time for which a dead holder delays optimistic writers.
-const MAX_RESERVATION: Duration = Duration::from_secs(10);
 /// Limits the rate of renewals under a lease that is about to end.
 const MIN_RESERVATION: Duration = Duration::from_millis(100);
 /// The longest time for which an unanswered renewal delays the write.
@@ -65,17 +65,22 @@ impl KeyLease {
         loop {
             // With an inherited lease, reserve the key after only a short pause, because the previous
             // update's write has ended the reservation.
-            let pause = if *is_active { reservation_ttl(&self.guard) / 3 } else { Limits::DEFAULT.quick };
+            let was_active = *is_active;
+            let pause = if was_active { reservation_ttl(&self.guard) / 3 } else { Limits::DEFAULT.quick };
             tokio::select! {
                 biased;
                 () = computed.cancelled() => return,
                 () = clock.sleep(pause) => *is_active = true,
             }
+            let ttl = reservation_ttl(&self.guard);
+            let noting = OptionFuture::from(
+                was_active.then(|| Priority::note_reservation(&**store, key, ttl).boxed()),
+            );
             // Delay the write briefly for a renewal in flight. If the renewal arrived later, the key would
             // stay reserved after the update has ended.
             let renewed = tokio::select! {
                 biased;
-                renewed = store.fetch(key, renewing(fence, reservation_ttl(&self.guard))) => renewed,
+                (renewed, _) = join(store.fetch(key, renewing(fence, ttl)), noting) => renewed,
                 () = computed.cancelled().then(|()| clock.sleep(RENEWAL_WAIT)) => return,
             };
             if let Ok(Read::Fenced { .. }) = renewed {
@@ -114,7 +119,7 @@ impl Drop for Reservation {
 }
 
 fn reservation_ttl(guard: &LockGuard) -> Duration {
-    guard.remaining().clamp(MIN_RESERVATION, MAX_RESERVATION)
+    period(guard.remaining()).max(MIN_RESERVATION)
 }
 
 fn renewing(fence: &Fence, duration: Duration) -> Fetch<'_> {

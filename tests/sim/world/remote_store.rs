@@ -8,7 +8,7 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::memory::{
     Action, BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Operation, Put, Read,
-    SharedMemory, Store, StoreError, Written,
+    SharedMemory, Store, StoreError, Written, is_reserved,
 };
 use redfence_proto::memory as specification;
 use redfence_proto::memory::fencing::{LockToken, Reading, Refusal};
@@ -75,6 +75,10 @@ impl RemoteStore {
     }
 }
 
+fn has_priority(share: f64, now: i64) -> bool {
+    ((now % 1_000_000) as f64) < share * 1e6
+}
+
 fn micros(duration: Duration) -> i64 {
     duration.as_micros().try_into().expect("a short run")
 }
@@ -86,6 +90,12 @@ impl Store for RemoteStore {
     }
 
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
+        if is_reserved(key) {
+            return Ok(match self.request(|state, now| has_priority(state.priority, now)).await? {
+                true => Read::Value { value: Entry::new(key, b"other".to_vec(), 1), version: 1 },
+                false => Read::Missing { version: 0 },
+            });
+        }
         let fence = options.fence.map(|fence| LockToken::unnamed(fence.token));
         let reserving = if options.renew { Reading::Renewing } else { Reading::Reserving };
         let reading = options.reserve.map(micros).map_or(Reading::Plain, reserving);
@@ -104,13 +114,16 @@ impl Store for RemoteStore {
     }
 
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        if puts.iter().all(|put| is_reserved(put.key)) {
+            return Err(StoreError::Invalid { problem: "this store keeps no notices".to_owned() });
+        }
         let (&Put { action, expected, fence, yields, .. }, checks) = puts.split_last().expect("a put");
         let check = checks.first().map(|check| check.expected);
         let fence = fence.map(|fence| LockToken::unnamed(fence.token));
         let value = if let Action::Set(value) = action { Some(value.to_vec()) } else { None };
         let commit = move |StoreState { key, history, priority, .. }: &mut StoreState, now: i64| {
             let mut record = specification::Guarded::default();
-            if ((now % 1_000_000) as f64) < *priority * 1e6 {
+            if has_priority(*priority, now) {
                 record.write(b"other".to_vec(), None, None, Operation(u128::MAX));
             }
             let check = check.map(|expected| specification::Put {

@@ -50,7 +50,12 @@ pub(super) fn overview(overview: &Overview) {
         [budget.name.clone(), limit, spent, reserved, available]
     });
     table(["budget", "limit", "spent", "reserved", "available"], rows, totals.budgets);
-    if errors.is_empty() && totals.locks + totals.leaders + totals.queues + totals.budgets == 0 {
+    let rows =
+        overview.held_keys.iter().map(|held| [held.key.clone(), held.by.clone(), seconds(held.ms_left)]);
+    table(["key", "held by", "left"], rows, overview.matching_held_keys);
+    if errors.is_empty()
+        && overview.matching_held_keys + totals.locks + totals.leaders + totals.queues + totals.budgets == 0
+    {
         output::line("\nno locks, leaders, queues or budgets");
     }
 }

@@ -1,8 +1,10 @@
 //! The tool that changes a part of a value: an optimistic update that the server runs for the model.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use redfence::memory::{Fetch, Idempotency, Read, SourceState, new_operation};
+use redfence::memory::{Fetch, Idempotency, KeyedWrite, Read, SourceState, new_operation};
+use redfence::proto::memory::priority::Request;
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};
@@ -16,16 +18,18 @@ use super::recipes::key_reused;
 use super::result::Refusal;
 use super::session::Session;
 use super::text::malformed_json_hint;
+use crate::service::Service;
 use crate::service::content::{Condition, Content};
-use crate::service::keys::new_idempotency_key;
+use crate::service::keys::{checked_client_key, new_idempotency_key};
+use crate::service::turns::{Caller, Wanted};
 use crate::service::write::{MAX_RESERVATION_WAIT, WriteOutcome};
 use crate::service::writer::Writer;
 
 /// How long a call repeats its update after conflicts. MCP clients commonly give up after a minute.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The length of the priority that an edit takes after a conflict. It covers a read, an embedding and a write.
-const PRIORITY: Duration = Duration::from_secs(6);
+/// The priority that an edit takes after each conflict. It covers a read, an embedding and a write.
+const PRIORITY: Wanted = Wanted { length: Duration::from_secs(6), request: Request::new(false) };
 
 /// The change.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -50,6 +54,22 @@ struct Call<'a> {
     idempotency_key: &'a str,
     idempotency: Idempotency,
     turn: [u8; 16],
+    service: &'a Arc<Service>,
+    /// Whether it may have a turn that no write has ended.
+    is_in_turn: bool,
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if self.is_in_turn
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let service = Arc::clone(self.service);
+            let key = self.edit.key.clone();
+            let turn = self.turn;
+            runtime.spawn(async move { service.turns.give_up(&key, &turn).await });
+        }
+    }
 }
 
 #[tool_router(router = edit_tools, vis = "pub(super)")]
@@ -76,12 +96,17 @@ impl Session {
         let request = json!(["edit", append, old, new, json]).to_string();
         let idempotency = Idempotency::new(scoped, request);
         let turn = new_operation().0.to_be_bytes();
-        let call = Call { edit, change, writer, idempotency_key: &idempotency_key, idempotency, turn };
-        let edited = self.repeat(&call).await;
-        if edited.is_err() {
-            self.service.turns.give_up(&edit.key, &turn).await;
-        }
-        let mut applied = json!({ "version": edited? });
+        let mut call = Call {
+            edit,
+            change,
+            writer,
+            idempotency_key: &idempotency_key,
+            idempotency,
+            turn,
+            service: &self.service,
+            is_in_turn: false,
+        };
+        let mut applied = json!({ "version": self.repeat(&mut call).await? });
         if let Some(hint) = append.as_ref().and_then(|item| malformed_json_hint(&edit.key, item, *json)) {
             applied["hint"] = hint.into();
         }
@@ -89,14 +114,26 @@ impl Session {
     }
 
     /// Returns the new version.
-    async fn repeat(&self, call: &Call<'_>) -> Result<u64, Refusal> {
+    async fn repeat(&self, call: &mut Call<'_>) -> Result<u64, Refusal> {
         let clock = &self.service.clock;
         let started = clock.now();
         let mut priority = None;
-        while clock.now().since(started) < TIMEOUT {
+        loop {
+            if let Some(version) = self.earlier_edit(call).await? {
+                return Ok(version);
+            }
+            if clock.now().since(started) >= TIMEOUT {
+                break;
+            }
             // A lock holder must not wait for the updates that wait for it.
-            let has_turn = call.edit.lock_id.is_some()
-                || self.service.turns.begin(&call.edit.key, &call.turn, priority, MAX_RESERVATION_WAIT).await;
+            call.is_in_turn = call.edit.lock_id.is_none();
+            let has_turn = !call.is_in_turn
+                || self
+                    .service
+                    .turns
+                    .begin(&call.edit.key, &call.turn, priority, MAX_RESERVATION_WAIT)
+                    .await
+                    .is_ok();
             if has_turn && let Some(version) = self.attempt(call).await? {
                 return Ok(version);
             }
@@ -106,9 +143,23 @@ impl Session {
         Err(Refusal::new("conflict", hint).retry_after(5))
     }
 
+    /// The version that another call with the same idempotency key has written. Reporting it needs no turn.
+    async fn earlier_edit(&self, call: &Call<'_>) -> Result<Option<u64>, Refusal> {
+        if call.edit.idempotency_key.is_none() {
+            return Ok(None);
+        }
+        let key = checked_client_key(&call.edit.key).map_err(refusal_without_effect)?;
+        let earlier = call.idempotency.recall(&**self.service.memory.store(), key).await;
+        match earlier.map_err(|error| write_failed(error, call.idempotency_key))? {
+            None => Ok(None),
+            Some(KeyedWrite::Applied { version }) => Ok(Some(version)),
+            Some(_) => Err(key_reused()),
+        }
+    }
+
     /// `None` after a conflict.
-    async fn attempt(&self, call: &Call<'_>) -> Result<Option<u64>, Refusal> {
-        let Call { edit, writer, .. } = call;
+    async fn attempt(&self, call: &mut Call<'_>) -> Result<Option<u64>, Refusal> {
+        let Call { edit, writer, .. } = &*call;
         let lock = edit.lock_id.as_deref();
         let failed = |error| write_failed(error, call.idempotency_key);
         // The write checks the version, the lock and the claim, so the read needs no fence.
@@ -128,7 +179,7 @@ impl Session {
         let idempotency = call.idempotency.attempt(&new_operation().0.to_be_bytes());
         let mut write =
             writer.write_once(idempotency, Condition::Version(version), content).map_err(failed)?;
-        write.turn = lock.is_none().then_some(&call.turn[..]);
+        write.turn = lock.is_none().then_some(Caller { name: &call.turn, renews: true });
         let outcome = match &new {
             Ok(_) => {
                 self.submit_in_turn(&write, lock, edit.idempotency_key.is_some()).await.map_err(failed)??
@@ -140,7 +191,10 @@ impl Session {
             }
         };
         match outcome {
-            Some(WriteOutcome::Applied { version }) => Ok(Some(version)),
+            Some(WriteOutcome::Applied { version }) => {
+                call.is_in_turn &= new.is_err();
+                Ok(Some(version))
+            }
             Some(WriteOutcome::Conflict { .. }) | None => Ok(None),
             Some(WriteOutcome::Fenced { seen, .. }) => Err(self.fenced(lock, seen).await),
             Some(WriteOutcome::Reused) => Err(key_reused()),

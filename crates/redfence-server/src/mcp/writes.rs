@@ -29,7 +29,7 @@ impl Session {
     ) -> Result<Result<Option<WriteOutcome<'a>>, Refusal>, T::Error> {
         self.verify(lock_id).await;
         Ok(match self.fence(lock_id) {
-            Ok(fence) => Ok(write.commit_in_turn(fence.as_ref()).await?),
+            Ok(fence) => Ok(write.commit_without_overtaking(fence.as_ref()).await?),
             // An earlier call with this idempotency key may have been applied while the lock was held.
             Err(lost) if is_keyed => write.cancel().await?.map(Some).ok_or(lost),
             Err(lost) => Err(lost),
@@ -46,13 +46,13 @@ impl Session {
         match find_cause.await {
             None => not_held(),
             Some(FenceCause::Changed) => {
-                let hint = "The value has changed since you read it under this lock, and nothing was written. Release \
-                            the lock, acquire it again and reread, or use memory_update without it.";
+                let hint = "The value has changed since you read it under this lock, so this write was refused; your earlier \
+                            writes stay. Release the lock, acquire it again and reread, or use memory_update without it.";
                 Refusal::new("lock_lost", hint)
             }
             Some(FenceCause::TokensBehind(cause)) => {
-                let hint = "The store rejects this lock although you hold it, and nothing was written. Acquiring it \
-                            again does not help. Release it, and report the cause to an operator.";
+                let hint = "The store rejects this lock although you hold it, so this write was refused; your earlier writes \
+                            stay. Acquiring it again does not help. Release it, and report the cause to an operator.";
                 Refusal::new("lock_lost", hint).with(json!({ "cause": cause.to_string() }))
             }
         }

@@ -1,6 +1,7 @@
-//! Collects locks, leaders, queues, budgets and health for an operator. It reads them only on request.
+//! Collects locks, leaders, queues, budgets, held keys and health for an operator. It reads them only on request.
 
 mod cache;
+mod held_keys;
 mod queues;
 mod report;
 
@@ -16,8 +17,9 @@ use redfence::memory::recipes::{Budget, BudgetError, Totals, budget_names, queue
 use redfence::memory::{SharedMemory, Store};
 
 use cache::Cache;
+use held_keys::held_keys;
 use queues::queue_state;
-pub use report::{BudgetState, Health, HeldLock, Overview, QueueState, SectionSizes, TaskState};
+pub use report::{BudgetState, Health, HeldKey, HeldLock, Overview, QueueState, SectionSizes, TaskState};
 
 /// The default for [`Selection::limit`].
 pub const DEFAULT_LIMIT: usize = 100;
@@ -79,7 +81,13 @@ impl Collector {
         all.errors.extend(results.1.err().map(|error| format!("queues and budgets: {error}")));
         all.health.append(&mut stored.health);
         (all.totals.queues, all.totals.budgets) = (stored.totals.queues, stored.totals.budgets);
-        Overview { queues: stored.queues, budgets: stored.budgets, ..all }
+        Overview {
+            queues: stored.queues,
+            budgets: stored.budgets,
+            held_keys: stored.held_keys,
+            matching_held_keys: stored.matching_held_keys,
+            ..all
+        }
     }
 
     async fn add_locks(&self, selection: &Selection, overview: &mut Overview) -> Result<(), String> {
@@ -138,7 +146,14 @@ impl Collector {
         let import = (checked.unfinished_imports > 0).then(|| "an import is unfinished".to_owned());
         let problem = checked.store.clone().err().or(import);
         overview.health.push(Health { name: "store".to_owned(), problem });
-        let reading = self.add_queues_and_budgets(memory, prefix, selection, overview);
+        let reading = async {
+            self.add_queues_and_budgets(memory, prefix, selection, overview).await?;
+            let held = held_keys(&**memory.store(), prefix, &selection.filter, now()).await;
+            overview.held_keys = held.map_err(|error| error.to_string())?;
+            overview.matching_held_keys = overview.held_keys.len();
+            overview.held_keys.truncate(selection.limit);
+            Ok(())
+        };
         match checked.store {
             Ok(()) => reading.await,
             Err(_) => tokio::time::timeout(OUTAGE_TIMEOUT, reading)

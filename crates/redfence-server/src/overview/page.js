@@ -48,8 +48,11 @@ function fill(id, rows, total) {
   });
 }
 
-/** @param {Record<string, any[]> & {totals: Record<string, number>}} overview The schema Overview of /openapi.json. */
-function show({ health, locks, leaders, queues, budgets, totals, errors }) {
+/**
+ * @param {Record<string, any[]> & {totals: Record<string, number>, matching_held_keys: number}} overview
+ *   The schema Overview of /openapi.json.
+ */
+function show({ health, locks, leaders, queues, budgets, held_keys, matching_held_keys, totals, errors }) {
   element("health").replaceChildren(...health.map(({ name, problem }) => Object.assign(document.createElement("li"), {
     textContent: problem ? `${name}: ${problem}` : name,
     className: problem ? "bad" : "",
@@ -63,6 +66,8 @@ function show({ health, locks, leaders, queues, budgets, totals, errors }) {
   fill("leaders", leaders.map(term => [term.name, term.purpose, ...details(term)]), totals.leaders);
   fill("queues", queues.map(it => [it.name, it.open, it.claimed, it.completed, it.dead]), totals.queues);
   fill("budgets", budgets.map(it => [it.name, it.limit, it.spent, it.reserved, it.available]), totals.budgets);
+  fill("held", held_keys.map(it => [it.key, it.by, duration(it.ms_left)]), matching_held_keys);
+  element("held").hidden = held_keys.length === 0;
   const claims = [], dead = [];
   for (const queue of queues) {
     for (const it of queue.claims) claims.push([queue.name, it.task, it.agent, it.attempts, duration(it.ms_left)]);

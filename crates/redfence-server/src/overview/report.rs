@@ -17,6 +17,10 @@ pub struct Overview {
     pub queues: Vec<QueueState>,
     /// The budgets.
     pub budgets: Vec<BudgetState>,
+    /// The keys for which other updates wait.
+    pub held_keys: Vec<HeldKey>,
+    /// The size of `held_keys` before the limit was applied.
+    pub matching_held_keys: usize,
     /// The sizes of the sections before the limit was applied.
     pub totals: SectionSizes,
     /// Why sections are missing or incomplete.
@@ -65,6 +69,18 @@ pub struct HeldLock {
     pub held_ms: Option<u64>,
     /// The labels of the waiters, in order, one for each process. Redis only.
     pub waiters: Vec<String>,
+}
+
+/// A key that an update holds.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct HeldKey {
+    /// The name of the value.
+    pub key: String,
+    /// `priority`, or a lock holder's `reservation`.
+    pub by: String,
+    /// Milliseconds until a priority expires, unless it is renewed.
+    pub ms_left: Option<u64>,
 }
 
 /// A task queue.

@@ -17,7 +17,7 @@ use super::capacity::Capacity;
 use super::connections::Connection;
 use super::problem::Problem;
 use super::state::ServerState;
-use super::turn::wait_for_turn;
+use super::turn::{wait_for_turn, yield_to_priority};
 
 /// How long a read may wait for a permit.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,6 +85,9 @@ pub(super) async fn admit(
     buffers.check_overdraft()?;
     let format = if route.as_str() == "/v1/memory/{key}" { Format::Raw } else { Format::Json };
     let (mut request, received) = buffers.receive(request, server.limits.body, format).await?;
+    if route.as_str() == "/v1/leases" && request.uri().query().is_some() {
+        Box::pin(yield_to_priority(&server, &mut request)).await?;
+    }
     let response = match class {
         RequestClass::Read(permits) => {
             // A read that waits for its turn must not hold one of the few permits.

@@ -1,48 +1,125 @@
-//! Makes a read with `Redfence-Turn` wait for its turn.
+//! Makes a read with `Redfence-Turn` wait for its turn, and a locked update for a priority.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::RequestExt;
-use axum::extract::{Path, Request};
+use axum::extract::{Path, Query, Request};
 use axum::http::{HeaderMap, StatusCode};
+use redfence::proto::memory::priority::{self, Obstacle};
+use serde::Deserialize;
 
 use super::headers::{duration_header, requested_wait, single_header};
 use super::problem::Problem;
 use super::state::ServerState;
 use crate::service::client::{Client, Right};
+use crate::service::digest::hex_digest;
 use crate::service::keys::checked_client_key;
+use crate::service::turns::{Caller, Wanted};
 use crate::service::write::MAX_RESERVATION_WAIT;
 
 const MAX_NAME_BYTES: usize = 64;
 
-/// The name that the client has given its update.
-pub(super) fn turn_name(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
+/// How long an acquisition waits for the store to tell of a priority. The client counts that against its lease.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn flag(headers: &HeaderMap, name: &str) -> Result<bool, Problem> {
+    match single_header(headers, name)? {
+        None | Some(b"false") => Ok(false),
+        Some(b"true") => Ok(true),
+        Some(_) => Err(Problem::invalid(format_args!("{name}: use true or false"))),
+    }
+}
+
+/// Whether the client renews its priority or reservation, and ends it with its call.
+pub(super) fn client_renews(headers: &HeaderMap) -> Result<bool, Problem> {
+    flag(headers, "Redfence-Renews")
+}
+
+/// The priority that the request asks for, if any.
+pub(super) fn wanted_priority(
+    server: &ServerState,
+    headers: &HeaderMap,
+    is_renewed: bool,
+) -> Result<Option<Wanted>, Problem> {
+    let request = priority::Request::new(flag(headers, "Redfence-Priority-Early")?);
+    let limit = duration_header(headers, "Redfence-Priority-Ms")?.filter(|limit| !limit.is_zero());
+    let limit = limit.map(|limit| limit.min(server.limits.hold));
+    Ok(limit
+        .map(|limit| Wanted { length: if is_renewed { priority::period(limit) } else { limit }, request }))
+}
+
+/// The update that the client has named.
+pub(super) fn turn_name(headers: &HeaderMap) -> Result<Option<Caller<'_>>, Problem> {
+    let renews = client_renews(headers)?;
     match single_header(headers, "Redfence-Turn")? {
         Some(name) if !(1..=MAX_NAME_BYTES).contains(&name.len()) => {
             Err(Problem::invalid(format_args!("Redfence-Turn: use a name of 1 to {MAX_NAME_BYTES} bytes")))
         }
-        name => Ok(name),
+        name => Ok(name.map(|name| Caller { name, renews })),
     }
 }
 
 /// Waits until the read of a key may run. A client that could not write the key gets no turn.
 pub(super) async fn wait_for_turn(server: &ServerState, request: &mut Request) -> Result<(), Problem> {
-    let Some(name) = turn_name(request.headers())?.map(<[u8]>::to_vec) else { return Ok(()) };
-    let priority = duration_header(request.headers(), "Redfence-Priority-Ms")?;
-    let priority = priority.filter(|length| !length.is_zero()).map(|length| length.min(server.limits.hold));
-    let wait = requested_wait(request.headers())?.unwrap_or(MAX_RESERVATION_WAIT).min(MAX_RESERVATION_WAIT);
+    let Some(caller) = turn_name(request.headers())? else { return Ok(()) };
+    let name = caller.name.to_vec();
+    let priority = wanted_priority(server, request.headers(), caller.renews)?;
+    let wait = requested_wait(request.headers())?;
     let client: Client = request.extract_parts().await?;
     let Ok(Path(key)) = request.extract_parts::<Path<String>>().await else { return Ok(()) };
     if !client.can(Right::Read, &key) || !client.can(Right::Write, &key) || checked_client_key(&key).is_err()
     {
         return Ok(());
     }
+    as_waiter(server, wait, |wait| server.turns.begin(&key, &name, priority, wait)).await
+}
+
+/// Runs `begin` with the time for which this request may wait.
+pub(super) async fn as_waiter<F: Future<Output = Result<(), Obstacle>>>(
+    server: &ServerState,
+    requested: Option<Duration>,
+    begin: impl FnOnce(Duration) -> F,
+) -> Result<(), Problem> {
     let permit = server.capacity.turn_waiters.try_acquire();
-    let wait = if permit.is_ok() { wait } else { Duration::ZERO };
-    let has_turn = server.stop.run_until_cancelled(server.turns.begin(&key, &name, priority, wait)).await;
-    if has_turn == Some(false) {
-        let detail = "other writers of this key have their turn: read again, or read without Redfence-Turn";
-        return Err(Problem::new(StatusCode::CONFLICT, "contended", detail));
+    let longest = if permit.is_ok() { MAX_RESERVATION_WAIT } else { Duration::ZERO };
+    let begun = server.stop.run_until_cancelled(begin(requested.unwrap_or(longest).min(longest))).await;
+    let Some(Err(obstacle)) = begun else { return Ok(()) };
+    let detail = "other writers of this key have their turn: read again, or read without Redfence-Turn";
+    let reason = (obstacle == Obstacle::Reservation).then(|| "reserved".to_owned());
+    Err(Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| document.reason = reason))
+}
+
+/// The query of a locked update's acquisition.
+#[derive(Deserialize)]
+struct LockedUpdate {
+    after_priority: Option<String>,
+    priority_holder: Option<String>,
+}
+
+/// Refuses a locked update's acquisition while it must wait for a priority.
+pub(super) async fn yield_to_priority(
+    server: &Arc<ServerState>,
+    request: &mut Request,
+) -> Result<(), Problem> {
+    let Query(update) = Query::<LockedUpdate>::try_from_uri(request.uri()).map_err(Problem::invalid)?;
+    let Some(key) = update.after_priority else { return Ok(()) };
+    let client: Client = request.extract_parts().await?;
+    if !client.can(Right::Write, &key) {
+        return Ok(());
     }
-    Ok(())
+    let shared = Arc::clone(server);
+    let lookup = server.workers.run(async move { shared.turns.priority_holder(&key).await });
+    let Ok(Some(Some(name))) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
+    let current = hex_digest(&String::from_utf8_lossy(&name));
+    let found = update.priority_holder.as_ref().unwrap_or(&current);
+    // The client ends its wait by omitting the query.
+    if !priority::delays_lock(found, Some(&current), Duration::MAX) {
+        return Ok(());
+    }
+    let detail = "an update of this key has priority: ask again later, or without after_priority";
+    Err(Problem::new(StatusCode::CONFLICT, "contended", detail).with(|document| {
+        document.reason = Some("priority".to_owned());
+        document.holder = Some(current);
+    }))
 }

@@ -14,12 +14,12 @@ struct Checked {
 }
 
 impl Priorities {
-    /// Those of the values that yield.
-    pub(super) fn of(store: &dyn Store, values: &[Put<'_>]) -> Self {
+    /// Those of the values that are selected.
+    pub(super) fn of(store: &dyn Store, values: &[Put<'_>], is_selected: impl Fn(&Put<'_>) -> bool) -> Self {
         let checked = |(value, put): (usize, &Put<'_>)| {
             Some(Checked { value, priority: Priority::of(store, put.key)?, own_version: None })
         };
-        Self(values.iter().enumerate().filter(|(_, put)| put.yields).filter_map(checked).collect())
+        Self(values.iter().enumerate().filter(|(_, put)| is_selected(put)).filter_map(checked).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {

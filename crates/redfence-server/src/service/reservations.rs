@@ -8,14 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
-use redfence::memory::{Entry, Fence, Fetch, Read, Store};
+use redfence::memory::{Entry, Fence, Fetch, Priority, Read, Store};
+use redfence::proto::memory::priority::MAX_PERIOD;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::versions::version_of;
-
-/// How long a reservation outlives a killed server.
-pub(super) const TTL: Duration = Duration::from_secs(10);
+use super::versions::{has_changed, version_of};
 
 /// How often a reservation is renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +21,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a release or a shutdown waits for the store to clear reservations.
 const CLEAR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many reservations are renewed. Further ones last for one [`TTL`].
+/// How many reservations are renewed. Further ones last for one [`MAX_PERIOD`].
 const MAX_RENEWED: usize = 1_000;
 
 /// The key, the fence and the lock name. The name is needed because fences compare equal if two locks issue
@@ -32,6 +30,15 @@ type ReservationId = (String, Fence, Option<String>);
 
 fn id(key: &str, fence: &Fence) -> ReservationId {
     (key.to_owned(), fence.clone(), fence.lock().map(str::to_owned))
+}
+
+/// Who keeps a reservation from expiring.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Renewer {
+    /// For as long as the lease lasts.
+    Server,
+    /// For as long as its call runs. The server only clears the reservation if the lease ends first.
+    Client,
 }
 
 /// Controls the task that renews one reservation.
@@ -59,20 +66,21 @@ impl Reservations {
     }
 
     /// Renews the reservation that `read` made, until the key is written, the lease is released or `lost`, or
-    /// the server stops.
+    /// the server stops. One that its client renews is only watched, for one period.
     pub(super) fn start_renewal(
         self: &Arc<Self>,
         key: String,
         fence: Fence,
         read: &Read<Entry>,
+        renewer: Renewer,
         lost: impl Future<Output = ()> + Send + 'static,
     ) {
-        let read_version = version_of(read);
+        let Some(read_version) = version_of(read) else { return };
         let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
         let clear = self.shutdown.child_token();
         let renewal =
             Renewal { _stop: stop.clone().drop_guard(), clear: clear.clone(), finished: finished.clone() };
-        if read_version.is_none() || !self.register(&key, &fence, renewal) {
+        if !self.register(&key, &fence, renewal) {
             return;
         }
         let reservations = Arc::clone(self);
@@ -81,21 +89,36 @@ impl Reservations {
             let _finished = finished.drop_guard();
             let mut lost = pin!(lost);
             let reserve = |ttl| store.fetch(&key, Fetch::default().under(&fence).renewing(ttl));
-            loop {
+            let expiry = clock.now() + MAX_PERIOD;
+            let mut notice_due = clock.now();
+            let must_clear = loop {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    () = clear.cancelled() => break,
-                    () = &mut lost => break,
+                    () = clear.cancelled() => break true,
+                    () = &mut lost => break true,
                     () = clock.sleep(RENEWAL_INTERVAL) => {}
                 }
                 // The holder may have written meanwhile, also through another server.
-                if reserve(TTL).await.is_ok_and(|read| version_of(&read) != read_version) {
-                    break;
+                if renewer == Renewer::Client {
+                    if clock.now() >= expiry
+                        || has_changed(&**store, &key, read_version).await.unwrap_or(false)
+                    {
+                        break false;
+                    }
+                } else if reserve(MAX_PERIOD).await.is_ok_and(|read| version_of(&read) != Some(read_version))
+                {
+                    break true;
                 }
+                if clock.now() >= notice_due {
+                    notice_due = clock.now() + MAX_PERIOD / 2;
+                    Priority::note_reservation(&**store, &key, MAX_PERIOD).await;
+                }
+            };
+            if must_clear {
+                // If this fails, the reservation expires.
+                let _ = reserve(Duration::ZERO).await;
             }
-            // If this fails, the reservation expires.
-            let _ = reserve(Duration::ZERO).await;
             if !stop.is_cancelled() {
                 reservations.end(&key, &fence);
             }
@@ -105,6 +128,12 @@ impl Reservations {
     /// Stops renewing a reservation.
     pub(super) fn end(&self, key: &str, fence: &Fence) {
         self.renewals().remove(&id(key, fence));
+    }
+
+    /// Clears a reservation that no write has ended. If that fails, it expires.
+    pub(crate) async fn give_up(&self, key: &str, fence: &Fence) {
+        self.end(key, fence);
+        let _ = self.store.fetch(key, Fetch::default().under(fence).renewing(Duration::ZERO)).await;
     }
 
     /// Clears the reservations of a released lease.

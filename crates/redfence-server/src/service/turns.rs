@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::lock::clock::{Clock, Entropy, SystemEntropy};
-use redfence::memory::{Priority, Store};
+use redfence::memory::{Priority, Store, StoreError};
 use redfence::proto::Timestamp;
+use redfence::proto::memory::priority::{Obstacle, Request};
 use tokio::sync::Notify;
 
 use super::versions::has_changed;
@@ -23,6 +24,21 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// The pause before an attempt to take a priority is at most this fraction of its length and the wait so far.
 const PAUSE_DIVISOR: u32 = 50;
+
+/// The update that a request belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller<'a> {
+    pub(crate) name: &'a [u8],
+    /// Whether it renews its priority, and gives it up when its call ends.
+    pub(crate) renews: bool,
+}
+
+/// The priority that an update asks for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) length: Duration,
+    pub(crate) request: Request,
+}
 
 /// The turns of all keys on this server.
 pub(crate) struct Turns {
@@ -69,33 +85,56 @@ impl Turns {
         Self { store, clock, entropy: SystemEntropy::default(), queues: Mutex::default() }
     }
 
-    /// Whether the turn of the update `name` has begun within `wait`. With a `priority`, it lasts that long.
+    /// Begins the turn of the update `name` within `wait`. With a `priority`, it lasts that long.
     pub(crate) async fn begin(
         &self,
         key: &str,
         name: &[u8],
-        priority: Option<Duration>,
+        priority: Option<Wanted>,
         wait: Duration,
-    ) -> bool {
+    ) -> Result<(), Obstacle> {
         let queue = self.queue(key);
         let now = self.clock.now();
-        // A repeated read must not wait for itself.
+        // A read must wait neither for its own turn, nor for the updates that wait for its priority.
         let has_turn = queue.current().as_ref().is_some_and(|turn| turn.name == name && now < turn.deadline);
-        let next = if has_turn { None } else { self.become_next(&queue, key, wait).await };
-        if !has_turn && next.is_none() {
-            return false;
+        let is_first =
+            has_turn || (priority.is_some() && self.priority_holder(key).await.as_deref() == Some(name));
+        let _next = match is_first {
+            true => None,
+            false => Some(self.become_next(&queue, key, wait).await.ok_or(Obstacle::Update)?),
+        };
+        if let Some(wanted) = priority {
+            self.take_priorities(&[key], name, wanted, now + wait).await?;
         }
-        if let Some(length) = priority
-            && !self.take_priority(key, name, length, now + wait).await
-        {
-            return false;
-        }
-        let deadline = self.clock.now() + priority.unwrap_or(SHORT_TURN);
+        let deadline = self.clock.now() + priority.map_or(SHORT_TURN, |wanted| wanted.length);
         let mut current = queue.current();
-        if next.is_some() || current.as_ref().is_some_and(|turn| turn.name == name) {
+        if !has_turn || current.as_ref().is_some_and(|turn| turn.name == name) {
             *current = Some(Turn { name: name.to_vec(), deadline, version: None });
         }
-        true
+        Ok(())
+    }
+
+    /// The name of the update that has the key's priority. `None` also if the store fails.
+    pub(crate) async fn priority_holder(&self, key: &str) -> Option<Vec<u8>> {
+        Some(Priority::of(&*self.store, key)?.holder(&*self.store).await.ok()??.value)
+    }
+
+    /// Makes the priorities of `name`, and its turns on this server, last for `length` from now.
+    pub(crate) async fn renew(
+        &self,
+        keys: &[&str],
+        name: &[u8],
+        length: Duration,
+        max_hold: Duration,
+    ) -> Result<(), StoreError> {
+        if Priority::renew_all(&*self.store, keys, name, length, max_hold).await? {
+            for queue in keys.iter().filter_map(|key| self.existing_queue(key)) {
+                if let Some(turn) = queue.current().as_mut().filter(|turn| turn.name == name) {
+                    turn.deadline = self.clock.now() + length;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Records what a turn has read, because its write may go to another server.
@@ -159,20 +198,32 @@ impl Turns {
         next
     }
 
-    /// Whether the turn may begin. If the store fails, it begins without the priority.
-    async fn take_priority(&self, key: &str, name: &[u8], length: Duration, until: Timestamp) -> bool {
-        let Some(priority) = Priority::of(&*self.store, key) else { return true };
+    /// Waits until `name` has the priorities of all keys, and none is reserved. If the store fails, the update goes on
+    /// without them.
+    pub(crate) async fn take_priorities(
+        &self,
+        keys: &[&str],
+        name: &[u8],
+        Wanted { length, mut request }: Wanted,
+        until: Timestamp,
+    ) -> Result<(), Obstacle> {
+        if !self.store.capabilities().transactions {
+            return Ok(());
+        }
         let begun = self.clock.now();
         loop {
             // The pause comes first, so that one server's queue cannot keep the priority from the other servers.
             let now = self.clock.now();
             let bound = ((length + now.since(begun)) / PAUSE_DIVISOR).clamp(FIRST_PAUSE, MAX_PAUSE);
             self.clock.sleep(bound.mul_f64(self.entropy.chance()).min(until.since(now))).await;
-            if priority.try_take(&*self.store, key, name, length).await.unwrap_or(true) {
-                return true;
+            let Ok(Err(obstacle)) = Priority::take_all(&*self.store, keys, name, length).await else {
+                return Ok(());
+            };
+            if request.takes_early(obstacle) {
+                let _ = Priority::take_early(&*self.store, keys, name, length).await;
             }
             if self.clock.now() >= until {
-                return false;
+                return Err(obstacle);
             }
         }
     }

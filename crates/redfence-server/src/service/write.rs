@@ -9,11 +9,13 @@ use redfence::FencingToken;
 use redfence::memory::{
     Action, EmbeddingSource, Embeddings, Fence, KeyedWrite, Put, Read, SourceState, Store, StoreError,
 };
+use redfence::proto::memory::priority::outlasts_write;
 
 use super::Service;
 use super::embeddings::{Computed, WRITE_TIMEOUT};
 use super::priorities::Priorities;
-use super::versions::has_changed;
+use super::turns::Caller;
+use super::versions::{has_changed, has_only_expired};
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
 pub(crate) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
@@ -72,8 +74,17 @@ pub(crate) struct Write<'a, T> {
     pub(crate) wait: Duration,
     /// Otherwise a reserved key refuses the write at once.
     pub(crate) waits_if_reserved: bool,
-    /// The name of the [turns](super::turns) that this write ends.
-    pub(crate) turn: Option<&'a [u8]>,
+    /// The update whose [turns](super::turns) this write ends.
+    pub(crate) turn: Option<Caller<'a>>,
+}
+
+/// What becomes of a conditional write if another update still has priority at the end of its wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AfterWait {
+    Overtakes,
+    IsResent,
+    /// As for a reserved key.
+    IsRefused,
 }
 
 /// The result of a write, as far as the client may see it.
@@ -83,7 +94,7 @@ pub(crate) enum WriteOutcome<'a> {
     Applied {
         version: u64,
     },
-    /// The condition does not hold, or the key stayed reserved. `value` is `None` if there is none or
+    /// The condition does not hold, or another update still held the key. `value` is `None` if there is none or
     /// the client may not read it.
     Conflict {
         key: &'a str,
@@ -105,6 +116,23 @@ impl<'a, T: Transaction> Write<'a, T> {
         &self,
         fence: Option<&Fence>,
     ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
+        let is_patient = self.turn.is_some() && self.wait >= MAX_RESERVATION_WAIT;
+        self.commit(fence, if is_patient { AfterWait::IsResent } else { AfterWait::Overtakes }).await
+    }
+
+    /// The same, except that another update's priority refuses a write without a turn, as a reservation does.
+    pub(crate) async fn commit_without_overtaking(
+        &self,
+        fence: Option<&Fence>,
+    ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
+        self.commit(fence, if self.turn.is_some() { AfterWait::IsResent } else { AfterWait::IsRefused }).await
+    }
+
+    async fn commit(
+        &self,
+        fence: Option<&Fence>,
+        after_wait: AfterWait,
+    ) -> Result<Option<WriteOutcome<'a>>, T::Error> {
         let optional = Box::pin(self.optional_embeddings()).await?;
         let (mut puts, mut metadata) = self.puts(fence, &optional);
         let clock = &self.service.clock;
@@ -112,7 +140,10 @@ impl<'a, T: Transaction> Write<'a, T> {
         let max_wait = self.wait.min(MAX_RESERVATION_WAIT);
         let back_off =
             |waited: Duration| clock.sleep(waited.clamp(FIRST_PAUSE, MAX_PAUSE).min(max_wait - waited));
-        let mut priorities = Priorities::of(self.store, if max_wait.is_zero() { &[] } else { &puts });
+        let mut priorities = Priorities::of(self.store, &puts, |put| match after_wait {
+            AfterWait::IsRefused => fence.is_none() && put.expected.is_some(),
+            AfterWait::Overtakes | AfterWait::IsResent => put.yields && !max_wait.is_zero(),
+        });
         let (index, written) = loop {
             let others: Vec<_> = metadata.iter().copied().chain(priorities.puts()).collect();
             let (index, written) = match self.transaction.commit(&puts, &others).await {
@@ -129,11 +160,17 @@ impl<'a, T: Transaction> Write<'a, T> {
             let waited = clock.now().since(started);
             let check = index.checked_sub(puts.len() + metadata.len()).filter(|_| !priorities.is_empty());
             if let Some(check) = check {
-                let Some(blocked) = priorities.refused(check, &written, self.turn) else { continue };
-                if waited >= max_wait && self.turn.is_some() && self.wait >= MAX_RESERVATION_WAIT {
+                let Some(blocked) = priorities.refused(check, &written, self.turn.map(|caller| caller.name))
+                else {
+                    continue;
+                };
+                if waited >= max_wait && after_wait == AfterWait::IsResent {
                     return Ok(None);
                 }
-                // A priority refuses no write, and does not delay the news of a conflict.
+                if waited >= max_wait && after_wait == AfterWait::IsRefused {
+                    break (blocked, self.transaction.cancel().await?.unwrap_or(KeyedWrite::Reserved));
+                }
+                // A priority does not delay the news of a conflict.
                 if waited >= max_wait || self.is_outdated(&puts[blocked]).await {
                     priorities.overtake();
                 } else {
@@ -146,19 +183,40 @@ impl<'a, T: Transaction> Write<'a, T> {
                 KeyedWrite::Conflict { version, value: None } if self.parts[index].if_absent => {
                     puts[index].expected = Some(version);
                 }
+                // An expiry is no change by another writer.
+                KeyedWrite::Conflict { version, value: None }
+                    if has_only_expired(
+                        self.store,
+                        puts[index].key,
+                        self.parts[index].read_version,
+                        version,
+                    )
+                    .await? =>
+                {
+                    puts[index].expected = Some(version);
+                }
                 KeyedWrite::Reserved if self.waits_if_reserved && waited < max_wait => back_off(waited).await,
                 _ if self.is_final(index, &written) => break (index, written),
                 _ => break (index, self.transaction.cancel().await?.unwrap_or(written)),
             }
         };
         if let (KeyedWrite::Applied { .. }, Some(fence)) = (&written, fence) {
-            puts.iter().for_each(|put| self.service.reservations.end(put.key, fence));
+            for put in &puts {
+                match put.action {
+                    // The store ends the reservation only of a key that is written.
+                    Action::Check => self.service.reservations.give_up(put.key, fence).await,
+                    _ => self.service.reservations.end(put.key, fence),
+                }
+            }
         }
         let is_applied = matches!(written, KeyedWrite::Applied { .. });
         if optional.iter().any(|(_, computed)| computed.is_postponed()) {
             self.service.embeddings.request_repair();
         }
-        self.end_turns(|value| is_applied && priorities.covers(value)).await;
+        let runs_again =
+            matches!(written, KeyedWrite::Conflict { .. } | KeyedWrite::Reserved | KeyedWrite::Cancelled);
+        let keeps_priority = self.turn.is_some_and(|caller| outlasts_write(caller.renews, runs_again));
+        self.end_turns(|value| keeps_priority || (is_applied && priorities.covers(value))).await;
         self.outcome(index, written).await.map(Some)
     }
 
@@ -167,12 +225,12 @@ impl<'a, T: Transaction> Write<'a, T> {
         has_changed(&**self.service.memory.store(), put.key, expected).await.unwrap_or(false)
     }
 
-    async fn end_turns(&self, has_no_priority: impl Fn(usize) -> bool) {
-        let Some(name) = self.turn else { return };
+    async fn end_turns(&self, leaves_priority: impl Fn(usize) -> bool) {
+        let Some(Caller { name, .. }) = self.turn else { return };
         for (value, Part { put, .. }) in
             self.parts.iter().enumerate().filter(|(_, part)| part.put.expected.is_some())
         {
-            match has_no_priority(value) {
+            match leaves_priority(value) {
                 true => self.service.turns.end(put.key, name),
                 false => self.service.turns.give_up(put.key, name).await,
             }

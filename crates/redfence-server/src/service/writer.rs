@@ -1,11 +1,15 @@
 //! A key that a client may write or reserve.
 
-use redfence::memory::{Entry, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError};
+use redfence::memory::{
+    Entry, Fence, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError,
+};
+use redfence::proto::memory::priority::MAX_PERIOD;
 
+use super::Service;
 use super::content::{Condition, Content};
 use super::keys::checked_client_key;
+use super::reservations::Renewer;
 use super::write::{MAX_RESERVATION_WAIT, Part, Transaction, Write};
-use super::{Service, reservations};
 
 /// A key that a client may write.
 pub(crate) struct Writer<'a> {
@@ -80,13 +84,35 @@ impl<'a> Writer<'a> {
         options: Fetch<'_>,
         lost: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Read<Entry>, StoreError> {
+        self.reserve_renewed_by(Renewer::Server, options, lost).await
+    }
+
+    /// As [`reserve`](Self::reserve). A client's reservation also ends unless it is [renewed](Self::renew).
+    pub(crate) async fn reserve_renewed_by(
+        &self,
+        renewer: Renewer,
+        options: Fetch<'_>,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Read<Entry>, StoreError> {
         let key = checked_client_key(self.key)?.to_owned();
         // A classic lock has no token to reserve with.
         let Some(fence) = options.fence.cloned() else { return self.store().fetch(&key, options).await };
         self.service.turns.give_way(&key).await;
-        let read = self.store().fetch(&key, options.reserving(reservations::TTL)).await?;
-        self.service.reservations.start_renewal(key, fence, &read, lost);
+        let read = self.store().fetch(&key, options.reserving(MAX_PERIOD)).await?;
+        self.service.reservations.start_renewal(key, fence, &read, renewer, lost);
         Ok(read)
+    }
+
+    /// Reserves the key for another period. For the store, this is no read.
+    pub(crate) async fn renew(
+        &self,
+        fence: &Fence,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let key = checked_client_key(self.key)?;
+        let read = self.store().fetch(key, Fetch::default().under(fence).renewing(MAX_PERIOD)).await?;
+        self.service.reservations.start_renewal(key.to_owned(), fence.clone(), &read, Renewer::Client, lost);
+        Ok(())
     }
 
     fn store(&self) -> &'a dyn Store {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from contextlib import nullcontext
@@ -22,6 +23,11 @@ T = TypeVar("T")
 # The bounds of the random pause after a refusal, in seconds.
 FIRST_PAUSE = 0.002
 MAX_PAUSE = 0.1
+
+# An update logs one warning when it has been overtaken this often.
+WARN_AFTER = 5
+
+log = logging.getLogger("redfence")
 
 
 class AsyncUpdate(ABC, Generic[T]):
@@ -60,42 +66,57 @@ class AsyncUpdate(ABC, Generic[T]):
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
                 await self._turn.give_up()
             raise
-        await self._turn.give_up()
+        else:
+            await self._turn.give_up()
+        finally:
+            self._turn.abandon()
 
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
-        return Busy(f"a lock holder was still updating {key!r} after {self.wait} s; nothing was written")
+        return Busy(f"a lock holder was still updating {key!r} after {self.wait} s; this update was not applied")
 
     async def _attempts(self) -> None:
         pause = FIRST_PAUSE
         computed_from = None
         while True:
-            items = {key: await self._read(key) for key in self._keys}
+            has_turns = not has_lock(self.lease) and await self._turn.take_all(self._keys, self.lease)
+            items = {key: await self._read(key, has_turns) for key in self._keys}
             if await self.is_done(items):
                 return
             versions = {key: item.version for key, item in items.items()}
             if versions != computed_from:
                 await self._compute(items)
                 computed_from = versions
+            sent = now()
             if await self._write(versions):
-                self._turn.note_written()
+                self._turn.note_written(sent)
                 return
             with self.patience.waiting():
                 await sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
-    async def _read(self, key: str) -> VersionedValue[T]:
+    async def _read(self, key: str, has_turn: bool) -> VersionedValue[T]:
         with under(self.lease) as headers:
-            if not has_lock(self.lease):
+            if not has_lock(self.lease) and not has_turn:
                 return await self._turn.read(key, lambda more: self.values._read(key, headers | more, self.lease))
-            if self.reserves:
-                headers["redfence-reserve"] = "true"
+            if has_lock(self.lease) and self.reserves:
+                return await self.values._read(key, self._turn.reserving(key, headers), self.lease)
             return await self.values._read(key, headers, self.lease)
 
     async def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
+        if self._turn.runs == WARN_AFTER:
+            log.warning(
+                "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
+                "each other, let all use update(..., lock=True), or pass the lease of one lock",
+                ", ".join(map(repr, self._keys)),
+                WARN_AFTER,
+            )
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
-        with _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext():
+        with (
+            _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext(),
+            _reservations.awaited() if has_lock(self.lease) or self._turn.runs else nullcontext(),
+        ):
             await self.compute(items)
         self._turn.note_run(now() - begun)
 

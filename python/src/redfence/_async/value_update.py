@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
+from urllib.parse import urlencode
 
-from .. import _outcomes
+from .. import _outcomes, _reservations
 from .._blocks import current_worker
 from .._deadline import now
 from .._entries import Embedding, warn_if_erased
 from .._fencing import Leases, each, has_lock, lock_name
-from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
+from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
 from .leases import AsyncLease, AsyncLock
 from .settled import settled
 from .transport import TurnHeaders, path
-from .updating import AsyncUpdate
+from .updating import FIRST_PAUSE, AsyncUpdate
 from .values import AsyncValues, VersionedValue
+from .waiting import sleep
 
 T = TypeVar("T")
 
@@ -25,6 +28,9 @@ _UNREACHABLE = 2**63 - 1
 
 # How long the server repeats its refusal of a request with an idempotency key, in seconds.
 REFUSAL_TTL = 600.0
+
+# The longest pause of a locked update that waits for a priority, in seconds.
+MAX_PRIORITY_PAUSE = 0.25
 
 # Names the lock whose lease makes a refused request a new attempt. No application waits for that lock.
 RETRY_LOCK_SUFFIX = "/redfence-retry"
@@ -46,7 +52,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
 
     def __post_init__(self) -> None:
         super().__init__(self.values, [self.key], self.wait, self.lease)
-        # A fill writes nothing if the value exists, and so would not end its reservation.
+        # A fill writes nothing if the value exists.
         self.reserves = not self.only_if_missing
         self._value: T | None = None
         self._request: tuple[str, dict[str, Any]] | None = None
@@ -57,7 +63,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
     async def apply(self, lock: bool) -> T:
         """Applies the update, and returns the value."""
         if lock and not has_lock(self.lease):
-            await self._run_locked()
+            await self._run_after_priority()
         else:
             await self.run()
         return cast(T, self._value)
@@ -97,11 +103,34 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         is_certain = self.idempotency_key is None or conflict.problem.get("reason") == "reserved"
         return is_certain and super().is_reserved(conflict, expected)
 
-    async def _run_locked(self) -> None:
+    async def _run_after_priority(self) -> None:
+        """Waits for the update that has the key's priority, and then for the lock, each for up to `wait`."""
         self._refuse_own_lock()
+        query = {"after_priority": self.key}
+        until = math.inf if self.wait is None else now() + self.wait
+        pause = FIRST_PAUSE
+        yields = not self.only_if_missing and not self._may_be_awaited()
+        while yields and now() < until:
+            try:
+                return await self._run_locked(f"?{urlencode(query)}")
+            except Busy as busy:
+                if busy.problem.get("reason") != "priority":
+                    raise
+                query["priority_holder"] = busy.problem["holder"]
+            await sleep(max(0.0, min(pause, until - now())))
+            pause = min(2 * pause, MAX_PRIORITY_PAUSE)
+        return await self._run_locked()
+
+    def _may_be_awaited(self) -> bool:
+        """Whether the caller holds a lock or a priority, which the update with priority may be waiting for."""
+        tenures = self.values._transport.heartbeats.get().tenures.copy()
+        own = [held._lease() for held in tenures if held.worker() is current_worker() and not held.ended()]
+        return _reservations.is_awaited() or any(getattr(lease, "_locks", True) for lease in own)
+
+    async def _run_locked(self, query: str = "") -> None:
         is_applied = False
         try:
-            async with self._lock(lock_name(self.key), self.wait) as lease:
+            async with self._lock(lock_name(self.key), self.wait, query) as lease:
                 self.lease = (lease, *each(self.lease))
                 await self.run()
                 is_applied = True
@@ -143,9 +172,10 @@ class AsyncValueUpdate(AsyncUpdate[T]):
             raise obstacle
         return False
 
-    def _lock(self, name: str, wait: float | None) -> AsyncLock:
+    def _lock(self, name: str, wait: float | None, query: str = "") -> AsyncLock:
         client = self.values._client
-        return AsyncLock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=each(self.lease))
+        leases = each(self.lease)
+        return AsyncLock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=leases, query=query)
 
     def _refuse_own_lock(self) -> None:
         name = lock_name(self.key)

@@ -1,4 +1,4 @@
-"""One update's turns in the server. They only save work: every write still checks its version."""
+"""One update's turns, priorities and reservations. They only save work: every write still checks its version."""
 
 # Written by make_sync.py from _async: change that.
 
@@ -8,20 +8,22 @@ import math
 import os
 import random
 import statistics
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
 from .._deadline import now
+from .._fencing import Leases
+from .._held_keys import PERIOD, HeldKeys
 from .._patience import Patience
-from ..errors import Busy, RedfenceError
+from ..errors import Busy, RedfenceError, Rejected, _is_transient
 from .queues import acquire_slot, turn
 from .transport import Transport, TurnHeaders, path
 from .waiting import sleep
 
 T = TypeVar("T")
 
-# A priority lasts this many times a typical attempt, plus the length of a turn without priority, in seconds.
+# A priority is renewed for this many typical attempts, plus the length of a turn without priority, in seconds.
 PRIORITY_FACTOR = 3
 SHORT_TURN = 0.25
 
@@ -39,37 +41,59 @@ jitter = random.SystemRandom()
 
 
 class Turn:
-    """A server of 0.5.0 or earlier ignores the headers, and answers at once."""
+    """A server of 0.5.0 or earlier ignores the headers, and answers at once. One of 0.6.0 needs no renewals."""
 
     def __init__(self, transport: Transport, patience: Patience) -> None:
         self._transport = transport
         self._patience = patience
-        self._name = os.urandom(12).hex()
+        self._identity = {"redfence-turn": os.urandom(12).hex(), "redfence-renews": "true"}
         self._runs: list[float] = []
         self._round_trip = math.inf
-        self._keys: set[str] = set()
+        self._held = HeldKeys(self._identity)
+        self._may_take_early = False
+
+    @property
+    def runs(self) -> int:
+        """How often the function has run."""
+        return len(self._runs)
 
     def note_run(self, seconds: float) -> None:
         """Records how long the function took. Any later read follows a conflict, and so asks for priority."""
         self._runs.append(seconds)
+        self._may_take_early = True
 
     def read(self, key: str, send: Callable[[dict[str, str]], T]) -> T:
         """Calls `send` with the headers that wait for the key's turn, or without them once the wait is over."""
-        self._keys.add(key)
-        # Waiting updates have their own connections, so that they displace no request for a lock.
-        pool = (self._transport.endpoint, "turns")
-        while True:
-            try:
-                with self._requesting(), self._patience.waiting():
-                    with turn(pool, key, None if math.isinf(self._patience.left) else self._patience.left):
-                        admission, may_wait = acquire_slot(pool, key)
-                        with admission:
-                            return send(self._read_headers(may_wait))
-            except Busy:
-                if self._patience.left <= 0:
-                    return send({})
-            with self._patience.waiting():
-                sleep(min(jitter.uniform(0, MAX_PAUSE), self._patience.left))
+        self._add(key)
+        try:
+            return self._wait(key, send)
+        except Busy:
+            return send({})
+
+    def take_all(self, keys: Sequence[str], leases: Leases | None) -> bool:
+        """Waits for the priorities of several keys together. Returns false if each read must take its own turn."""
+        if len(keys) < 2 or not self._runs:
+            return False
+
+        def send(headers: dict[str, str]) -> None:
+            body = {"keys": list(self._held.paths)}
+            self._transport.call_again(
+                "POST", path("turns"), json=body, headers=headers, leases=leases, read_only=True, waits=True
+            )
+
+        try:
+            with suppress(Busy):
+                self._wait(keys[0], send)
+        except Rejected:
+            return False
+        return True
+
+    def reserving(self, key: str, lease_headers: dict[str, str]) -> dict[str, str]:
+        """The headers of a read that reserves the key for the rest of the call."""
+        self._add(key)
+        self._held.headers = self._identity | lease_headers
+        self._transport.heartbeats.get().renew(self._held, math.inf)
+        return {**lease_headers, "redfence-reserve": "true", "redfence-renews": "true"}
 
     @contextmanager
     def writing(self) -> Iterator[TurnHeaders]:
@@ -78,16 +102,68 @@ class Turn:
         with self._requesting(), self._patience.waiting():
             yield lambda: self._headers(max(0.0, until - now()))
 
-    def note_written(self) -> None:
-        """Records that the server has ended the turns."""
-        self._keys.clear()
+    def note_written(self, sent: float) -> None:
+        """Records that a write, first sent at that time, has freed the keys."""
+        self._transport.heartbeats.get().forget(self._held)
+        # A renewal that overlapped the write may have arrived after it.
+        if self._held.answered_at < sent:
+            self._held.paths.clear()
 
     def give_up(self) -> None:
-        """Ends the turns that no write has ended."""
-        with suppress(RedfenceError, RuntimeError):
-            while self._keys:
-                target = path("turns", self._keys.pop())
-                self._transport.call("DELETE", target, headers=self._headers(), timeout=GIVE_UP_TIMEOUT)
+        """Frees the keys that no write has freed."""
+        self._transport.heartbeats.get().forget(self._held)
+        try:
+            for key, target in list(self._held.paths.items()):
+                self._transport.call("DELETE", target, headers=self._held.headers, timeout=GIVE_UP_TIMEOUT)
+                del self._held.paths[key]
+        except (RedfenceError, RuntimeError) as error:
+            if isinstance(error, RedfenceError) and not _is_transient(error):
+                self._held.paths.clear()
+
+    def abandon(self) -> None:
+        """Leaves the keys that are still held to the heartbeat thread."""
+        heartbeats = self._transport.heartbeats.get()
+        heartbeats.forget(self._held)
+        # No thread starts while the interpreter shuts down, or without file descriptors.
+        with suppress(RuntimeError, OSError):
+            heartbeats.give_up(list(self._held.paths.values()), self._held.headers)
+
+    def _add(self, key: str | bytes) -> None:
+        name = key.decode(errors="replace") if isinstance(key, bytes) else key
+        self._held.paths[name] = path("turns", name)
+
+    def _wait(self, key: str, send: Callable[[dict[str, str]], T]) -> T:
+        """Repeats `send` until it gets its turn. Raises `Busy` once the wait is over."""
+        # Waiting updates have their own connections, so that they displace no request for a lock.
+        pool = (self._transport.endpoint, "turns")
+        while True:
+            if self._may_take_early and self._held.until <= now():
+                self._restart_limit()
+            try:
+                with self._requesting(), self._patience.waiting():
+                    with turn(pool, key, None if math.isinf(self._patience.left) else self._patience.left):
+                        admission, may_wait = acquire_slot(pool, key)
+                        with admission:
+                            answer = send(self._read_headers(may_wait))
+                self._restart_limit()
+                return answer
+            except Busy as busy:
+                if busy.problem.get("reason") == "reserved":
+                    self._may_take_early = False
+                if self._patience.left <= 0:
+                    raise
+            with self._patience.waiting():
+                sleep(min(jitter.uniform(0, MAX_PAUSE), self._patience.left))
+
+    def _limit(self) -> float:
+        # The median ignores a run that has waited for another update's turn.
+        return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + self._round_trip)
+
+    def _restart_limit(self) -> None:
+        if self._runs and self._limit() > PERIOD:
+            self._transport.heartbeats.get().renew(self._held, now() + self._limit())
+        else:
+            self._held.until = -math.inf
 
     @contextmanager
     def _requesting(self) -> Iterator[None]:
@@ -100,13 +176,13 @@ class Turn:
     def _read_headers(self, may_wait: bool) -> dict[str, str]:
         headers = self._headers(self._patience.left if may_wait else 0)
         if self._runs:
-            # The median ignores a run that has waited for another update's turn.
-            attempt = statistics.median_low(self._runs) + self._round_trip
-            headers["redfence-priority-ms"] = str(math.ceil((SHORT_TURN + PRIORITY_FACTOR * attempt) * 1000))
+            headers["redfence-priority-ms"] = str(math.ceil(self._limit() * 1000))
+        if self._may_take_early:
+            headers["redfence-priority-early"] = "true"
         return headers
 
     def _headers(self, wait: float = math.inf) -> dict[str, str]:
-        headers = {"redfence-turn": self._name}
+        headers = dict(self._identity)
         if wait < SERVER_WAIT:
             headers["redfence-wait-ms"] = str(math.ceil(wait * 1000))
         return headers

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from contextlib import nullcontext
@@ -24,6 +25,11 @@ T = TypeVar("T")
 # The bounds of the random pause after a refusal, in seconds.
 FIRST_PAUSE = 0.002
 MAX_PAUSE = 0.1
+
+# An update logs one warning when it has been overtaken this often.
+WARN_AFTER = 5
+
+log = logging.getLogger("redfence")
 
 
 class Update(ABC, Generic[T]):
@@ -62,42 +68,57 @@ class Update(ABC, Generic[T]):
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
                 self._turn.give_up()
             raise
-        self._turn.give_up()
+        else:
+            self._turn.give_up()
+        finally:
+            self._turn.abandon()
 
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
-        return Busy(f"a lock holder was still updating {key!r} after {self.wait} s; nothing was written")
+        return Busy(f"a lock holder was still updating {key!r} after {self.wait} s; this update was not applied")
 
     def _attempts(self) -> None:
         pause = FIRST_PAUSE
         computed_from = None
         while True:
-            items = {key: self._read(key) for key in self._keys}
+            has_turns = not has_lock(self.lease) and self._turn.take_all(self._keys, self.lease)
+            items = {key: self._read(key, has_turns) for key in self._keys}
             if self.is_done(items):
                 return
             versions = {key: item.version for key, item in items.items()}
             if versions != computed_from:
                 self._compute(items)
                 computed_from = versions
+            sent = now()
             if self._write(versions):
-                self._turn.note_written()
+                self._turn.note_written(sent)
                 return
             with self.patience.waiting():
                 sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
-    def _read(self, key: str) -> VersionedValue[T]:
+    def _read(self, key: str, has_turn: bool) -> VersionedValue[T]:
         with under(self.lease) as headers:
-            if not has_lock(self.lease):
+            if not has_lock(self.lease) and not has_turn:
                 return self._turn.read(key, lambda more: self.values._read(key, headers | more, self.lease))
-            if self.reserves:
-                headers["redfence-reserve"] = "true"
+            if has_lock(self.lease) and self.reserves:
+                return self.values._read(key, self._turn.reserving(key, headers), self.lease)
             return self.values._read(key, headers, self.lease)
 
     def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
+        if self._turn.runs == WARN_AFTER:
+            log.warning(
+                "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
+                "each other, let all use update(..., lock=True), or pass the lease of one lock",
+                ", ".join(map(repr, self._keys)),
+                WARN_AFTER,
+            )
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
-        with _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext():
+        with (
+            _reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext(),
+            _reservations.awaited() if has_lock(self.lease) or self._turn.runs else nullcontext(),
+        ):
             self.compute(items)
         self._turn.note_run(now() - begun)
 

@@ -183,7 +183,10 @@ pub(super) struct Released {
 /// Waits for at most `wait_ms`. Closing the connection cancels the wait.
 #[utoipa::path(post, path = "/v1/leases", tag = "leases", operation_id = "acquire_lease", request_body = NewLease,
     params(("Redfence-Waiter" = Option<String>, Header, max_length = 64, description = "A unique value that names this \
-        wait. If `wait_ms` ends first, the same request within 2 s to the same server keeps its place in the queue.")), responses(
+        wait. If `wait_ms` ends first, the same request within 2 s to the same server keeps its place in the queue."),
+        ("after_priority" = Option<String>, Query, description = "The key that the lock is to update. While another update has its priority, the request fails at once as `contended`, with the `reason` `priority`"),
+        ("priority_holder" = Option<String>, Query, description = "The `holder` of such a refusal. Only that update's priority then counts"),
+    ), responses(
     (status = 201, description = "The lock is held", body = Lease),
     (status = 409, description = "`contended`: the lock is held, or no permit is available. `permits_mismatch`: the semaphore is in use with a different number of permits", body = ProblemDocument, content_type = "application/problem+json"),
     (status = 422, description = "`invalid`: invalid arguments", body = ProblemDocument, content_type = "application/problem+json"),

@@ -20,11 +20,12 @@ use crate::serve::headers::{number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, ServerState, StateExtractor};
-use crate::serve::turn::turn_name;
+use crate::serve::turn::{client_renews, turn_name};
 use crate::service::client::Client;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_idempotency_key, new_idempotency_key};
 use crate::service::memory::{describe_and_log, is_bad_input};
+use crate::service::reservations::Renewer;
 use crate::service::versions::version_of;
 use crate::service::write::WriteOutcome;
 
@@ -59,6 +60,8 @@ pub(super) struct Stored {
         ("redfence-reserve" = Option<bool>, Header, description = "Makes conditional writes without a lease wait until this lease writes or ends"),
         ("redfence-turn" = Option<String>, Header, description = "A random name of 1 to 64 bytes for one update. The read waits until the updates ahead of it have written, or have had 250 ms"),
         ("redfence-priority-ms" = Option<u64>, Header, description = "With `Redfence-Turn`, after a conflict: the turn lasts this long, and also delays the updates of other servers"),
+        ("redfence-renews" = Option<bool>, Header, description = "The priority or the reservation lasts at most 10 s, unless `PUT /v1/turns` renews it. Send it with the write too, so that a conflict keeps the priority"),
+        ("redfence-priority-early" = Option<bool>, Header, description = "Takes a free priority already while the read waits for a reservation. Send it until the first refusal with the `reason` `reserved`"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long the read waits for its turn; by default, and at most, 5,000"),
         ("if-match" = Option<String>, Header, description = "Read only if one of these versions is current"),
         ("if-none-match" = Option<String>, Header, description = "Versions that the client already has"),
@@ -166,13 +169,15 @@ pub(super) async fn fetch(
         None | Some(b"false") => reader.read(options).await,
         Some(b"true") if headers.contains_key(LEASE_HEADER) => {
             let lost = Box::pin(lease_lost(Arc::clone(server), client.clone(), headers.clone()));
-            server.writer(client, key)?.under_claim(claimed.as_ref()).reserve(options, lost).await
+            let renewer = if client_renews(headers)? { Renewer::Client } else { Renewer::Server };
+            let writer = server.writer(client, key)?.under_claim(claimed.as_ref());
+            writer.reserve_renewed_by(renewer, options, lost).await
         }
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
     let read = read.map_err(|error| store_problem(&error))?;
-    if let Some((name, version)) = turn_name(headers)?.zip(version_of(&read)) {
-        server.turns.note_version(key, name, version);
+    if let Some((caller, version)) = turn_name(headers)?.zip(version_of(&read)) {
+        server.turns.note_version(key, caller.name, version);
     }
     match read {
         Read::Value { value, .. } => Ok(value),
@@ -185,7 +190,7 @@ pub(super) async fn fetch(
 }
 
 /// Completes when the request's lease has expired, or was released through any server.
-async fn lease_lost(server: Arc<ServerState>, client: Client, headers: HeaderMap) {
+pub(super) async fn lease_lost(server: Arc<ServerState>, client: Client, headers: HeaderMap) {
     loop {
         server.clock.sleep(LEASE_POLL_INTERVAL).await;
         let fence = server.fence(&client, &headers).await;

@@ -22,6 +22,7 @@ mod statuses;
 mod tasks;
 #[cfg(feature = "mcp")]
 mod tools;
+mod transactions;
 mod turns;
 mod writes;
 
@@ -99,7 +100,9 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .routes(routes!(search::search))
         .routes(routes!(entries::read, entries::write))
         .routes(routes!(memory::read, memory::write, memory::remove))
+        .routes(routes!(transactions::commit))
         .routes(routes!(turns::end))
+        .routes(routes!(turns::take, turns::renew))
         .routes(routes!(budgets::open, budgets::account))
         .routes(routes!(budgets::reserve))
         .routes(routes!(budgets::settle))

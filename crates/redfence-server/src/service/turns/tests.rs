@@ -15,6 +15,7 @@ use crate::service::virtual_clock::VirtualClock;
 const KEY: &str = "k";
 const WAIT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(3600);
+const LONG: Wanted = Wanted { length: HOUR, request: Request::new(false) };
 
 fn servers() -> (Turns, Turns) {
     let store: Arc<dyn Store> = Arc::new(InProcessStore::default());
@@ -35,7 +36,7 @@ async fn duration_of(work: impl Future) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn turns_begin_in_order_when_the_previous_one_ends() {
     let (turns, _) = servers();
-    turns.begin(KEY, b"a", None, WAIT).await;
+    turns.begin(KEY, b"a", None, WAIT).await.unwrap();
     let mut second = Box::pin(turns.begin(KEY, b"b", None, WAIT));
     let mut third = Box::pin(turns.begin(KEY, b"c", None, WAIT));
     turns.end(KEY, b"c");
@@ -51,7 +52,7 @@ async fn turns_begin_in_order_when_the_previous_one_ends() {
 #[tokio::test(start_paused = true)]
 async fn a_write_through_another_server_ends_the_turn() {
     let (turns, other) = servers();
-    turns.begin(KEY, b"a", None, WAIT).await;
+    turns.begin(KEY, b"a", None, WAIT).await.unwrap();
     turns.note_version(KEY, b"a", 0);
     other.store.write(KEY, Change::set(b"1")).await.unwrap();
     assert_eq!(duration_of(turns.begin(KEY, b"b", None, WAIT)).await, FIRST_PAUSE);
@@ -60,30 +61,30 @@ async fn a_write_through_another_server_ends_the_turn() {
 #[tokio::test(start_paused = true)]
 async fn one_update_has_the_priority_until_it_gives_it_up() {
     let (turns, other) = servers();
-    turns.begin(KEY, b"a", Some(HOUR), WAIT).await;
+    turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
     other.give_up(KEY, b"b").await;
-    assert!(!turns.begin(KEY, b"b", None, WAIT).await);
-    assert!(!other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+    assert!(turns.begin(KEY, b"b", None, WAIT).await.is_err());
+    assert!(other.begin(KEY, b"b", Some(LONG), WAIT).await.is_err());
     other.give_up(KEY, b"a").await;
-    assert!(other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+    assert!(other.begin(KEY, b"b", Some(LONG), WAIT).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_priority_yields_to_a_lock_holder() {
     let (turns, other) = servers();
-    turns.begin(KEY, b"a", Some(HOUR), WAIT).await;
+    turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
     assert_eq!(duration_of(turns.give_way(KEY)).await, SHORT_TURN);
     turns.give_up(KEY, b"a").await;
     let fence = Fence::new(BackendId::new("test"), FencingToken::from_wire(1));
     turns.store.fetch(KEY, Fetch::default().under(&fence).reserving(HOUR)).await.unwrap();
-    assert!(!other.begin(KEY, b"b", Some(HOUR), WAIT).await);
+    assert!(other.begin(KEY, b"b", Some(LONG), WAIT).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn abandoned_turns_do_not_accumulate() {
     let (turns, _) = servers();
     for number in 0..1000 {
-        turns.begin(&number.to_string(), b"a", None, WAIT).await;
+        turns.begin(&number.to_string(), b"a", None, WAIT).await.unwrap();
         tokio::time::advance(SHORT_TURN).await;
     }
     assert!(turns.queues().len() < 10);
