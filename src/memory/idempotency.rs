@@ -1,4 +1,4 @@
-//! Idempotency keys for writes of one value.
+//! Idempotency keys for writes of values.
 //!
 //! A key remembers only its latest operation IDs, so a busy key could apply a late retry twice. A keyed write
 //! therefore commits the value together with a [receipt](super::receipt), which remembers the ID however often
@@ -16,6 +16,9 @@ use crate::proto::FencingToken;
 
 /// The namespace of all digests. Never change it: stores remember them.
 const DIGEST_NAMESPACE: Uuid = Uuid::from_u128(0x5b1d_3f0e_9c4a_4e0b_8a57_2f1c_7f0d_6e11);
+
+/// Begins the outcome in a write's receipt. The request's digest and the version follow, as in a replay.
+const OUTCOME_HEADER: &[u8] = br#"{"format":1}"#;
 
 /// A caller's name for one write, with a digest of the request.
 ///
@@ -36,7 +39,7 @@ pub struct Idempotency {
 pub enum KeyedWrite {
     /// Applied once, now or earlier.
     Applied {
-        /// The version produced.
+        /// The version produced; 0 for an unconditional write that is known only from an imported receipt.
         version: u64,
     },
     /// The key has another version than expected.
@@ -77,6 +80,13 @@ impl Idempotency {
         Self { attempt: Uuid::new_v5(&self.request, attempt), ..self }
     }
 
+    /// For the HTTP server: the name of a write of exactly these keys, which are sorted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_keys<'a>(self, keys: impl Iterator<Item = &'a str>) -> Self {
+        Self { name: keys.fold(self.name, |name, key| Uuid::new_v5(&name, key.as_bytes())), ..self }
+    }
+
     /// Applies `put`, unless a write with this name was applied. A refusal does not use up the name.
     ///
     /// # Errors
@@ -111,10 +121,13 @@ impl Idempotency {
         }
         let request = self.request.as_bytes();
         let puts: Vec<_> = others.iter().chain([&put]).map(|put| put.receipt(request).stamped()).collect();
-        let receipts = [(&self.receipt(put.key), Record::Version(*request))];
+        // Only the store knows the version that an unconditional write creates.
+        let version = put.expected.map_or(0, |expected| expected.saturating_add(1));
+        let outcome = [OUTCOME_HEADER, request, &version.to_be_bytes()].concat();
+        let receipts = [(&self.receipt(put.key), Record::Version { request: *request, outcome })];
         Ok(match receipt::commit(store, &receipts, &puts, self.operation_id()).await? {
             Reply::Committed(committed) => (committed.refusing_put(others.len()), self.interpret(committed)),
-            Reply::Decided(..) => (0, KeyedWrite::Reused),
+            Reply::Decided(_, outcome) => (0, self.interpret_earlier(Earlier::Decided(outcome))),
             Reply::Cancelled => (0, KeyedWrite::Cancelled),
         })
     }
@@ -156,7 +169,10 @@ impl Idempotency {
     fn interpret_earlier(&self, earlier: Earlier) -> KeyedWrite {
         match earlier {
             Earlier::Replayed(committed) => self.interpret(committed),
-            Earlier::Decided(_) => KeyedWrite::Reused,
+            Earlier::Decided(outcome) => {
+                let recorded = outcome.strip_prefix(OUTCOME_HEADER);
+                recorded.and_then(|recorded| self.compare(recorded)).unwrap_or(KeyedWrite::Reused)
+            }
         }
     }
 
@@ -164,14 +180,20 @@ impl Idempotency {
         // On a replay, check that the receipt is for the same request. The receipt is empty if the write was
         // applied just now, or if an earlier release applied it.
         if let Committed::Applied { receipt, .. } = &committed
-            && let Some((request, version)) = receipt.split_last_chunk()
+            && let Some(earlier) = self.compare(receipt)
         {
-            if request != self.request.as_bytes() {
-                return KeyedWrite::Reused;
-            }
-            return KeyedWrite::Applied { version: u64::from_be_bytes(*version) };
+            return earlier;
         }
         KeyedWrite::of(committed)
+    }
+
+    /// Interprets the digest and the version that an earlier write has recorded.
+    fn compare(&self, recorded: &[u8]) -> Option<KeyedWrite> {
+        let (request, version) = recorded.split_last_chunk()?;
+        Some(match request == self.request.as_bytes() {
+            true => KeyedWrite::Applied { version: u64::from_be_bytes(*version) },
+            false => KeyedWrite::Reused,
+        })
     }
 }
 

@@ -30,8 +30,9 @@ pub(super) struct Receipt {
 pub(super) enum Record {
     /// The outcome of a budget or task call, which its caller has computed.
     Outcome(Vec<u8>),
-    /// The digest of a write of one value. The store adds the new version, and returns both with a replay.
-    Version([u8; 16]),
+    /// A write of values. The store adds the new version to the digest `request`, and returns both with a replay.
+    /// `outcome` answers instead in a store that has imported the receipt.
+    Version { request: [u8; 16], outcome: Vec<u8> },
 }
 
 /// The reply to a commit with receipts.
@@ -53,16 +54,15 @@ pub(super) async fn commit(
 ) -> Result<Reply, StoreError> {
     let recorded = receipts.iter().map(|(receipt, record)| match record {
         Record::Outcome(outcome) => receipt.put(outcome, 0),
-        Record::Version(request) => receipt.put(&[], 0).receipt(request).stamped(),
+        Record::Version { request, outcome } => receipt.put(outcome, 0).receipt(request).stamped(),
     });
     let mut all: Vec<_> = recorded.chain(puts.iter().copied()).collect();
     loop {
         match store.commit(&all, operation_id).await? {
             Committed::Conflict { index, version, value } if index < receipts.len() => {
-                let value = value.unwrap_or_default();
-                match rules::status(&value, &receipts[index].0.attempt) {
+                match rules::stored_status(value.as_deref(), &receipts[index].0.attempt) {
                     Status::Open => all[index].expected = Some(version),
-                    Status::Decided => return Ok(Reply::Decided(index, value)),
+                    Status::Decided => return Ok(Reply::Decided(index, value.unwrap_or_default())),
                     _ => return Ok(Reply::Cancelled),
                 }
             }
@@ -84,10 +84,8 @@ async fn first_outcome(
     store: &dyn Store,
     receipts: &[(&Receipt, Record)],
 ) -> Result<Option<Reply>, StoreError> {
-    for (index, (receipt, record)) in receipts.iter().enumerate() {
-        if let Record::Outcome(_) = record
-            && let Some(Earlier::Decided(outcome)) = receipt.recall(store, None).await?
-        {
+    for (index, (receipt, _)) in receipts.iter().enumerate() {
+        if let Some(Earlier::Decided(outcome)) = receipt.recall(store, None).await? {
             return Ok(Some(Reply::Decided(index, outcome)));
         }
     }
@@ -150,10 +148,10 @@ impl Receipt {
         let probes: Vec<_> = keys.map(|key| Put::remove(key).expecting(UNREACHABLE_VERSION)).collect();
         Ok(match store.commit(&probes, operation_id.unwrap_or_else(new_operation)).await? {
             Committed::Conflict { version, value, .. } => {
-                let value = value.filter(|_| receipt_key.is_some()).unwrap_or_default();
-                match rules::status(&value, &self.attempt) {
-                    Status::Decided => Err(Earlier::Decided(value)),
-                    _ => Ok((version, value)),
+                let value = value.filter(|_| receipt_key.is_some());
+                match rules::stored_status(value.as_deref(), &self.attempt) {
+                    Status::Decided => Err(Earlier::Decided(value.unwrap_or_default())),
+                    _ => Ok((version, value.unwrap_or_default())),
                 }
             }
             replay => Err(Earlier::Replayed(replay)),

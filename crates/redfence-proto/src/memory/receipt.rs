@@ -26,8 +26,8 @@ pub enum Status {
 
 /// Interprets the value of a receipt, which is empty if there is none.
 ///
-/// The write of a single value records no outcome here. Its operation ID is its idempotency key, so the store
-/// reports a replay before it compares any version.
+/// The operation ID of a write of values is its idempotency key, so the store reports a replay before it compares
+/// any version. Its outcome is read only after an import, which brings receipts but no operation IDs.
 pub fn status(receipt: &[u8], attempt: &Attempt) -> Status {
     if receipt.starts_with(OUTCOME_PREFIX) {
         Status::Decided
@@ -35,6 +35,14 @@ pub fn status(receipt: &[u8], attempt: &Attempt) -> Status {
         Status::Cancelled
     } else {
         Status::Open
+    }
+}
+
+/// Like [`status`], for a receipt that may be missing. Up to release 0.6.0, an applied write left an empty one.
+pub fn stored_status(receipt: Option<&[u8]>, attempt: &Attempt) -> Status {
+    match receipt {
+        Some([]) => Status::Decided,
+        _ => status(receipt.unwrap_or_default(), attempt),
     }
 }
 
