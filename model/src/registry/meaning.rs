@@ -37,6 +37,8 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
             "a lock's newest holder can read, and write what it computed from the current version"
         }
         "true-outcome" => "an update reports truthfully whether it was applied",
+        "all-or-nothing" => "an update of several keys writes all of them or none",
+        "no-mixed-view" => "the result of an update comes from values that its keys had at one moment",
         "no-stale-read" => "the function of an update receives a value that was current during its call",
         "lock-released" => "the lock is free once all updates have ended",
         "locked-function" => {

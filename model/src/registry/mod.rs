@@ -18,6 +18,7 @@ mod recovery;
 mod search;
 mod servers;
 mod store;
+mod two_keys;
 mod waitlist;
 mod workers;
 
@@ -31,7 +32,7 @@ pub use meaning::meaning;
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 20] = [
+    let models: [Vec<Entry>; 21] = [
         main,
         queue::entries(),
         locks::any_client(),
@@ -49,6 +50,7 @@ pub fn everything() -> Vec<Entry> {
         memory::updates(),
         memory::update_queue(),
         priorities::entries(),
+        two_keys::entries(),
         workers::tasks(),
         workers::embeddings(),
         files::entries(),

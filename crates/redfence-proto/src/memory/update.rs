@@ -24,6 +24,12 @@ pub const fn remembers(since: u64, version: u64, window: u64) -> bool {
     since <= version && version - since <= window
 }
 
+/// The version that an update of several keys passes to the machine. It grows at least as fast as that of each key,
+/// so whatever it [`remembers`], every key does.
+pub fn joint_version(versions: &[u64]) -> u64 {
+    versions.iter().copied().fold(0, u64::wrapping_add)
+}
+
 /// Whether a store may have dropped, by age, the operation ID of a write that was first sent `age` ago.
 /// Half of [`REMEMBERED_FOR`] is a margin for the store's clock.
 pub fn may_have_expired(age: Duration) -> bool {
