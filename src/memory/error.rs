@@ -157,7 +157,9 @@ pub enum StoreError {
     },
     /// The request was made [under a claim](super::recipes::TaskQueue::fenced) that is no longer the latest
     /// of its task. It was not applied, and never will be.
-    #[error("claim {number} of task {task:?} has ended, so nothing was done; stop the work on this task")]
+    #[error(
+        "claim {number} of task {task:?} has ended, so this request was refused; stop the work on this task"
+    )]
     StaleClaim {
         /// The name of the task.
         task: String,

@@ -126,7 +126,9 @@ pub use priority::Priority;
 #[cfg(feature = "memory")]
 pub use search::{Page, Query, filter::Filter, index::VectorIndex, text::fold_text, text::searchable_text};
 #[cfg(feature = "memory")]
-pub use shared::{Edit, JsonValue, Revision, SharedMemory, Strategy, UpdateError, Updated};
+pub use shared::{
+    Edit, JsonValue, Revision, SharedMemory, Strategy, UpdateAll, UpdateError, Updated, UpdatedAll,
+};
 #[cfg(feature = "sqlite")]
 pub use sqlite::{MAX_NEIGHBOURS, Neighbour, SqliteStore};
 #[cfg(feature = "memory")]

@@ -1,4 +1,4 @@
-//! [`SharedMemory`] and its settings. The read-modify-write methods are in `update`.
+//! [`SharedMemory`] and its settings. The read-modify-write methods are in `update` and `update_all`.
 
 mod driver;
 mod edit;
@@ -10,6 +10,7 @@ mod queues;
 mod resend_budget;
 mod strategy;
 mod update;
+mod update_all;
 mod warnings;
 
 use std::any::Any;
@@ -28,6 +29,7 @@ pub use outcome::{UpdateError, Updated};
 use queues::UpdateQueues;
 pub(super) use resend_budget::ResendBudget;
 pub use strategy::Strategy;
+pub use update_all::{UpdateAll, UpdatedAll};
 use warnings::WarningLimiter;
 
 /// Bounds on one update.
@@ -55,6 +57,8 @@ pub(super) struct UpdateLimits {
 #[derive(Clone)]
 pub struct SharedMemory {
     store: Arc<dyn Store>,
+    /// `store` without the check of a claim, for priorities, which must end even if the claim has.
+    base_store: Arc<dyn Store>,
     locks: Option<DistributedLock>,
     /// The name of the lock that guards all keys. If `None`, each key has its own lock.
     lock_name: Option<Arc<str>>,
@@ -93,6 +97,7 @@ impl SharedMemory {
         let (clock, entropy) = (Arc::new(SystemClock::default()), Arc::new(SystemEntropy::default()));
         let (locked_keys, warnings) = (Arc::default(), Arc::default());
         Self {
+            base_store: Arc::clone(&store),
             store,
             locks: None,
             lock_name: None,
@@ -158,7 +163,7 @@ impl SharedMemory {
         self
     }
 
-    /// The same locks and settings on another store.
+    /// The same locks and settings on a wrapper of the store.
     pub(super) fn with_store(&self, store: Arc<dyn Store>) -> Self {
         // Use separate budget batches and update queues, because calls through different stores must not
         // share a write.

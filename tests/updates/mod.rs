@@ -2,6 +2,7 @@
 //! others.
 
 mod outcomes;
+mod several_keys;
 mod values;
 
 use std::convert::Infallible;

@@ -79,7 +79,9 @@ impl SharedMemory {
             UpdateError::Conflicts { .. } | UpdateError::Reserved => {
                 (WarningCause::Conflicts, error.to_string())
             }
-            UpdateError::LeaseLost { .. } => (WarningCause::LeaseLost, error.to_string()),
+            UpdateError::LeaseLost { .. } | UpdateError::Fenced { .. } => {
+                (WarningCause::LeaseLost, error.to_string())
+            }
             UpdateError::TokensBehind { .. } => (WarningCause::TokensBehind, error.to_string()),
             UpdateError::Acquire(error) => (WarningCause::Lock, with_causes(error)),
             UpdateError::Store(error) | UpdateError::Unknown { source: error, .. } => {

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use crate::lock::error::AcquireError;
+use crate::memory::fault::with_causes;
 use crate::memory::{Operation, StoreError};
 use crate::proto::FencingToken;
 
@@ -95,6 +96,16 @@ pub enum UpdateError<E = Infallible> {
         /// The conversion error.
         source: serde_json::Error,
     },
+    /// The store has rejected the fence of an [update of several keys](super::UpdateAll::under), which was not
+    /// applied.
+    #[error("the store has seen token {seen} at {key:?}, and rejects this lease; stop the work under it")]
+    #[non_exhaustive]
+    Fenced {
+        /// The key that has rejected the token.
+        key: String,
+        /// The largest token that it has seen.
+        seen: FencingToken,
+    },
 }
 
 impl<E> UpdateError<E> {
@@ -115,7 +126,7 @@ impl<E> UpdateError<E> {
         match self {
             Self::Work(_) => "work_failed",
             Self::Conflicts { .. } => "conflicts",
-            Self::LeaseLost { .. } => "lease_lost",
+            Self::LeaseLost { .. } | Self::Fenced { .. } => "lease_lost",
             Self::TokensBehind { .. } => "tokens_behind",
             Self::NoLocks => "no_locks",
             Self::Acquire(_) => "not_acquired",
@@ -146,11 +157,25 @@ impl<E> UpdateError<E> {
             Self::Reserved => UpdateError::Reserved,
             Self::KeyReused => UpdateError::KeyReused,
             Self::Json { key, source } => UpdateError::Json { key, source },
+            Self::Fenced { key, seen } => UpdateError::Fenced { key, seen },
         })
     }
 }
 
 impl UpdateError {
+    /// The error of an update whose write stays in doubt. It wraps this last error, whose message may say "nothing
+    /// was done", which is true only of the last request.
+    pub(super) fn into_unknown(self, store: &str, operation: Operation) -> Self {
+        let source = match self {
+            Self::Store(error @ StoreError::Unknown { .. }) => error,
+            error => {
+                let source = format!("a later request failed too ({})", with_causes(&error));
+                StoreError::Unknown { store: store.to_owned(), source: source.into() }
+            }
+        };
+        Self::Unknown { operation, source }
+    }
+
     pub(super) fn with_work_error_type<E>(self) -> UpdateError<E> {
         let Err(error) = self.split_as();
         error

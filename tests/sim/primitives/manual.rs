@@ -14,10 +14,14 @@ async fn swap(locks: &DistributedLock, store: &dyn Store, a: &str, b: &str) -> R
     let guard = locks.lock_all([a, b]).timeout(Duration::from_secs(5)).await?;
     let (fence_a, fence_b) = guard.fence(a).zip(guard.fence(b)).ok_or("classic mode has no tokens")?;
     let read = (store.read(a, Some(&fence_a)).await?, store.read(b, Some(&fence_b)).await?);
-    let (Read::Value { value: old_a, .. }, Read::Value { value: old_b, .. }) = read else {
+    let (Read::Value { value: old_a, version: at_a }, Read::Value { value: old_b, version: at_b }) = read
+    else {
         return Err("a value is missing, or a newer holder has taken over".into());
     };
-    let puts = [Put::set(a, &old_b).under(&fence_a), Put::set(b, &old_a).under(&fence_b)];
+    let puts = [
+        Put::set(a, &old_b).expecting(at_a).under(&fence_a),
+        Put::set(b, &old_a).expecting(at_b).under(&fence_b),
+    ];
     let committed = store.commit(&puts, new_operation()).await?;
     guard.release().await;
     Ok(committed)

@@ -7,6 +7,7 @@ mod election;
 mod faults;
 mod primitives;
 mod shared_leases;
+mod transfers;
 mod updates;
 mod writers;
 

@@ -16,10 +16,11 @@ pub(crate) mod locks;
 pub(crate) mod memory;
 mod priorities;
 mod recipes;
-mod reservations;
+pub(crate) mod reservations;
 pub(crate) mod results;
 pub(crate) mod search;
-mod turns;
+pub(crate) mod transactions;
+pub(crate) mod turns;
 pub(crate) mod versions;
 #[cfg(test)]
 pub(crate) mod virtual_clock;

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
 
@@ -13,6 +13,7 @@ from .._fencing import Leases, has_lock, under
 from .._patience import DefaultWait
 from ..errors import NotJSON, Rejected, from_blob
 from .client_like import AsyncClientLike
+from .keys_update import AsyncKeysUpdate, Change
 from .transport import path
 from .value_update import AsyncValueUpdate
 from .values import AsyncValues
@@ -113,7 +114,8 @@ class AsyncMemory(AsyncValues[T]):
 
         Without `lock`, the updates of a key take turns, and one that has met a conflict gets priority. It waits
         without a limit, unless you pass `wait`. After that many seconds it goes ahead of other such updates, and
-        raises `Busy` if a locked update is in its way.
+        raises `Busy` if a locked update is in its way. With `lock`, it first waits up to `wait` for an update that has
+        priority, and then up to `wait` for the lock.
 
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
@@ -125,6 +127,27 @@ class AsyncMemory(AsyncValues[T]):
 
     # The default still equals 60, but can be told from an explicit `wait=60`.
     cast(Any, update).__kwdefaults__["wait"] = DefaultWait(60)
+
+    async def update_all(
+        self,
+        keys: Iterable[str],
+        change: Change,
+        *,
+        wait: float | None = None,
+        lease: Leases | None = None,
+        idempotency_key: str | None = None,
+    ) -> dict[str, Any]:
+        """Updates up to 1,000 keys exactly once, all or nothing. Returns their values.
+
+        `change` gets a dict of the values, and returns a dict of those to write. The keys are read one by one, so its
+        result or exception counts only if none has changed since. Otherwise it is called again, so it must have no
+        other effect. The values keep their embeddings and expiry.
+
+        `lease` fences every key. `idempotency_key` applies to this set of keys, and a repetition returns their current
+        values, read one by one. See `update` for these options, `wait` and the errors. Raises `Unsupported` if the
+        server or its store cannot write several keys.
+        """
+        return await AsyncKeysUpdate(self, keys, change, wait, lease, idempotency_key).apply()
 
     async def get_or_fill(
         self,

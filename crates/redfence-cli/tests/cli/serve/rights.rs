@@ -39,6 +39,10 @@ const PROTECTED: &[(&str, &str, u16, &str)] = &[
     ("PUT /v1/memory/{key}", "write", 412, "x"),
     ("DELETE /v1/memory/{key}", "write", 200, ""),
     ("DELETE /v1/memory/{key}", "write", 412, ""),
+    ("POST /v1/transactions", "write", 200, r#"{"expected": {"NAME": 1}, "set": {"NAME": "x"}}"#),
+    ("POST /v1/transactions", "write", 403, r#"{"expected": {"NAME": 1, "other": 0}, "remove": ["NAME"]}"#),
+    ("POST /v1/turns", "read write", 200, r#"{"keys": ["NAME"]}"#),
+    ("PUT /v1/turns", "read write", 200, r#"{"keys": ["NAME"]}"#),
     ("DELETE /v1/turns/{key}", "write", 200, ""),
     ("GET /v1/entries/{key}", "read", 200, ""),
     ("PUT /v1/entries/{key}", "write", 200, r#"{"value": "x"}"#),
@@ -105,7 +109,8 @@ impl Caller {
         let bearer = format!("Bearer {}", self.token());
         let mut headers = vec![("authorization", bearer.as_str()), ("content-type", "application/json")];
         headers.extend(outdated.then_some(("if-match", "\"0\"")));
-        headers.extend(line.contains("/turns/").then_some(("redfence-turn", "a")));
+        headers.extend(line.contains("/turns").then_some(("redfence-turn", "a")));
+        headers.extend(line.ends_with("/turns").then_some(("redfence-priority-ms", "1")));
         let (method, path) = line.split_once(' ').expect("a method");
         daemon.call(method, path, &headers, body.as_bytes())
     }

@@ -22,9 +22,11 @@ const RETENTION_HEADER: &str = "redfence-idempotency-ms";
 const READ_LEASE_DETAIL: &str = "another holder has written this key since this reader read it: a read lease does not \
                            protect writes. Release it, then read and write the key under the write lock";
 
-const CHANGED_DETAIL: &str = "the value has changed since this lease read it, so nothing was written, and the lease can no \
-    longer use this key. Acquire the lock again and reread. To retry automatically, use `update`, as in \
-    memory.update(key, change, lock=True); over HTTP, send If-Match with every write under the next lease, \
+const CHANGED_DETAIL: &str = "the value has changed since this lease read it, so this write was refused, and the lease \
+    can no longer use this key. Its earlier writes stay, so do not repeat them. Acquire the lock again and reread. \
+    If the change was your own, its call lacked the lease (lease= in Python). \
+    To retry automatically, use `update`, as in memory.update(key, change, lock=True), or `update_all` for \
+    several keys; over HTTP, send If-Match with every write under the next lease, \
     which can then retry after a conflict";
 
 /// What has become of a write.

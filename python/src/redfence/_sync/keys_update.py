@@ -1,0 +1,131 @@
+"""The update of several keys, for `update_all`."""
+
+# Written by make_sync.py from _async: change that.
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from copy import deepcopy
+from typing import Any, TypeVar
+
+from .. import _outcomes
+from .._entries import warn_if_erased
+from .._fencing import Leases, read_versions, under
+from ..errors import Conflict, Rejected, to_blob
+from .transport import TurnHeaders, path
+from .turn import jitter
+from .updating import Update
+from .values import Values, VersionedValue
+
+T = TypeVar("T")
+
+NewValues = Mapping[str, Any]
+Change = Callable[[dict[str, Any]], NewValues]
+
+# The server's limit.
+MAX_KEYS = 1000
+
+# No key reaches this version, so a write that expects it changes nothing.
+_UNREACHABLE = 2**63 - 1
+
+
+class KeysUpdate(Update[T]):
+    """One call. See the memory's `update_all` for the arguments."""
+
+    def __init__(
+        self,
+        values: Values[T],
+        keys: Iterable[str],
+        change: Change,
+        wait: float | None,
+        lease: Leases | None,
+        idempotency_key: str | None,
+    ) -> None:
+        # The function and the caller get the values in the caller's order.
+        self._order = _checked(keys)
+        super().__init__(values, self._order, wait, lease)
+        self._change = change
+        self._idempotency_key = None if idempotency_key is None else _outcomes.checked(idempotency_key)
+        self._result: dict[str, Any] = {}
+        # `None` if the function has failed on values that are outdated.
+        self._blobs: dict[str, Any] | None = None
+
+    def apply(self) -> dict[str, Any]:
+        """Applies the update, and returns the values."""
+        self.run()
+        return self._result
+
+    def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
+        # Checked after the reads, so that `change` never sees its own result.
+        if self._idempotency_key is None or not self._is_used(self._idempotency_key):
+            return False
+        self._result = {key: item.value for key, item in (self._current()).items()}
+        return True
+
+    def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
+        old = {key: items[key].value for key in self._order}
+        self._blobs = None
+        try:
+            new: Any = self._change(deepcopy(old))
+        except Exception:
+            # The keys were read one by one. If none has changed since, they all had these values at the last read.
+            current = self._current()
+            if all(item.version == items[key].version for key, item in current.items()):
+                raise
+            return
+        if not isinstance(new, Mapping):
+            raise TypeError(f"the function must return a dict of new values by key, not {type(new).__name__}")
+        for key, value in new.items():
+            if key not in old:
+                raise Rejected(f"the function returned {key!r}, which is not a key of this update")
+            warn_if_erased(key, old[key], value)
+        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in new.items()}
+        self._result = {**old, **new}
+
+    def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+        if self._blobs is None:
+            return False
+        # A refusal holds for good, but only for its attempt.
+        body = {"expected": versions, "set": self._blobs, "attempt": jitter.getrandbits(53)}
+        mutation = _outcomes.write(self._idempotency_key, None)
+        with under(self.lease, writing=True) as headers:
+            written = self._send(json=body, mutation=mutation, headers=headers, in_turn=in_turn)
+        for key, version in (written or {}).items():
+            read_versions(self.lease).note_write(key, version)
+        return written is not None
+
+    def _current(self) -> dict[str, VersionedValue[T]]:
+        return {key: self.values._read(key, {}, self.lease) for key in self._order}
+
+    def _is_used(self, idempotency_key: str) -> bool:
+        """Whether an update of these keys was applied under this idempotency key. A refusal does not use it up."""
+        body = {"expected": dict.fromkeys(self._order, _UNREACHABLE)}
+        headers = {"idempotency-key": idempotency_key, "redfence-wait-ms": "0"}
+        try:
+            self._send(json=body, headers=headers, read_only=True)
+        except Conflict:
+            return False
+        return True
+
+    def _send(self, **request: Any) -> dict[str, int] | None:
+        """The new versions, or `None` if another write has used the idempotency key."""
+        transport = self.values._transport
+        try:
+            answer = transport.call_again("POST", path("transactions"), leases=self.lease, **request)
+        except Rejected as error:
+            if error.problem.get("code") == "no_such_call":
+                message = "an update of several keys needs a server of version 0.7.0 or later, and was not applied"
+                raise transport.endpoint.too_old(message) from None
+            if not _outcomes.is_reuse(error):
+                raise
+            return None
+        return dict(answer.json()["versions"])
+
+
+def _checked(keys: Iterable[str]) -> list[str]:
+    distinct = list(dict.fromkeys(keys))
+    if isinstance(keys, str) or not all(isinstance(key, str) for key in distinct):
+        raise TypeError('keys must be a list of strings, as in ["a", "b"]')
+    if not 1 <= len(distinct) <= MAX_KEYS:
+        raise Rejected(f"an update must have 1 to {MAX_KEYS} keys, not {len(distinct)}")
+    return distinct

@@ -1,0 +1,132 @@
+//! The priorities that an update of several keys takes after a conflict, by the [protocol's rules](rules).
+//!
+//! An update of one key takes its lock instead. A failure here can only cost a conflict, and so is ignored.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redfence_proto::memory::priority::{self as rules, MAX_PERIOD, Request};
+
+use crate::memory::shared::SharedMemory;
+use crate::memory::{Priority, Store};
+use crate::proto::Timestamp;
+
+/// The priorities last for at most this many typical attempts, plus the margin.
+const ATTEMPTS: u32 = 3;
+const MARGIN: Duration = Duration::from_millis(250);
+
+/// Dropping them ends them in the background.
+pub(super) struct OwnPriorities<'a> {
+    memory: &'a SharedMemory,
+    keys: Vec<&'a str>,
+    /// Set while the store may have priorities under this name.
+    name: Option<String>,
+    /// How long each attempt has taken, from its first read to the end of its function. Sorted.
+    attempts: Vec<Duration>,
+    begun: Timestamp,
+    /// How long after `begun` the priorities end. Zero without them.
+    limit: Duration,
+}
+
+impl<'a> OwnPriorities<'a> {
+    pub(super) fn new(memory: &'a SharedMemory, keys: Vec<&'a str>) -> Self {
+        Self {
+            memory,
+            keys,
+            name: None,
+            attempts: Vec::new(),
+            begun: memory.clock.now(),
+            limit: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn are_held(&self) -> bool {
+        !self.left().is_zero()
+    }
+
+    /// Whether this is the value of one of its own priorities.
+    pub(super) fn is_named(&self, name: &[u8]) -> bool {
+        self.name.as_ref().is_some_and(|own| own.as_bytes() == name)
+    }
+
+    /// Takes or extends them before a further attempt. Waits for at most the lock timeout.
+    pub(super) async fn take(&mut self) {
+        let SharedMemory { base_store: store, clock, limits, .. } = self.memory;
+        let name =
+            self.name.get_or_insert_with(|| format!("{:032x}", self.memory.new_operation().0)).as_bytes();
+        // The median ignores a run that has waited for another update.
+        let limit = MARGIN + ATTEMPTS * self.attempts[(self.attempts.len() - 1) / 2];
+        let asked_at = clock.now();
+        let mut request = Request::new(true);
+        for refusals in 0.. {
+            self.begun = clock.now();
+            let taken = Priority::take_all(&**store, &self.keys, name, rules::period(limit)).await;
+            self.limit = if matches!(taken, Ok(Ok(()))) { limit } else { Duration::ZERO };
+            let Ok(Err(obstacle)) = taken else { return };
+            if clock.now().since(asked_at) >= limits.lock_timeout {
+                return;
+            }
+            if request.takes_early(obstacle) {
+                let _ = Priority::take_early(&**store, &self.keys, name, rules::period(limit)).await;
+            }
+            clock.sleep(limits.backoff.delay(refusals, self.memory.random_fraction())).await;
+        }
+    }
+
+    /// Runs the update's function, and renews the priorities meanwhile.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let result = tokio::select! {
+            biased;
+            result = work => result,
+            never = self.renew() => match never {},
+        };
+        self.attempts.push(self.memory.clock.now().since(self.begun));
+        self.attempts.sort_unstable();
+        result
+    }
+
+    pub(super) async fn give_up(&mut self) {
+        if let Some(name) = &self.name {
+            give_up(&*self.memory.base_store, &self.keys, name).await;
+        }
+        self.name = None;
+    }
+
+    async fn renew(&self) -> Infallible {
+        let SharedMemory { base_store: store, clock, .. } = self.memory;
+        while let Some(name) = self.name.as_ref().filter(|_| self.left() > MAX_PERIOD / 3) {
+            clock.sleep(MAX_PERIOD / 3).await;
+            let length = rules::period(self.left());
+            let _ = Priority::renew_all(&**store, &self.keys, name.as_bytes(), length, Duration::MAX).await;
+        }
+        std::future::pending().await
+    }
+
+    fn left(&self) -> Duration {
+        self.limit.saturating_sub(self.memory.clock.now().since(self.begun))
+    }
+}
+
+impl Drop for OwnPriorities<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = self.name.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let store = Arc::clone(&self.memory.base_store);
+            let keys: Vec<_> = self.keys.iter().copied().map(str::to_owned).collect();
+            runtime.spawn(async move { give_up(&*store, &keys, &name).await });
+        }
+    }
+}
+
+/// After a failure, the rest is left to expire.
+async fn give_up(store: &dyn Store, keys: &[impl AsRef<str> + Sync], name: &str) {
+    for key in keys {
+        if let Some(priority) = Priority::of(store, key.as_ref())
+            && priority.give_up(store, name.as_bytes()).await.is_err()
+        {
+            return;
+        }
+    }
+}
