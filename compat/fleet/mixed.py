@@ -403,6 +403,25 @@ def test_results_under_a_lease_are_fenced_by_the_old_server(old: Client) -> None
         assert tasks.open_tasks() == 0
 
 
+@since("0.5.0")
+def test_the_old_server_refuses_a_result_that_was_read_under_its_claim_and_has_changed(old: Client) -> None:
+    with old.serve() as http, redfence.Client(str(http.base_url)) as rf:
+        tasks = rf.tasks("jobs")
+        tasks.add("report")
+        claim = tasks.claim("worker", 300)
+        assert claim is not None
+        rf.memory.read("report", lease=claim)
+        http.put("/v1/memory/report", json="updated").raise_for_status()
+        for updates in (None, {"total": lambda total: (total or 0) + 1}):
+            with pytest.raises(redfence.Fenced):
+                claim.complete({"report": "outdated"}, updates=updates)
+        assert rf.memory.read("report", lease=claim).value == "updated"
+        rf.memory.write("report", "draft", lease=claim)
+        for _ in range(2):
+            claim.complete({"report": "done"}, idempotency_key="repeated")
+        assert (rf.memory.get("report"), rf.memory.get("total"), tasks.open_tasks()) == ("done", None, 0)
+
+
 @only("0.4.0", "0.5.0")
 def test_results_under_a_lease_are_unsupported_by_the_old_server(old: Client) -> None:
     with old.serve() as http, redfence.Client(str(http.base_url)) as rf:

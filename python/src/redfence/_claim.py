@@ -30,6 +30,8 @@ class ClaimGrant(Grant):
         self.payload: bytes = from_blob(claimed["payload"])
         self.number: int = claimed["number"]
         """Rises with each claim of the task. Pass it to other systems that the work writes to."""
+        # The keys that were read under this claim, each at the version of its latest read or write.
+        self._versions: dict[str, int] = {}
         answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
         answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
         # No lock can have a name with this prefix.

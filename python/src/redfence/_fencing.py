@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from ._claim import ClaimGrant
 from ._grant import Grant
-from ._read_versions import ReadVersions
+from ._read_versions import ReadVersions, RequestReads
 from .errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
@@ -29,9 +30,18 @@ def has_lock(leases: Leases | None) -> bool:
     return any(lease._locks for lease in each(leases))
 
 
-def read_versions(leases: Leases | None) -> ReadVersions:
-    """What the lock's lease has read. Without one, nothing is remembered."""
-    return next((lease._read_versions for lease in each(leases) if lease._locks), None) or ReadVersions()
+def read_versions(leases: Leases | None) -> RequestReads:
+    """What the lock's lease and the claim have read. For one that is absent, nothing is remembered."""
+    lock = next((lease._read_versions for lease in each(leases) if lease._locks), None)
+    claim = next((lease._versions for lease in each(leases) if isinstance(lease, ClaimGrant)), {})
+    return RequestReads(lock or ReadVersions(), claim)
+
+
+def note_refusal(leases: Leases | None, error: LeaseLost) -> None:
+    """Tells the leases that shared memory has refused a request under them. A claim may raise a more specific error."""
+    for lease in each(leases):
+        lease._read_versions.was_outdated |= error.reason == "changed"
+        lease._refused(error)
 
 
 def lock_name(key: str | bytes) -> str:
@@ -50,6 +60,6 @@ def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str,
         try:
             yield {"redfence-lease": ids} if ids else {}
         except LeaseLost as error:
-            for lease in () if _is_transient(error) else each(leases):
-                lease._refused(error)
+            if not _is_transient(error):
+                note_refusal(leases, error)
             raise

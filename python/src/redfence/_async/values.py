@@ -44,7 +44,7 @@ class AsyncValues(Generic[T]):
         seen = read_versions(leases if "redfence-lease" in headers else None)
         try:
             answer = await self._transport.call_again(
-                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.note_unanswered, key)
+                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.lock.note_unanswered, key)
             )
         except Rejected as error:
             if error.problem.get("code") != "missing":

@@ -20,7 +20,7 @@ from .._blocks import current_worker, entered_in_generator
 from .._claim import ClaimGrant
 from .._deadline import now
 from .._exchange import Response
-from .._fencing import Leases, under
+from .._fencing import Leases, each, note_refusal, under
 from .._fork import this_process
 from .._grant import milliseconds
 from .._losses import combined
@@ -41,7 +41,7 @@ from ..errors import (
     to_blob,
 )
 from .long_polls import LongPoll
-from .results import ResultsUpdate, Result, given_results
+from .results import ResultsUpdate, Result, given_results, with_expected_versions
 from .shutdown import finish_cleanup
 from .spending import Spending
 from .transport import Transport, TurnHeaders, path
@@ -446,6 +446,7 @@ class Claim(ClaimGrant, Waitable):
         take turns with other updates, and are called again after a conflict. With `updates`, `idempotency_key`
         must be that of an `Unknown` which this claim has raised.
 
+        A result raises `Fenced` if its key was read under this claim and has changed since. The claim continues.
         If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
         under that lease, with `Fenced` or `LeaseLost`, and the task is not completed.
         """
@@ -459,7 +460,7 @@ class Claim(ClaimGrant, Waitable):
         for name, mapping in (("results", results), ("updates", updates)):
             if mapping is not None and not isinstance(mapping, Mapping):
                 raise TypeError(f"{name} must be a dict by memory key, not {type(mapping).__name__}")
-        given = given_results(results or {}, lease)
+        given = given_results(results or {}, (self, *each(lease)))
         if not updates:
             return self._send_results(given, idempotency_key, lease, None)
         if self._tasks._memory is None:
@@ -478,7 +479,12 @@ class Claim(ClaimGrant, Waitable):
         self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
     ) -> None:
         try:
-            self._finish("results", key, lease, in_turn, results=results)
+            try:
+                self._finish("results", key, lease, in_turn, results=results)
+            except Rejected as error:
+                if "unknown field `read_version`" not in str(error):
+                    raise
+                self._finish("results", key, lease, in_turn, results=with_expected_versions(results))
         except Unknown as doubt:
             self._in_doubt[doubt.idempotency_key] = results
             raise
@@ -486,7 +492,9 @@ class Claim(ClaimGrant, Waitable):
             for result in results:
                 # This value cannot be computed again.
                 if "read_version" in result and result["key"] == conflict.problem.get("key"):
-                    raise changed(result["key"], conflict) from None
+                    refusal = changed(result["key"], conflict)
+                    note_refusal(lease, refusal)
+                    raise refusal from None
             raise
         except Rejected as error:
             if "do not support the header redfence-lease" in str(error):
@@ -494,7 +502,7 @@ class Claim(ClaimGrant, Waitable):
                 raise self._tasks.transport.endpoint.too_old(message) from None
             if error.problem.get("code") != "no_such_call":
                 raise
-            message = "results need a server of version 0.5.0 or later; nothing was written"
+            message = "results need a server of version 0.5.0 or later; no result was written"
             raise self._tasks.transport.endpoint.too_old(message) from None
 
     def spend(self, amount: int) -> None:

@@ -46,7 +46,7 @@ class Values(Generic[T]):
         seen = read_versions(leases if "redfence-lease" in headers else None)
         try:
             answer = self._transport.call_again(
-                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.note_unanswered, key)
+                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.lock.note_unanswered, key)
             )
         except Rejected as error:
             if error.problem.get("code") != "missing":
