@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -12,7 +13,7 @@ from .._decorator import F, locking
 from .._exchange import TIMEOUT
 from .._leader import Leader
 from .._tenure import VOLUNTARY
-from ..errors import LeaseLost, RedfenceError, _is_transient
+from ..errors import Fenced, LeaseLost, RedfenceError, _is_transient
 from .client_like import AsyncClientLike
 from .leases import AsyncLease, AsyncLock, _Granted
 from .settled import settled
@@ -27,6 +28,9 @@ WATCH_PAUSE = 0.5
 # A request that fails sooner than this was refused, which an observer reports as an outage.
 WAITING_AFTER = 1.0
 RECHECK_TIMEOUT = 3.0
+# The bounds of a candidate's backoff, which doubles with each term that a refused write ends.
+FIRST_BACKOFF = 0.1
+MAX_BACKOFF = 2.0
 
 log = logging.getLogger("redfence")
 
@@ -62,15 +66,19 @@ class AsyncElection:
         """Calls `work` with the lease of each term. When it ends within its term, resigns and returns its result.
 
         After a loss, this waits for `work` to end, discards its result and campaigns again. A coroutine is cancelled;
-        a blocking function must watch `lease.held` or call `lease.check()`. Any other exception resigns and propagates.
+        a blocking function must watch `lease.held` or call `lease.check()`. If `work` raises `Fenced` because a value
+        had changed since the term read it, this resigns, backs off and campaigns again. Any other exception resigns and
+        propagates.
 
         It waits through outages, also for a server that has not started. `Unavailable` or `Unknown` from `work`
         counts as a loss if the term ends before it can be extended again.
         """
         campaign = self.campaign(value)
         campaign._terms["awaits_server"] = True
+        backoff = FIRST_BACKOFF
         while True:
             term = await campaign.acquire()
+            pause = 0.0
             try:
                 async with _Granted(self._client, term):
                     try:
@@ -86,10 +94,15 @@ class AsyncElection:
                     return result
             except RedfenceError as error:
                 is_lost = term.lost_reason not in (*VOLUNTARY, "forked")
-                if not (is_lost and (isinstance(error, LeaseLost) or _is_transient(error))):
+                if isinstance(error, Fenced) and error.reason == "changed" and term._read_versions.was_outdated:
+                    pause = random.SystemRandom().uniform(backoff / 2, backoff)
+                    backoff = min(2 * backoff, MAX_BACKOFF)
+                    log.warning("the leader of %r resigns, and campaigns again in %.1f s: %s", self._name, pause, error)
+                elif not (is_lost and (isinstance(error, LeaseLost) or _is_transient(error))):
                     raise
             # What remains of the term on the nodes would delay the next one.
             await term.release()
+            await sleep(pause)
 
     async def leader(self) -> Leader | None:
         """The current leader, if there is one. The answer can be outdated when it arrives."""
