@@ -203,7 +203,7 @@ impl Session {
         }
         for (entry, item) in page.entries.iter().zip(&items) {
             self.partial_reads().note(Text::Value { key: &entry.key, version: entry.version }, item, "value");
-            self.reads().note_read(self.reader(None), &entry.key, entry.version, false);
+            self.reads().note_hit(&self.caller.agent, &entry.key, entry.version, item["truncated"] != true);
         }
         let more = page.more || items.len() < page.entries.len();
         let mut found = json!({ "more": more });
@@ -287,14 +287,14 @@ impl Session {
                 (value.as_deref().map(text_of), version)
             }
             WriteOutcome::Conflict { value, version, reserved: true, .. } => {
-                let hint = "A lock holder is updating this value, and nothing was written. Read it again later, \
-                            and do not reuse the idempotency_key.";
+                let hint = "A lock holder or another update is changing this value, so this write was refused. \
+                            Read it again later, and do not reuse the idempotency_key.";
                 let current = json!({ "value": value.as_deref().map(text_of), "version": version });
                 return Err(Refusal::new("conflict", hint).retry_after(5).with(current));
             }
             WriteOutcome::Fenced { seen, .. } => return Err(self.fenced(lock, seen).await),
             WriteOutcome::Reused => {
-                let hint = "This idempotency_key belongs to a different write, and nothing was written. Use a new one.";
+                let hint = "This idempotency_key belongs to a different write, so this one was refused. Use a new one.";
                 return Err(Refusal::new("idempotency_key_reused", hint));
             }
         };
@@ -303,7 +303,7 @@ impl Session {
             false => "You may not read the current value. To overwrite it anyway,",
         };
         let hint = format!(
-            "Somebody else has changed this meanwhile, and nothing was written. {next} \
+            "Somebody else has changed this meanwhile, so this write was refused. {next} \
              call memory_update again with expected_version {version}."
         );
         let current = json!({ "value": value, "version": version });

@@ -30,6 +30,8 @@ pub(super) struct Reader<'a> {
 enum Scope<'a> {
     Agent(&'a str),
     Lock(&'a str),
+    /// The whole values that a named agent has found while this was its only claim.
+    Search(&'a str),
 }
 
 /// The reads of one session.
@@ -42,15 +44,40 @@ pub(super) struct AgentReads {
     has_overflowed: bool,
     /// The agent of each claim that was received and not ended.
     claimants: HashMap<String, String>,
+    /// Whether several claims were open at once, since there last was none.
+    have_claims_overlapped: bool,
 }
 
 impl AgentReads {
-    /// Without `replaces`, as for a search result or a later part of a value, an earlier read stays.
+    /// Without `replaces`, as for a later part of a value, an earlier read stays.
     pub(super) fn note_read(&mut self, reader: Reader<'_>, key: &str, version: u64, replaces: bool) {
         self.record(Scope::Agent(reader.agent), key, version, replaces);
         if let Some(id) = reader.lock_id {
             self.record(Scope::Lock(id), key, version, replaces);
         }
+    }
+
+    /// Notes a search result. A whole value replaces an earlier read, unless that can be the read of another agent
+    /// that still works on its task.
+    pub(super) fn note_hit(&mut self, agent: &str, key: &str, version: u64, is_whole: bool) {
+        let is_named = !agent.is_empty();
+        self.record(
+            Scope::Agent(agent),
+            key,
+            version,
+            is_whole && (is_named || !self.have_claims_overlapped),
+        );
+        if is_whole
+            && is_named
+            && let Some(claim_id) = self.only_claim(agent)
+        {
+            self.record(Scope::Search(&claim_id), key, version, true);
+        }
+    }
+
+    /// Advances the version that was `read` under a claim to a later one that its agent has found.
+    pub(super) fn after_searches(&self, claim_id: &str, key: &str, read: u64) -> u64 {
+        self.known(Scope::Search(claim_id), key).map_or(read, |found| found.max(read))
     }
 
     /// Notes a protected write. While unnamed agents have several claims, their earlier read may be another's than
@@ -67,7 +94,7 @@ impl AgentReads {
     /// The version that a result must expect: the one read under its lock, under its claim, by its agent, or by an
     /// unnamed one, since a model can forget its name. If a read may have been dropped, only a new key can be written.
     pub(super) fn version(&self, writer: Reader<'_>, key: &str, under_claim: Option<u64>) -> Option<u64> {
-        let known = |scope| self.versions.get(&self.hasher.hash_one((scope, key))).copied();
+        let known = |scope| self.known(scope, key);
         let under_lock = writer.lock_id.map(Scope::Lock).and_then(known);
         let by_agent = known(Scope::Agent(writer.agent)).or(known(Scope::Agent("")));
         under_lock.or(under_claim).or(by_agent).or(self.has_overflowed.then_some(0))
@@ -80,6 +107,7 @@ impl AgentReads {
         if self.claimants.len() < MAX_CLAIMS {
             self.claimants.insert(claim_id.to_owned(), agent.to_owned());
         }
+        self.have_claims_overlapped |= self.claimants.len() > 1;
     }
 
     /// The agent that has received this claim, unless the caller names itself.
@@ -89,6 +117,16 @@ impl AgentReads {
 
     pub(super) fn end_claim(&mut self, claim_id: &str) {
         self.claimants.remove(claim_id);
+        self.have_claims_overlapped &= !self.claimants.is_empty();
+    }
+
+    fn only_claim(&self, agent: &str) -> Option<String> {
+        let mut claims = self.claimants.iter().filter(|(_, claimant)| *claimant == agent);
+        claims.next().filter(|_| claims.next().is_none()).map(|(id, _)| id.clone())
+    }
+
+    fn known(&self, scope: Scope<'_>, key: &str) -> Option<u64> {
+        self.versions.get(&self.hasher.hash_one((scope, key))).copied()
     }
 
     fn record(&mut self, scope: Scope<'_>, key: &str, version: u64, replaces: bool) {

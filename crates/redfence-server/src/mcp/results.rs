@@ -34,8 +34,9 @@ impl Session {
             let under_claim = claim_reads.versions().await.map_err(without_effect)?;
             let reads = self.reads();
             for result in results.iter_mut().filter(|result| result.expected.is_none()) {
-                result.read_version =
-                    reads.version(writer, &result.key, under_claim.get(&result.key).copied());
+                let key = &result.key;
+                let read = under_claim.get(key).map(|read| reads.after_searches(claim_id, key, *read));
+                result.read_version = reads.version(writer, key, read);
             }
         }
         for TaskResult { key, value, expected, read_version } in &results {
@@ -85,11 +86,11 @@ impl Session {
 
 fn conflict(key: &str, version: u64, reserved: bool, is_implied: bool) -> Refusal {
     let error = match reserved {
-        true => TaskError::Reserved { key: key.to_owned() },
-        false => TaskError::Conflict { key: key.to_owned(), version },
+        true => format!("a lock holder or another update is changing {key:?}, so no result was written"),
+        false => TaskError::Conflict { key: key.to_owned(), version }.to_string(),
     };
     let mut hint = format!(
-        "{error}. You still have the task. Read that value again, put your change into it, and call again."
+        "{error}. You still have the task. Read that value again with memory_read, put your change into it, and call again."
     );
     if is_implied {
         hint += " Pass the version that you read as expected_version, or pass your claim_id and any lock_id to \

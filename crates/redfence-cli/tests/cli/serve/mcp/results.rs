@@ -1,5 +1,6 @@
 //! What protects the results of `task_complete`.
 
+use redfence_testing::{DEADLINE, wait_until};
 use serde_json::{Value, json};
 
 use super::{Daemon, PLANNER, Session};
@@ -160,5 +161,55 @@ fn a_result_is_protected_if_one_call_omits_the_agent() {
         session.tool("memory_read", &json!({ "key": "list", "agent": reader }));
         daemon.put("list", &[("if-match", "0")], b"other").expect(200);
         assert_eq!(complete(&session, &claim_id, "own", &json!({ "agent": writer })), "conflict");
+    }
+}
+
+#[test]
+fn a_fresh_search_replaces_an_earlier_read_unless_it_is_truncated() {
+    for (agent, names_claim) in [(None, false), (Some("a"), false), (Some("a"), true)] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        let claim_id = claim(&session, "t", agent);
+        let named = names_claim.then_some(&claim_id);
+        session.tool("memory_read", &json!({ "key": "list", "agent": agent, "claim_id": named }));
+        daemon.put("list", &[], b"another's change").expect(200);
+        for (max_bytes, outcome) in [(4, "conflict"), (100, "completed")] {
+            session.tool("memory_search", &json!({ "agent": agent, "max_bytes": max_bytes }));
+            assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome, "{agent:?}, {names_claim}");
+        }
+    }
+}
+
+#[test]
+fn a_search_does_not_replace_the_read_of_another_agent() {
+    for agents in [[Some("a"), Some("b")], [None, None]] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        let claims = [claim(&session, "t0", agents[0]), claim(&session, "t1", agents[1])];
+        session.tool("memory_read", &json!({ "key": "list", "agent": agents[0] }));
+        assert_eq!(complete(&session, &claims[1], "b", &json!({})), "completed");
+        session.tool("memory_search", &json!({ "agent": agents[1] }));
+        assert_eq!(complete(&session, &claims[0], "a", &json!({})), "conflict");
+
+        session.tool("task_complete", &json!({ "claim_id": claims[0] }));
+        let alone = claim(&session, "t2", agents[0]);
+        session.tool("memory_search", &json!({ "agent": agents[0] }));
+        assert_eq!(complete(&session, &alone, "ba", &json!({})), "completed");
+    }
+}
+
+#[test]
+fn a_result_may_follow_an_expiry_unless_another_has_written() {
+    for (writer, outcome) in [("a", "completed"), ("b", "conflict")] {
+        let daemon = Daemon::start(&TOOLS);
+        let session = Session::open(&daemon, PLANNER);
+        let claim_id = claim(&session, "t", Some("a"));
+        let read = |agent| session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
+        read("a");
+        let brief =
+            json!({ "key": "list", "value": "x", "expected_version": 0, "ttl_s": 1, "agent": writer });
+        session.tool("memory_update", &brief);
+        wait_until(DEADLINE, || read("observer")["version"] == 2);
+        assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome);
     }
 }
