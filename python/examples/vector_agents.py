@@ -67,12 +67,14 @@ def work(directory: str, name: str, fault: str = "") -> None:
     def ingest(claim: Any) -> None:
         key, text = f"documents/{claim.task}", claim.payload.decode()
         with rf.lock(key, ttl=TTL) as lease:
-            if not rf.memory.read(key, lease=lease).exists:
+            item = rf.memory.read(key, lease=lease)
+            if not item.exists:
                 vector = embed(text)
                 if fault and next(embedded) == 3:
                     print(f"{name} gets {fault} while it holds {key}", flush=True)
                     signal.raise_signal(signal.Signals[fault])
-                rf.memory.write(key, {"text": text, "agent": name}, embedding=vector, lease=lease)
+                document = {"text": text, "agent": name}
+                rf.memory.write(key, document, expected=item.version, embedding=vector, lease=lease)
 
     rf.tasks("ingest").work(ingest, holder=name, lease=TTL)
 

@@ -3,8 +3,12 @@
 import json
 import sys
 import time
+import uuid
 from collections import Counter
 from contextlib import suppress
+from types import SimpleNamespace
+
+from snippets import REPEATED_BLOCK
 
 import redfence
 from redfence._sync import transport
@@ -34,6 +38,8 @@ class Increment:
         """The idempotency key of a write that may have been applied. All later attempts use it."""
 
     def run(self):
+        if style == "guide":
+            return self.follow_the_guide()
         attempt = {"update": self.update, "version": self.expect_version, "lease": self.hold_lease}[style]
         while True:
             try:
@@ -66,6 +72,18 @@ class Increment:
             totals["refused"] += self.runs - 1
         else:
             totals["found_applied"] += 1
+
+    def follow_the_guide(self):
+        """The example handles every failure itself, and sleeps after each."""
+
+        def sleep(seconds):
+            self.runs = 0
+            totals["failed"] += 1
+            send(self.request, event="failed")
+            time.sleep(seconds)
+
+        REPEATED_BLOCK.run(rf, KEY, self.add_one, uuid=uuid, time=SimpleNamespace(sleep=sleep))
+        totals["found_applied"] += not self.runs
 
     def expect_version(self):
         item = rf.memory.read(KEY)

@@ -2,9 +2,9 @@
 
 import asyncio
 import itertools
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from table import Way, ways
+from table import TABLE, Way, ways
 from writers import WRITERS
 
 POLL = 0.01
@@ -52,6 +52,21 @@ def covering_pairs():
     by_way = ways().values()
     firsts = enumerate(itertools.chain(*by_way))
     return [Pair(first, forms[turn % len(forms)]) for turn, first in firsts for forms in by_way]
+
+
+def pairs_of_kinds():
+    """The guides' examples with a lease, under each other kind: against themselves, an update and a lock's holder."""
+    forms = {str(way): way for way in itertools.chain(*ways().values())}
+    rivals = [forms["python.update"], forms["http.lease"]]
+    kinds = [kind for kind in TABLE["kinds"] if kind != "lock"]
+    names = ["lease-update", "lease-and-version"]
+    pairs = []
+    for client, name, kind in itertools.product(["python", "python-async"], names, kinds):
+        way = replace(forms[f"{client}.{name}"], kind=kind, lock="other")
+        if kind == "claim":
+            way = replace(way, lock=None, task=True, reserves=False, yields=True)
+        pairs += [Pair(way, way), *(Pair(way, rival) for rival in rivals), *(Pair(rival, way) for rival in rivals)]
+    return pairs
 
 
 async def _await_waiter(deployment, lock, waiter):

@@ -32,9 +32,11 @@ class Way:
     task: bool = False
     reserves: bool = False
     yields: bool = False
+    kind: str = "lock"
+    """The kind of its lease, if it has one."""
 
     def __str__(self):
-        return f"{self.interface}.{self.name}"
+        return f"{self.interface}.{self.name}" + ("" if self.kind == "lock" else f".{self.kind}")
 
 
 def ways():

@@ -40,17 +40,29 @@ def test_three_styles_count_to_3000(store, faults):
         assert totals[style]["failed"] >= sum(stops(style, *partition) for partition in partitions), style
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("store", PARTITIONS)
+def test_the_guides_retry_of_a_locked_block_counts_to_3000(store):
+    entry, totals = asyncio.run(count(store, PARTITIONS[store], following_the_guide=["version", "lease"]))
+    print(totals)
+    assert entry == {"count": 3000, "writes": 3000}
+    assert totals["lease"]["failed"] > 0
+    if ("with_a_lost_reply", "lease") in PARTITIONS[store]:
+        assert totals["lease"]["found_applied"] > 0
+
+
 def stops(style, partition, target):
     """Whether this partition must make a call in this style fail."""
     return style == ("lease" if partition == "without_a_quorum" else target)
 
 
-async def count(store, partitions):
+async def count(store, partitions, following_the_guide=()):
+    """The processes of the styles in `following_the_guide` run the guide's example instead."""
     async with deploy("redis", store=store) as deployment:
         (await deployment.witness.call("PUT /v1/memory/counter", "0")).ok()
         team = Team(deployment)
         for style in STYLES:
-            await team.add(style)
+            await team.add(style, "guide" if style in following_the_guide else style)
         for name, *arguments in partitions + [("undisturbed",)] * (ROUNDS - len(partitions)):
             print(name, *arguments)
             await asyncio.wait_for(getattr(team, name)(*arguments), LIMIT)
@@ -96,10 +108,10 @@ class Team:
         self.deployment = deployment
         self.clients = {}
 
-    async def add(self, style):
+    async def add(self, style, runs):
         api = Api(self.deployment.rig.port())
         await self.deployment.serve(api)
-        starting = Program.start(sys.executable, Path(__file__).with_name("counting_client.py"), style, api.url)
+        starting = Program.start(sys.executable, Path(__file__).with_name("counting_client.py"), runs, api.url)
         program = await self.deployment.stack.enter_async_context(starting)
         # After a failure it may be retrying, and would never see the end of its input.
         self.deployment.stack.callback(program.kill)

@@ -5,7 +5,7 @@ import re
 
 import pytest
 from deployment import LIMIT, deploy
-from pairs import Pair, all_pairs, covering_pairs
+from pairs import Pair, all_pairs, covering_pairs, pairs_of_kinds
 from table import Way
 
 STORES = ["sqlite", "redis", "postgres"]
@@ -24,6 +24,10 @@ def test_no_way_loses_the_update_of_another(pytestconfig):
     check(covering_pairs(), "redis", 40, pytestconfig)
 
 
+def test_the_examples_of_the_guides_lose_no_update_under_any_kind_of_lease(pytestconfig):
+    check(pairs_of_kinds(), "redis", 40, pytestconfig)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("store", STORES)
 def test_no_way_loses_the_first_value_of_a_key(store, pytestconfig):
@@ -33,7 +37,7 @@ def test_no_way_loses_the_first_value_of_a_key(store, pytestconfig):
 @pytest.mark.long
 @pytest.mark.parametrize("store", STORES)
 def test_no_pair_of_interfaces_and_ways_loses_an_update(store, pytestconfig):
-    check(all_pairs(), store, 40, pytestconfig)
+    check(all_pairs() + pairs_of_kinds(), store, 40, pytestconfig)
 
 
 def check(pairs, store, start, config):
