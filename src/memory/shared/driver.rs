@@ -317,7 +317,11 @@ impl<'a> UpdateDriver<'a> {
     /// The update that this one must wait for before it locks. Only a store that has used up its time is an error.
     async fn priority_holder(&mut self) -> Result<Option<Entry>, StoreError> {
         let SharedMemory { store, clock, .. } = self.memory;
-        let Some(priority) = self.priority.as_ref().filter(|_| !is_under_lock()) else { return Ok(None) };
+        // The write whose conflict has led to the lock has just checked for a priority.
+        let is_checked = self.machine.conflicts() > 0 && self.machine.leases_lost() == 0;
+        let Some(priority) = self.priority.as_ref().filter(|_| !is_checked && !is_under_lock()) else {
+            return Ok(None);
+        };
         let sent_at = clock.now();
         match priority.holder(&**store).await {
             Err(_) if self.resend_budget.allows_resend(clock.now().since(sent_at), false) => Ok(None),
