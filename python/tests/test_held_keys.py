@@ -8,9 +8,11 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
 
+import httpx
 import pytest
 from stdio_agent import agent
 from support import LIMIT, eventually
+from test_overview import started
 from test_updates import Overtaken, asynchronous, blocking, give_up, increment, refusal, reserve, take_priority
 
 import redfence
@@ -344,18 +346,31 @@ def test_an_agent_is_told_to_call_again(team):
     completion = {"claim_id": claim["claim_id"], "results": [write]}
     assert take_priority(rf, "k")
     for refused in mcp.call("memory_update", **write), mcp.call("task_complete", **completion):
-        assert (refused.get("error"), refused.get("retry_after_s")) == ("conflict", 5), refused
+        assert (refused.get("code"), refused.get("retry_after_s")) == ("conflict", 5), refused
     assert rf.memory.get("k") is None
     give_up(rf, "k")
-    assert "error" not in mcp.call("task_complete", **completion)
+    mcp.call("task_complete", **completion)
+    assert rf.memory.get("k") == 1
 
 
-def test_a_repeated_edit_reports_its_write_behind_a_priority(team):
-    rf, mcp = team
-    edit = {"key": "k", "append": "tea", "idempotency_key": "note"}
-    assert mcp.call("memory_edit", **edit)["version"] == 1
-    assert take_priority(rf, "k")
-    assert mcp.call("memory_edit", **edit).get("version") == 1
+def test_a_repeated_edit_reports_its_write_behind_a_priority():
+    def send(method, **message):
+        return http.post("/mcp", json={"jsonrpc": "2.0", "method": method, **message}).raise_for_status()
+
+    hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+    edit = {"name": "memory_edit", "arguments": {"key": "k", "append": "tea", "idempotency_key": "note"}}
+    accept = {"accept": "application/json, text/event-stream"}
+    # The edit waits for its turn only in the server that has given the priority.
+    with (
+        started("serve", "--embedded=3", "--listen=127.0.0.1:0") as url,
+        httpx.Client(base_url=url, headers=accept, timeout=LIMIT, trust_env=False) as http,
+        redfence.Client(url) as rf,
+    ):
+        http.headers["mcp-session-id"] = send("initialize", id=0, params=hello).headers["mcp-session-id"]
+        send("notifications/initialized")
+        assert '"version":1' in send("tools/call", id=1, params=edit).text
+        assert take_priority(rf, "k")
+        assert '"version":1' in send("tools/call", id=2, params=edit).text
 
 
 def test_the_overview_shows_priorities_and_reservations(tmp_path):

@@ -16,9 +16,11 @@ pub(super) fn entries() -> Vec<Entry> {
     let shipped = |name, shows, workload| entry((name, shows), workload, None, &[]);
     let wrong = |title, workload, mutant, violated| entry(title, workload, Some(mutant), &[violated]);
     vec![
-        shipped("priority-progress", "a slow update ends beside locked updates and an agent", Contended),
-        shipped("priority-cycle", "updates that wait for each other's keys go on at the limit", Cycle),
-        shipped("reservation-ends", "a leader's reservation ends with its call", Leader),
+        shipped("priority-progress", "a slow update ends beside locked updates and an agent", Contended)
+            .with_states(4_755),
+        shipped("priority-cycle", "updates that wait for each other's keys go on at the limit", Cycle)
+            .with_states(91_280),
+        shipped("reservation-ends", "a leader's reservation ends with its call", Leader).with_states(20),
         wrong(
             ("reservation-outlasts-call", "a failed call leaves its key reserved"),
             Leader,

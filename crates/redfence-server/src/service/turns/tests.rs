@@ -89,3 +89,23 @@ async fn abandoned_turns_do_not_accumulate() {
     }
     assert!(turns.queues().len() < 10);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_has_kept_its_priority_does_not_queue_behind_its_waiters() {
+    let (turns, _) = servers();
+    turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
+    turns.end(KEY, b"a");
+    let mut waiter = Box::pin(turns.begin(KEY, b"b", Some(LONG), HOUR));
+    assert!(!is_ready(&mut waiter));
+    assert_eq!(turns.begin(KEY, b"a", Some(LONG), WAIT).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_extends_the_turn_unless_the_maximum_hold_is_over() {
+    for (max_hold, expected) in [(HOUR * 2, HOUR * 2), (Duration::ZERO, HOUR)] {
+        let (turns, _) = servers();
+        turns.begin(KEY, b"a", Some(LONG), WAIT).await.unwrap();
+        turns.renew(&[KEY], b"a", HOUR * 2, max_hold).await.unwrap();
+        assert_eq!(turns.queue(KEY).running(turns.clock.now()), Some((expected, None)));
+    }
+}
