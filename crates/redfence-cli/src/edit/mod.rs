@@ -78,7 +78,7 @@ async fn edit(locks: &DistributedLock, args: &EditArgs) -> Result<(), Failure> {
         }
         Err(Err(FileError::LeaseLost { .. })) => Err(Failure::new(
             Exit::Lost,
-            "the lock of the enclosing redfence run is lost or cannot be checked, so nothing was written",
+            "the lock of the enclosing redfence run is lost or cannot be checked, so this edit was refused",
         )),
         Err(Err(error @ FileError::Conflicts { .. })) => {
             Err(Failure::new(Exit::NotAcquired, error.to_string())

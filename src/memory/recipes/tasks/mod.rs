@@ -167,7 +167,7 @@ pub enum TaskError {
         reason: LostReason,
     },
     /// A result's key has another version than expected. Nothing was written, and the claim continues.
-    #[error("{key:?} now has version {version}, so nothing was written and the task is not completed")]
+    #[error("{key:?} now has version {version}, so no result was written and the task is not completed")]
     Conflict {
         /// The key of the result.
         key: String,
@@ -176,7 +176,7 @@ pub enum TaskError {
     },
     /// A lock holder has reserved the key of a [yielding](crate::memory::Put::yielding) result. Otherwise as `Conflict`. An
     /// identical call with the same idempotency key is refused too, so repeat it with a new one.
-    #[error("a lock holder is updating {key:?}, so nothing was written and the task is not completed")]
+    #[error("a lock holder is updating {key:?}, so no result was written and the task is not completed")]
     Reserved {
         /// The key of the result.
         key: String,
