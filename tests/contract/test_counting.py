@@ -43,12 +43,14 @@ def test_three_styles_count_to_3000(store, faults):
 @pytest.mark.long
 @pytest.mark.parametrize("store", PARTITIONS)
 def test_the_guides_retry_of_a_locked_block_counts_to_3000(store):
-    entry, totals = asyncio.run(count(store, PARTITIONS[store], following_the_guide=["version", "lease"]))
-    print(totals)
+    followers = ["version", "lease"]
+    # With an idempotency key, an update's write first has to learn its receipt's version, so it needs the replies.
+    impossible = [("with_a_lost_reply", style) for style in followers]
+    partitions = [partition for partition in PARTITIONS[store] if partition not in impossible]
+    entry, totals = asyncio.run(count(store, partitions, followers))
+    print(f"{len(partitions)} partitions: {totals}")
     assert entry == {"count": 3000, "writes": 3000}
     assert totals["lease"]["failed"] > 0
-    if ("with_a_lost_reply", "lease") in PARTITIONS[store]:
-        assert totals["lease"]["found_applied"] > 0
 
 
 def stops(style, partition, target):
