@@ -4,6 +4,8 @@
 //! version to a different state. A read therefore reports an expiry only after the write path has recorded it, as
 //! [`Guarded::expire`](super::Guarded::expire) specifies.
 
+use std::error::Error;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{Entry, Put, Read, Store, StoreError, is_reserved, new_operation};
@@ -27,11 +29,12 @@ impl Snapshot {
 ///
 /// A reader that may not record it, such as a read-only role, gets no value at version 0, so a write that expects
 /// this version meets a conflict. Any later version could still belong to a value, through a commit in progress.
-/// Any other failure fails the read.
+/// So does the reader of a standby, whose refusal `is_read_only` recognizes. Any other failure fails the read.
 pub(super) async fn read<F>(
     store: &dyn Store,
     key: &str,
     take: impl Fn() -> F,
+    is_read_only: fn(&(dyn Error + 'static)) -> bool,
 ) -> Result<Read<Entry>, StoreError>
 where
     F: Future<Output = Result<Snapshot, StoreError>>,
@@ -49,6 +52,9 @@ where
             Ok(_) => {}
             Err(error @ (StoreError::Denied { .. } | StoreError::Refused { .. })) => {
                 tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
+                return Ok(Read::Missing { version: 0 });
+            }
+            Err(StoreError::Unavailable { source, .. }) if is_read_only(&*source) => {
                 return Ok(Read::Missing { version: 0 });
             }
             // The caller has written nothing, so it has no outcome to resolve.

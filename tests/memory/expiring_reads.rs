@@ -10,7 +10,7 @@ use crate::case::{read, set, value_at, write};
 use crate::database::Database;
 use crate::fixture::{Fixture, StoreKind};
 use crate::outages::open;
-use crate::support::live;
+use crate::support::{DEADLINE, PostgresServer, eventually_async, live};
 
 const DATABASES: [StoreKind; 2] = [StoreKind::Sqlite, StoreKind::Postgres];
 
@@ -49,6 +49,17 @@ async fn a_read_only_user_finds_an_expired_value_missing(kind: StoreKind) {
     assert_eq!(read(&*reader, "k").await, Read::Missing { version: 0 });
     assert_eq!(write(&*owner, "k", set(b"y", 2).expecting(0)).await, Written::Missing { version: 2 });
     assert_eq!(read(&*reader, "k").await, Read::Missing { version: 2 });
+}
+
+#[live(multi_thread, on = StoreKind::POSTGRES)]
+async fn a_standby_finds_an_expired_value_missing(_: StoreKind) {
+    let primary = PostgresServer::start();
+    let writer = open(&PostgresServer::url_at(primary.addr(), "postgres")).await;
+    let put = Put::set("k", b"x").expiry(Expiry::After(Duration::from_secs(1)));
+    writer.commit(&[put], new_operation()).await.expect("a reply");
+    let standby = primary.standby();
+    let reader = open(&PostgresServer::url_at(standby.addr(), "postgres")).await;
+    eventually_async(DEADLINE, || async { read(&*reader, "k").await == Read::Missing { version: 0 } }).await;
 }
 
 #[live(multi_thread, on = StoreKind::POSTGRES)]

@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 
 use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
 
 use crate::backend::postgres::client::{classify, is_rollback};
 use crate::memory::StoreError;
@@ -22,6 +23,11 @@ pub(super) fn convert_error(store: &str, effect: SideEffect, error: Error) -> St
         Some(class) => class.into_store_error(store, error),
         None => no_reply_error(store, effect, error),
     }
+}
+
+/// Whether a standby or a read-only transaction has refused a write.
+pub(super) fn is_read_only(source: &(dyn StdError + 'static)) -> bool {
+    source.downcast_ref().and_then(Error::code) == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
 }
 
 /// The error for a connection whose `options` were dropped, so that it would use the wrong store.

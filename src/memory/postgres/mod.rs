@@ -294,7 +294,10 @@ impl Store for PostgresStore {
         let key = checked_key(key)?;
         match options.fence {
             Some(fence) => self.fetch_under(key, fence, options).await,
-            None => snapshot::read(self, key, || self.take_snapshot(key, options.embeddings)).await,
+            None => {
+                let take = || self.take_snapshot(key, options.embeddings);
+                snapshot::read(self, key, take, fault::is_read_only).await
+            }
         }
     }
 

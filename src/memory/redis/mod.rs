@@ -169,7 +169,7 @@ impl Store for RedisStore {
         match options.fence {
             // The script has recorded any expiry.
             Some(_) => Ok(take().await?.read),
-            None => snapshot::read(self, key, take).await,
+            None => snapshot::read(self, key, take, |_| false).await,
         }
     }
 

@@ -167,7 +167,7 @@ impl Store for SqliteStore {
                     Ok(Snapshot { read, now: now() })
                 })
             };
-            return snapshot::read(self, &key, take).await;
+            return snapshot::read(self, &key, take, |_| false).await;
         };
         let read = self.writer.transaction(move |transaction| {
             tables::fetch(
