@@ -36,6 +36,7 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "no-needless-refusal" => {
             "a lock's newest holder can read, and write what it computed from the current version"
         }
+        "only-changes-refuse" => "a write is refused only if another client has written or removed the value",
         "true-outcome" => "an update reports truthfully whether it was applied",
         "all-or-nothing" => "an update of several keys writes all of them or none",
         "no-mixed-view" => "the result of an update comes from values that its keys had at one moment",

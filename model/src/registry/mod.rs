@@ -14,6 +14,7 @@ mod memory;
 mod primitives;
 mod priorities;
 mod queue;
+mod read_versions;
 mod recovery;
 mod search;
 mod servers;
@@ -32,7 +33,7 @@ pub use meaning::meaning;
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 21] = [
+    let models: [Vec<Entry>; 22] = [
         main,
         queue::entries(),
         locks::any_client(),
@@ -51,6 +52,7 @@ pub fn everything() -> Vec<Entry> {
         memory::update_queue(),
         priorities::entries(),
         two_keys::entries(),
+        read_versions::entries(),
         workers::tasks(),
         workers::embeddings(),
         files::entries(),

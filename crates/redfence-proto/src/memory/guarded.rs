@@ -119,6 +119,19 @@ impl<V> Guarded<V> {
             self.version += 1;
         }
     }
+
+    /// Whether the key is at `version`, and an expiry has created that version.
+    #[doc(hidden)]
+    pub fn is_expiry(&self, version: u64) -> bool {
+        version == self.version && version != self.applied.latest_version()
+    }
+}
+
+/// Whether a write that states its `read` version may expect the `current` one instead, provided that the store
+/// reports that as an [expiry](Guarded::is_expiry).
+#[doc(hidden)]
+pub fn may_have_only_expired(read: u64, current: u64) -> bool {
+    read.checked_add(1) == Some(current)
 }
 
 impl<V: Clone> Guarded<V> {

@@ -15,5 +15,5 @@ pub mod receipt;
 pub mod update;
 
 pub use fence::{BackendId, Fence};
-pub use guarded::{Commit, Edit, Guarded, Put, Read, Written, commit, fetch};
+pub use guarded::{Commit, Edit, Guarded, Put, Read, Written, commit, fetch, may_have_only_expired};
 pub use operation::{Operation, REMEMBERED, REMEMBERED_FOR};

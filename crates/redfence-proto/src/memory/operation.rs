@@ -36,6 +36,11 @@ impl AppliedIds {
         self.versions.get(&operation_id).copied()
     }
 
+    /// The version that the latest write has created, or 0.
+    pub(super) fn latest_version(&self) -> u64 {
+        self.order.back().map_or(0, |operation_id| self.versions[operation_id])
+    }
+
     pub(super) fn record(&mut self, operation_id: Operation, version: u64) {
         if self.order.len() >= REMEMBERED
             && let Some(oldest) = self.order.pop_front()

@@ -1,6 +1,7 @@
 //! The version that a read has found.
 
 use redfence::memory::{Read, Store, StoreError};
+use redfence::proto::memory::may_have_only_expired;
 
 /// `None` if the read was refused.
 pub(crate) fn version_of<T>(read: &Read<T>) -> Option<u64> {
@@ -22,5 +23,5 @@ pub(super) async fn has_only_expired(
     read: Option<u64>,
     current: u64,
 ) -> Result<bool, StoreError> {
-    Ok(read.and_then(|read| read.checked_add(1)) == Some(current) && store.is_expiry(key, current).await?)
+    Ok(read.is_some_and(|read| may_have_only_expired(read, current)) && store.is_expiry(key, current).await?)
 }
