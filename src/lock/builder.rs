@@ -275,8 +275,8 @@ impl LockBuilder {
     ///
     /// An extension waits for each reply for a tenth of the TTL, up to 3 s. It replaces an unresponsive connection
     /// after `node_timeout / 2` at the earliest, and `max(2 * node_timeout, 1 s)` at the latest, unless the node is known
-    /// to be slower. A failed one is repeated within `interval / 4`. With the default interval, a lease survives a dead
-    /// connection if its TTL is at least four node timeouts.
+    /// to be slower. A failed one is repeated within `interval / 4`. With the default interval, a lease on independent
+    /// Redis nodes survives a dead connection if its TTL is at least four node timeouts.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
         self.defaults.extend_interval = Some(interval);
         self

@@ -47,3 +47,16 @@ async fn so_does_resuming_a_lease(kind: ServiceKind) {
     let resumed = locks.resume(NAME, TTL, None, |owner| owner == lease.owner()).await;
     assert_eq!(resumed.expect("the service has answered").owner(), lease.owner());
 }
+
+#[live(multi_thread, on = [Postgres])]
+async fn an_extension_replaces_a_connection_that_dies_just_after_a_reply(kind: ServiceKind) {
+    let proxied = ProxiedService::start(kind);
+    let locks = proxied.locks();
+    warm_up(&locks).await;
+    let guard = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    // By then, only the connection of the next extension is in recent use.
+    tokio::time::sleep(SLOW_REPLY * 2).await;
+    guard.extend(TTL).await.expect("held");
+    proxied.proxy.abandon();
+    guard.extend(TTL).await.expect("a new connection has answered");
+}

@@ -14,6 +14,12 @@ impl RoundTrip {
         self.0.store(round_trip.min(MAX_SLOW_REPLY).as_micros() as u64, Ordering::Relaxed);
     }
 
+    /// For a request that may have spent any part of its time on work.
+    #[cfg(feature = "postgres-no-provider")]
+    pub(crate) fn note_at_most(&self, elapsed: Duration) {
+        self.0.fetch_min(elapsed.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// How long the next reply may take before its connection counts as dead, whatever the timeout. Replacing the
     /// connection to a server that is known to be slow would only add the round trips of connecting.
     pub(crate) fn allowance(&self) -> Duration {

@@ -119,7 +119,7 @@ impl Contender for PostgresContender {
     async fn renew(&self, limit: Duration) -> Result<(), QueueError> {
         let mut limits = self.patient_limits(limit);
         if slow_reply(self.ttl) > self.link.node_timeout() {
-            // The test of an idle connection replaces a dead one long before a slow reply is overdue.
+            // This replaces a dead connection long before a slow reply is overdue.
             limits.may_connect = true;
             limits.limit = limit.min(slow_reply(self.ttl) * SLOW_REPLIES);
         }

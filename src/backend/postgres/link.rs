@@ -16,7 +16,7 @@ use super::audit::Audit;
 use super::client::{Connector, InUse, Pool, checkout, is_rollback, run_to_completion};
 use super::request::{Row, rows, transaction};
 use super::{errors, schema};
-use crate::backend::connect::SETUP_TIMEOUT;
+use crate::backend::connect::{RoundTrip, SETUP_TIMEOUT, repeat_once};
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::NodeId;
 
@@ -33,7 +33,7 @@ pub(super) struct WaitLimits {
     pub(super) may_connect: bool,
     /// How long to wait for the pool's only connection before opening a second one.
     pub(super) reuse_wait: Duration,
-    /// How long a reply may take, if that is longer than the node timeout.
+    /// How long a reply may take, if that is longer than the node timeout. The query may then be executed twice.
     pub(super) patience: Duration,
 }
 
@@ -221,15 +221,10 @@ impl Link {
                     return Ok(Vec::new());
                 };
                 sent.store(true, Ordering::Release);
-                let reply_timeout = self.reply_timeout(limits);
-                let statement = transaction(query, reply_timeout);
-                let error =
-                    match run_to_completion(Arc::clone(self).execute(connection, statement, reply_timeout))
-                        .await?
-                    {
-                        Ok(rows) => return Ok(rows),
-                        Err(error) => error,
-                    };
+                let error = match self.send(connection, query, limits).await? {
+                    Ok(rows) => return Ok(rows),
+                    Err(error) => error,
+                };
                 if is_rollback(&error) {
                     sent.store(false, Ordering::Release);
                 }
@@ -240,6 +235,36 @@ impl Link {
                 self.has_schema.store(false, Ordering::Release);
             }
         })
+    }
+
+    /// Executes the query. If it waits for a slow reply and may connect, a silent connection is joined by a second
+    /// one, and the first reply counts.
+    async fn send(
+        self: &Arc<Self>,
+        connection: Connection,
+        query: &str,
+        limits: WaitLimits,
+    ) -> Result<Result<Vec<Row>, tokio_postgres::Error>, NodeError> {
+        let reply_timeout = self.reply_timeout(limits);
+        let execute = |connection| {
+            run_to_completion(Arc::clone(self).execute(
+                connection,
+                transaction(query, reply_timeout),
+                reply_timeout,
+            ))
+        };
+        let silence_limit = self.connector().silence_limit(self.timeout);
+        if !limits.may_connect || reply_timeout <= silence_limit {
+            return execute(connection).await;
+        }
+        let second = Box::pin(async {
+            let permits = self.permits(WaitLimits { reuse_wait: Duration::ZERO, ..limits }).await?;
+            match run_to_completion(Arc::clone(self).connect(permits, limits, IfSchemaMissing::Skip)).await? {
+                Some(connection) => execute(connection).await,
+                None => Ok(Ok(Vec::new())),
+            }
+        });
+        repeat_once(Box::pin(execute(connection)), silence_limit, || true, |_| true, second).await.0
     }
 
     async fn permits(&self, limits: WaitLimits) -> Result<Permits, NodeError> {
@@ -312,10 +337,11 @@ impl Link {
         let Connection { session, _permits } = connection;
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
+        let querying = session.client.simple_query(&statement);
         // The statement is never cancelled: that could expose a commit that no synchronous standby has.
         let reply = tokio::select! {
             biased;
-            reply = self.connector().timed(session, session.client.simple_query(&statement)) => Ok(reply),
+            reply = self.connector().timed(session, RoundTrip::note, querying) => Ok(reply),
             why = self.connector().give_up(session, reply_timeout) => Err(NodeError::NoAnswer(why)),
         };
         let is_usable = reply.as_ref().is_ok_and(|reply| {

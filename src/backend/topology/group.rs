@@ -155,22 +155,18 @@ impl Group {
             if known.is_some() { self.access.confirmation_timeout } else { self.access.discovery_timeout };
         let mut error = None::<NodeError>;
         let setup = &self.access.network.setup;
-        let answering = receive(&mut open, election, &mut error);
+        let answering = receive(&mut open, election, &mut error, |election, _| !election.has_enough());
         let _ = match known {
             Some(_) => tokio::time::timeout(limit, answering).await,
             None => setup.timeout(limit, answering).await,
         };
-        // A reported failover or failure decides the search as early as without an extension.
-        let is_only_slow = match election.result() {
-            Ok(_) => known.is_some() && !election.has_enough(),
-            Err(undecided) => {
-                matches!(undecided, Undecided::Silence) && open.len() * 2 > election.members().len()
-            }
-        };
         let patient_until = Timestamp::from_micros(self.patient_until.load(Ordering::Relaxed));
         let patience = patient_until.since(self.access.network.clock.now());
-        if needs_replies && is_only_slow && !patience.is_zero() {
-            let _ = tokio::time::timeout(patience, receive(&mut open, election, &mut error)).await;
+        if needs_replies && is_only_slow(election, known, open.len()) && !patience.is_zero() {
+            let answering = receive(&mut open, election, &mut error, |election, silent| {
+                is_only_slow(election, known, silent)
+            });
+            let _ = tokio::time::timeout(patience, answering).await;
         }
         let timed_out = || {
             NodeError::Unreachable(with_tls_hint(
@@ -184,25 +180,63 @@ impl Group {
 /// A member's address, and its own ID with its view.
 type MemberReply = (ConnectionAddr, Result<(String, View), NodeError>);
 
-/// Passes replies to `election` until it has enough, and for a grace period after that.
+/// Whether only the replies of the `silent` members are missing. A reported failover or failure ends a search instead.
+fn is_only_slow(election: &Election, known: Option<&Server>, silent: usize) -> bool {
+    match election.result() {
+        Ok(elected) => {
+            known.is_some_and(|known| election.are_one(known, elected.primary)) && !election.has_enough()
+        }
+        Err(Undecided::Silence) => silent * 2 > election.members().len(),
+        Err(Undecided::Failover | Undecided::Rivals(..)) => false,
+    }
+}
+
+/// Passes replies to `election` while it `needs_more` of so many silent members, and for a grace period after that.
 async fn receive(
     open: &mut FuturesUnordered<impl Future<Output = MemberReply>>,
     election: &mut Election,
     error: &mut Option<NodeError>,
+    needs_more: impl Fn(&Election, usize) -> bool,
 ) {
-    let mut record = |(address, view): MemberReply| {
-        match view {
-            Ok((id, view)) => election.hear(Server { address, id }, view),
-            Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => *error = Some(new),
-            Err(_) => {}
-        }
-        election.has_enough()
+    let mut record = |election: &mut Election, (address, view): MemberReply| match view {
+        Ok((id, view)) => election.hear(Server { address, id }, view),
+        Err(new) if error.as_ref().is_none_or(|old| !old.is_permanent()) => *error = Some(new),
+        Err(_) => {}
     };
-    while open.next().await.is_some_and(|reply| !record(reply)) {}
+    while needs_more(election, open.len())
+        && let Some(reply) = open.next().await
+    {
+        record(election, reply);
+    }
     let rest = async {
         while let Some(reply) = open.next().await {
-            record(reply);
+            record(election, reply);
         }
     };
     let _ = tokio::time::timeout(GRACE_PERIOD, rest).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(port: u16) -> Server {
+        Server::at(ConnectionAddr::Tcp("127.0.0.1".to_owned(), port))
+    }
+
+    #[test]
+    fn silent_sentinels_are_waited_for_only_while_none_reports_a_failover() {
+        let sentinels = [1, 2, 3].map(|port| server(port).address);
+        let known = server(4);
+        let waits_after = |view| {
+            let mut election =
+                Election::new(Electorate::Sentinels, Purpose::Confirmation, &sentinels, &[], &[]);
+            assert!(is_only_slow(&election, Some(&known), 3));
+            election.hear(server(1), view);
+            is_only_slow(&election, Some(&known), 2)
+        };
+        assert!(waits_after(View::Primary(known.clone(), Members::default())));
+        assert!(!waits_after(View::Primary(server(5), Members::default())));
+        assert!(!waits_after(View::Replacing(known.clone())));
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redis::{
@@ -14,6 +15,7 @@ use crate::backend::connect::{Dial, Open, Slot};
 use crate::backend::redis_error::Fault;
 use crate::lease::Topology;
 use crate::lease::report::NodeError;
+use crate::proto::patience::IDLE;
 use crate::sync::Mutex;
 
 pub(super) struct Connections {
@@ -92,8 +94,13 @@ impl Connections {
                 unanswered.1.take();
                 Ok((member.id.clone(), value))
             };
+            // A silent connection is replaced only if it counts as idle by then.
+            let now = self.access.network.clock.now();
+            let until_idle =
+                slot.current().map_or(Duration::ZERO, |open| (open.activity.latest() + IDLE).since(now));
+            let silence_timeout = until_idle.max(self.access.confirmation_timeout / 3);
             // Retry on a new connection after any error, because the old one may have outdated credentials.
-            slot.request(self.access.confirmation_timeout / 3, |_| true, send).await
+            slot.request(silence_timeout, |_| true, send).await
         })
     }
 }

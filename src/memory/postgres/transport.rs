@@ -14,6 +14,7 @@ use tokio_postgres::{Error, Row};
 use super::damage;
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error, misdirected, no_reply_error};
+use crate::backend::connect::RoundTrip;
 use crate::backend::postgres::client::{
     self, ConnectError, Connector, InUse, Pool, Session, is_rollback, run_to_completion,
 };
@@ -101,9 +102,10 @@ impl Transport {
         let mut in_use = InUse(None);
         let session = &*in_use.0.insert(session);
         let (connector, limit) = (self.pool.manager(), self.timeout.saturating_add(extra_timeout));
+        let executing = self.execute(session, effect, statement, params);
         let reply = tokio::select! {
             biased;
-            reply = connector.timed(session, self.execute(session, effect, statement, params)) => reply,
+            reply = connector.timed(session, RoundTrip::note_at_most, executing) => reply,
             why = connector.give_up(session, limit) => {
                 // Cancel only reads. Cancelling a write that waits for a synchronous standby would make its
                 // commit visible before any standby has it.

@@ -1,13 +1,15 @@
 //! Takes a connection from the pool, and keeps the connection usable if its caller is cancelled.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use deadpool::managed::{Object, PoolError};
-use futures_util::future::{BoxFuture, Fuse, FutureExt};
+use futures_util::future::{BoxFuture, FusedFuture, FutureExt};
 use tokio::time::timeout;
 
 use super::ConnectError;
 use super::pool::{Connector, NotOpened, Pool};
+use crate::backend::connect::RoundTrip;
 use crate::proto::Ttl;
 use crate::proto::patience::reply_limit;
 
@@ -30,13 +32,24 @@ pub(crate) async fn checkout(
         pool.retain(|_, _| false);
         // The server may only be slow, so the check continues, unless the new connection needs its place in the pool.
         let status = pool.status();
-        if status.size >= status.max_size {
-            checking.set(Fuse::terminated());
+        if checking.is_terminated() || status.size >= status.max_size {
+            drop(checking);
+            session = take().await?;
+            continue;
         }
+        let mut late = pin!(timeout(reply_limit(Ttl::MAX), checking).map(|reply| reply.ok().flatten()));
+        let mut other = pin!(take());
         session = tokio::select! {
             biased;
-            Ok(Some(session)) = timeout(reply_limit(Ttl::MAX), checking) => session,
-            other = take() => other?,
+            answered = &mut late => match answered {
+                Some(session) => session,
+                None => other.await?,
+            },
+            opened = &mut other => match opened {
+                Ok(session) => session,
+                // A full server refuses only new connections.
+                Err(error) => late.await.ok_or(error)?,
+            },
         };
     }
     session.activity.note(network.clock.now());
@@ -46,7 +59,7 @@ pub(crate) async fn checkout(
 /// Returns the connection once it has answered. Otherwise it is closed.
 async fn check(connector: &Connector, mut in_use: InUse) -> Option<Object<Connector>> {
     let session = in_use.0.as_ref()?;
-    connector.timed(session, session.client.check_connection()).await.ok()?;
+    connector.timed(session, RoundTrip::note, session.client.check_connection()).await.ok()?;
     in_use.0.take()
 }
 

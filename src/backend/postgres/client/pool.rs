@@ -21,7 +21,7 @@ use super::login::{Login, Opened};
 use super::overridden::OverriddenHosts;
 use super::throttle::{ConnectPermit, ConnectThrottle};
 use super::{ConnectError, environment, options};
-use crate::backend::connect::{Activity, Network, Peer};
+use crate::backend::connect::{Activity, Network, Peer, RoundTrip};
 use crate::backend::failover::Primary;
 use crate::backend::fault::with_causes;
 use crate::backend::tls::Tls;
@@ -196,22 +196,23 @@ impl Connector {
         Ok(session)
     }
 
-    /// Awaits the reply to one request, and notes how long it has taken.
+    /// Awaits the reply to one request, and passes the time that it has taken to `note`.
     pub(crate) async fn timed<T>(
         &self,
         session: &Session,
+        note: fn(&RoundTrip, Duration),
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let clock = &self.network.clock;
         let sent = clock.now();
         let reply = request.await?;
         session.activity.note(clock.now());
-        self.throttle.round_trip.note(clock.now().since(sent));
+        note(&self.throttle.round_trip, clock.now().since(sent));
         Ok(reply)
     }
 
     /// After how long a silence a connection counts as dead.
-    pub(super) fn silence_limit(&self, limit: Duration) -> Duration {
+    pub(crate) fn silence_limit(&self, limit: Duration) -> Duration {
         limit.max(self.throttle.round_trip.allowance())
     }
 

@@ -179,8 +179,12 @@ impl Link {
             send(true).await
         };
         let Limits { idle_reply, stall, .. } = self.opener().limits;
-        // A short lease could expire before a busy connection counts as stalled.
-        let limit = patience.filter(|_| !is_idle).map_or(idle_reply, |limit| limit.clamp(idle_reply, stall));
+        let limit = match patience {
+            _ if is_idle => idle_reply,
+            // A short lease could expire before a busy connection counts as stalled. `WAIT` can block a healthy one.
+            Some(patience) if !self.dialer().target.fails_over() => patience.clamp(idle_reply, stall),
+            _ => stall,
+        };
         let limit = reused.as_ref().map_or(limit, |(connection, _)| connection.silence_limit(limit));
         let before = reused.as_ref().map(|(connection, _)| (connection, connection.activity().latest()));
         // On a busy connection, a reply to an earlier request does not show that it is still alive.
