@@ -3,7 +3,7 @@
 //! A model cannot be relied on to pass a version back. A read under a `claim_id` is kept in the store, because that
 //! ID outlives a session. Every read is also kept in the session, under its agent and its lock.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ pub(super) struct AgentReads {
     has_overflowed: bool,
     /// The agent of each claim that was received and not ended.
     claimants: HashMap<String, String>,
-    /// Whether several claims were open at once, since there last was none.
-    have_claims_overlapped: bool,
+    /// The names that may stand for several agents: they have had several claims at once, since they last had none.
+    shared_names: HashSet<String>,
 }
 
 impl AgentReads {
@@ -60,15 +60,10 @@ impl AgentReads {
     /// Notes a search result. A whole value replaces an earlier read, unless that can be the read of another agent
     /// that still works on its task.
     pub(super) fn note_hit(&mut self, agent: &str, key: &str, version: u64, is_whole: bool) {
-        let is_named = !agent.is_empty();
-        self.record(
-            Scope::Agent(agent),
-            key,
-            version,
-            is_whole && (is_named || !self.have_claims_overlapped),
-        );
-        if is_whole
-            && is_named
+        let replaces = is_whole && !self.shared_names.contains(agent);
+        self.record(Scope::Agent(agent), key, version, replaces);
+        if replaces
+            && !agent.is_empty()
             && let Some(claim_id) = self.only_claim(agent)
         {
             self.record(Scope::Search(&claim_id), key, version, true);
@@ -107,7 +102,11 @@ impl AgentReads {
         if self.claimants.len() < MAX_CLAIMS {
             self.claimants.insert(claim_id.to_owned(), agent.to_owned());
         }
-        self.have_claims_overlapped |= self.claimants.len() > 1;
+        for name in [agent, ""] {
+            if claims_of(&self.claimants, name) > 1 {
+                self.shared_names.insert(name.to_owned());
+            }
+        }
     }
 
     /// The agent that has received this claim, unless the caller names itself.
@@ -117,7 +116,7 @@ impl AgentReads {
 
     pub(super) fn end_claim(&mut self, claim_id: &str) {
         self.claimants.remove(claim_id);
-        self.have_claims_overlapped &= !self.claimants.is_empty();
+        self.shared_names.retain(|name| claims_of(&self.claimants, name) > 0);
     }
 
     fn only_claim(&self, agent: &str) -> Option<String> {
@@ -139,6 +138,11 @@ impl AgentReads {
             *known = version;
         }
     }
+}
+
+/// The empty name has every claim, since any agent can omit its own.
+fn claims_of(claimants: &HashMap<String, String>, name: &str) -> usize {
+    claimants.values().filter(|claimant| name.is_empty() || *claimant == name).count()
 }
 
 /// The reads under one claim, each as a reserved key that holds the version.

@@ -182,12 +182,13 @@ fn a_fresh_search_replaces_an_earlier_read_unless_it_is_truncated() {
 
 #[test]
 fn a_search_does_not_replace_the_read_of_another_agent() {
-    for agents in [[Some("a"), Some("b")], [None, None]] {
+    for agents in [[Some("a"), Some("b")], [Some("a"), Some("a")], [None, None]] {
         let daemon = Daemon::start(&TOOLS);
         let session = Session::open(&daemon, PLANNER);
         let claims = [claim(&session, "t0", agents[0]), claim(&session, "t1", agents[1])];
         session.tool("memory_read", &json!({ "key": "list", "agent": agents[0] }));
         assert_eq!(complete(&session, &claims[1], "b", &json!({})), "completed");
+        daemon.put("list", &[], b"another's change").expect(200);
         session.tool("memory_search", &json!({ "agent": agents[1] }));
         assert_eq!(complete(&session, &claims[0], "a", &json!({})), "conflict");
 
