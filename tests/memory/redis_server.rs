@@ -152,7 +152,15 @@ async fn a_full_server_accepts_removals(kind: StoreKind) {
     for key in ["plain", "keyed", "kept"] {
         write(&*store, key, set(b"x", 1)).await;
     }
+    let brief =
+        Put::set("brief", b"x").expiry(redfence::memory::Expiry::After(std::time::Duration::from_millis(1)));
+    store.commit(&[brief], new_operation()).await.expect("a reply");
     admin_command(&fixture, &["CONFIG", "SET", "maxmemory", "1"]).await;
+    let expired = redfence::memory::Read::Missing { version: 2 };
+    crate::support::eventually_async(STORE_TIMEOUT, || async {
+        store.read("brief", None).await.expect("a reply") == expired
+    })
+    .await;
 
     let (removal, name) = (Change::remove(), Idempotency::new("n", "r"));
     assert_eq!(name.recall(&*store, "keyed").await.expect("a reply"), None);

@@ -30,8 +30,9 @@ for at = 10, #ARGV, 17 do
   steps[#steps + 1] = s
 end
 -- A server at its memory limit still accepts removals, together with their expiring receipts, and with the floors
--- of purged tasks, whose size is bounded.
-preflight(not (only_forgets or removal or no_effect))
+-- of purged tasks, whose size is bounded. So it does the check by which a read records an expiry.
+local only_expires = #steps == 1 and steps[1].kind == 'check' and steps[1].entry.expired and fenced ~= '1'
+preflight(not (only_forgets or removal or no_effect or only_expires))
 if fenced == '1' and not stored_backend then call('HSET', record, 'backend', backend) end
 for at = 1, #steps do
   if steps[at].entry.expired then expire(steps[at].entry) end
