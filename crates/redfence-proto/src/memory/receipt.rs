@@ -39,6 +39,7 @@ pub fn status(receipt: &[u8], attempt: &Attempt) -> Status {
 }
 
 /// Like [`status`], for a receipt that may be missing. Up to release 0.6.0, an applied write left an empty one.
+#[doc(hidden)]
 pub fn stored_status(receipt: Option<&[u8]>, attempt: &Attempt) -> Status {
     match receipt {
         Some([]) => Status::Decided,

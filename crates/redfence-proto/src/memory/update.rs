@@ -26,6 +26,7 @@ pub const fn remembers(since: u64, version: u64, window: u64) -> bool {
 
 /// The version that an update of several keys passes to the machine. It grows at least as fast as that of each key,
 /// so whatever it [`remembers`], every key does.
+#[doc(hidden)]
 pub fn joint_version(versions: &[u64]) -> u64 {
     versions.iter().copied().fold(0, u64::wrapping_add)
 }

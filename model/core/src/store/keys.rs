@@ -123,7 +123,7 @@ impl Keys {
         loop {
             let reply = self.commit(request, receipt_version);
             let (recorded, version) = self.receipt(request);
-            match (reply, receipt::status(recorded, &request.attempt)) {
+            match (reply, receipt::stored_status(recorded, &request.attempt)) {
                 (Some(Reply::Refused(refusal)), Status::Decided)
                     if receipt::may_hide_outcome(refusal)
                         && !model.has_mutant(Mutant::FencedSkipsReceipt) =>
@@ -141,23 +141,23 @@ impl Keys {
     /// Makes the store refuse every copy of the request. Returns false if one has been applied.
     pub(super) fn cancel(&mut self, request: Request) -> bool {
         let (recorded, version) = self.receipt(request);
-        let status = receipt::status(recorded, &request.attempt);
+        let status = receipt::stored_status(recorded, &request.attempt);
         if status == Status::Decided || self.value.has_applied(Operation(request.id.into())) {
             return false;
         }
         if status == Status::Open {
-            let cancelled = Value::Receipt(receipt::cancel(recorded, &request.attempt));
+            let cancelled = Value::Receipt(receipt::cancel(recorded.unwrap_or_default(), &request.attempt));
             let receipt_key = self.receipts.entry(request.id).or_default();
             receipt_key.compare_and_set(version, cancelled, Operation(u128::MAX - u128::from(version)));
         }
         true
     }
 
-    fn receipt(&self, request: Request) -> (&[u8], u64) {
+    fn receipt(&self, request: Request) -> (Option<&[u8]>, u64) {
         let receipt_key = self.receipts.get(&request.id);
         match receipt_key.and_then(|key| Some((key.value()?, key.version()))) {
-            Some((Value::Receipt(recorded), version)) => (recorded, version),
-            _ => (&[], 0),
+            Some((Value::Receipt(recorded), version)) => (Some(recorded), version),
+            _ => (None, 0),
         }
     }
 
