@@ -171,6 +171,47 @@ async fn a_slow_update_has_all_priorities_from_its_conflict_until_it_ends_in_any
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[allow(clippy::disallowed_methods, reason = "virtual time")]
+async fn priorities_are_renewed_while_the_update_waits_behind_a_reservation() {
+    let run = Duration::from_secs(15);
+    let store = InProcessStore::default();
+    let memory = SharedMemory::new(store.clone()).clock(Arc::new(PausedClock(tokio::time::Instant::now())));
+    let work = async |old| {
+        tokio::time::sleep(run).await;
+        store.write("a", Change::set(b"1")).await.unwrap();
+        store.fetch("b", Fetch::default().under(&fence(1)).reserving(run * 100)).await.unwrap();
+        move_ten(old).await
+    };
+    let update = memory.update_all(KEYS);
+    tokio::select! {
+        ended = update.run_json(&work) => panic!("{ended:?}"),
+        () = async {
+            tokio::time::sleep(run * 2).await;
+            assert_eq!(priorities(&store).await, [Some(5); 2]);
+        } => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[allow(clippy::disallowed_methods, reason = "virtual time")]
+async fn a_lock_holder_waits_for_no_priority() {
+    let store = InProcessStore::default();
+    let memory = SharedMemory::new(store.clone()).clock(Arc::new(PausedClock(tokio::time::Instant::now())));
+    Priority::take_all(&store, &KEYS, b"other", Duration::from_secs(3600)).await.unwrap().unwrap();
+    let work = async |old: Balances| {
+        if old.is_empty() {
+            store.write("b", Change::set(b"1")).await.unwrap();
+        }
+        move_ten(old).await
+    };
+    let fence = fence(1);
+    let update = memory.update_all(KEYS).under(&fence);
+    let updated =
+        tokio::time::timeout(Duration::from_secs(1), update.run_json(&work)).await.expect("no wait");
+    assert_eq!(updated.unwrap().conflicts, 1);
+}
+
 #[derive(Debug, Default)]
 struct WithoutTransactions(InProcessStore);
 

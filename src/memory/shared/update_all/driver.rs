@@ -3,6 +3,7 @@
 //! The version that the machine sees is the [joint version](joint_version) of the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update, joint_version};
@@ -178,7 +179,10 @@ impl<'a> KeysDriver<'a> {
                 let pause = self.memory.limits.backoff.delay(count - 1, self.memory.random_fraction());
                 self.memory.clock.sleep(pause).await;
                 if reason == Retry::Conflict {
-                    self.own_priorities.take().await;
+                    // The update with priority may be waiting for the caller's lock.
+                    let wait =
+                        if self.fence.is_some() { Duration::ZERO } else { self.memory.limits.lock_timeout };
+                    self.own_priorities.take(wait).await;
                 }
                 Ok(Event::Ready)
             }

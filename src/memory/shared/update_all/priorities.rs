@@ -50,8 +50,8 @@ impl<'a> OwnPriorities<'a> {
         self.name.as_ref().is_some_and(|own| own.as_bytes() == name)
     }
 
-    /// Takes or extends them before a further attempt. Waits for at most the lock timeout.
-    pub(super) async fn take(&mut self) {
+    /// Takes or extends them before a further attempt. Waits for at most `wait`.
+    pub(super) async fn take(&mut self, wait: Duration) {
         let SharedMemory { base_store: store, clock, limits, .. } = self.memory;
         let name =
             self.name.get_or_insert_with(|| format!("{:032x}", self.memory.new_operation().0)).as_bytes();
@@ -59,16 +59,24 @@ impl<'a> OwnPriorities<'a> {
         let limit = MARGIN + ATTEMPTS * self.attempts[(self.attempts.len() - 1) / 2];
         let asked_at = clock.now();
         let mut request = Request::new(true);
+        let mut renewed_at = asked_at;
         for refusals in 0.. {
             self.begun = clock.now();
             let taken = Priority::take_all(&**store, &self.keys, name, rules::period(limit)).await;
             self.limit = if matches!(taken, Ok(Ok(()))) { limit } else { Duration::ZERO };
             let Ok(Err(obstacle)) = taken else { return };
-            if clock.now().since(asked_at) >= limits.lock_timeout {
+            if clock.now().since(asked_at) >= wait {
                 return;
             }
             if request.takes_early(obstacle) {
                 let _ = Priority::take_early(&**store, &self.keys, name, rules::period(limit)).await;
+            }
+            // What it holds while it waits is renewed up to the limit.
+            let left = limit.saturating_sub(clock.now().since(asked_at));
+            if !left.is_zero() && clock.now().since(renewed_at) >= MAX_PERIOD / 3 {
+                renewed_at = clock.now();
+                let _ =
+                    Priority::renew_all(&**store, &self.keys, name, rules::period(left), Duration::MAX).await;
             }
             clock.sleep(limits.backoff.delay(refusals, self.memory.random_fraction())).await;
         }
