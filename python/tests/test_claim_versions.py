@@ -1,9 +1,11 @@
 """A write under a claim states the version that the claim has read."""
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from proxy import response
 from support import LIMIT, done, eventually
 
 import redfence
@@ -117,3 +119,29 @@ def test_a_write_may_not_follow_a_change_that_left_no_value(rf, claim, key, way,
     eventually(lambda: not rf.memory.read(key).exists)
     with pytest.raises(redfence.Fenced):
         WAYS[way](rf.memory, claim, key)
+
+
+def refuse_once(proxy, status, **problem):
+    proxy.once("/results", lambda _: response(status, json.dumps({"status": status, **problem}).encode()))
+
+
+def test_results_in_doubt_at_a_server_of_0_5_0_are_repeated_in_its_form(flaky, proxy, rf, key, monkeypatch):
+    monkeypatch.setattr("redfence._sync.transport.RETRY_FOR", 0)
+    rf.tasks(key).add("t")
+    claim = flaky.tasks(key).claim("w", 3600)
+    flaky.memory.read(key, lease=claim)
+    refuse_once(proxy, 400, code="invalid", detail="unknown field `read_version`")
+    proxy.lose_response("/results")
+    with pytest.raises(redfence.Unknown) as doubt:
+        claim.complete({key: "own"})
+    claim.complete({key: "own"}, idempotency_key=doubt.value.idempotency_key)
+    assert rf.memory.read(key).version == 1
+
+
+def test_a_cancelled_attempt_that_names_an_unchanged_result_is_repeated(flaky, proxy, rf, key):
+    rf.tasks(key).add("t")
+    claim = flaky.tasks(key).claim("w", 3600)
+    flaky.memory.read(key, lease=claim)
+    refuse_once(proxy, 412, code="conflict", detail="cancelled", key=key, version=0)
+    WAYS["result-and-update"](flaky.memory, claim, key)
+    assert rf.memory.get(key) == "own"

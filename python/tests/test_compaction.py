@@ -57,3 +57,19 @@ def test_it_starts_again_if_the_old_part_has_changed(memory):
     memory.compact(model)
     assert inputs == ["one\ntwo\n", "one\nten\n"]
     assert memory.change(str) == "ONE\nTEN\n"
+
+
+def test_a_summary_without_a_line_break_does_not_join_the_next_line(rf, tmp_path):
+    compact_file = guides.function("docs/updates.md", "compact_file", rf=rf)
+    path = tmp_path / "MEMORY.md"
+
+    def model(text):
+        assert text == "one\n\n"
+        rf.update_file(path, lambda text: f"{text.rstrip()}\ntwo\n")
+        return "summary"
+
+    compact_file(path, model)
+    assert not path.exists()
+    path.write_text("one\n\n")
+    compact_file(path, model)
+    assert path.read_text() == "summary\ntwo\n"

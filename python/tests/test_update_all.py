@@ -1,6 +1,7 @@
 """One update of several keys, and the HTTP transaction beneath it."""
 
 import json
+import time
 from urllib.parse import quote
 
 import pytest
@@ -187,6 +188,49 @@ def test_bad_input_writes_nothing(rf, keys):
         with pytest.raises(redfence.Rejected, match=message):
             commit(rf, **(valid | wrong))
     assert stored(rf, keys) == [100, 100]
+
+
+@pytest.mark.parametrize("is_raw", [False, True])
+def test_a_missing_key_that_is_returned_as_none_stays_missing(rf, key, keys, is_raw):
+    (rf.memory.raw if is_raw else rf.memory).update_all([*keys, key], lambda old: old)
+    assert rf.memory.read(key).version == 0
+
+
+@pytest.mark.parametrize("is_single", [False, True])
+def test_a_repetition_finds_its_success_after_the_lease_has_ended(rf, key, keys, is_single):
+    def debit(**options):
+        if is_single:
+            return rf.memory.update(keys[0], lambda old: old - 10, **options)
+        return rf.memory.update_all(keys, move_ten, **options)[keys[0]]
+
+    with rf.lock(key) as lease:
+        debit(lease=lease, idempotency_key="first")
+    assert debit(lease=lease, idempotency_key="first") == 90
+    with pytest.raises(redfence.LeaseLost):
+        debit(lease=lease, idempotency_key="second")
+    with pytest.raises(TypeError, match="must be a string"):
+        debit(idempotency_key=3)
+    assert rf.memory.get(keys[0]) == 90
+
+
+def test_the_priority_of_many_keys_covers_all_their_reads(rf, key, monkeypatch):
+    keys = [f"{key}/{number}" for number in range(20)]
+    call_again, limits = transport.Transport.call_again, []
+
+    def distant(self, method, target, **request):
+        time.sleep(0.02)
+        if target == "/v1/turns":
+            limits.append(int(request["headers"]["redfence-priority-ms"]))
+        return call_again(self, method, target, **request)
+
+    def change(old):
+        if old[keys[0]] is None:
+            rf.memory.write(keys[0], 1)
+        return {keys[1]: 1}
+
+    monkeypatch.setattr(transport.Transport, "call_again", distant)
+    rf.memory.update_all(keys, change)
+    assert limits[0] > 3 * 20 * len(keys)
 
 
 def test_the_refusal_of_a_second_write_says_that_the_first_stays(rf, keys):

@@ -73,6 +73,8 @@ def checked(key: str | None) -> str:
     """The caller's idempotency key, or a random one."""
     if key is None:
         return os.urandom(16).hex()
+    if not hasattr(key, "strip"):
+        raise TypeError(f"idempotency_key must be a string, not {type(key).__name__}")
     # HTTP drops surrounding spaces, which would merge different keys.
     if not 1 <= len(key) <= 255 or key != key.strip():
         raise Rejected("idempotency_key must have 1 to 255 characters, and no surrounding spaces")

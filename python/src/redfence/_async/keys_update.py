@@ -56,6 +56,9 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
 
     async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         # Checked after the reads, so that `change` never sees its own result.
+        return await self.recall()
+
+    async def recall(self) -> bool:
         if self._idempotency_key is None or not await self._is_used(self._idempotency_key):
             return False
         self._result = {key: item.value for key, item in (await self._current()).items()}
@@ -78,7 +81,9 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
             if key not in old:
                 raise Rejected(f"the function returned {key!r}, which is not a key of this update")
             warn_if_erased(key, old[key], value)
-        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in new.items()}
+        # A function that returns its whole argument must not create the missing keys.
+        written = {key: value for key, value in new.items() if value is not None or items[key].exists}
+        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in written.items()}
         self._result = {**old, **new}
 
     async def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:

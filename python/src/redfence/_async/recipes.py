@@ -481,20 +481,25 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
     async def _send_results(
         self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
     ) -> None:
+        for_older_server = with_expected_versions(results)
+        # A repetition must have the form in which its idempotency key was sent.
+        sent = for_older_server if key is not None and self._in_doubt.get(key) == for_older_server else results
         try:
             try:
-                await self._finish("results", key, lease, in_turn, results=results)
+                await self._finish("results", key, lease, in_turn, results=sent)
             except Rejected as error:
                 if "unknown field `read_version`" not in str(error):
                     raise
-                await self._finish("results", key, lease, in_turn, results=with_expected_versions(results))
+                sent = for_older_server
+                await self._finish("results", key, lease, in_turn, results=sent)
         except Unknown as doubt:
-            self._in_doubt[doubt.idempotency_key] = results
+            self._in_doubt[doubt.idempotency_key] = sent
             raise
         except Conflict as conflict:
             for result in results:
                 # This value cannot be computed again.
-                if "read_version" in result and result["key"] == conflict.problem.get("key"):
+                is_outdated = result.get("read_version", conflict.version) != conflict.version
+                if is_outdated and result["key"] == conflict.problem.get("key"):
                     refusal = changed(result["key"], conflict)
                     note_refusal(lease, refusal)
                     raise refusal from None

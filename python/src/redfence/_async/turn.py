@@ -154,8 +154,9 @@ class AsyncTurn:
                 await sleep(min(jitter.uniform(0, MAX_PAUSE), self._patience.left))
 
     def _limit(self) -> float:
+        reads = self._round_trip * max(1, len(self._held.paths))
         # The median ignores a run that has waited for another update's turn.
-        return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + self._round_trip)
+        return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + reads)
 
     def _restart_limit(self) -> None:
         if self._runs and self._limit() > PERIOD:

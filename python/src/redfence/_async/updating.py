@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Generic, TypeVar
 
 from .. import _reservations
 from .._deadline import now
 from .._fencing import Leases, has_lock, under
 from .._patience import Patience
-from ..errors import Busy, Conflict, RedfenceError, Rejected, _is_transient
+from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, _is_transient
 from .transport import TurnHeaders
 from .turn import AsyncTurn, jitter
 from .values import AsyncValues, VersionedValue
@@ -60,7 +60,7 @@ class AsyncUpdate(ABC, Generic[T]):
     async def run(self) -> None:
         """Repeats the attempt until it is applied."""
         try:
-            await self._attempts()
+            await self._attempts_or_recall()
         except BaseException as error:
             # A coroutine that is being closed cannot wait, and a server that does not answer would delay the error.
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
@@ -74,6 +74,22 @@ class AsyncUpdate(ABC, Generic[T]):
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
         return Busy(f"a lock holder was still updating {key!r} after {self.wait} s; this update was not applied")
+
+    async def recall(self) -> bool:
+        """Whether an earlier call with the same idempotency key was applied. If so, its result becomes this call's."""
+        return False
+
+    async def _attempts_or_recall(self) -> None:
+        try:
+            await self._attempts()
+        except (LeaseLost, StaleClaim) as error:
+            # An earlier call may have been applied before the lease ended.
+            if not self._turn.runs and not _is_transient(error):
+                self.lease = None
+                with suppress(RedfenceError):
+                    if await self.recall():
+                        return
+            raise
 
     async def _attempts(self) -> None:
         pause = FIRST_PAUSE

@@ -69,13 +69,19 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         return cast(T, self._value)
 
     async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
-        item = items[self.key]
         # Checked after the read, so that `change` never sees its own result.
-        if self.idempotency_key is not None and await self._is_used(self.idempotency_key):
-            item = await self.values._read(self.key, {}, self.lease)
-        elif not (self.only_if_missing and item.exists):
+        if await self.recall():
+            return True
+        item = items[self.key]
+        if not (self.only_if_missing and item.exists):
             return False
         self._value = item.value
+        return True
+
+    async def recall(self) -> bool:
+        if self.idempotency_key is None or not await self._is_used(self.idempotency_key):
+            return False
+        self._value = (await self.values._read(self.key, {}, self.lease)).value
         return True
 
     async def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:

@@ -57,6 +57,9 @@ class KeysUpdate(Update[T]):
 
     def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         # Checked after the reads, so that `change` never sees its own result.
+        return self.recall()
+
+    def recall(self) -> bool:
         if self._idempotency_key is None or not self._is_used(self._idempotency_key):
             return False
         self._result = {key: item.value for key, item in (self._current()).items()}
@@ -79,7 +82,9 @@ class KeysUpdate(Update[T]):
             if key not in old:
                 raise Rejected(f"the function returned {key!r}, which is not a key of this update")
             warn_if_erased(key, old[key], value)
-        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in new.items()}
+        # A function that returns its whole argument must not create the missing keys.
+        written = {key: value for key, value in new.items() if value is not None or items[key].exists}
+        self._blobs = {key: to_blob(self.values._dump(value)) for key, value in written.items()}
         self._result = {**old, **new}
 
     def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:

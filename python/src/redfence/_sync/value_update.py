@@ -70,13 +70,19 @@ class ValueUpdate(Update[T]):
         return cast(T, self._value)
 
     def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
-        item = items[self.key]
         # Checked after the read, so that `change` never sees its own result.
-        if self.idempotency_key is not None and self._is_used(self.idempotency_key):
-            item = self.values._read(self.key, {}, self.lease)
-        elif not (self.only_if_missing and item.exists):
+        if self.recall():
+            return True
+        item = items[self.key]
+        if not (self.only_if_missing and item.exists):
             return False
         self._value = item.value
+        return True
+
+    def recall(self) -> bool:
+        if self.idempotency_key is None or not self._is_used(self.idempotency_key):
+            return False
+        self._value = (self.values._read(self.key, {}, self.lease)).value
         return True
 
     def compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
