@@ -30,8 +30,6 @@ pub(super) struct Reader<'a> {
 enum Scope<'a> {
     Agent(&'a str),
     Lock(&'a str),
-    /// The whole values that a named agent has found while this was its only claim.
-    Search(&'a str),
 }
 
 /// The reads of one session.
@@ -57,22 +55,11 @@ impl AgentReads {
         }
     }
 
-    /// Notes a search result. A whole value replaces an earlier read, unless that can be the read of another agent
-    /// that still works on its task.
+    /// Notes a search result. A whole value replaces the agent's earlier read, unless that can be the read of another
+    /// agent that still works on its task. A search names no claim or lock, and so leaves their reads as they are.
     pub(super) fn note_hit(&mut self, agent: &str, key: &str, version: u64, is_whole: bool) {
         let replaces = is_whole && !self.shared_names.contains(agent);
         self.record(Scope::Agent(agent), key, version, replaces);
-        if replaces
-            && !agent.is_empty()
-            && let Some(claim_id) = self.only_claim(agent)
-        {
-            self.record(Scope::Search(&claim_id), key, version, true);
-        }
-    }
-
-    /// Advances the version that was `read` under a claim to a later one that its agent has found.
-    pub(super) fn after_searches(&self, claim_id: &str, key: &str, read: u64) -> u64 {
-        self.known(Scope::Search(claim_id), key).map_or(read, |found| found.max(read))
     }
 
     /// Notes a protected write. While unnamed agents have several claims, their earlier read may be another's than
@@ -117,11 +104,6 @@ impl AgentReads {
     pub(super) fn end_claim(&mut self, claim_id: &str) {
         self.claimants.remove(claim_id);
         self.shared_names.retain(|name| claims_of(&self.claimants, name) > 0);
-    }
-
-    fn only_claim(&self, agent: &str) -> Option<String> {
-        let mut claims = self.claimants.iter().filter(|(_, claimant)| *claimant == agent);
-        claims.next().filter(|_| claims.next().is_none()).map(|(id, _)| id.clone())
     }
 
     fn known(&self, scope: Scope<'_>, key: &str) -> Option<u64> {

@@ -34,9 +34,8 @@ impl Session {
             let under_claim = claim_reads.versions().await.map_err(without_effect)?;
             let reads = self.reads();
             for result in results.iter_mut().filter(|result| result.expected.is_none()) {
-                let key = &result.key;
-                let read = under_claim.get(key).map(|read| reads.after_searches(claim_id, key, *read));
-                result.read_version = reads.version(writer, key, read);
+                let read = under_claim.get(&result.key).copied();
+                result.read_version = reads.version(writer, &result.key, read);
             }
         }
         for TaskResult { key, value, expected, read_version } in &results {

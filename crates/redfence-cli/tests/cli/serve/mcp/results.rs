@@ -166,18 +166,33 @@ fn a_result_is_protected_if_one_call_omits_the_agent() {
 
 #[test]
 fn a_fresh_search_replaces_an_earlier_read_unless_it_is_truncated() {
-    for (agent, names_claim) in [(None, false), (Some("a"), false), (Some("a"), true)] {
+    for agent in [None, Some("a")] {
         let daemon = Daemon::start(&TOOLS);
         let session = Session::open(&daemon, PLANNER);
         let claim_id = claim(&session, "t", agent);
-        let named = names_claim.then_some(&claim_id);
-        session.tool("memory_read", &json!({ "key": "list", "agent": agent, "claim_id": named }));
+        session.tool("memory_read", &json!({ "key": "list", "agent": agent }));
         daemon.put("list", &[], b"another's change").expect(200);
         for (max_bytes, outcome) in [(4, "conflict"), (100, "completed")] {
             session.tool("memory_search", &json!({ "agent": agent, "max_bytes": max_bytes }));
-            assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome, "{agent:?}, {names_claim}");
+            assert_eq!(complete(&session, &claim_id, "own", &json!({})), outcome, "{agent:?}");
         }
     }
+}
+
+#[test]
+fn a_search_does_not_replace_a_read_under_a_claim() {
+    let daemon = Daemon::start(&TOOLS);
+    let session = Session::open(&daemon, PLANNER);
+    let claim_id = claim(&session, "t", Some("worker"));
+    let read =
+        || session.tool("memory_read", &json!({ "key": "list", "agent": "worker", "claim_id": claim_id }));
+    read();
+    daemon.put("list", &[], b"another's change").expect(200);
+    // This can be another agent of the same name, which has no claim yet.
+    session.tool("memory_search", &json!({ "agent": "worker" }));
+    assert_eq!(complete(&session, &claim_id, "own", &json!({})), "conflict");
+    read();
+    assert_eq!(complete(&session, &claim_id, "own", &json!({})), "completed");
 }
 
 #[test]
