@@ -51,7 +51,7 @@ async def test_a_coroutine_updates_bytes_and_leaves_an_omitted_key_alone(arf, ke
     assert (await arf.memory.read(f"{key}/read")).version == 0
 
 
-@pytest.mark.parametrize("first_run", ["writes both", "writes the second", "writes none", "raises"])
+@pytest.mark.parametrize("first_run", ["writes both", "writes the second", "writes none", "raises", "returns None"])
 def test_nothing_that_comes_from_a_mixed_view_counts(flaky, proxy, rf, keys, first_run):
     def between_the_reads(forward):
         rf.memory.write(keys[0], 50)
@@ -66,6 +66,8 @@ def test_nothing_that_comes_from_a_mixed_view_counts(flaky, proxy, rf, keys, fir
             return move_ten(balances)
         if first_run == "raises":
             raise ValueError("the sum is wrong")
+        if first_run == "returns None":
+            return None
         return {} if first_run == "writes none" else {keys[1]: 0}
 
     proxy.once(quote(keys[1], ""), between_the_reads)

@@ -68,13 +68,15 @@ class AsyncKeysUpdate(AsyncUpdate[T]):
         old = {key: items[key].value for key in self._order}
         self._blobs = None
         try:
-            new: Any = await settled(self._change(deepcopy(old)))
+            new = await settled(self._change(deepcopy(old)))
+            self._accept(new, old, items)
         except Exception:
             # The keys were read one by one. If none has changed since, they all had these values at the last read.
             current = await self._current()
             if all(item.version == items[key].version for key, item in current.items()):
                 raise
-            return
+
+    def _accept(self, new: Any, old: dict[str, Any], items: Mapping[str, VersionedValue[T]]) -> None:
         if not isinstance(new, Mapping):
             raise TypeError(f"the function must return a dict of new values by key, not {type(new).__name__}")
         for key, value in new.items():
