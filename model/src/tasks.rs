@@ -82,9 +82,11 @@ pub struct State {
     claims: Vec<Claim>,
     /// The worker whose claim is current.
     holder: Option<usize>,
-    /// The claims since the task was added, apart from interrupted ones.
+    /// The claims since the task was added or retried, apart from interrupted ones.
     attempts: u32,
+    has_failed_permanently: bool,
     cancellations: u8,
+    retries: u8,
     stale_claim_admitted: bool,
     charged_early: bool,
 }
@@ -97,7 +99,9 @@ pub enum End {
     Complete,
     /// With an error.
     Fail,
-    /// Because the worker shuts down.
+    /// With an error that no further attempt can avoid.
+    FailPermanently,
+    /// Because the worker shuts down, or postpones the task.
     Interrupt,
 }
 
@@ -109,6 +113,8 @@ pub enum Action {
     Add,
     /// The task is cancelled.
     Cancel,
+    /// The dead task gets its attempts again.
+    Retry,
     /// The next worker claims the task, and reserves under that claim.
     Claim,
     /// The latest claim expires.
@@ -142,7 +148,19 @@ impl TaskModel {
                 }
                 state.holder = None;
                 state.attempts = 0;
+                state.has_failed_permanently = false;
                 state.cancellations += 1;
+            }
+            Action::Retry => {
+                let record = state.record.as_mut()?;
+                record.start =
+                    claims::start_after_retry(record.latest, record.start, Some(self.max_attempts));
+                record.has_holder = false;
+                record.is_last = false;
+                state.holder = None;
+                state.attempts = 0;
+                state.has_failed_permanently = false;
+                state.retries += 1;
             }
             Action::Claim => self.claim(state)?,
             Action::Expire => {
@@ -179,6 +197,7 @@ impl TaskModel {
         let record = state.record_claimed_by(who)?;
         record.has_holder = false;
         record.is_done = end == End::Complete;
+        record.is_last |= end == End::FailPermanently;
         if end == End::Interrupt {
             record.is_last = false;
             match self.mutant {
@@ -188,6 +207,7 @@ impl TaskModel {
             }
             state.attempts -= 1;
         }
+        state.has_failed_permanently = end == End::FailPermanently;
         state.holder = None;
         Some(())
     }
@@ -229,11 +249,13 @@ impl Model for TaskModel {
                 actions.extend(can_claim.then_some(Action::Claim));
                 actions.extend((record.has_holder && !record.has_expired).then_some(Action::Expire));
                 actions.extend((!record.is_done && state.cancellations == 0).then_some(Action::Cancel));
+                actions.extend((record.is_dead() && state.retries == 0).then_some(Action::Retry));
             }
         }
         for (who, claim) in state.claims.iter().enumerate() {
             actions.push(Action::Extend(who));
-            actions.extend([End::Complete, End::Fail, End::Interrupt].map(|end| Action::End(who, end)));
+            let ends = [End::Complete, End::Fail, End::FailPermanently, End::Interrupt];
+            actions.extend(ends.map(|end| Action::End(who, end)));
             actions.extend((claim.reservation == Reservation::Open).then_some(Action::Check(who)));
             actions.push(Action::Close(who));
         }
@@ -249,9 +271,8 @@ impl Model for TaskModel {
         vec![
             Property::always("stale-claim-refused", |_, state: &State| !state.stale_claim_admitted),
             Property::always("exact-attempts", |model: &Self, state: &State| {
-                state
-                    .record
-                    .is_none_or(|record| record.is_last == (state.attempts == model.max_attempts.get()))
+                let is_last = state.has_failed_permanently || state.attempts == model.max_attempts.get();
+                state.record.is_none_or(|record| record.is_last == is_last)
             }),
             Property::always("no-early-charge", |_, state: &State| !state.charged_early),
             Property::always("ended-claim-charged", |model: &Self, state: &State| {
@@ -271,6 +292,7 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
     match action {
         Action::Add => "the task is added".to_owned(),
         Action::Cancel => "the task is cancelled".to_owned(),
+        Action::Retry => "the dead task is retried".to_owned(),
         Action::Claim => {
             let who = before.claims.len();
             format!("{} makes claim {}, and reserves under it", client(who), after.claims[who].number)
@@ -279,6 +301,7 @@ pub fn describe(before: &State, action: Action, after: &State) -> String {
         Action::Extend(who) => format!("{} extends its claim", client(who)),
         Action::End(who, End::Complete) => format!("{} completes the task", client(who)),
         Action::End(who, End::Fail) => format!("{} gives the task back with an error", client(who)),
+        Action::End(who, End::FailPermanently) => format!("{} fails the task permanently", client(who)),
         Action::End(who, End::Interrupt) => format!("{} shuts down, and gives the task back", client(who)),
         Action::Check(who) => format!("a reader of the account finds that {}'s claim has ended", client(who)),
         Action::Close(who) => format!("{}'s reservation is settled or charged", client(who)),

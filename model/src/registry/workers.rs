@@ -25,7 +25,8 @@ pub(super) fn tasks() -> Vec<Entry> {
         let model = TaskModel { workers: 4, max_attempts: NonZeroU32::new(2).expect("not zero"), mutant };
         let system = adapt(model, |before, action, after| tasks::describe(before, *action, after));
         let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-        let assumptions_text = format!("4 claims, 2 attempts, 1 cancellation{}", mutant_assumption(mutant));
+        let assumptions_text =
+            format!("4 claims, 2 attempts, 1 cancellation, 1 retry{}", mutant_assumption(mutant));
         Entry::new(TASKS, title, assumptions_text, system, expect)
     };
     vec![

@@ -40,6 +40,12 @@ pub fn start_after_interruption(latest: u32, start: u32) -> u32 {
     start.saturating_add(1).min(latest)
 }
 
+/// The `start` with which a dead task has all its attempts again. It changes only if the task has died early, by a
+/// permanent failure.
+pub fn start_after_retry(latest: u32, start: u32, max_attempts: Option<NonZeroU32>) -> u32 {
+    start + max_attempts.map_or(0, |limit| attempts(latest, start) % limit)
+}
+
 /// The number that precedes a new task's first claim, and also the first version of its record. `None` if the name
 /// has used up its numbers.
 ///
