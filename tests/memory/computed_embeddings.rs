@@ -44,6 +44,24 @@ async fn assert_ranks(store: &dyn Store, model: &str, near: &[f32], [ranked, oth
 }
 
 #[live(multi_thread, on = StoreKind::ALL)]
+async fn an_opt_out_lasts_until_a_write_replaces_the_embeddings(kind: StoreKind) {
+    let fixture = Fixture::start(kind).await;
+    let store = &*fixture.open().await;
+    let opted_out = EmbeddingSource::empty(SourceState::OptedOut);
+    commit(store, Put::set("a", b"a").embeddings(&[vec![1.0, 0.0]])).await;
+    commit(store, Put::set("a", b"secret").computed(&[], &opted_out)).await;
+    commit(store, Put::set("a", b"still secret").keeping()).await;
+    let listed = store.search(&Query::prefix("").with_embeddings()).await.expect("no fault");
+    for entry in [entry(store, "a").await, listed.entries[0].clone()] {
+        assert_eq!((entry.source, entry.embeddings), (Some(opted_out.clone()), Vec::new()));
+    }
+    // It does not keep the former dimension in force.
+    commit(store, Put::set("b", b"b").embeddings(&[vec![1.0, 0.0, 0.0]])).await;
+    commit(store, Put::set("a", b"public")).await;
+    assert_eq!(entry(store, "a").await.source, None);
+}
+
+#[live(multi_thread, on = StoreKind::ALL)]
 async fn computed_embeddings_follow_their_value_and_model(kind: StoreKind) {
     let fixture = Fixture::start(kind).await;
     let store = &*fixture.open().await;

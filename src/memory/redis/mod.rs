@@ -28,7 +28,7 @@ use super::snapshot::{self, Snapshot};
 use super::store::{default_count, search_by_scan};
 use super::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, MAX_VALUE_BYTES, Operation,
-    Page, Put, Query, Read, Store, StoreError, StoreOptions, Written, adapters, checked_key,
+    Page, Put, Query, Read, SourceState, Store, StoreError, StoreOptions, Written, adapters, checked_key,
 };
 use durability::ServerSettings;
 use layout::{CHUNK_SIZE, COMMIT, FETCH, LIST, Layout};
@@ -188,7 +188,13 @@ impl Store for RedisStore {
                 .arg(put.value.unwrap_or_default())
                 .arg(optional_arg(put.expected));
             add_fence(&mut call, put.fence.as_ref());
-            call.arg(put.embeddings.as_deref().map_or_else(|| b"keep".to_vec(), reply::pack_embeddings));
+            call.arg(match (&put.computed, &put.embeddings) {
+                (Some(computed), _) if computed.source.state == SourceState::OptedOut => {
+                    reply::OPTED_OUT.to_vec()
+                }
+                (_, Some(embeddings)) => reply::pack_embeddings(embeddings),
+                (_, None) => b"keep".to_vec(),
+            });
             call.arg(put.keeps_expiry).arg(optional_arg(put.ttl)).arg(put.receipt).arg(put.yields);
             let origin = put.origin;
             call.arg(origin.version).arg(&[origin.created, origin.updated, origin.expires].map(optional_arg));

@@ -4,9 +4,9 @@ use std::str::FromStr;
 
 use redis::Value;
 
-use crate::memory::entry::Metadata;
+use crate::memory::entry::{Metadata, with_source};
 use crate::memory::snapshot::Snapshot;
-use crate::memory::{Committed, Entry, Read};
+use crate::memory::{Committed, EmbeddingSource, Entry, Read, SourceState};
 use crate::proto::FencingToken;
 
 /// The unread fields of a reply. Each accessor consumes one, and returns `None` for a null or
@@ -44,7 +44,10 @@ impl ScriptReply {
             expires: self.number(),
             ttl: self.number(),
         };
-        Some(metadata.read(key, self.bytes(), unpack_embeddings(&self.bytes().unwrap_or_default())))
+        let value = self.bytes();
+        let packed = self.bytes().unwrap_or_default();
+        let source = (packed == OPTED_OUT).then(|| EmbeddingSource::empty(SourceState::OptedOut));
+        Some(with_source(metadata.read(key, value, unpack_embeddings(&packed)), source))
     }
 
     pub(super) fn into_snapshot(mut self, tag: &str, key: &str) -> Option<Snapshot> {
@@ -86,6 +89,9 @@ pub(super) fn encode_token(token: FencingToken) -> String {
 pub(super) fn optional_arg(argument: Option<impl ToString>) -> String {
     argument.map(|argument| argument.to_string()).unwrap_or_default()
 }
+
+/// The packed embeddings of a value whose writer wants none: dimension 0. Earlier releases read that as no embeddings.
+pub(super) const OPTED_OUT: [u8; 2] = [0, 0];
 
 /// The dimension in two bytes, then all components, little-endian. Empty without embeddings.
 pub(super) fn pack_embeddings(embeddings: &[Vec<f32>]) -> Vec<u8> {

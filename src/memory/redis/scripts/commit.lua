@@ -105,7 +105,8 @@ local function set(s, entry)
     if had_embeddings or entry.evicted then call('ZREM', embedded, s.key) end
   elseif s.embeddings ~= 'keep' then
     call('HSET', entry.name, 'embeddings', s.embeddings)
-    call('ZADD', embedded, '0', s.key)
+    -- An opt-out has only a dimension.
+    if #s.embeddings > 2 then call('ZADD', embedded, '0', s.key) else call('ZREM', embedded, s.key) end
   end
   if s.keeps_expiry ~= '1' then
     set_expiry(entry, s.expires ~= '' and s.expires or s.ttl ~= '' and text(now + s.ttl), s.ttl)
