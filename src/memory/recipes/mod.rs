@@ -30,15 +30,17 @@ mod transaction;
 mod worker;
 mod write;
 
+#[doc(hidden)]
+pub use budget::is_budget;
 pub use budget::{Account, Adjustment, Budget, BudgetError, Reservation, Totals, budget_names};
 pub use fill::get_or_fill;
 pub use json::FormError;
-#[doc(hidden)]
-pub use tasks::Completion;
 pub use tasks::{
     Claim, ClaimGuard, DeadTask, DeadTasks, OpenTask, OpenTasks, Purged, TaskCounts, TaskError, TaskQueue,
-    queue_names, repair_queues,
+    TaskState, TaskStatus, queue_names, repair_queues,
 };
+#[doc(hidden)]
+pub use tasks::{Claimed, Completion};
 pub use worker::{ClaimedTask, Results, Worker, WorkerError};
 
 /// Process-local state, shared by the clones of a `SharedMemory`.

@@ -25,7 +25,8 @@ use crate::memory::{Edit, SharedMemory, StoreError, Strategy, checked_key, is_re
 pub use account::{Account, Totals};
 use account::{BudgetCall, Done, Outcome, Request};
 pub use error::BudgetError;
-pub use names::budget_names;
+pub(super) use names::first_budget;
+pub use names::{budget_names, is_budget};
 pub(super) use pending::PendingCalls;
 
 /// A budget of tokens, requests or money in a shared memory. Amounts are whole units of the user's

@@ -1,8 +1,13 @@
 //! Finds budgets, which are stored as ordinary values.
 
-use super::super::transaction::with_retries;
+use futures_util::future::try_join_all;
+
+use super::super::transaction::{read, with_retries};
 use super::account::Account;
-use crate::memory::{Filter, Query, SharedMemory, StoreError};
+use crate::memory::{Action, Filter, Put, Query, SharedMemory, StoreError, is_reserved};
+
+/// How many keys are read at once.
+const CONCURRENT_READS: usize = 32;
 
 /// The names of all budgets, in byte order. The store examines every value.
 ///
@@ -21,4 +26,34 @@ pub async fn budget_names(memory: &SharedMemory) -> Result<Vec<String>, StoreErr
             return Ok(names);
         }
     }
+}
+
+/// For the MCP server: whether a budget is stored at this key.
+///
+/// # Errors
+/// [`StoreError`].
+pub async fn is_budget(memory: &SharedMemory, key: &str) -> Result<bool, StoreError> {
+    let value = match read(memory, key).await {
+        Err(StoreError::KeyLost { .. }) => None,
+        other => other?.0,
+    };
+    // A list can be parsed as an account too.
+    let object = value.filter(|value| value.trim_ascii_start().starts_with(b"{"));
+    Ok(matches!(Account::parse(key, object.as_deref()), Ok(Some(_))))
+}
+
+/// The first budget that these puts would change.
+pub(in super::super) async fn first_budget<'a>(
+    memory: &SharedMemory,
+    puts: &[Put<'a>],
+) -> Result<Option<&'a str>, StoreError> {
+    let is_changed = |put: &&Put<'a>| !matches!(put.action, Action::Check) && !is_reserved(put.key);
+    let keys: Vec<_> = puts.iter().filter(is_changed).map(|put| put.key).collect();
+    for keys in keys.chunks(CONCURRENT_READS) {
+        let reads: Vec<_> = keys.iter().map(|key| is_budget(memory, key)).collect();
+        if let Some(index) = try_join_all(reads).await?.into_iter().position(|found| found) {
+            return Ok(Some(keys[index]));
+        }
+    }
+    Ok(None)
 }

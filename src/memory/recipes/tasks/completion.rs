@@ -1,5 +1,6 @@
 //! The completion of a task together with its results, as a write that can be resent and cancelled.
 
+use super::super::budget::first_budget;
 use super::super::json::{FormError, encode_with_payload, to_json};
 use super::super::keyed_call::KeyedCall;
 use super::super::transaction::{has_transactions, resolve};
@@ -51,6 +52,11 @@ impl<'a> Completion<'a> {
     /// # Errors
     /// As [`TaskQueue::complete`].
     pub async fn commit(&self, results: &[Put<'_>]) -> Result<(usize, KeyedWrite), TaskError> {
+        if let Some(key) = first_budget(&self.queue.memory, results).await? {
+            // An earlier copy may have been applied before the budget was opened.
+            let earlier = self.recall().await?;
+            return Ok((0, earlier.ok_or_else(|| TaskError::ReplacesBudget { key: key.to_owned() })?));
+        }
         let executed =
             self.queue.execute_traced(request(self.claim), &[], self.keyed.as_ref(), results).await?;
         match executed {
@@ -110,7 +116,8 @@ impl TaskQueue {
     /// [fence](Put::under) of that read.
     ///
     /// # Errors
-    /// [`TaskError::Stale`] as for [`complete`](Self::complete). After [`TaskError::Conflict`], read that key
+    /// [`TaskError::Stale`] as for [`complete`](Self::complete). [`TaskError::ReplacesBudget`] if a result has the key
+    /// of a budget. After [`TaskError::Conflict`], read that key
     /// again and repeat the call. The store needs [transactions](crate::memory::Capabilities::transactions).
     pub async fn complete_with(&self, claim: &Claim, results: &[Put<'_>]) -> Result<(), TaskError> {
         let fences = results.iter().filter_map(|put| put.fence);

@@ -26,6 +26,28 @@ impl TaskQueue {
         self.apply_with_error(claim, step, Some(error)).await
     }
 
+    /// Like [`fail`](Self::fail), for an error that no further attempt can avoid. The task is dead at once.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn fail_permanently(&self, claim: &Claim, error: &str) -> Result<(), TaskError> {
+        self.apply_with_error(claim, ClaimAction::FailPermanently, Some(error)).await
+    }
+
+    /// Gives a task back for `delay`, as after a rate limit. The claim does not count as an attempt. The listings
+    /// show `error`, or else the earlier one.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn postpone(
+        &self,
+        claim: &Claim,
+        delay: Duration,
+        error: Option<&str>,
+    ) -> Result<(), TaskError> {
+        self.apply_with_error(claim, ClaimAction::Postpone(delay), error).await
+    }
+
     /// Gives a task back because its worker is shutting down. The claim does not count as an attempt.
     ///
     /// # Errors

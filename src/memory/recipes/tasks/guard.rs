@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::record::ClaimAction;
 use super::renewal::Renewal;
-use super::{Claim, TaskError, TaskQueue};
+use super::{Claim, Claimed, TaskError, TaskQueue};
 use crate::lease::Lease;
 use crate::memory::error::invalid;
 use crate::memory::{Put, SharedMemory, StoreError};
@@ -44,6 +44,7 @@ use crate::proto::{Drift, Timestamp, Ttl};
 pub struct ClaimGuard {
     queue: TaskQueue,
     claim: Claim,
+    attempt: Option<u32>,
     memory: SharedMemory,
     lease: Lease,
     /// Set if this guard took over an existing claim through [`TaskQueue::hold`].
@@ -70,14 +71,18 @@ impl TaskQueue {
     /// [`TaskError::Lost`] or [`TaskError::Stale`] if the claim ended before it could be returned.
     pub async fn acquire(&self, holder: &str, ttl: Duration) -> Result<Option<ClaimGuard>, TaskError> {
         let (ttl, sent_at) = (checked_ttl(ttl)?, self.memory.clock.now());
-        let Some((claim, waited)) = self.claim_timed(holder, ttl.as_duration()).await? else {
+        let Some(Claimed { claim, attempt, waited }) =
+            self.claim_in_detail(holder, ttl.as_duration()).await?
+        else {
             return Ok(None);
         };
-        match self.idempotency_key {
+        let mut guard = match self.idempotency_key {
             // Extend the claim first, because it may be the recorded result of a much earlier call.
-            Some(_) => self.hold(claim, ttl.as_duration()).await.map(Some),
-            None => self.without_idempotency_key().guard(claim, None, ttl, sent_at + waited).await.map(Some),
-        }
+            Some(_) => self.hold(claim, ttl.as_duration()).await?,
+            None => self.without_idempotency_key().guard(claim, None, ttl, sent_at + waited).await?,
+        };
+        guard.attempt = attempt;
+        Ok(Some(guard))
     }
 
     /// Extends an existing claim to `ttl`, and renews it as [`acquire`](Self::acquire) does. Dropping an
@@ -105,7 +110,8 @@ impl TaskQueue {
         sent_at: Timestamp,
     ) -> Result<ClaimGuard, TaskError> {
         let (lease, renewal) = Renewal::start(self.clone(), &claim, id, ttl, sent_at).await?;
-        Ok(ClaimGuard { memory: self.fenced(&claim), queue: self, claim, lease, id, renewal: Some(renewal) })
+        let memory = self.fenced(&claim);
+        Ok(ClaimGuard { memory, queue: self, claim, attempt: None, lease, id, renewal: Some(renewal) })
     }
 }
 
@@ -119,6 +125,12 @@ impl ClaimGuard {
     /// The task, its payload and the claim's number.
     pub fn claim(&self) -> &Claim {
         &self.claim
+    }
+
+    /// Which attempt of the task this is, from 1. `None` if the guard comes from [`TaskQueue::hold`], or repeats a
+    /// claim that an earlier release has recorded; [`TaskQueue::status`] then has the count.
+    pub fn attempt(&self) -> Option<u32> {
+        self.attempt
     }
 
     /// The lease, for other tasks. It does not keep the claim alive.
@@ -201,6 +213,24 @@ impl ClaimGuard {
     pub async fn fail(mut self, error: &str) -> Result<(), TaskError> {
         self.stop();
         self.queue.fail(&self.claim, error).await
+    }
+
+    /// Gives the task back as [`TaskQueue::postpone`] does.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn postpone(mut self, delay: Duration, error: Option<&str>) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.postpone(&self.claim, delay, error).await
+    }
+
+    /// Ends the task as [`TaskQueue::fail_permanently`] does.
+    ///
+    /// # Errors
+    /// As [`complete`](Self::complete).
+    pub async fn fail_permanently(mut self, error: &str) -> Result<(), TaskError> {
+        self.stop();
+        self.queue.fail_permanently(&self.claim, error).await
     }
 
     /// Like [`abandon`](Self::abandon), for a worker that is shutting down. The claim does not count as an attempt.

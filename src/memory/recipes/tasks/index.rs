@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use super::super::json::{FormError, decode_with_payload, encode_with_payload};
 use super::super::transaction::{has_transactions, read, with_retries};
 use super::super::write::Write;
-use super::record::{Index, Record, Timing, micros};
+use super::record::{Index, Record, Timing, micros, system_time};
 use super::{DeadTask, DeadTasks, TaskCounts, TaskError, TaskQueue};
 use crate::memory::{Change, MAX_VALUE_BYTES, StoreError, checked_key};
 
@@ -178,7 +178,12 @@ impl TaskQueue {
 
     /// The cursor before the first entry whose time is in the future.
     pub(super) fn cursor_after_now(&self, index: Index) -> String {
-        format!("{}{:016x}", index.prefix(), self.now().saturating_add(1))
+        self.cursor_at(index, self.now().saturating_add(1))
+    }
+
+    /// The cursor before the first entry of this time or a later one.
+    pub(super) fn cursor_at(&self, index: Index, time: u64) -> String {
+        format!("{}{time:016x}", index.prefix())
     }
 
     /// Counts by reading each record, because a store without transactions can hold obsolete index entries.
@@ -228,11 +233,13 @@ impl TaskQueue {
                 bytes += record.payload.len();
                 let attempts = record.attempts();
                 let error = record.last_error(now);
+                let since = system_time(record.time);
                 page.tasks.push(DeadTask {
                     task: entry.task.clone(),
                     payload: record.payload,
                     attempts,
                     error,
+                    since,
                 });
             }
             page.next = (seen < entries.len()).then(|| entry.cursor());

@@ -1,8 +1,10 @@
 //! Finds queues, claimed tasks and payloads without reading every record.
 
+use std::collections::HashSet;
+
 use super::super::transaction::{read, with_retries};
 use super::index::{IndexEntry, split_queue};
-use super::record::{Index, Timing};
+use super::record::{Index, MAX_BACKOFF, Timing, micros, system_time};
 use super::{OpenTask, TaskError, TaskQueue};
 use crate::memory::{RESERVED, SharedMemory, StoreError};
 
@@ -26,6 +28,9 @@ pub async fn queue_names(memory: &SharedMemory) -> Result<Vec<String>, TaskError
     Ok(names)
 }
 
+/// How many index entries one scan reads.
+const MAX_ENTRIES: usize = 10_000;
+
 impl TaskQueue {
     /// Lists up to `limit` claimed tasks by name, without their payloads. It can miss a claim if many delayed
     /// tasks become free before that claim expires: 1,000 that were given back, or 10,000 new ones.
@@ -34,7 +39,6 @@ impl TaskQueue {
     /// [`TaskError::Memory`] if the store fails.
     pub async fn list_claimed(&self, limit: usize) -> Result<Vec<OpenTask>, TaskError> {
         const MAX_DELAYED: usize = 1000;
-        const MAX_ENTRIES: usize = 10_000;
         self.prepare().await?;
         let mut claimed = Vec::new();
         for index in [Index::Due, Index::Dead] {
@@ -46,19 +50,49 @@ impl TaskQueue {
                 if claimed.len() == limit {
                     break;
                 }
-                let record = match read(&self.memory, &self.record_key(&entry.task)).await {
-                    Err(StoreError::KeyLost { .. }) => None,
-                    other => other?.0,
-                };
-                let task = record.and_then(|record| self.open_task(&entry.task, &record));
-                claimed.extend(
-                    task.filter(|task| task.claimed).map(|task| OpenTask { payload: Vec::new(), ..task }),
-                );
+                claimed.extend(self.without_payload(&entry.task).await?.filter(|task| task.claimed));
             }
         }
         claimed.sort_unstable_by(|one, other| one.task.cmp(&other.task));
         claimed.dedup_by(|one, other| one.task == other.task);
         Ok(claimed)
+    }
+
+    /// For the overview: up to `limit` waiting or delayed tasks that `is_wanted` accepts, without their payloads.
+    /// Those that have just failed come first, and then those that have waited longest.
+    #[doc(hidden)]
+    pub async fn list_unclaimed(
+        &self,
+        limit: usize,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<OpenTask>, TaskError> {
+        self.prepare().await?;
+        let recently = self.cursor_at(Index::Due, self.now().saturating_sub(micros(MAX_BACKOFF)));
+        let mut entries = self.entries(Index::Due, Some(&recently), MAX_ENTRIES).await?;
+        entries.extend(self.entries(Index::Due, None, limit.max(1)).await?);
+        // An entry with base version 0 belongs to a task that was never claimed.
+        entries.sort_by_key(|entry| (entry.base_version == 0, entry.time));
+        let mut seen = HashSet::new();
+        entries.retain(|entry| is_wanted(&entry.task) && seen.insert(entry.task.clone()));
+        let mut tasks = Vec::new();
+        for entry in entries.into_iter().take(limit) {
+            let task = match (entry.base_version, entry.timing) {
+                (0, Timing::Free) => Some(new_task(entry)),
+                _ => self.without_payload(&entry.task).await?,
+            };
+            tasks.extend(task.filter(|task| !task.claimed));
+        }
+        Ok(tasks)
+    }
+
+    /// `None` if the task is not open, or the store has lost it.
+    async fn without_payload(&self, task: &str) -> Result<Option<OpenTask>, StoreError> {
+        let record = match read(&self.memory, &self.record_key(task)).await {
+            Err(StoreError::KeyLost { .. }) => None,
+            other => other?.0,
+        };
+        let open = record.and_then(|record| self.open_task(task, &record));
+        Ok(open.map(|open| OpenTask { payload: Vec::new(), ..open }))
     }
 
     /// At least the first `limit` entries whose time is in the future, not counting backoffs.
@@ -80,5 +114,21 @@ impl TaskQueue {
     pub async fn payload(&self, task: &str) -> Result<Option<Vec<u8>>, TaskError> {
         self.prepare().await?;
         Ok(self.load(task).await?.0.filter(|record| record.index != Index::Done).map(|record| record.payload))
+    }
+}
+
+/// A task that was added without a delay, and has not changed since.
+fn new_task(entry: IndexEntry) -> OpenTask {
+    OpenTask {
+        task: entry.task,
+        payload: Vec::new(),
+        claims: 0,
+        error: None,
+        number: None,
+        claimed: false,
+        holder: None,
+        claimed_until: None,
+        delayed_until: None,
+        since: Some(system_time(entry.time)),
     }
 }

@@ -3,13 +3,12 @@
 //! The listing reads the records, not the indexes: a record keeps its key while its task is claimed
 //! and given back, so no task moves between pages.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use super::super::transaction::with_retries;
 use super::index::{IndexEntry, decode};
-use super::record::{Index, Record, Timing};
-use super::{TaskError, TaskQueue};
-use crate::memory::limits::MAX_TIME;
+use super::record::{Index, Record, Timing, system_time};
+use super::{TaskError, TaskQueue, TaskState};
 use crate::memory::{Entry, Query, StoreError};
 
 /// The maximum number of records that one page examines, including those of completed and dead tasks.
@@ -44,6 +43,19 @@ pub struct OpenTask {
     pub claimed_until: Option<SystemTime>,
     /// When the task can be claimed, if it was added or given back with a delay that has not passed.
     pub delayed_until: Option<SystemTime>,
+    /// When it was added, claimed or given back, or its claim expired. Releases before 0.7.0 did not record that.
+    pub since: Option<SystemTime>,
+}
+
+impl OpenTask {
+    /// Whether it is claimed, delayed or waiting.
+    pub const fn state(&self) -> TaskState {
+        match (self.claimed, self.delayed_until) {
+            (true, _) => TaskState::Claimed,
+            (false, Some(_)) => TaskState::Delayed,
+            (false, None) => TaskState::Waiting,
+        }
+    }
 }
 
 /// One page of open tasks, in the byte order of their names.
@@ -101,16 +113,23 @@ impl TaskQueue {
 
     pub(super) fn open_task(&self, task: &str, value: &[u8]) -> Option<OpenTask> {
         let skip = |error: &_| tracing::warn!(queue = self.name, task, ?error, "skipping an unreadable task");
-        let (record, now) = (decode(value).inspect_err(skip).ok()?, self.now());
+        OpenTask::of(task, decode(value).inspect_err(skip).ok()?, self.now())
+    }
+}
+
+impl OpenTask {
+    /// `None` if the task is completed or dead.
+    pub(super) fn of(task: &str, record: Record, now: u64) -> Option<Self> {
         if record.index == Index::Done || record.is_dead(now) {
             return None;
         }
         let claims = record.attempts();
         let error = record.last_error(now);
+        let since = record.since(now);
         let Record { payload, claims: latest, holder, time, entry, .. } = record;
         let held = IndexEntry::parse(&format!("{entry}/")).is_some_and(|entry| entry.timing == Timing::Held);
-        let until = UNIX_EPOCH + Duration::from_micros(time.min(MAX_TIME.cast_unsigned()));
-        Some(OpenTask {
+        let until = system_time(time);
+        Some(Self {
             task: task.to_owned(),
             payload,
             claims,
@@ -120,6 +139,7 @@ impl TaskQueue {
             claimed_until: holder.is_some().then_some(until),
             delayed_until: (held && holder.is_none() && time > now).then_some(until),
             holder,
+            since,
         })
     }
 }

@@ -25,11 +25,12 @@ mod record;
 mod renewal;
 mod repair;
 mod request;
+mod status;
 mod waiters;
 mod waiting;
 
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::json::FormError;
 use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
@@ -45,7 +46,10 @@ pub(super) use migration_progress::MigrationProgress;
 use record::{ClaimAction, Index};
 pub use repair::repair_queues;
 use request::{Outcome, Request};
+pub use status::{TaskState, TaskStatus};
 pub(super) use waiters::Waiters;
+#[doc(hidden)]
+pub use waiting::Claimed;
 
 /// A queue of tasks in a shared memory. Its keys are separate from values and from other queues.
 /// Tasks are claimed in roughly the order in which they became free. A [`worker`](Self::worker) makes the calls
@@ -72,7 +76,7 @@ pub struct TaskQueue {
     pub(super) name: String,
     prefix: String,
     max_attempts: Option<NonZeroU32>,
-    max_hold: Duration,
+    pub(super) max_hold: Duration,
     idempotency_key: Option<Vec<u8>>,
     wait: Option<waiters::WaitOptions>,
 }
@@ -86,7 +90,8 @@ pub struct Claim {
     /// The payload it was added with.
     pub payload: Vec<u8>,
     /// The claim's number: one more than that of the task's previous claim. It starts at 1, or after a
-    /// [purge](TaskQueue::purge) above every number that the name may have had.
+    /// [purge](TaskQueue::purge) above every number that the name may have had. It does not count
+    /// [attempts](ClaimGuard::attempt).
     pub number: u32,
 }
 
@@ -100,7 +105,7 @@ pub struct TaskCounts {
     pub dead: usize,
 }
 
-/// A task whose last allowed claim expired or was given back.
+/// A task whose last allowed claim expired or was given back, or that has failed permanently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct DeadTask {
@@ -112,6 +117,8 @@ pub struct DeadTask {
     pub attempts: u32,
     /// Why its last attempt failed, if that is known.
     pub error: Option<String>,
+    /// When it died.
+    pub since: SystemTime,
 }
 
 /// One page of dead tasks, oldest first.
@@ -192,6 +199,15 @@ pub enum TaskError {
         key: String,
         /// The largest token seen.
         seen: FencingToken,
+    },
+    /// A result would replace a [budget](super::Budget). Otherwise as `Conflict`.
+    #[error(
+        "{key:?} is a budget, so no result was written and the task is not completed; result keys are global, so \
+         use another one"
+    )]
+    ReplacesBudget {
+        /// The key of the result.
+        key: String,
     },
 }
 

@@ -130,7 +130,8 @@ impl TaskQueue {
             if let Some((mut record, version)) = self.load_current_record(entry).await? {
                 record.claim(holder, lease, self.now());
                 let writes = self.writes_to_save(&entry.task, &mut record, version)?;
-                let outcome = Outcome::Claimed { task: entry.task.clone(), number: record.claims };
+                let attempt = Some(record.attempts());
+                let outcome = Outcome::Claimed { task: entry.task.clone(), number: record.claims, attempt };
                 return Ok(Plan { outcome, payload: record.payload, writes, _choice: choice });
             }
             skipped.insert(entry.id.clone());

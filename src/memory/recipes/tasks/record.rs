@@ -1,11 +1,12 @@
 //! The stored task and its transitions. Performs no I/O. Times are microseconds since 1970.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
 use super::super::json::FormatVersion;
+use crate::memory::limits::MAX_TIME;
 use crate::proto::memory::claims;
 
 /// A holder's name is only informative. It is truncated so that a claim always fits the record.
@@ -87,6 +88,10 @@ pub(super) enum ClaimAction {
     InterruptGuard {
         guard: Option<u64>,
     },
+    /// As `Interrupt`, with a delay.
+    Postpone(Duration),
+    /// Makes the task dead, although it may have attempts left.
+    FailPermanently,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -110,6 +115,9 @@ pub(super) struct Record {
     /// Why the latest failed attempt has failed. Clients of 0.5.0 and earlier drop this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// When the task was added, claimed or released. Clients of 0.6.0 and earlier drop this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    changed: Option<u64>,
     /// The ID of the task's current index entry. Empty until the record is saved.
     pub(super) entry: String,
     #[serde(skip)]
@@ -132,6 +140,7 @@ impl Record {
             holder: None,
             resumed_by: None,
             error: None,
+            changed: Some(now),
             entry,
             payload,
             timing,
@@ -164,6 +173,7 @@ impl Record {
         self.error = self.expiry_error().or(self.error.take());
         self.claims = self.claims.saturating_add(1);
         self.resumed_by = None;
+        self.changed = Some(now);
         self.holder = Some(holder.chars().take(MAX_HOLDER_CHARS).collect());
         self.time = now.saturating_add(micros(lease));
         if claims::is_last_attempt(self.attempts(), self.max_attempts) {
@@ -200,6 +210,15 @@ impl Record {
                 self.start = claims::start_after_interruption(self.claims, self.start);
                 self.release(Index::Due, now);
             }
+            ClaimAction::Postpone(delay) => {
+                self.apply(number, ClaimAction::Interrupt, None, now);
+                self.error = error.map(truncated).or(self.error.take());
+                self.delay(delay);
+            }
+            ClaimAction::FailPermanently => {
+                self.index = Index::Dead;
+                self.fail(error, now);
+            }
             ClaimAction::Complete => {
                 self.release(Index::Done, now);
                 self.payload.clear();
@@ -214,6 +233,7 @@ impl Record {
         let dead = self.is_dead(now);
         if dead {
             self.error = self.last_error(now);
+            self.start = claims::start_after_retry(self.claims, self.start, self.max_attempts);
             self.release(Index::Due, now);
         }
         dead
@@ -228,12 +248,19 @@ impl Record {
         self.expiry_error().filter(|_| self.time <= now).or_else(|| self.error.clone())
     }
 
+    /// Since when the task is in its present state, if that is known.
+    pub(super) fn since(&self, now: u64) -> Option<SystemTime> {
+        let has_expired = self.holder.is_some() && self.time <= now;
+        let has_ended = self.holder.is_none() && self.index != Index::Due;
+        if has_expired || has_ended { Some(system_time(self.time)) } else { self.changed.map(system_time) }
+    }
+
     fn expiry_error(&self) -> Option<String> {
         self.holder.as_ref().map(|holder| format!("the claim of {holder} expired"))
     }
 
     fn fail(&mut self, error: Option<&str>, now: u64) {
-        self.error = error.map(|error| error.chars().take(MAX_ERROR_CHARS).collect());
+        self.error = error.map(truncated);
         self.release(self.index, now);
     }
 
@@ -247,7 +274,17 @@ impl Record {
 
     fn release(&mut self, index: Index, now: u64) {
         (self.index, self.holder, self.time) = (index, None, now);
+        self.changed = Some(now);
     }
+}
+
+fn truncated(error: &str) -> String {
+    error.chars().take(MAX_ERROR_CHARS).collect()
+}
+
+/// At the latest in the year 2200.
+pub(super) fn system_time(micros: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_micros(micros.min(MAX_TIME.cast_unsigned()))
 }
 
 const fn is_zero(number: &u32) -> bool {

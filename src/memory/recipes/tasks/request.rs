@@ -73,6 +73,9 @@ pub(super) enum Outcome {
     Claimed {
         task: String,
         number: u32,
+        /// Absent from the receipts of 0.6.0 and earlier.
+        #[serde(default)]
+        attempt: Option<u32>,
     },
     Purged {
         purged: usize,

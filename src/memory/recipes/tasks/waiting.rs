@@ -12,6 +12,18 @@ use super::request::{Outcome, Request};
 use super::waiters::WaitOptions;
 use super::{Claim, TaskError, TaskQueue};
 
+/// For the HTTP and MCP servers: a new claim, with all that is known of it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Claimed {
+    /// The claim itself.
+    pub claim: Claim,
+    /// See [`ClaimGuard::attempt`](super::ClaimGuard::attempt).
+    pub attempt: Option<u32>,
+    /// How long the call has waited.
+    pub waited: Duration,
+}
+
 impl TaskQueue {
     /// Makes [`claim`](Self::claim) and [`acquire`](Self::acquire) wait up to `timeout` for a task.
     ///
@@ -45,6 +57,11 @@ impl TaskQueue {
         holder: &str,
         lease: Duration,
     ) -> Result<Option<(Claim, Duration)>, TaskError> {
+        Ok(self.claim_in_detail(holder, lease).await?.map(|claimed| (claimed.claim, claimed.waited)))
+    }
+
+    #[doc(hidden)]
+    pub async fn claim_in_detail(&self, holder: &str, lease: Duration) -> Result<Option<Claimed>, TaskError> {
         let WaitOptions { timeout, respects_backoff, cancelled } = self.wait.clone().unwrap_or_default();
         let respects_backoff = respects_backoff || !timeout.is_zero();
         let clock = &self.memory.clock;
@@ -56,8 +73,8 @@ impl TaskQueue {
             let request = Request::Claim { holder, lease, respects_backoff };
             let (outcome, payload) = self.call(request, &[]).await?;
             waiters.record(&self.name, clock.now(), outcome != Outcome::Unchanged);
-            if let Outcome::Claimed { task, number } = outcome {
-                return Ok(Some((Claim { task, payload, number }, waited)));
+            if let Outcome::Claimed { task, number, attempt } = outcome {
+                return Ok(Some(Claimed { claim: Claim { task, payload, number }, attempt, waited }));
             }
             let Some(poll) = poll.as_ref().filter(|_| waited < timeout) else { break };
             let pause = if poller.is_some() { poll.pause(self.now()) } else { Duration::from_secs(3600) };

@@ -8,6 +8,7 @@ mod purges;
 mod queues;
 mod results;
 mod waiting;
+mod worker_failures;
 mod workers;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};

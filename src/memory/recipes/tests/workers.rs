@@ -10,14 +10,14 @@ use super::super::{ClaimedTask, Results, WorkerError};
 use super::waiting::{SECOND, memory};
 use super::*;
 
-async fn queue_and_budget(store: &Arc<FaultyStore>, limit: u64) -> (TaskQueue, Budget) {
+pub(super) async fn queue_and_budget(store: &Arc<FaultyStore>, limit: u64) -> (TaskQueue, Budget) {
     let memory = memory(store);
     let budget = Budget::new(memory.clone(), "tokens");
     budget.open(limit).await.unwrap();
     (TaskQueue::new(memory, "q"), budget)
 }
 
-async fn spent_and_reserved(budget: &Budget) -> (u64, u64) {
+pub(super) async fn spent_and_reserved(budget: &Budget) -> (u64, u64) {
     let account = budget.account().await.unwrap();
     (account.spent, account.reserved())
 }

@@ -1,37 +1,33 @@
-//! The loop of a worker, built from the calls of a queue and a budget.
+//! A worker's settings, and its start and shutdown.
 
+mod attempt;
+mod backoff;
+mod claiming;
 mod error;
+mod result_keys;
 mod spending;
 mod task;
 
 use std::fmt::{self, Display};
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::budget::Budget;
-use super::tasks::{ClaimGuard, TaskError, TaskQueue};
-use crate::memory::fault::with_causes;
+use super::tasks::TaskQueue;
+use crate::sync::Mutex;
 pub use error::WorkerError;
-use spending::Spending;
-use task::StatedCost;
+use result_keys::ResultKeys;
 pub use task::{ClaimedTask, Results};
 
-/// How long an idle worker waits for a task before it looks whether the queue is empty.
-const IDLE_WAIT: Duration = Duration::from_secs(2);
-
-/// Likewise for a worker that does not end with its queue, and only looks for the reservations of dead workers.
-const FOREVER_WAIT: Duration = Duration::from_secs(30);
-
-/// The pause after a transient error.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Runs a function on the tasks of a queue, one at a time. Start several workers for concurrency.
+/// Runs a function on the tasks of a queue.
 ///
 /// The claim is renewed while the function runs, and the function is dropped if the claim is lost. Its results are
-/// written in the transaction that completes the task. If it returns an error, the task [fails](TaskQueue::fail).
+/// written in the transaction that completes the task. If it returns an error or panics, the task
+/// [fails](TaskQueue::fail), and the worker goes on.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -39,13 +35,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// use redfence::memory::{InProcessStore, SharedMemory};
 ///
 /// async fn summarize(task: ClaimedTask) -> std::io::Result<Results> {
+///     task.spend(0); // a call that fails costs nothing
 ///     let summary = task.claim.payload.to_ascii_uppercase(); // call the model here
 ///     task.spend(400);
 ///     Ok(Results::new().set(format!("summaries/{}", task.claim.task), summary))
 /// }
 ///
 /// let memory = SharedMemory::new(InProcessStore::default());
-/// let budget = Budget::new(memory.clone(), "tokens");
+/// let budget = Budget::new(memory.clone(), "budgets/tokens");
 /// budget.open(10_000).await?;
 /// let queue = TaskQueue::new(memory, "summaries").max_attempts(10);
 /// queue.add("q3", b"sales figures").await?;
@@ -65,16 +62,16 @@ struct Settings {
     queue: TaskQueue,
     holder: String,
     ttl: Duration,
+    max_hold: Duration,
     budget: Option<(Budget, u64)>,
     forever: bool,
+    concurrency: usize,
+    grace: Duration,
+    /// Ends the claiming of tasks.
     stop: CancellationToken,
-}
-
-/// How one turn of the loop has ended.
-enum Progress {
-    Completed,
-    NotCompleted,
-    QueueEmpty,
+    /// Drops the running functions.
+    interrupt: CancellationToken,
+    result_keys: Mutex<ResultKeys>,
 }
 
 impl TaskQueue {
@@ -84,9 +81,14 @@ impl TaskQueue {
             queue: self.without_idempotency_key().respect_backoff(),
             holder: holder.into(),
             ttl: Duration::from_secs(60),
+            max_hold: self.max_hold,
             budget: None,
             forever: false,
+            concurrency: 1,
+            grace: Duration::ZERO,
             stop: CancellationToken::new(),
+            interrupt: CancellationToken::new(),
+            result_keys: Mutex::default(),
         };
         Worker { settings, shutdown: std::future::pending().boxed() }
     }
@@ -99,8 +101,31 @@ impl Worker {
         self
     }
 
+    /// Limits one run of the function. It is then dropped, its task fails with that reason, and its whole reservation
+    /// is charged. Default: the [queue's](TaskQueue::max_hold), which is 24 hours.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.settings.max_hold = max_hold;
+        self
+    }
+
+    /// Works on this many tasks at once, at least one. The functions share the tokio task that polls the worker, so
+    /// they must not block. Default: 1.
+    pub fn concurrency(mut self, concurrency: usize) -> Self {
+        self.settings.concurrency = concurrency.max(1);
+        self
+    }
+
+    /// Lets the running functions finish for this long after the [shutdown](Self::stop_on). Default: zero.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.settings.grace = grace;
+        self
+    }
+
     /// Reserves `amount` before each run, and charges what the function [states](ClaimedTask::spend). While too
     /// little is left, the worker logs a warning and waits. The reservation is [tied](Budget::for_claim) to the claim.
+    ///
+    /// After two different tasks have failed in a row, the worker pauses for 1 s. Each further one doubles that, up to
+    /// a minute, so that an outage of the model does not drain the budget.
     pub fn budget(mut self, budget: &Budget, amount: u64) -> Self {
         self.settings.budget = Some((budget.clone(), amount));
         self
@@ -112,8 +137,8 @@ impl Worker {
         self
     }
 
-    /// Stops when `shutdown` completes, as `tokio::signal::ctrl_c()` does. The running function is dropped, and its
-    /// task is given back without using an attempt.
+    /// Stops when `shutdown` completes, as `tokio::signal::ctrl_c()` does. After any [grace period](Self::grace), a
+    /// running function is dropped, and its task is given back without using an attempt.
     pub fn stop_on(mut self, shutdown: impl Future + Send + 'static) -> Self {
         self.shutdown = shutdown.map(drop).boxed();
         self
@@ -123,124 +148,37 @@ impl Worker {
     ///
     /// # Errors
     /// [`WorkerError`] if the queue or the budget cannot be used. An outage of the store is only logged.
-    pub async fn run<F, E>(self, mut work: impl FnMut(ClaimedTask) -> F) -> Result<u64, WorkerError>
+    pub async fn run<F, E>(self, work: impl FnMut(ClaimedTask) -> F) -> Result<u64, WorkerError>
     where
         F: Future<Output = Result<Results, E>>,
         E: Display,
     {
         let Self { settings, shutdown } = self;
-        let mut working = std::pin::pin!(settings.run(&mut work));
+        // It is held only while the function creates its future.
+        let work = std::sync::Mutex::new(work);
+        let call = |task: ClaimedTask| work.lock().unwrap_or_else(PoisonError::into_inner)(task);
+        let mut loops = Vec::new();
+        for _ in 0..settings.concurrency {
+            loops.push(settings.run(&call));
+        }
+        let mut working = std::pin::pin!(join_all(loops));
         tokio::select! {
             biased;
-            () = shutdown => settings.stop.cancel(),
-            ended = &mut working => return ended,
+            () = settings.shut_down_after(shutdown) => {}
+            ended = &mut working => return ended.into_iter().sum(),
         }
-        working.await
+        working.await.into_iter().sum()
     }
 }
 
 impl Settings {
-    async fn run<F, E>(&self, work: &mut impl FnMut(ClaimedTask) -> F) -> Result<u64, WorkerError>
-    where
-        F: Future<Output = Result<Results, E>>,
-        E: Display,
-    {
-        let mut completed = 0;
-        while !self.stop.is_cancelled() {
-            match self.next(work).await {
-                Ok(Progress::Completed) => completed += 1,
-                Ok(Progress::NotCompleted) => {}
-                Ok(Progress::QueueEmpty) => break,
-                Err(error) if error.is_transient() => {
-                    tracing::warn!(
-                        queue = self.queue.name,
-                        error = with_causes(&error),
-                        "the worker continues"
-                    );
-                    self.stop.run_until_cancelled(self.queue.memory.clock.sleep(RETRY_PAUSE)).await;
-                }
-                Err(error) => return Err(error),
-            }
+    async fn shut_down_after(&self, shutdown: BoxFuture<'static, ()>) {
+        shutdown.await;
+        self.stop.cancel();
+        if !self.grace.is_zero() {
+            self.queue.memory.clock.sleep(self.grace).await;
         }
-        Ok(completed)
-    }
-
-    async fn next<F, E>(&self, work: &mut impl FnMut(ClaimedTask) -> F) -> Result<Progress, WorkerError>
-    where
-        F: Future<Output = Result<Results, E>>,
-        E: Display,
-    {
-        let mut claimed = self.claim(Duration::ZERO).await?;
-        while claimed.is_none() && !self.stop.is_cancelled() {
-            // Counting reads the whole index, so only an idle worker does it.
-            let is_empty = !self.forever && self.queue.open_tasks().await? == 0;
-            if let Some((budget, _)) = &self.budget {
-                // This charges the reservations of dead workers.
-                budget.account().await?;
-            }
-            if is_empty {
-                return Ok(Progress::QueueEmpty);
-            }
-            claimed = self.claim(if self.forever { FOREVER_WAIT } else { IDLE_WAIT }).await?;
-        }
-        let Some(guard) = claimed else { return Ok(Progress::NotCompleted) };
-        let spending = match self.reserve(&guard).await {
-            Ok(spending) => spending,
-            Err(_) if self.stop.is_cancelled() => return Self::interrupt(guard).await,
-            Err(error) => return Self::interrupt(guard).await.and(Err(error)),
-        };
-        let cost = StatedCost::default();
-        let task =
-            ClaimedTask { claim: guard.claim().clone(), memory: guard.memory().clone(), cost: cost.clone() };
-        let mut has_begun = false;
-        let call = async {
-            has_begun = true;
-            work(task).await.map_err(|error| format!("{error:#}"))
-        };
-        let outcome = self.stop.run_until_cancelled(guard.run(call)).await;
-        if let Some(spending) = spending {
-            spending.settle(if has_begun { cost.get() } else { Some(0) }).await;
-        }
-        match outcome {
-            Some(Ok(Ok(results))) => self.complete(guard, &results).await,
-            Some(Ok(Err(error))) => self.fail(guard, &error).await,
-            // The renewal has logged the loss.
-            Some(Err(_)) => Ok(Progress::NotCompleted),
-            None => Self::interrupt(guard).await,
-        }
-    }
-
-    async fn claim(&self, wait: Duration) -> Result<Option<ClaimGuard>, TaskError> {
-        self.queue.clone().wait(wait).stop_waiting_on(self.stop.clone()).acquire(&self.holder, self.ttl).await
-    }
-
-    async fn reserve(&self, guard: &ClaimGuard) -> Result<Option<Spending>, WorkerError> {
-        let Some((budget, amount)) = &self.budget else { return Ok(None) };
-        let tied = budget.for_claim(&self.queue, guard.claim());
-        Ok(Some(guard.run(Spending::reserve(tied, *amount, &guard.claim().task, &self.stop)).await??))
-    }
-
-    async fn complete(&self, mut guard: ClaimGuard, results: &Results) -> Result<Progress, WorkerError> {
-        match guard.complete_with(&results.puts()).await {
-            Ok(()) => Ok(Progress::Completed),
-            Err(error) => self.fail(guard, &with_causes(&error)).await,
-        }
-    }
-
-    async fn fail(&self, guard: ClaimGuard, error: &str) -> Result<Progress, WorkerError> {
-        tracing::warn!(queue = self.queue.name, task = guard.claim().task, error, "a task has failed");
-        Self::given_back(guard.fail(error).await)
-    }
-
-    async fn interrupt(guard: ClaimGuard) -> Result<Progress, WorkerError> {
-        Self::given_back(guard.interrupt().await)
-    }
-
-    fn given_back(result: Result<(), TaskError>) -> Result<Progress, WorkerError> {
-        match result {
-            Ok(()) | Err(TaskError::Stale { .. }) => Ok(Progress::NotCompleted),
-            Err(error) => Err(error.into()),
-        }
+        self.interrupt.cancel();
     }
 }
 

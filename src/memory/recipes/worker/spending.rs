@@ -30,6 +30,10 @@ impl Spending {
         Ok(Self { budget, reservation })
     }
 
+    pub(super) fn reserved(&self) -> u64 {
+        self.reservation.amount()
+    }
+
     /// After a failure, the reservation is charged in full once its claim has ended.
     pub(super) async fn settle(self, cost: Option<u64>) {
         if let Err(error) = self.charge(cost.unwrap_or(self.reservation.amount())).await {

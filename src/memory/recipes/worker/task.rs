@@ -1,6 +1,7 @@
 //! What a worker's function receives and returns.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::super::tasks::Claim;
 use crate::memory::{Put, SharedMemory};
@@ -12,6 +13,8 @@ use crate::sync::Mutex;
 pub struct ClaimedTask {
     /// The task's name and payload, and the claim's number.
     pub claim: Claim,
+    /// Which attempt of the task this is, from 1.
+    pub attempt: u32,
     /// The queue's memory, [fenced](super::super::TaskQueue::fenced) by the claim.
     pub memory: SharedMemory,
     pub(super) cost: StatedCost,
@@ -35,10 +38,14 @@ impl StatedCost {
     }
 }
 
-/// The values that are written in the transaction that completes a task.
+/// The values that are written in the transaction that completes a task. Their keys are those of shared memory, so
+/// put the task's name into them.
 #[derive(Clone, Debug, Default)]
 #[must_use]
-pub struct Results(Vec<TaskResult>);
+pub struct Results {
+    values: Vec<TaskResult>,
+    pub(super) postponement: Option<Duration>,
+}
 
 #[derive(Clone, Debug)]
 struct TaskResult {
@@ -53,20 +60,35 @@ impl Results {
         Self::default()
     }
 
+    /// Instead of completing the task, [gives it back](super::super::TaskQueue::postpone) for `delay` without using an
+    /// attempt, as after a rate limit. No value is written.
+    pub fn postponed(delay: Duration) -> Self {
+        Self { postponement: Some(delay), ..Self::default() }
+    }
+
     /// Adds a value, which replaces any other at its key.
     pub fn set(mut self, key: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
-        self.0.push(TaskResult { key: key.into(), value: value.into(), expected: None });
+        self.values.push(TaskResult { key: key.into(), value: value.into(), expected: None });
         self
     }
 
     /// Adds a value that was computed from this version of its key. If the key has changed, the attempt fails.
     pub fn set_expecting(mut self, key: impl Into<String>, value: impl Into<Vec<u8>>, version: u64) -> Self {
-        self.0.push(TaskResult { key: key.into(), value: value.into(), expected: Some(version) });
+        self.values.push(TaskResult { key: key.into(), value: value.into(), expected: Some(version) });
         self
     }
 
     pub(super) fn puts(&self) -> Vec<Put<'_>> {
-        self.0.iter().map(TaskResult::put).collect()
+        self.values.iter().map(TaskResult::put).collect()
+    }
+
+    /// The keys whose values are replaced, whatever they are.
+    pub(super) fn replaced_keys(&self) -> Vec<String> {
+        self.values
+            .iter()
+            .filter(|result| result.expected.is_none())
+            .map(|result| result.key.clone())
+            .collect()
     }
 }
 

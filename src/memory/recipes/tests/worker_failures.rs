@@ -1,0 +1,115 @@
+//! A worker outlasts a bad task, a hung call and an outage of the model, in virtual time.
+
+use std::future::{pending, ready};
+
+use tokio::time::{Instant, sleep};
+
+use super::super::{ClaimedTask, Results, TaskState};
+use super::waiting::SECOND;
+use super::workers::{queue_and_budget, spent_and_reserved};
+use super::*;
+
+type Returned = Result<Results, &'static str>;
+
+async fn status(queue: &TaskQueue, task: &str) -> (TaskState, u32, String) {
+    let status = queue.status(task).await.unwrap().unwrap();
+    (status.state, status.attempts, status.error.unwrap_or_default())
+}
+
+async fn add(queue: &TaskQueue, tasks: &str, max_attempts: u32) {
+    for task in tasks.split(' ') {
+        queue.clone().max_attempts(max_attempts).add(task, b"").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_the_model_does_not_drain_the_budget() {
+    let (queue, budget) = queue_and_budget(&FaultyStore::new(), 10_000).await;
+    add(&queue, "a b c d e f g h i j", 10).await;
+    let recovery = Instant::now() + SECOND * 3;
+    let call_model = |task: ClaimedTask| {
+        if Instant::now() < recovery {
+            return ready(Err("the model is unreachable"));
+        }
+        task.spend(400);
+        ready(Ok(Results::new()))
+    };
+    let worker = queue.worker("w").budget(&budget, 1_000).stop_on(sleep(HOUR));
+    assert_eq!(worker.run(call_model).await.unwrap(), 10);
+    assert_eq!(spent_and_reserved(&budget).await, (3 * 1_000 + 10 * 400, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_and_a_hung_call_fail_only_their_tasks() {
+    async fn work(task: ClaimedTask) -> Returned {
+        task.spend(1);
+        match task.claim.task.as_str() {
+            "panics" => panic!("attempt {}", task.attempt),
+            "hangs" => pending().await,
+            _ => Ok(Results::new()),
+        }
+    }
+    let (queue, budget) = queue_and_budget(&FaultyStore::new(), 1_000).await;
+    add(&queue, "panics hangs good", 2).await;
+    let worker = queue.worker("w").budget(&budget, 100).max_hold(SECOND * 90);
+    assert_eq!(worker.run(work).await.unwrap(), 1);
+    let panicked = "the function panicked: attempt 2".to_owned();
+    assert_eq!(status(&queue, "panics").await, (TaskState::Dead, 2, panicked));
+    let hung = "the function did not return within max_hold (90s)".to_owned();
+    assert_eq!(status(&queue, "hangs").await, (TaskState::Dead, 2, hung));
+    assert_eq!(spent_and_reserved(&budget).await, (2 + 2 * 100 + 1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_the_budget_does_not_count_toward_the_maximum_hold() {
+    let (queue, budget) = queue_and_budget(&FaultyStore::new(), 0).await;
+    add(&queue, "t", 1).await;
+    let worker = queue.worker("w").budget(&budget, 10).max_hold(SECOND);
+    let raise = async {
+        sleep(HOUR).await;
+        budget.open(10).await.unwrap();
+    };
+    let (completed, ()) = tokio::join!(worker.run(|_| ready(Returned::Ok(Results::new()))), raise);
+    assert_eq!(completed.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_tasks_may_finish_in_the_grace_period() {
+    async fn work(task: ClaimedTask) -> Returned {
+        sleep(if task.claim.task == "slow" { HOUR } else { SECOND * 20 }).await;
+        Ok(Results::new())
+    }
+    let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
+    add(&queue, "slow a b next", 1).await;
+    let worker = queue.worker("w").concurrency(3).stop_on(sleep(SECOND * 10)).grace(SECOND * 30);
+    assert_eq!(tokio::spawn(worker.run(work)).await.unwrap().unwrap(), 2);
+    for task in ["slow", "next"] {
+        assert_eq!(status(&queue, task).await, (TaskState::Waiting, 0, String::new()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_postponed_task_waits_and_uses_no_attempt() {
+    let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
+    add(&queue, "t", 1).await;
+    let mut runs = Vec::new();
+    let work = |task: ClaimedTask| {
+        runs.push((task.attempt, Instant::now()));
+        ready(Returned::Ok(if runs.len() == 1 { Results::postponed(SECOND * 30) } else { Results::new() }))
+    };
+    assert_eq!(queue.worker("w").run(work).await.unwrap(), 1);
+    assert!(matches!(runs[..], [(1, first), (1, second)] if second - first >= SECOND * 30), "{runs:?}");
+    assert_eq!(status(&queue, "t").await, (TaskState::Completed, 1, String::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_result_that_would_replace_a_budget_makes_its_task_dead() {
+    let (queue, budget) = queue_and_budget(&FaultyStore::new(), 1_000).await;
+    add(&queue, "t", 3).await;
+    let work = |_| ready(Returned::Ok(Results::new().set("summary", "Sales rose.").set("tokens", "400")));
+    assert_eq!(queue.worker("w").run(work).await.unwrap(), 0);
+    let (state, attempts, error) = status(&queue, "t").await;
+    assert!(state == TaskState::Dead && attempts == 1 && error.contains("is a budget"), "{error}");
+    assert_eq!(budget.account().await.unwrap().limit, 1_000);
+    assert_eq!(queue.memory.get("summary").await.unwrap(), None);
+}
