@@ -1,4 +1,4 @@
-"""A change between two real models of one dimension. `scripts/test long models` runs this in its own environment."""
+"""Search with two real models of one dimension. `scripts/test long models` runs this in its own environment."""
 
 from contextlib import contextmanager
 
@@ -69,3 +69,19 @@ def test_every_fact_is_found_after_a_change_of_model(tmp_path, monkeypatch):
     facts = [fact for fact, _ in FACTS.values()]
     recomputed = [text for model, texts in service.requests if model == NEW for text in texts if text in facts]
     assert sorted(recomputed) == sorted(facts)
+
+
+def test_a_fact_at_the_end_of_a_long_note_is_found_only_in_pieces(tmp_path, monkeypatch):
+    """The model reads 256 tokens, and drops the rest without an error."""
+    monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+    minutes = "The team reviewed the schedule, and agreed to meet again next week. " * 53
+    found = {}
+    with real_service() as service:
+        for name, options in [("whole", ["--embeddings-piece-bytes=8192"]), ("pieces", [])]:
+            with serving(f"sqlite:{tmp_path}/{name}.sqlite", *service.options(OLD), *options) as rf:
+                for key, (fact, _) in FACTS.items():
+                    rf.memory.write(key, minutes + fact)
+                eventually(lambda rf=rf: search(rf, "anything")[1] == 0)
+                found[name] = sum(best == [key] for key, (best, _) in answers(rf).items())
+    print(f"of {len(FACTS)} facts, found first: {found}")
+    assert found["whole"] <= 1 and found["pieces"] >= 8

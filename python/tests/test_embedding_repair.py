@@ -127,3 +127,24 @@ def test_an_export_keeps_computed_embeddings_and_nothing_of_a_removed_value(serv
     memory(copy, "import", tmp_path / "dump")
     with serving(copy, *service.options("b-48")) as rf:
         eventually(lambda: search(rf, "tea") == (["kept"], 0))
+
+
+def test_the_end_of_a_note_is_found_although_the_service_cuts_texts_silently(service, store):
+    whole = service.embed
+    service.embed = lambda model, texts: whole(model, [text[:1100] for text in texts])
+    note = "Nothing new was agreed today. " * 100
+    with serving(store, *service.options("a-256"), "--embeddings-piece-bytes=8192") as rf:
+        for fact in ["coffee", "tea"]:
+            rf.memory.write(fact, note + fact)
+    assert sorted(service.texts()) == [note + "coffee", note + "tea"]
+
+    service.requests.clear()
+    with serving(store, *service.options("a-256")) as rf:
+        rf.memory.write("water", note + "water")
+        assert search(rf, "water") == (["water"], 0)
+        [(_, pieces), _] = service.requests
+        assert "".join(pieces) == note + "water" and max(map(len, pieces)) <= 1024
+    assert "values marked: 0" in memory(store, "embed")
+    assert "values marked: 3" in memory(store, "embed", "--again")
+    with serving(store, *service.options("a-256")) as rf:
+        eventually(lambda: [search(rf, fact) for fact in ["coffee", "tea"]] == [(["coffee"], 0), (["tea"], 0)])

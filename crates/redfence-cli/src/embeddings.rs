@@ -1,6 +1,6 @@
 //! The embeddings service of `redfence serve` and `redfence mcp`.
 
-use clap::Args;
+use clap::{Args, value_parser};
 use redfence::memory::Store;
 use redfence_server::Embedder;
 
@@ -23,6 +23,9 @@ pub(crate) struct EmbeddingsArgs {
     /// Send only the values whose keys start with this. May be repeated.
     #[arg(long, value_name = "TEXT", requires = "embeddings_url")]
     embeddings_prefix: Vec<String>,
+    /// Split a text into pieces of this size, because a service can cut a longer one silently [default: 1024].
+    #[arg(long, value_name = "BYTES", requires = "embeddings_url", value_parser = value_parser!(u32).range(128..=131_072))]
+    embeddings_piece_bytes: Option<u32>,
 }
 
 fn api_key() -> Option<String> {
@@ -45,7 +48,9 @@ impl EmbeddingsArgs {
             #[cfg(all(unix, feature = "serve"))]
             (Some(server), Some((url, model))) => {
                 let prefixes = self.embeddings_prefix.clone();
-                let service = remote_store::EmbeddingsService { url, model, key: api_key(), prefixes };
+                let piece_bytes = self.embeddings_piece_bytes;
+                let service =
+                    remote_store::EmbeddingsService { url, model, key: api_key(), prefixes, piece_bytes };
                 remote_store::register(server, service).await;
                 own.map(Embedder::without_repair)
             }
@@ -66,10 +71,13 @@ impl EmbeddingsArgs {
                 failure.next("use SQLite or PostgreSQL with pgvector as --store, or omit --embeddings-url")
             );
         }
-        let embedder = Embedder::new(url, model, api_key().as_deref());
-        embedder.map(|embedder| Some(embedder.prefixes(self.embeddings_prefix.clone()))).map_err(|error| {
+        let mut embedder = Embedder::new(url, model, api_key().as_deref()).map_err(|error| {
             Failure::new(Exit::Configuration, error)
                 .next("check --embeddings-url and REDFENCE_EMBEDDINGS_KEY")
-        })
+        })?;
+        if let Some(bytes) = self.embeddings_piece_bytes {
+            embedder = embedder.piece_bytes(bytes as usize);
+        }
+        Ok(Some(embedder.prefixes(self.embeddings_prefix.clone())))
     }
 }

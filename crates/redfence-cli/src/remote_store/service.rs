@@ -148,13 +148,16 @@ impl StoreService {
     /// Returns the model in use.
     fn register(
         &self,
-        EmbeddingsService { url, model, key, prefixes }: EmbeddingsService,
+        EmbeddingsService { url, model, key, prefixes, piece_bytes }: EmbeddingsService,
         connection: Weak<()>,
     ) -> Result<Option<String>, StoreError> {
         let embedder = Embedder::new(&url, &model, key.as_deref());
         let embedder = embedder.map_err(|error| StoreError::Invalid { problem: error.to_string() })?;
         let has_prefixes = !prefixes.is_empty();
-        let embedder = embedder.prefixes(prefixes);
+        let mut embedder = embedder.prefixes(prefixes);
+        if let Some(bytes) = piece_bytes {
+            embedder = embedder.piece_bytes(bytes as usize);
+        }
         if let Some(disclosure) = embedder.disclosure() {
             note!("a client has named a service: {disclosure}");
         }

@@ -80,6 +80,9 @@ pub(crate) struct EmbeddingsService {
     pub(crate) key: Option<String>,
     #[serde(default)]
     pub(crate) prefixes: Vec<String>,
+    /// A server of 0.6.0 or earlier ignores this.
+    #[serde(default)]
+    pub(crate) piece_bytes: Option<u32>,
 }
 
 /// Encoded as base64.

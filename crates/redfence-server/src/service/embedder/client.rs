@@ -14,6 +14,8 @@ use reqwest::{Client, StatusCode, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::pieces::{DEFAULT_PIECE_BYTES, MIN_PIECE_BYTES, covering_size, first_piece, split};
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The limit for all requests about one text. MCP clients commonly give up after a minute.
@@ -25,12 +27,6 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 /// The pauses before the repetitions of one request, unless `Retry-After` asks for longer ones.
 const RETRY_PAUSES: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(300), Duration::from_millis(900)];
-
-/// The size of a piece until the service rejects one.
-const MAX_PIECE_BYTES: usize = 128 << 10;
-
-/// A piece of this size fits every model, so its rejection has another cause.
-const MIN_PIECE_BYTES: usize = 128;
 
 /// Several times the JSON of the largest embedding that a store accepts.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -44,6 +40,7 @@ pub(crate) struct Endpoint {
     pub(crate) model: String,
     /// Only values below these are sent, unless it is empty.
     pub(crate) prefixes: Vec<String>,
+    pub(crate) piece_bytes: usize,
     /// Whether the service has failed since it last answered.
     is_down: Arc<AtomicBool>,
     /// Whether a value may lack its embeddings.
@@ -74,10 +71,10 @@ impl EmbedderError {
         Self { problem: problem.into(), status: None, is_transient: false, retry_after: None }
     }
 
-    /// Whether the service may have refused `text` for its length. Services have no common status for that
+    /// Whether the service may have refused `texts` for their length. Services have no common status for that
     /// error, and llama.cpp reports it as 500.
-    fn may_be_too_long(&self, text: &str) -> bool {
-        text.len() > MIN_PIECE_BYTES
+    fn may_be_too_long(&self, texts: &[&str]) -> bool {
+        texts.iter().map(|text| text.len()).sum::<usize>() > MIN_PIECE_BYTES
             && self.status.is_some_and(|status| matches!(status.as_u16(), 400 | 413 | 422 | 500))
     }
 }
@@ -134,6 +131,7 @@ impl Endpoint {
             api_key: api_key.map(str::to_owned),
             model: model.to_owned(),
             prefixes: Vec::new(),
+            piece_bytes: DEFAULT_PIECE_BYTES,
             is_down: Arc::default(),
             needs_repair: Arc::new(AtomicBool::new(true)),
         })
@@ -179,22 +177,45 @@ impl Endpoint {
         error
     }
 
-    /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.
+    /// Sends the pieces in one request. If that is refused, the service may limit their number or their size.
     async fn split_and_embed(&self, text: &str, pieces: usize) -> Result<Embedded, EmbedderError> {
-        let (mut embedded, mut size, mut retry_budget) = (Embedded::default(), MAX_PIECE_BYTES, RETRY_BUDGET);
+        let size = covering_size(text, self.piece_bytes, pieces);
+        let mut retry_budget = RETRY_BUDGET;
+        let mut batch: Vec<_> = split(text, size).take(pieces).collect();
+        let bytes = batch.iter().map(|piece| piece.len()).sum();
+        batch.retain(|piece| !piece.trim().is_empty());
+        if batch.len() > 1 {
+            match self.request_with_retries(&batch, &mut retry_budget).await {
+                Ok(vectors) => return Ok(Embedded { vectors, bytes, ..Embedded::default() }),
+                Err(error) if error.is_transient && !error.may_be_too_long(&batch) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        self.embed_one_by_one(text, pieces, size, retry_budget).await
+    }
+
+    /// The model's limit is unknown and counts tokens, so the size of a piece is halved until it fits.
+    async fn embed_one_by_one(
+        &self,
+        text: &str,
+        pieces: usize,
+        mut size: usize,
+        mut retry_budget: Duration,
+    ) -> Result<Embedded, EmbedderError> {
+        let mut embedded = Embedded::default();
         let mut refused_sizes = Vec::new();
         while embedded.bytes < text.len() && embedded.vectors.len() < pieces {
             let rest = &text[embedded.bytes..];
             let piece = first_piece(rest, size);
             if !piece.trim().is_empty() {
-                let mut vector = match self.request_with_retries(piece, &mut retry_budget).await {
-                    Err(error) if error.may_be_too_long(piece) => {
+                let mut vector = match self.request_with_retries(&[piece], &mut retry_budget).await {
+                    Err(error) if error.may_be_too_long(&[piece]) => {
                         refused_sizes.push(size);
                         // Slightly more than half, so that a cut between words leaves no tiny rest.
                         size = piece.len() / 16 * 9;
                         continue;
                     }
-                    other => other?,
+                    other => other?.remove(0),
                 };
                 // Now that the service has accepted a piece, retry the larger sizes: an outage, and not their
                 // length, may have caused their refusal.
@@ -214,22 +235,22 @@ impl Endpoint {
     /// Repeats a request after transient errors, and subtracts the pauses from `retry_budget`.
     async fn request_with_retries(
         &self,
-        text: &str,
+        texts: &[&str],
         retry_budget: &mut Duration,
-    ) -> Result<Vec<f32>, EmbedderError> {
+    ) -> Result<Vec<Vec<f32>>, EmbedderError> {
         for min_pause in RETRY_PAUSES {
-            let error = match self.request(text).await {
+            let error = match self.request_all(texts).await {
                 Err(error) if error.is_transient => error,
                 result => return result,
             };
             let pause = error.retry_after.unwrap_or_default().max(min_pause);
-            if pause > *retry_budget || (min_pause > RETRY_PAUSES[0] && error.may_be_too_long(text)) {
+            if pause > *retry_budget || (min_pause > RETRY_PAUSES[0] && error.may_be_too_long(texts)) {
                 return Err(error);
             }
             *retry_budget -= pause;
             tokio::time::sleep(pause).await;
         }
-        self.request(text).await
+        self.request_all(texts).await
     }
 
     async fn request(&self, text: &str) -> Result<Vec<f32>, EmbedderError> {
@@ -286,15 +307,6 @@ fn parse_embeddings(body: &[u8], count: usize) -> Result<Vec<Vec<f32>>, Embedder
         Ok(numbers)
     };
     (0..count).map(embedding).collect()
-}
-
-/// At most `size` bytes, ending between words if there is a space in the last quarter.
-fn first_piece(text: &str, size: usize) -> &str {
-    if text.len() <= size {
-        return text;
-    }
-    let piece = &text[..redfence::text::floor_char_boundary(text, size)];
-    piece.rfind(char::is_whitespace).filter(|&end| end >= size / 4 * 3).map_or(piece, |end| &piece[..end])
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date.

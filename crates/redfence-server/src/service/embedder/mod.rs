@@ -1,6 +1,7 @@
 //! The source of a server's embeddings.
 
 mod client;
+mod pieces;
 
 use std::fmt;
 use std::pin::Pin;
@@ -53,6 +54,16 @@ impl Embedder {
     pub fn prefixes(mut self, prefixes: Vec<String>) -> Self {
         if let Source::Endpoint(endpoint) | Source::WithoutRepair(endpoint) = &mut self.0 {
             endpoint.prefixes = prefixes;
+        }
+        self
+    }
+
+    /// Splits a text into pieces of this size, because a service can cut a longer one silently. They are larger only if
+    /// 32 would not cover the text. The size is limited to the range from 128 bytes to 128 KiB. Default: 1,024.
+    #[must_use]
+    pub fn piece_bytes(mut self, bytes: usize) -> Self {
+        if let Source::Endpoint(endpoint) | Source::WithoutRepair(endpoint) = &mut self.0 {
+            endpoint.piece_bytes = bytes.clamp(pieces::MIN_PIECE_BYTES, pieces::MAX_PIECE_BYTES);
         }
         self
     }

@@ -24,9 +24,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(3);
 /// The values of one request and one commit.
 const BATCH_SIZE: usize = 32;
 
-/// A longer text is sent alone, because it may have to be split.
-const MAX_BATCHED_BYTES: usize = 8 << 10;
-
 /// How often one version of a value is sent while the service refuses it and accepts others.
 const MAX_ATTEMPTS: u32 = 3;
 
@@ -139,8 +136,9 @@ impl Repair {
     }
 
     async fn compute(&mut self, endpoint: &Endpoint, values: &mut [Value<'_>]) -> Result<(), EmbedderError> {
+        // A longer text is sent alone, in its pieces.
         let is_batched =
-            |value: &&mut Value<'_>| value.vectors.is_none() && value.text.len() <= MAX_BATCHED_BYTES;
+            |value: &&mut Value<'_>| value.vectors.is_none() && value.text.len() <= endpoint.piece_bytes;
         let batch: Vec<_> = values.iter_mut().filter(is_batched).collect();
         let texts: Vec<_> = batch.iter().map(|value| value.text.as_str()).collect();
         // If the batch fails, its texts are sent one at a time.
