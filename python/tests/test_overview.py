@@ -136,7 +136,7 @@ def guarded(tmp_path_factory):
 @pytest.mark.parametrize("p", ["", "<img src=x>&lt;\"'"], ids=["plain", "markup"])
 def test_the_page_shows_work_as_text_and_follows_it(page, shared, link, p):
     page.goto(link)
-    eventually(lambda: texts(page, "h2 small") == ["none"] * 6)
+    eventually(lambda: texts(page, "h2 small") == ["none"] * 5)
     assert "token" not in page.evaluate("location.href")
     with work(shared.url, p):
         eventually(lambda: "none" not in texts(page, "h2 small") and rows(page, "locks")[0][-1])
@@ -146,12 +146,28 @@ def test_the_page_shows_work_as_text_and_follows_it(page, shared, link, p):
         assert f"{p}reviewer" in waiter and f"{p}rename" in waiter
         assert rows(page, "leaders") == [[f"{p}planner", f"{p}host-1", ANY, ANY, ""]]
         eventually(lambda: rows(page, "queues") == [[f"{p}reviews", "2", "1", "0", "1"]])
-        assert rows(page, "claims") == [[f"{p}reviews", f"{p}begun", f"{p}tester", "1", ANY]]
-        assert rows(page, "dead") == [[f"{p}reviews", f"{p}broken", "1", f"{p}not a PDF"]]
+        assert rows(page, "tasks") == [
+            [f"{p}reviews", f"{p}begun", "claimed", ANY, f"{p}tester", "1", ""],
+            [f"{p}reviews", f"{p}broken", "dead", ANY, "", "1", f"{p}not a PDF"],
+            [f"{p}reviews", f"{p}later", "waiting", ANY, "", "0", ""],
+        ]
+        assert all(re.fullmatch(r"\d+ s", age) for _, _, _, age, *_ in rows(page, "tasks"))
         eventually(lambda: rows(page, "budgets") == [[f"{p}tokens", "900", "70", "200", "630"]])
         assert texts(page, "#health li") == ["locks", ANY, "store"]
         assert not texts(page, ".bad, #problem, td *")
-    eventually(lambda: not rows(page, "locks") + rows(page, "leaders") + rows(page, "claims"))
+    eventually(lambda: not rows(page, "locks") + rows(page, "leaders") and len(rows(page, "tasks")) == 2)
+
+
+def test_a_failing_task_is_shown_ahead_of_a_long_queue(page, shared, link):
+    tasks = shared.tasks("summaries")
+    for number in range(120):
+        tasks.add(f"q{number}")
+    with pytest.raises(RuntimeError), tasks.claim("worker"):
+        raise RuntimeError("unknown model")
+    page.goto(link)
+    failing = ["summaries", "q0", "waiting", ANY, "", "1", "RuntimeError: unknown model"]
+    eventually(lambda: rows(page, "tasks")[:1] == [failing])
+    assert texts(page, "#tasks small") == ["100 of 120"]
 
 
 def test_the_filter_finds_the_lock_of_an_mcp_agent(page, shared, link, tmp_path):
@@ -251,8 +267,9 @@ def test_the_tables_list_the_same_as_json(shared, tmp_path):
         [lock["name"], lock["agent"], lock["purpose"], "TIME", "TIME", *lock["waiters"]],
         [term["name"], term["purpose"], "TIME", "TIME"],
         [queue["name"], queue["open"], 1, 0, queue["dead"]],
-        [claim["task"], queue["name"], claim["agent"], claim["attempts"], "TIME", "-"],
-        [dead["task"], queue["name"], "-", dead["attempts"], "dead", "not a PDF"],
+        [claim["task"], queue["name"], "claimed", "TIME", claim["agent"], claim["attempts"], "TIME", "-"],
+        [dead["task"], queue["name"], "dead", "TIME", "-", dead["attempts"], "-", "not a PDF"],
+        ["later", queue["name"], "waiting", "TIME", "-", 0, "-", "-"],
         [budget[field] for field in ["name", "limit", "spent", "reserved", "available"]],
     ]:
         assert list(map(str, row)) in lines, tables

@@ -86,7 +86,19 @@ pub(super) enum Action {
     /// Use this for values from before the service. It only marks them: a server with --embeddings-url then
     /// computes their embeddings in the background. Values that were written with an empty list of embeddings
     /// are left out.
-    Embed,
+    Embed {
+        /// Also mark the values that have computed embeddings, as after a change of --embeddings-piece-bytes.
+        #[arg(long)]
+        again: bool,
+    },
+    /// Print a task's state, attempts and last error.
+    TaskStatus {
+        /// The queue that the task belongs to.
+        #[arg(value_parser = unreserved)]
+        queue: String,
+        /// The name of the task.
+        task: String,
+    },
     /// Delete a task that is waiting, claimed or dead. A result of its claim is then refused.
     CancelTask {
         /// The queue that the task belongs to.

@@ -13,7 +13,12 @@ use crate::global::GlobalArgs;
 
 const PAGE_SIZE: usize = 500;
 
-pub(super) async fn mark(global: &GlobalArgs, store: &Arc<dyn Store>, prefix: &str) -> Result<(), Failure> {
+pub(super) async fn mark(
+    global: &GlobalArgs,
+    store: &Arc<dyn Store>,
+    prefix: &str,
+    again: bool,
+) -> Result<(), Failure> {
     let capabilities = store.capabilities();
     if !capabilities.vector_search || !capabilities.computed_embeddings {
         let next = "use SQLite or PostgreSQL with pgvector; if an earlier release serves or created the store, \
@@ -25,16 +30,17 @@ pub(super) async fn mark(global: &GlobalArgs, store: &Arc<dyn Store>, prefix: &s
         .next(next));
     }
     let budgets = budget_names(&SharedMemory::shared(Arc::clone(store))).await?;
-    let lacks_embeddings = |entry: &&Entry| {
-        entry.embeddings.is_empty() && entry.source.is_none() && budgets.binary_search(&entry.key).is_err()
+    let is_due = |entry: &&Entry| match &entry.source {
+        Some(source) => again && source.state == SourceState::Current,
+        None => entry.embeddings.is_empty() && budgets.binary_search(&entry.key).is_err(),
     };
     let missing = EmbeddingSource::empty(SourceState::Outdated);
     let mut listing = Query::prefix(prefix).limit(PAGE_SIZE).with_embeddings();
     let mut marked = 0;
     loop {
         let page = store.search(&listing).await?;
-        let lacking = page.entries.iter().filter(lacks_embeddings);
-        let puts: Vec<_> = lacking.map(|entry| Put::attach(entry, &[], &missing)).collect();
+        let due = page.entries.iter().filter(is_due);
+        let puts: Vec<_> = due.map(|entry| Put::attach(entry, &[], &missing)).collect();
         if !puts.is_empty() {
             store.commit(&puts, new_operation()).await?;
         }

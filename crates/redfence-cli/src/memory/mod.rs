@@ -30,7 +30,10 @@ const SERVER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5 * 6
 pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, Failure> {
     let MemoryArgs { store: url, redis_prefix, timeout, prefix, action } = args;
     if !prefix.is_empty()
-        && !matches!(action, Action::List { .. } | Action::Search(_) | Action::Export { .. } | Action::Embed)
+        && !matches!(
+            action,
+            Action::List { .. } | Action::Search(_) | Action::Export { .. } | Action::Embed { .. }
+        )
     {
         return Err(Failure::new(Exit::Usage, "--prefix applies only to list, search, export and embed"));
     }
@@ -68,7 +71,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: MemoryArgs) -> Result<Exit, F
         Action::Import { file, atomic: false } => files::import(global, &opened, &file).await,
         Action::Import { file, atomic: true } => files::import_atomically(global, &opened, &file).await,
         Action::AbandonImport => files::abandon_import(global, store).await,
-        Action::Embed => embed::mark(global, &opened, &prefix).await,
+        Action::Embed { again } => embed::mark(global, &opened, &prefix, again).await,
+        Action::TaskStatus { queue, task } => queues::status(global, &opened, &queue, &task).await,
         Action::CancelTask { queue, task } => queues::cancel(global, &opened, &queue, &task).await,
         Action::Purge => maintenance::purge(global, store).await,
         Action::VectorIndex(args) => maintenance::vector_index(global, store, args).await,

@@ -1,8 +1,8 @@
-//! Migrates and repairs task queues.
+//! Inspects, cancels, migrates and repairs tasks.
 
 use std::sync::Arc;
 
-use redfence::memory::recipes::{TaskError, TaskQueue, repair_queues};
+use redfence::memory::recipes::{TaskError, TaskQueue, TaskStatus, repair_queues};
 use redfence::memory::{SharedMemory, Store, StoreError, UpdateError};
 use serde_json::json;
 
@@ -26,6 +26,24 @@ pub(super) async fn migrate(
         .map_err(failed)?;
     let fields = json!({ "queue": name, "tasks": tasks });
     print::result(global, "migrate-queue", fields, &format!("tasks migrated: {tasks}"))
+}
+
+pub(super) async fn status(
+    global: &GlobalArgs,
+    store: &Arc<dyn Store>,
+    name: &str,
+    task: &str,
+) -> Result<(), Failure> {
+    let queue = TaskQueue::new(SharedMemory::shared(Arc::clone(store)), name);
+    let status = queue.status(task).await.map_err(|error| failure(error, "repeat the command"))?;
+    let Some(TaskStatus { state, attempts, error, .. }) = status else {
+        return Err(Failure::new(Exit::Mismatch, format!("queue {name:?} has no task {task:?}")));
+    };
+    let last_error = error.as_ref().map(|error| format!("\nlast error: {}", output::escaped(error)));
+    let message = format!("state: {state}\nattempts: {attempts}{}", last_error.unwrap_or_default());
+    let state = state.to_string();
+    let fields = json!({ "queue": name, "task": task, "state": state, "attempts": attempts, "error": error });
+    print::result(global, "task-status", fields, &message)
 }
 
 pub(super) async fn cancel(

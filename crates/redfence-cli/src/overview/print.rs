@@ -33,17 +33,7 @@ pub(super) fn overview(overview: &Overview) {
         [queue.name.clone(), open, claimed, completed, dead]
     });
     table(["queue", "open", "claimed", "completed", "dead"], rows, totals.queues);
-    let tasks = queues.iter().flat_map(|queue| {
-        queue.claims.iter().chain(&queue.dead_tasks).map(|task| {
-            let left = if task.agent.is_some() { seconds(task.ms_left) } else { "dead".to_owned() };
-            let attempts = task.attempts.to_string();
-            [task.task.clone(), queue.name.clone(), text(&task.agent), attempts, left, text(&task.error)]
-        })
-    });
-    // A filter that selects only claims of a queue leaves out its dead tasks.
-    let dead = |queue: &QueueState| if queue.dead_tasks.is_empty() { 0 } else { queue.dead };
-    let total = queues.iter().map(|queue| queue.matching_claims + dead(queue)).sum();
-    table(["task", "queue", "agent", "attempts", "left", "last error"], tasks, total);
+    tasks(queues);
     let rows = budgets.iter().map(|budget| {
         let [limit, spent, reserved, available] =
             [budget.limit, budget.spent, budget.reserved, budget.available].map(|amount| amount.to_string());
@@ -58,6 +48,35 @@ pub(super) fn overview(overview: &Overview) {
     {
         output::line("\nno locks, leaders, queues or budgets");
     }
+}
+
+fn tasks(queues: &[QueueState]) {
+    let mut rows = Vec::new();
+    let mut total = 0;
+    for queue in queues {
+        for task in queue.claims.iter().chain(&queue.waiting_tasks).chain(&queue.dead_tasks) {
+            rows.push([
+                task.task.clone(),
+                queue.name.clone(),
+                task.state.clone(),
+                seconds(task.age_ms),
+                text(&task.agent),
+                task.attempts.to_string(),
+                seconds(task.ms_left),
+                text(&task.error),
+            ]);
+        }
+        // A filter that selects only claims of a queue leaves out its other tasks.
+        let dead = if queue.dead_tasks.is_empty() { 0 } else { queue.dead };
+        let waiting =
+            if queue.waiting_tasks.is_empty() { 0 } else { queue.open.saturating_sub(queue.claimed) };
+        total += queue.matching_claims + waiting + dead;
+    }
+    table(
+        ["task", "queue", "state", "age", "agent", "attempts", "left", "last error"],
+        rows.into_iter(),
+        total,
+    );
 }
 
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>, total: usize) {

@@ -93,6 +93,7 @@ impl Session {
         let writer = self.service.writer(&self.client, &edit.key)?.under_claim(claimed.as_ref());
         let idempotency_key = edit.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
         let scoped = self.scoped_key(Some(&idempotency_key))?.unwrap_or_default();
+        self.refuse_budget(&edit.key).await?;
         let request = json!(["edit", append, old, new, json]).to_string();
         let idempotency = Idempotency::new(scoped, request);
         let turn = new_operation().0.to_be_bytes();

@@ -243,6 +243,7 @@ impl Session {
         let leases = [lock, update.claim_id.as_deref()].map(Option::unwrap_or_default).concat();
         let failed = |error| write_failed(error, &idempotency_key);
         let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
+        self.refuse_budget(&update.key).await?;
         let computed = match update.embedding {
             Some(_) => Ok(None),
             None => self

@@ -103,20 +103,11 @@ impl Session {
         self.respond(listed)
     }
 
-    /// Read the payload of a task that is not completed, without claiming it.
+    /// Read a task's state, attempts and last error, and its payload unless it is completed. This does not claim it.
     #[tool(annotations(read_only_hint = true))]
     async fn task_read(&self, Parameters(read): Parameters<ReadPayload>) -> CallToolResult {
-        let payload = async {
-            let (queue, task) = read.named.task()?;
-            let payload = self
-                .service
-                .queue(&self.client, Right::Read, queue)?
-                .payload(&task)
-                .await
-                .map_err(task_refusal)?;
-            Ok(json!({ "task": task, "payload": payload.as_deref().map(text_of) }))
-        };
-        self.respond(payload.await.map(|task| read.part.of(task, "payload")))
+        let task = self.read_task(&read.named).await;
+        self.respond(task.map(|task| read.part.of(task, "payload")))
     }
 
     /// Give a dead task its attempts again. `retried` is false if the task is not dead.
@@ -141,6 +132,18 @@ impl Session {
 }
 
 impl Session {
+    async fn read_task(&self, named: &Named) -> Result<Value, Refusal> {
+        let (name, task) = named.task()?;
+        let queue = self.service.queue(&self.client, Right::Read, name)?;
+        let payload = queue.payload(&task).await.map_err(task_refusal)?;
+        let mut read =
+            json!({ "task": task, "payload": payload.as_deref().map(text_of), "state": "unknown" });
+        let Some(status) = queue.status(&task).await.map_err(task_refusal)? else { return Ok(read) };
+        read["state"] = status.state.to_string().into();
+        read["attempts"] = status.attempts.into();
+        Ok(with_error(read, status.error.as_deref()))
+    }
+
     async fn list_tasks(&self, list: &List) -> Result<Value, Refusal> {
         let (queue, after) =
             (self.service.queue(&self.client, Right::Read, &list.queue)?, list.after.as_deref());
@@ -179,11 +182,7 @@ async fn page_of_tasks(
 }
 
 fn open_task_json(task: &OpenTask) -> Value {
-    let state = match (task.claimed, task.delayed_until) {
-        (true, _) => "claimed",
-        (false, Some(_)) => "delayed",
-        (false, None) => "waiting",
-    };
+    let state = task.state().to_string();
     let holder = task.holder.as_ref().filter(|_| task.claimed);
     let listed =
         json!({ "task": task.task, "payload": text_of(&task.payload), "state": state, "holder": holder });

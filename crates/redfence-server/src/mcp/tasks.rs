@@ -93,7 +93,7 @@ struct NewResult {
 
 enum ClaimEnd<'a> {
     Complete(CompleteCall<'a>),
-    GiveBack { delay_s: u32, error: Option<&'a str> },
+    GiveBack(&'a GiveBack),
 }
 
 /// The claim to end.
@@ -116,6 +116,8 @@ struct GiveBack {
     delay_s: u32,
     /// Why you could not finish it, in a sentence. task_list shows this.
     error: Option<String>,
+    /// Pass false with `delay_s` after a rate limit: the claim then does not count as an attempt.
+    use_attempt: Option<bool>,
 }
 
 impl Named {
@@ -196,9 +198,7 @@ impl Session {
     /// Give back a claimed task that you will not finish, so that it can be claimed again.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn task_give_back(&self, Parameters(back): Parameters<GiveBack>) -> CallToolResult {
-        let given = self
-            .end_claim(&back.done, ClaimEnd::GiveBack { delay_s: back.delay_s, error: back.error.as_deref() })
-            .await;
+        let given = self.end_claim(&back.done, ClaimEnd::GiveBack(&back)).await;
         self.respond(given.map(|()| json!({ "given_back": true })))
     }
 }
@@ -225,13 +225,14 @@ impl Session {
         }
         let holder = if self.caller.agent.is_empty() { "model" } else { &self.caller.agent };
         let ttl = take.claim_s.map_or(self.terms.ttl, Duration::from_secs);
-        let claim_json = |claim: &Claim| {
+        let claim_json = |claim: &Claim, attempt: Option<u32>| {
             let (payload, id) = (text_of(&claim.payload), claim_id(&take.queue, claim));
             self.reads().note_claim(&self.caller.agent, &id);
-            json!({ "task": claim.task, "payload": payload, "number": claim.number, "claim_id": id })
+            json!({ "task": claim.task, "payload": payload, "number": claim.number, "attempt": attempt, "claim_id": id })
         };
         if !take.renew.unwrap_or(take.claim_s.is_none()) {
-            return Ok(queue.claim(holder, ttl).await.map_err(task_refusal)?.as_ref().map(claim_json));
+            let claimed = queue.claim_in_detail(holder, ttl).await.map_err(task_refusal)?;
+            return Ok(claimed.map(|claimed| claim_json(&claimed.claim, claimed.attempt)));
         }
         let guard = match self.queue_for_renewal(queue)?.acquire(holder, ttl).await {
             // This process was paused, and another worker took the task before the model received it.
@@ -239,7 +240,7 @@ impl Session {
             other => other.map_err(task_refusal)?,
         };
         let Some(guard) = guard else { return Ok(None) };
-        let mut claimed = claim_json(guard.claim());
+        let mut claimed = claim_json(guard.claim(), guard.attempt());
         claimed["renewed_for_s"] = self.terms.max_hold.as_secs().into();
         // If the call was cancelled, drop the guard to give the task back. Keep the claim if the call has an
         // idempotency key, because a repetition must find it.
@@ -276,9 +277,12 @@ impl Session {
             ClaimEnd::Complete(call) => {
                 Box::pin(self.complete(&queue, (&claim, &id), &claim_reads, call)).await
             }
-            ClaimEnd::GiveBack { delay_s, error } => {
-                let delay = Duration::from_secs(delay_s.into());
-                match (error, delay_s) {
+            ClaimEnd::GiveBack(back) => {
+                let delay = Duration::from_secs(back.delay_s.into());
+                match (back.error.as_deref(), back.delay_s) {
+                    (error, _) if back.use_attempt == Some(false) => {
+                        queue.postpone(&claim, delay, error).await
+                    }
                     (None, 0) => queue.back_off(&claim).await,
                     (None, _) => queue.give_back_after(&claim, delay).await,
                     (Some(error), 0) => queue.fail(&claim, error).await,
@@ -324,6 +328,9 @@ pub(super) fn task_refusal(error: TaskError) -> Refusal {
         }
         TaskError::Memory(error) => update_refusal(*error),
         TaskError::KeyReused => key_reused(),
+        TaskError::ReplacesBudget { .. } => {
+            Refusal::new("rejected", format!("{error}. You still have the task."))
+        }
         error => Refusal::new("rejected", format!("{error}. This key is not a task queue.")),
     }
 }

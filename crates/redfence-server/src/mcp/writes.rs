@@ -1,14 +1,27 @@
 //! What the tools that write values share: the lock of a write, and the answer to a rejected token.
 
 use redfence::FencingToken;
+use redfence::memory::recipes::is_budget;
 use serde_json::json;
 
+use super::memory::refusal_without_effect;
 use super::result::Refusal;
 use super::session::{Session, not_held};
+use crate::service::keys::checked_client_key;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
 
 impl Session {
+    /// A model that could write a budget as a value could raise its own limit.
+    pub(super) async fn refuse_budget(&self, key: &str) -> Result<(), Refusal> {
+        let key = checked_client_key(key).map_err(refusal_without_effect)?;
+        if is_budget(&self.service.memory, key).await.map_err(refusal_without_effect)? {
+            let hint = "This key is a budget, which only a program can change. This call did nothing.";
+            return Err(Refusal::new("rejected", hint));
+        }
+        Ok(())
+    }
+
     /// Commits a write under the lock that the call names, if any. The inner error is that of a lost lock.
     pub(super) async fn submit<'a, T: Transaction>(
         &self,

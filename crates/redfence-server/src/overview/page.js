@@ -6,7 +6,7 @@ const MAX_WAITERS = 4;
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 60000;
 /** The sections that each part of `health` supplies. Its errors begin with the name of the first. */
-const SECTIONS = { locks: ["locks", "leaders"], store: ["queues", "budgets", "claims", "dead"] };
+const SECTIONS = { locks: ["locks", "leaders"], store: ["queues", "budgets", "tasks"] };
 
 /** @type {(id: string) => any} */
 const element = id => document.getElementById(id);
@@ -49,6 +49,24 @@ function fill(id, rows, total) {
 }
 
 /**
+ * Shows claimed tasks first, then those that will run again after an error, then dead ones, then the rest.
+ * @param {any[]} queues
+ */
+function showTasks(queues) {
+  /** @type {(task: any) => number} */
+  const rank = task => task.state === "claimed" ? 0 : task.state === "dead" ? 2 : task.error ? 1 : 3;
+  const tasks = [];
+  let total = 0;
+  for (const queue of queues) {
+    for (const task of [...queue.claims, ...queue.waiting_tasks, ...queue.dead_tasks]) tasks.push({ ...task, queue: queue.name });
+    // A filter that selects only claims of a queue leaves out its other tasks.
+    total += queue.matching_claims + (queue.dead_tasks.length && queue.dead) + (queue.waiting_tasks.length && queue.open - queue.claimed);
+  }
+  tasks.sort((one, other) => rank(one) - rank(other));
+  fill("tasks", tasks.map(it => [it.queue, it.task, it.state, duration(it.age_ms), it.agent, it.attempts, it.error]), total);
+}
+
+/**
  * @param {Record<string, any[]> & {totals: Record<string, number>, matching_held_keys: number}} overview
  *   The schema Overview of /openapi.json.
  */
@@ -68,13 +86,7 @@ function show({ health, locks, leaders, queues, budgets, held_keys, matching_hel
   fill("budgets", budgets.map(it => [it.name, it.limit, it.spent, it.reserved, it.available]), totals.budgets);
   fill("held", held_keys.map(it => [it.key, it.by, duration(it.ms_left)]), matching_held_keys);
   element("held").hidden = held_keys.length === 0;
-  const claims = [], dead = [];
-  for (const queue of queues) {
-    for (const it of queue.claims) claims.push([queue.name, it.task, it.agent, it.attempts, duration(it.ms_left)]);
-    for (const it of queue.dead_tasks) dead.push([queue.name, it.task, it.attempts, it.error]);
-  }
-  fill("claims", claims, queues.reduce((sum, queue) => sum + queue.matching_claims, 0));
-  fill("dead", dead, queues.reduce((sum, queue) => sum + (queue.dead_tasks.length && queue.dead), 0));
+  showTasks(queues);
   // "none" would be untrue of a section that the caller may not see, or that could not be read.
   for (const [source, ids] of Object.entries(SECTIONS)) {
     const isListed = health.some(part => part.name === source), hasFailed = errors.some(it => it.startsWith(ids[0]));

@@ -1,9 +1,10 @@
 //! The state of one task queue.
 
+use std::collections::HashSet;
 use std::time::SystemTime;
 
 use redfence::memory::SharedMemory;
-use redfence::memory::recipes::{DeadTask, OpenTask, TaskError, TaskQueue};
+use redfence::memory::recipes::{self, DeadTask, OpenTask, TaskError, TaskQueue};
 
 use super::report::{QueueState, TaskState};
 
@@ -28,6 +29,11 @@ pub(super) async fn queue_state(
     }
     let counts = queue.counts().await?;
     let dead_tasks = if is_selected { queue.dead_tasks(None, limit).await?.tasks } else { Vec::new() };
+    let claimed_names: HashSet<_> = claims.iter().map(|task| task.task.clone()).collect();
+    let waiting_tasks = match is_selected && counts.open > claimed {
+        true => queue.list_unclaimed(limit, |task| !claimed_names.contains(task)).await?,
+        false => Vec::new(),
+    };
     Ok(Some(QueueState {
         name,
         open: counts.open,
@@ -35,22 +41,36 @@ pub(super) async fn queue_state(
         claimed,
         completed: queue.completed_tasks().await?,
         matching_claims: claims.len(),
-        claims: claims.into_iter().take(limit).map(|task| claimed_task(task, now)).collect(),
-        dead_tasks: dead_tasks.into_iter().map(dead_task).collect(),
+        claims: claims.into_iter().take(limit).map(|task| open_task(task, now)).collect(),
+        dead_tasks: dead_tasks.into_iter().map(|task| dead_task(task, now)).collect(),
+        waiting_tasks: waiting_tasks.into_iter().map(|task| open_task(task, now)).collect(),
     }))
 }
 
-fn claimed_task(task: OpenTask, now: SystemTime) -> TaskState {
-    let left = task.claimed_until.map(|until| until.duration_since(now).unwrap_or_default());
+fn open_task(task: OpenTask, now: SystemTime) -> TaskState {
     TaskState {
+        state: task.state().to_string(),
+        age_ms: task.since.map(|since| millis_between(since, now)),
+        ms_left: task.claimed_until.filter(|_| task.claimed).map(|until| millis_between(now, until)),
+        agent: task.holder.filter(|_| task.claimed),
         task: task.task,
         attempts: task.claims,
-        agent: task.holder,
         error: task.error,
-        ms_left: left.map(|left| left.as_millis() as u64),
     }
 }
 
-fn dead_task(task: DeadTask) -> TaskState {
-    TaskState { task: task.task, attempts: task.attempts, agent: None, error: task.error, ms_left: None }
+fn dead_task(task: DeadTask, now: SystemTime) -> TaskState {
+    TaskState {
+        state: recipes::TaskState::Dead.to_string(),
+        age_ms: Some(millis_between(task.since, now)),
+        ms_left: None,
+        agent: None,
+        task: task.task,
+        attempts: task.attempts,
+        error: task.error,
+    }
+}
+
+fn millis_between(earlier: SystemTime, later: SystemTime) -> u64 {
+    later.duration_since(earlier).unwrap_or_default().as_millis() as u64
 }

@@ -103,14 +103,20 @@ pub struct QueueState {
     pub claims: Vec<TaskState>,
     /// The oldest dead tasks.
     pub dead_tasks: Vec<TaskState>,
+    /// Waiting and delayed tasks, up to the limit. Those that have just failed come first.
+    pub waiting_tasks: Vec<TaskState>,
 }
 
-/// A claimed or dead task.
+/// A task that is not completed.
 #[derive(Debug, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct TaskState {
     /// The name of the task.
     pub task: String,
+    /// `waiting`, `delayed`, `claimed` or `dead`.
+    pub state: String,
+    /// Milliseconds since it entered this state, if that is known.
+    pub age_ms: Option<u64>,
     /// How often it was claimed.
     pub attempts: u32,
     /// The holder of its claim.

@@ -108,7 +108,7 @@ fn only_the_latest_claim_can_complete_a_task() {
         daemon.post("/v1/tasks/ingest/claim", &json!({ "holder": "a", "claim_ms": claim_ms }))
     };
     let slow = claim(0).expect(200).json();
-    assert_eq!(slow, json!({ "task": "t", "payload": task["payload"], "number": 1 }));
+    assert_eq!(slow, json!({ "task": "t", "payload": task["payload"], "number": 1, "attempt": 1 }));
     let number = |number: u32| json!({ "task": "t", "number": number, "claim_ms": 60_000 });
     daemon.post("/v1/tasks/ingest/extend", &number(1)).expect(204);
     claim(60_000).expect(204);

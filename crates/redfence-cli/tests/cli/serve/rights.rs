@@ -75,6 +75,7 @@ const PROTECTED: &[(&str, &str, u16, &str)] = &[
     ("POST /v1/tasks/{queue}/give-back", "write", 200, r#"{"task": "t", "number": CLAIM}"#),
     ("GET /v1/tasks/{queue}/open", "read", 200, ""),
     ("GET /v1/tasks/{queue}/dead", "read", 200, ""),
+    ("GET /v1/tasks/{queue}/status?task=t", "read", 200, ""),
     ("POST /v1/tasks/{queue}/cancel", "write", 200, r#"{"task": "absent"}"#),
     ("POST /v1/tasks/{queue}/retry", "write", 200, r#"{"task": "t"}"#),
     ("POST /v1/tasks/{queue}/purge", "write", 200, r#"{"age_ms": 0}"#),

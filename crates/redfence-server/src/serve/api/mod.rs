@@ -19,6 +19,7 @@ mod results;
 mod schemas;
 mod search;
 mod statuses;
+mod task_status;
 mod tasks;
 #[cfg(feature = "mcp")]
 mod tools;
@@ -115,6 +116,7 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .routes(routes!(tasks::give_back))
         .routes(routes!(tasks::open))
         .routes(routes!(tasks::dead))
+        .routes(routes!(task_status::read))
         .routes(routes!(tasks::retry))
         .routes(routes!(tasks::cancel))
         .routes(routes!(tasks::purge))

@@ -79,6 +79,10 @@ pub(super) struct Claimed {
     /// The claim number, which increases with each claim of this task's name, also after a purge. Pass it as a
     /// fencing token to the stores that the work writes to.
     number: u32,
+    /// Which attempt of the task this is, from 1. Absent only if the call repeats one that an earlier release has
+    /// answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempt: Option<u32>,
     /// Present if `lease` was true. Heartbeats under this id renew the claim for `claim_ms`, and
     /// `Redfence-Lease` fences shared memory with it. Opaque and URL-safe.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -114,6 +118,11 @@ pub(super) struct GiveBack {
     /// The worker is shutting down, so the claim does not count as an attempt. The other options are ignored.
     #[serde(default)]
     interrupted: bool,
+    /// If false, as after a rate limit, the claim does not count as an attempt. `delay_ms` and `error` apply.
+    use_attempt: Option<bool>,
+    /// No further attempt can succeed, so the task is dead at once. It needs `error`.
+    #[serde(default)]
+    permanent: bool,
 }
 
 /// A request to extend a claim.
@@ -250,6 +259,10 @@ pub(super) fn task_problem(error: TaskError) -> Problem {
         TaskError::Stale { .. } => Problem::new(StatusCode::CONFLICT, "stale", error),
         TaskError::KeyReused => key_reused(error),
         TaskError::Memory(error) => memory::update_problem(error),
+        TaskError::ReplacesBudget { key } => Problem::invalid(&error).with(|document| {
+            document.key = Some(key.clone());
+            document.reason = Some("budget".to_owned());
+        }),
         _ => Problem::invalid(error),
     }
 }
@@ -311,12 +324,16 @@ pub(super) async fn claim(
     if respect_backoff || wait_ms > Some(0) {
         queue = queue.respect_backoff();
     }
-    let claimed = queue.claim_timed(&holder, Duration::from_millis(claim_ms)).await.map_err(task_problem)?;
+    let claimed =
+        queue.claim_in_detail(&holder, Duration::from_millis(claim_ms)).await.map_err(task_problem)?;
     Ok(match claimed {
-        Some((recipes::Claim { task, payload, number }, waited)) => {
+        Some(recipes::Claimed {
+            claim: recipes::Claim { task, payload, number }, attempt, waited, ..
+        }) => {
             let elapsed_ms = wait_ms.map(|_| millis(waited));
             let lease_id = lease.then(|| ClaimId::new(&name, &task, number, claim_ms).encode());
-            Json(Claimed { task, payload: payload.into(), number, lease_id, elapsed_ms }).into_response()
+            Json(Claimed { task, payload: payload.into(), number, attempt, lease_id, elapsed_ms })
+                .into_response()
         }
         None => StatusCode::NO_CONTENT.into_response(),
     })
@@ -373,13 +390,20 @@ pub(super) async fn give_back(
     client: Client,
     Path(name): Path<String>,
     call: MutationHeaders,
-    Json(GiveBack { task, number, delay_ms, back_off, error, interrupted }): Json<GiveBack>,
+    Json(GiveBack { task, number, delay_ms, back_off, error, interrupted, use_attempt, permanent }): Json<
+        GiveBack,
+    >,
 ) -> Result<StatusCode, Problem> {
     let queue = server.queue_for_call(&client, &name, call.key())?;
     let claim = claim_of(task, number);
     let delay = Duration::from_millis(delay_ms);
     let given = match (error, back_off && delay.is_zero()) {
         _ if interrupted => queue.interrupt(&claim).await,
+        (Some(error), _) if permanent && use_attempt != Some(false) => {
+            queue.fail_permanently(&claim, &error).await
+        }
+        _ if permanent => return Err(Problem::invalid("permanent: give an error, and omit use_attempt")),
+        (error, _) if use_attempt == Some(false) => queue.postpone(&claim, delay, error.as_deref()).await,
         (Some(error), true) => queue.fail(&claim, &error).await,
         (Some(error), false) => queue.fail_after(&claim, &error, delay).await,
         (None, true) => queue.back_off(&claim).await,
