@@ -1,6 +1,6 @@
 """Writes the blocking client from the async one: python make_sync.py
 
-queues.py, shutdown.py and waiting.py are written by hand, since threads and tasks wait and stop in different ways.
+pool.py, queues.py, shutdown.py and waiting.py are written by hand, since threads and tasks wait and stop in different ways.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).parent / "src/redfence"
-BY_HAND = {"__init__.py", "entering.py", "queues.py", "settled.py", "shutdown.py", "waiting.py"}
+BY_HAND = {"__init__.py", "entering.py", "pool.py", "queues.py", "settled.py", "shutdown.py", "waiting.py"}
 
 RULES = [
     (r"\ban `async with`", "a `with`"),

@@ -20,7 +20,7 @@ RETURNED = {
     "_sync.leases": ["Lock", "Semaphore", "ReadWriteLock", "Locks", "Handover"],
     "_sync.election": ["Election", "Campaign"],
     "_sync.memory": ["Memory", "Item"],
-    "_sync.recipes": ["Budget", "Reservation", "Account", "Tasks", "Claim", "OpenTask", "DeadTask"],
+    "_sync.recipes": ["Budget", "Reservation", "Account", "Tasks", "Claim", "OpenTask", "DeadTask", "TaskStatus"],
 }
 
 

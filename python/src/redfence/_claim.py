@@ -30,12 +30,20 @@ class ClaimGrant(Grant):
         self.payload: bytes = from_blob(claimed["payload"])
         self.number: int = claimed["number"]
         """Rises with each claim of the task. Pass it to other systems that the work writes to."""
+        self._attempt: int | None = claimed.get("attempt")
         # The keys that were read under this claim, each at the version of its latest read or write.
         self._versions: dict[str, int] = {}
         answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
         answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
         # No lock can have a name with this prefix.
         super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
+
+    @property
+    def attempt(self) -> int:
+        """Which attempt of the task this is, from 1. Unlike `number`, it leaves out claims that used none."""
+        if self._attempt is None:
+            raise self._heartbeats._endpoint.too_old("counting attempts needs a server of version 0.7.0 or later")
+        return self._attempt
 
     @property
     def lost_reason(self) -> str | None:

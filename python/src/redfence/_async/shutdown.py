@@ -1,23 +1,19 @@
-"""How a worker in a task is interrupted, and waits for its cleanup."""
+"""How a worker in the calling task is interrupted, and waits for its cleanup."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from .. import _cleanup
 from .._endpoint import Endpoint
-from .._signals import handling
+from .._max_hold import MaxHold
+from .._signals import Signals, Stopped, raise_now
 from .._threads import in_own_thread
-
-# `asyncio.run` turns Ctrl-C into a cancellation.
-WORKER_INTERRUPTIONS: tuple[type[BaseException], ...] = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
-
-# For each event loop with workers, their number and the handler that they share.
-_watchers: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[int, ExitStack]] = WeakKeyDictionary()
 
 
 async def finish_cleanup(endpoint: Endpoint) -> None:
@@ -27,31 +23,118 @@ async def finish_cleanup(endpoint: Endpoint) -> None:
 
 
 class AsyncShutdown:
-    """Ends the event loop with `SystemExit` at SIGTERM. `asyncio.run` then cancels its workers."""
+    """SIGTERM ends the event loop with `SystemExit`. `asyncio.run` then cancels its workers, as after Ctrl-C."""
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
-        """Surrounds the worker's loop."""
-        loop = asyncio.get_running_loop()
-        count, handler = _watchers.get(loop, (0, ExitStack()))
-        if count == 0:
-            handler.enter_context(handling(signal.SIGTERM, lambda error: loop.call_soon_threadsafe(_raise, error)))
-        _watchers[loop] = (count + 1, handler)
+    interrupts_waits = True
+
+    def __init__(self, grace: float) -> None:
+        self._grace = grace
+        self._watcher = _watchers.setdefault(asyncio.get_running_loop(), _Watcher())
+
+    async def run(self, workers: Sequence[Callable[[], Awaitable[None]]]) -> None:
+        """Runs the workers to their end."""
+        with self._watcher.watching():
+            try:
+                await self._run_all(workers)
+                self.check()
+            except Stopped:
+                # The loop ends once its other workers have finished, and the program must not go on meanwhile.
+                await asyncio.Event().wait()
+
+    async def call(
+        self, function: Callable[[], Awaitable[Any]], cleanup: Callable[[], Awaitable[None]], hold: MaxHold
+    ) -> Any:
+        """Runs a task's function, and then `cleanup`. The end of `hold` cancels it, as any loss of the claim does."""
         try:
-            yield
+            self.check()
+            return await function()
         finally:
-            count, _ = _watchers[loop]
-            _watchers[loop] = (count - 1, handler)
-            if count == 1:
-                handler.close()
+            await cleanup()
+
+    def holding_claim(self) -> AbstractContextManager[None]:
+        """Surrounds the work on one task, which delays the exit for the grace period."""
+        return self._watcher.delaying(self._grace)
 
     def interruptible(self) -> AbstractContextManager[None]:
         """A task can be cancelled at every `await`."""
         return nullcontext()
 
     def check(self) -> None:
-        """No cancellation is postponed."""
+        """Ends the worker during a grace period."""
+        if self._watcher.is_draining:
+            raise Stopped
+
+    def is_interruption(self, error: BaseException | None) -> bool:
+        """Whether this exception ends the worker without using an attempt."""
+        if isinstance(error, asyncio.CancelledError):
+            return self._is_cancelled()
+        return self._watcher.signals.is_shutdown(error)
+
+    async def _run_all(self, workers: Sequence[Callable[[], Awaitable[None]]]) -> None:
+        [worker] = workers
+        await worker()
+
+    def _is_cancelled(self) -> bool:
+        """Whether the worker itself was cancelled, and not something that it has awaited. Python 3.10 cannot tell."""
+        cancelling = getattr(asyncio.current_task(), "cancelling", None)
+        return cancelling is None or cancelling() > 0
 
 
-def _raise(error: BaseException) -> None:
-    raise error
+class _Watcher:
+    """The signal handlers that the workers of one event loop share."""
+
+    def __init__(self) -> None:
+        self.signals = Signals()
+        self.is_draining = False
+        self._users = 0
+        self._handlers = ExitStack()
+        # One for each claim that is held.
+        self._grace_periods: list[float] = []
+        self._postponed: BaseException | None = None
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        if self._users == 0:
+            self.signals = Signals()
+            self.is_draining = self._postponed is not None
+            handling = self.signals.handling
+            self._handlers.enter_context(handling(signal.SIGINT, raise_now))
+            self._handlers.enter_context(
+                handling(signal.SIGTERM, lambda error: loop.call_soon_threadsafe(self._terminate, error))
+            )
+        self._users += 1
+        try:
+            yield
+        finally:
+            self._users -= 1
+            if self._users == 0:
+                self._handlers.close()
+
+    @contextmanager
+    def delaying(self, grace: float) -> Iterator[None]:
+        loop = asyncio.get_running_loop()
+        self._grace_periods.append(grace)
+        try:
+            yield
+        finally:
+            self._grace_periods.remove(grace)
+            if self._postponed is not None and not any(self._grace_periods):
+                loop.call_soon(self._exit)
+
+    def _terminate(self, error: BaseException) -> None:
+        grace = max(self._grace_periods, default=0.0)
+        self._postponed = error
+        if self.is_draining or not grace:
+            self._exit()
+        self.is_draining = True
+        asyncio.get_running_loop().call_later(grace, self._exit)
+
+    def _exit(self) -> None:
+        error = self._postponed
+        self._postponed = None
+        if error is not None:
+            raise error
+
+
+_watchers: WeakKeyDictionary[asyncio.AbstractEventLoop, _Watcher] = WeakKeyDictionary()

@@ -25,6 +25,9 @@ from .._fork import this_process
 from .._grant import milliseconds
 from .._losses import combined
 from .._read_versions import changed
+from .._returned_results import ResultKeys
+from .._signals import is_shutdown
+from .._task_status import TaskStatus, task_status
 from .._tenure import VOLUNTARY
 from ..errors import (
     AboveReservation,
@@ -40,9 +43,11 @@ from ..errors import (
     from_blob,
     to_blob,
 )
+from .attempt import Job
 from .long_polls import LongPoll
+from .pool import Pool
 from .results import ResultsUpdate, Result, given_results, with_expected_versions
-from .shutdown import finish_cleanup
+from .shutdown import Shutdown, finish_cleanup
 from .spending import Spending
 from .transport import Transport, TurnHeaders, path
 from .values import Values
@@ -109,7 +114,7 @@ class Budget:
 
     def open(self, limit: int, *, idempotency_key: str | None = None) -> Account:
         """Sets the limit, and begins the budget if there is none."""
-        answer = _mutate(self.transport, path("budgets", self.name), {"limit": limit}, idempotency_key, "PUT")
+        answer = _mutate(self.transport, path("budgets", self.name), {"limit": _whole(limit)}, idempotency_key, "PUT")
         return _account(answer)
 
     def account(self) -> Account:
@@ -128,6 +133,7 @@ class Budget:
     def _reserve(self, amount: int, wait: float | None, key: str | None, claim: str | None) -> Reservation:
         """With the ID of a claim, the reservation is charged in full once that has ended."""
         poll = LongPoll(self.transport, wait, key)
+        _whole(amount)
         body = {"amount": amount} if claim is None else {"amount": amount, "claim": claim}
         withdraw = partial(_cleanup.withdraw_reservation, self.transport.endpoint, path("budgets", self.name), body)
         while True:
@@ -169,7 +175,7 @@ class Reservation:
         If `spent` exceeds the reservation, only that is counted and `AboveReservation` is raised. With `in_full`, all of
         it is counted, even beyond the limit.
         """
-        body = {"reservation": self._reserved, "spent": spent, "in_full": in_full}
+        body = {"reservation": self._reserved, "spent": _whole(spent), "in_full": in_full}
         transport = self._budget.transport
         target = path("budgets", self._budget.name, "settle")
         key = _outcomes.checked(idempotency_key)
@@ -253,19 +259,26 @@ class Tasks:
         stop: StopFlag | None = None,
         holder: str | None = None,
         lease: float = 60,
+        max_hold: float = 86_400,
+        concurrency: int | None = None,
+        grace: float = 0,
     ) -> int:
         """Calls `function` with the claim of one task after another, until no task is open. Returns how many it completed.
 
         The function returns the task's results, as a dict by memory key; a value that is itself a function updates its
         key. They are written in the transaction that completes the task. If the function raises, the error is logged and
         kept with the task, which is tried again after a backoff. The claim is renewed meanwhile; if this process dies,
-        the task is free again after `lease` seconds.
+        the task is free again after `lease` seconds. A run that lasts over `max_hold` seconds fails its task.
+
+        With `concurrency`, it works on that many tasks at once, in threads or asyncio tasks of their own. The workers
+        then also go on after a function has called `sys.exit` with an error.
 
         With a `budget`, each run first reserves `reserve`, and waits while too little is left. It is charged what the
-        function states with `claim.spend`, or else the whole reservation.
+        function states with `claim.spend`, or else the whole reservation. A worker pauses while tasks keep failing.
 
         With `forever`, it waits for new tasks. Once the event `stop` is set, it returns after the current task. Ctrl-C,
-        SIGTERM and a cancellation interrupt the function, and give its task back without using an attempt.
+        SIGTERM and a cancellation interrupt the function, and give its task back without using an attempt. After
+        SIGTERM, the function first has `grace` seconds to finish.
         """
         if not callable(function):
             raise TypeError(f"function must be callable, not {type(function).__name__}")
@@ -275,8 +288,28 @@ class Tasks:
             raise Rejected("pass budget and reserve together: reserve is the most that one task can cost")
         if budget is not None and not isinstance(budget, Budget):
             raise TypeError(f"budget must come from budget() of the same kind of client, not be {budget!r}")
+        _check_max_hold(max_hold)
+        milliseconds("grace", grace)
+        if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
+            raise Rejected(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
         holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
-        return Worker(self, function, holder, lease, budget, reserve or 0, forever, stop).run()
+        shutdown = Shutdown(grace) if concurrency is None else Pool(grace)
+        job = Job(self.name, function, max_hold, concurrency is not None, shutdown, ResultKeys(self.name))
+        new_worker = partial(Worker, self, job, holder, lease, budget, reserve or 0, forever, stop)
+        workers = [new_worker() for _ in range(concurrency or 1)]
+        shutdown.run([worker.run for worker in workers])
+        return sum(worker.completed for worker in workers)
+
+    def status(self, task: str) -> TaskStatus | None:
+        """A task's state, attempts and last error. `None` if it was never added, or was cancelled or purged."""
+        try:
+            answer = self.transport.call_again("GET", path("tasks", self.name, "status"), params={"task": task})
+        except Rejected as error:
+            if error.problem.get("code") != "no_such_call":
+                raise
+            message = "the status of a task needs a server of version 0.7.0 or later"
+            raise self.transport.endpoint.too_old(message) from None
+        return None if answer.status_code == 204 else task_status(answer.json())
 
     def cancel(self, task: str, *, idempotency_key: str | None = None) -> bool:
         """Deletes a task that is waiting, claimed or dead. False if there is no such task, or it is completed.
@@ -345,8 +378,7 @@ class Tasks:
         """
         ms = milliseconds("lease", lease)
         poll = LongPoll(self.transport, wait, idempotency_key)
-        if not max_hold > 0:
-            raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
+        _check_max_hold(max_hold)
         # Any client of 0.4.0 can restart a shared server with its own release, which lacks this header.
         if respect_backoff and "redfence-server" not in (self.transport.call_again("GET", "/healthz")).headers:
             message = "respect_backoff needs a server of version 0.5.0 or later"
@@ -410,8 +442,9 @@ class Claim(ClaimGrant, Waitable):
     """A task to work on until its claim ends. Pass it as `lease` to shared memory.
 
     An `with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
-    the block has done either itself; `KeyboardInterrupt` and `SystemExit` use no attempt. The end raises `ClaimLost` instead if another worker has claimed the task, or if
-    the work has been told of a loss and so may have stopped early.
+    the block has done either itself. `KeyboardInterrupt` uses no attempt, nor does an exit with the code `None`, 0, 130
+    or 143. The end raises `ClaimLost` instead if another worker has claimed the task, or if the work has been told of a
+    loss and so may have stopped early.
     """
 
     def __init__(self, tasks: Tasks, claimed: dict[str, Any], sent: float, ms: int, max_hold: float) -> None:
@@ -426,8 +459,10 @@ class Claim(ClaimGrant, Waitable):
         self._completed_by_block = False
         self._is_completed = False
         self._spending: Spending | None = None
-        # The exceptions after which a block gives the task back without using an attempt.
-        self._interruptions: tuple[type[BaseException], ...] = (KeyboardInterrupt, SystemExit)
+        # Whether this run counts toward its worker's backoff.
+        self._has_failed = False
+        # Whether a block that ends with this exception gives the task back without using an attempt.
+        self._is_interruption: Callable[[BaseException | None], bool] = is_shutdown
         # By idempotency key, the computed results of the calls that ended as `Unknown`.
         self._in_doubt: dict[str | None, list[Result]] = {}
 
@@ -516,10 +551,27 @@ class Claim(ClaimGrant, Waitable):
             raise Rejected("spend needs a worker with a budget: pass budget and reserve to work")
         self._spending.add(amount)
 
-    def give_back(self, *, delay: float = 0, error: str | None = None, idempotency_key: str | None = None) -> None:
-        """Lets others claim the task, after `delay` seconds. The listings show `error`."""
+    def give_back(
+        self,
+        *,
+        delay: float = 0,
+        error: str | None = None,
+        use_attempt: bool = True,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Lets others claim the task, after `delay` seconds. The listings show `error`.
+
+        After a rate limit, pass `use_attempt=False`: this claim then does not count toward `max_attempts`.
+        """
         self._tried_to_decide = True
-        more = {} if error is None else {"error": _printable(error)}
+        more: dict[str, Any] = {} if error is None else {"error": _printable(error)}
+        if not use_attempt:
+            # An older server would ignore the field.
+            if self._attempt is None:
+                message = "use_attempt=False needs a server of version 0.7.0 or later"
+                raise self._tasks.transport.endpoint.too_old(message)
+            more["use_attempt"] = False
+            self._has_failed = True
         self._finish("give-back", idempotency_key, None, None, delay_ms=milliseconds("delay", delay), **more)
 
     def extend(self, lease: float, *, idempotency_key: str | None = None) -> None:
@@ -558,7 +610,7 @@ class Claim(ClaimGrant, Waitable):
                     raise combined(self._lost(self.lost_reason or "expired"), doubt, self) from doubt
                 except RedfenceError as refusal:
                     error = refusal
-            elif self.held and isinstance(error, self._interruptions):
+            elif self.held and self._is_interruption(error):
                 self._interrupt()
             elif self.held and not self._decided:
                 if kind is None and not self._tried_to_decide:
@@ -572,14 +624,21 @@ class Claim(ClaimGrant, Waitable):
         if not failed and self.lost_reason not in VOLUNTARY:
             raise self._lost(self.lost_reason or "released") from error
 
-    def _fail_block(self, error: BaseException | None) -> None:
+    def _fail_block(self, error: BaseException | None, is_permanent: bool = False) -> None:
         """Tries once to give the task back. Otherwise the claim expires, and the error of the work says more."""
         self._end("released")
         body = {"task": self.task, "number": self.number, "back_off": True}
         if error is not None:
             body["error"] = _printable("".join(traceback.format_exception_only(error)).strip())
+        if is_permanent:
+            body["permanent"] = True
         with suppress(RedfenceError):
             self._tasks.transport.call("POST", path("tasks", self._tasks.name, "give-back"), json=body)
+
+    def _fail_in_background(self, error: str) -> None:
+        """Gives the task back from any thread, although this process counts the claim as lost."""
+        body = {"task": self.task, "number": self.number, "back_off": True, "error": error}
+        _cleanup.give_back(self._tasks.transport.endpoint, path("tasks", self._tasks.name, "give-back"), body)
 
     def _interrupt(self) -> None:
         """Gives the task back without using an attempt. The store orders this against a completion in flight."""
@@ -641,6 +700,17 @@ class Claim(ClaimGrant, Waitable):
 
 def _mutate(transport: Transport, target: str, body: Any, key: str | None, method: str = "POST") -> Response:
     return transport.call_again(method, target, json=body, mutation=_outcomes.recipe(key))
+
+
+def _check_max_hold(max_hold: float) -> None:
+    if not max_hold > 0:
+        raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
+
+
+def _whole(amount: int) -> int:
+    if isinstance(amount, float):
+        raise Rejected(f"the amounts of a budget are integers, not {amount!r}; count money in cents or a smaller unit")
+    return amount
 
 
 def _printable(error: str) -> str:

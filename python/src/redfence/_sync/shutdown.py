@@ -1,16 +1,18 @@
-"""How a worker in a thread is interrupted, and waits for its cleanup."""
+"""How a worker in the calling thread is interrupted, and waits for its cleanup."""
 
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from queue import Empty, SimpleQueue
+from typing import Any
 
 from .. import _cleanup
 from .._endpoint import Endpoint
-from .._signals import handling
-
-WORKER_INTERRUPTIONS: tuple[type[BaseException], ...] = (KeyboardInterrupt, SystemExit)
+from .._max_hold import MaxHold
+from .._signals import Signals
 
 
 def finish_cleanup(endpoint: Endpoint) -> None:
@@ -22,16 +24,37 @@ def finish_cleanup(endpoint: Endpoint) -> None:
 class Shutdown:
     """Postpones the exception of a first signal until the worker waits, or runs its function."""
 
-    def __init__(self) -> None:
-        self._is_interruptible = False
-        self._received: BaseException | None = None
+    interrupts_waits = True
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
-        """Surrounds the worker's loop."""
-        with handling(signal.SIGINT, self._receive), handling(signal.SIGTERM, self._receive):
-            yield
+    def __init__(self, grace: float) -> None:
+        self._grace = grace
+        self._signals = Signals()
+        self._received: BaseException | None = None
+        self._is_interruptible = False
+        self._is_in_function = False
+        self._timer = _GraceTimer(grace)
+
+    def run(self, workers: Sequence[Callable[[], None]]) -> None:
+        """Runs the workers to their end."""
+        [worker] = workers
+        handling = self._signals.handling
+        with handling(signal.SIGINT, self._receive), handling(signal.SIGTERM, self._receive), self._timer.ready():
+            worker()
         self.check()
+
+    def call(self, function: Callable[[], Any], cleanup: Callable[[], None], hold: MaxHold) -> Any:
+        """Runs a task's function, and then `cleanup`. Only a signal can interrupt it."""
+        self._is_in_function = True
+        try:
+            with self.interruptible():
+                return function()
+        finally:
+            self._is_in_function = False
+            cleanup()
+
+    def holding_claim(self) -> AbstractContextManager[None]:
+        """Surrounds the work on one task."""
+        return nullcontext()
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
@@ -48,8 +71,60 @@ class Shutdown:
         if self._received is not None:
             raise self._received
 
+    def is_interruption(self, error: BaseException | None) -> bool:
+        """Whether this exception ends the worker without using an attempt."""
+        return self._signals.is_shutdown(error)
+
     def _receive(self, error: BaseException) -> None:
-        is_repeated = self._received is not None
+        is_first = self._received is None
+        is_repeated = not is_first and not self._timer.take_expiry()
         self._received = error
-        if self._is_interruptible or is_repeated:
+        if is_first and isinstance(error, SystemExit) and self._grace and self._is_in_function:
+            self._timer.start()
+        elif self._is_interruptible or is_repeated:
             raise error
+
+
+class _GraceTimer:
+    """Repeats SIGTERM at the end of the grace period. Its thread starts early, which a signal handler cannot do."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = min(seconds, threading.TIMEOUT_MAX)
+        self._commands: SimpleQueue[str] = SimpleQueue()
+        self._has_expired = False
+
+    @contextmanager
+    def ready(self) -> Iterator[None]:
+        if not self._seconds:
+            yield
+            return
+        thread = threading.Thread(target=self._run, name="redfence grace", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._commands.put("stop")
+            thread.join()
+
+    def start(self) -> None:
+        self._commands.put("start")
+
+    def take_expiry(self) -> bool:
+        """Whether the signal that is being handled is this timer's."""
+        has_expired = self._has_expired
+        self._has_expired = False
+        return has_expired
+
+    def _run(self) -> None:
+        if self._commands.get() == "stop":
+            return
+        with suppress(Empty):
+            self._commands.get(timeout=self._seconds)
+            return
+        self._has_expired = True
+        main = threading.main_thread().ident
+        # A blocking call returns early only if its own thread gets the signal.
+        if hasattr(signal, "pthread_kill") and main is not None:
+            signal.pthread_kill(main, signal.SIGTERM)
+        else:
+            signal.raise_signal(signal.SIGTERM)

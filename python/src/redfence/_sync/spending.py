@@ -39,6 +39,8 @@ class Spending:
     def __init__(self, budget: BudgetLike, reservation: ReservationLike) -> None:
         self.has_begun = False
         """Until then, nothing can have been spent."""
+        self.has_hung = False
+        """The cost of a call that hangs is unknown, so at least the reservation is charged."""
         self._budget = budget
         self._reservation = reservation
         self._stated: int | None = None
@@ -54,6 +56,8 @@ class Spending:
         """Records what is not yet charged. After a failure, the end of the claim charges the whole reservation."""
         unstated = self._reservation.amount if self.has_begun else 0
         cost = unstated if self._stated is None else self._stated
+        if self.has_hung:
+            cost = max(cost, unstated)
         try:
             self._charge(cost)
         except RedfenceError as error:

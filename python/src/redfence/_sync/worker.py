@@ -4,14 +4,15 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from .._deadline import now
+from .._worker_backoff import Backoff
 from ..errors import Exceeded, RedfenceError, StaleClaim, _is_transient
-from .shutdown import WORKER_INTERRUPTIONS, Shutdown, finish_cleanup
+from .attempt import Attempt, Job
+from .shutdown import Shutdown, finish_cleanup
 from .spending import BudgetLike, Spending
 from .transport import Transport
 from .waiting import sleep
@@ -47,28 +48,31 @@ class QueueLike(Protocol):
 
 @dataclass
 class Worker:
-    """One call. See the queue's `work` for the fields."""
+    """Works on one task at a time. See the queue's `work` for the fields."""
 
     tasks: QueueLike
-    function: Callable[[Any], Any]
+    job: Job
     holder: str
     lease: float
     budget: BudgetLike | None
     amount: int
     forever: bool
     stop: StopFlag | None
-    _shutdown: Shutdown = field(default_factory=Shutdown)
-    _completed: int = 0
+    completed: int = 0
+    _backoff: Backoff = field(default_factory=Backoff)
+    _paused_until: float = 0.0
 
-    def run(self) -> int:
-        """Returns how many tasks it has completed."""
-        with self._shutdown.watching():
-            try:
-                while not self._is_stopped() and self._step():
-                    pass
-            finally:
-                finish_cleanup(self.tasks.transport.endpoint)
-        return self._completed
+    @property
+    def _shutdown(self) -> Shutdown:
+        return self.job.shutdown
+
+    def run(self) -> None:
+        """Ends when the queue is empty, or the worker is stopped."""
+        try:
+            while not self._is_stopped() and self._step():
+                pass
+        finally:
+            finish_cleanup(self.tasks.transport.endpoint)
 
     def _is_stopped(self) -> bool:
         self._shutdown.check()
@@ -77,9 +81,12 @@ class Worker:
     def _step(self) -> bool:
         """Returns False once the queue is empty."""
         try:
+            if now() < self._paused_until:
+                return self._pause()
             claim = self.tasks._claim_for_worker(self.holder, self.lease, 0)
             while claim is None and not self._is_stopped():
-                wait = FOREVER_WAIT if self.forever and self.stop is None else WAIT
+                is_patient = self.forever and self.stop is None and self._shutdown.interrupts_waits
+                wait = FOREVER_WAIT if is_patient else WAIT
                 with self._shutdown.interruptible():
                     if self._is_finished():
                         return False
@@ -88,7 +95,9 @@ class Worker:
                 self._work_on(claim)
         except StaleClaim as loss:
             causes = "was cancelled, went to another worker, or could not be renewed in the store"
-            log.warning("a task of the queue %r %s: %s", self.tasks.name, causes, loss)
+            # The end of a maximum hold has been logged.
+            if getattr(loss, "reason", None) != "max_hold":
+                log.warning("a task of the queue %r %s: %s", self.tasks.name, causes, loss)
         except RedfenceError as error:
             # A server that has never answered probably has another address.
             if not _is_transient(error) or self.tasks.transport.endpoint.last_answer is None:
@@ -96,6 +105,14 @@ class Worker:
             log.warning("the worker of the queue %r continues after an error: %s", self.tasks.name, error)
             with self._shutdown.interruptible():
                 sleep(RETRY_PAUSE)
+        return True
+
+    def _pause(self) -> bool:
+        """Waits for a part of the backoff. Returns False once the queue is empty."""
+        with self._shutdown.interruptible():
+            if self._is_finished():
+                return False
+            sleep(max(0.0, min(WAIT, self._paused_until - now())))
         return True
 
     def _is_finished(self) -> bool:
@@ -106,11 +123,26 @@ class Worker:
         return is_empty
 
     def _work_on(self, claim: Any) -> None:
-        claim._interruptions = WORKER_INTERRUPTIONS
+        claim._is_interruption = self._shutdown.is_interruption
+        try:
+            with self._shutdown.holding_claim():
+                self._hold(claim)
+        finally:
+            self._count(claim)
+
+    def _count(self, claim: Any) -> None:
+        if claim._is_completed:
+            self.completed += 1
+            self._backoff.reset()
+        elif claim._has_failed and self.budget is not None and (pause := self._backoff.after_failure(claim.task)):
+            log.warning("tasks of the queue %r keep failing, so a worker pauses for %g s", self.tasks.name, pause)
+            self._paused_until = now() + pause
+
+    def _hold(self, claim: Any) -> None:
         with claim:
             try:
                 if self._reserve(claim):
-                    self._attempt(claim)
+                    Attempt(self.job, claim).run()
             except Exception:
                 # This is no fault of the task.
                 claim._interrupt()
@@ -133,52 +165,6 @@ class Worker:
                     claim._interrupt()
                     return False
         return True
-
-    def _attempt(self, claim: Any) -> None:
-        try:
-            results = self._call(claim)
-        except Exception as error:
-            return self._fail(claim, error)
-        if inspect.iscoroutine(results):
-            results.close()
-            raise TypeError("an async function needs a queue of rf.asynchronous")
-        try:
-            _complete(claim, {} if results is None else results)
-        except Exception as error:
-            return self._fail(claim, error)
-        self._completed += claim._is_completed
-
-    def _call(self, claim: Any) -> Any:
-        try:
-            claim.check()
-            with self._shutdown.interruptible():
-                if claim._spending is not None:
-                    claim._spending.has_begun = True
-                return self.function(claim)
-        finally:
-            if claim._spending is not None:
-                claim._spending.settle()
-
-    def _fail(self, claim: Any, error: Exception) -> None:
-        self._completed += claim._is_completed
-        # Otherwise the end of the block would complete the task.
-        claim._tried_to_decide = True
-        # The end of the block reports a lost claim.
-        if claim.held or not isinstance(error, StaleClaim):
-            log.warning("task %r of the queue %r has failed", claim.task, self.tasks.name, exc_info=error)
-        if claim.held:
-            claim._fail_block(error)
-
-
-def _complete(claim: Any, results: object) -> None:
-    if not isinstance(results, Mapping):
-        raise TypeError(f"the function must return a dict by memory key or None, not {type(results).__name__}")
-    # The function may have ended the claim itself.
-    if claim._decided and not results:
-        return
-    updates = {key: change for key, change in results.items() if callable(change)}
-    values = {key: value for key, value in results.items() if key not in updates}
-    claim.complete(values or None, updates=updates or None)
 
 
 def _charge_dead_workers(budget: BudgetLike) -> None:

@@ -1,0 +1,34 @@
+"""Fails a task whose function has not returned in time, even if that function blocks its worker."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import NoReturn
+
+from ._claim import ClaimGrant
+from ._deadline import now
+
+
+class MaxHold:
+    """The time limit of one run, from now. At its end the claim is lost, and `fail` is called once, from any thread."""
+
+    def __init__(self, claim: ClaimGrant, seconds: float, fail: Callable[[], None]) -> None:
+        self.seconds = seconds
+        self._claim = claim
+        self._fail = fail
+        self._has_failed = threading.Lock()
+        claim._tenure.hold_until = now() + seconds
+        claim._tenure.listen(self.is_over)
+
+    def is_over(self) -> bool:
+        """Whether the limit has ended the claim."""
+        is_over = self._claim._tenure.ended() == "max_hold"
+        if is_over and self._has_failed.acquire(blocking=False):
+            self._fail()
+        return is_over
+
+    def expire(self) -> NoReturn:
+        """Raises `ClaimLost`, for a caller that has waited for the whole time."""
+        self._claim._end("max_hold")
+        raise self._claim._lost(self._claim.lost_reason or "max_hold")

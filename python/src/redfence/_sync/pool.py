@@ -1,0 +1,153 @@
+"""Workers in threads, with one shutdown.
+
+A thread cannot be interrupted. So each worker runs its functions in a second thread, which it can abandon.
+"""
+
+from __future__ import annotations
+
+import math
+import signal
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import contextmanager, suppress
+from contextvars import copy_context
+from queue import SimpleQueue
+from typing import Any
+
+from .._deadline import now
+from .._max_hold import MaxHold
+from .._signals import Stopped, raise_now
+from .shutdown import Shutdown
+
+# The calling thread waits in steps, because Python can miss a signal that arrives as a wait begins.
+STEP = 0.2
+
+
+class Pool(Shutdown):
+    """The calling thread only waits, and receives the signals."""
+
+    interrupts_waits = False
+
+    def __init__(self, grace: float) -> None:
+        super().__init__(grace)
+        self._is_stopped = False
+        self._interruption: Future[None] = Future()
+        self._termination: BaseException | None = None
+        self._errors: list[BaseException] = []
+        self._ends: list[threading.Event] = []
+        # By the worker's thread.
+        self._runners: dict[int, _Runner] = {}
+        self._mutex = threading.Lock()
+
+    def run(self, workers: Sequence[Callable[[], None]]) -> None:
+        """Runs the workers to their end. The first error of one interrupts the others."""
+        handling = self._signals.handling
+        with handling(signal.SIGINT, raise_now), handling(signal.SIGTERM, self._terminate):
+            try:
+                for worker in workers:
+                    self._start(worker)
+                self._wait_for_workers(math.inf)
+            except BaseException as error:
+                self._is_stopped = True
+                if error is self._termination:
+                    self._wait_for_workers(self._grace)
+                raise
+            finally:
+                self._interrupt()
+                self._wait_for_workers(math.inf)
+        if self._errors:
+            raise self._errors[0]
+
+    def call(self, function: Callable[[], Any], cleanup: Callable[[], None], hold: MaxHold) -> Any:
+        """Runs a task's function, and then `cleanup`. If it is abandoned, `cleanup` runs again when it ends."""
+        worker = threading.get_ident()
+        run: Future[Any] | None = None
+        is_abandoned = False
+        try:
+            self.check()
+            if worker not in self._runners:
+                self._runners[worker] = _Runner()
+            run = self._runners[worker].submit(function)
+            wait([run, self._interruption], min(hold.seconds, threading.TIMEOUT_MAX), FIRST_COMPLETED)
+            if run.done():
+                return run.result()
+            is_abandoned = True
+            self._runners.pop(worker).close()
+            if self._interruption.done():
+                raise Stopped
+            hold.expire()
+        finally:
+            cleanup()
+            if run is not None and is_abandoned:
+                run.add_done_callback(lambda _: cleanup())
+
+    @contextmanager
+    def interruptible(self) -> Iterator[None]:
+        """No signal reaches a worker's thread, so it checks before each wait."""
+        self.check()
+        yield
+
+    def check(self) -> None:
+        """Ends the worker if the pool is ending."""
+        if self._is_stopped:
+            raise Stopped
+
+    def _terminate(self, error: BaseException) -> None:
+        self._termination = error
+        raise error
+
+    def _start(self, worker: Callable[[], None]) -> None:
+        end = threading.Event()
+
+        def run() -> None:
+            try:
+                with suppress(Stopped):
+                    worker()
+            except BaseException as error:
+                if not self._is_stopped:
+                    self._errors.append(error)
+                    self._interrupt()
+            finally:
+                if (runner := self._runners.pop(threading.get_ident(), None)) is not None:
+                    runner.close()
+                end.set()
+
+        threading.Thread(target=copy_context().run, args=[run], name="redfence worker", daemon=True).start()
+        self._ends.append(end)
+
+    def _wait_for_workers(self, timeout: float) -> None:
+        until = now() + timeout
+        for end in self._ends:
+            while not end.is_set() and now() < until:
+                end.wait(min(STEP, until - now()))
+
+    def _interrupt(self) -> None:
+        self._is_stopped = True
+        with self._mutex:
+            if not self._interruption.done():
+                self._interruption.set_result(None)
+
+
+class _Runner:
+    """A thread that runs one function after another. Unlike an executor's, it does not delay the program's exit."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        threading.Thread(target=copy_context().run, args=[self._run], name="redfence task", daemon=True).start()
+
+    def submit(self, function: Callable[[], Any]) -> Future[Any]:
+        future: Future[Any] = Future()
+        self._calls.put((function, future))
+        return future
+
+    def close(self) -> None:
+        """Ends the thread after its current function."""
+        self._calls.put(None)
+
+    def _run(self) -> None:
+        for function, future in iter(self._calls.get, None):
+            try:
+                future.set_result(function())
+            except BaseException as error:
+                future.set_exception(error)

@@ -1,0 +1,241 @@
+"""A worker outlasts a bad task, a hung call and an outage of the model."""
+
+import asyncio
+import sys
+import threading
+
+import pytest
+from support import LIMIT, done, eventually
+
+import redfence
+from redfence._async import worker as async_worker
+from redfence._sync import worker as blocking_worker
+from redfence._worker_backoff import Backoff
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def tasks(rf, key):
+    rf.budget(key).open(1000)
+    return rf.tasks(key)
+
+
+def status(tasks, task):
+    found = tasks.status(task)
+    return found.state, found.attempts, found.error
+
+
+def totals(rf, key):
+    account = rf.budget(key).account()
+    return account.spent, account.reserved
+
+
+def test_the_pause_doubles_with_each_further_task_that_fails():
+    backoff = Backoff()
+    assert [backoff.after_failure(task) for task in "aabbcdefghij"] == [0, 0, 1, 1, 2, 4, 8, 16, 32, 60, 60, 60]
+    backoff.reset()
+    assert backoff.after_failure("b") == 0
+
+
+@pytest.mark.parametrize("has_budget", [True, False])
+async def test_only_a_worker_with_a_budget_pauses_in_an_outage(either, tasks, key, monkeypatch, has_budget):
+    clock, runs = [0.0], []
+
+    def sleep(seconds):
+        clock[0] += seconds
+
+    async def sleep_async(seconds):
+        sleep(seconds)
+
+    for module, fake in [(blocking_worker, sleep), (async_worker, sleep_async)]:
+        monkeypatch.setattr(module, "now", lambda: clock[0])
+        monkeypatch.setattr(module, "sleep", fake)
+
+    def call_model(_):
+        runs.append(clock[0])
+        if len(runs) <= 4:
+            raise ConnectionError("the model is unreachable")
+
+    for task in "abcdef":
+        tasks.add(task, max_attempts=1)
+    options = {"budget": either.budget(key), "reserve": 10} if has_budget else {}
+    assert await done(either.tasks(key).work(call_model, **options)) == 2
+    assert runs == ([0, 0, 1, 3, 7, 7] if has_budget else [0] * 6)
+
+
+@pytest.mark.parametrize("concurrency", [None, 2])
+async def test_a_cancelled_helper_fails_only_its_task(rf, tasks, key, concurrency):
+    if concurrency is None and sys.version_info < (3, 11):
+        pytest.skip("a task of Python 3.10 does not know whether it was cancelled")
+
+    async def work(claim):
+        if claim.task == "bad":
+            helper = asyncio.create_task(asyncio.sleep(LIMIT))
+            helper.cancel()
+            await helper
+
+    tasks.add("bad", max_attempts=1)
+    tasks.add("good")
+    assert await rf.asynchronous.tasks(key).work(work, concurrency=concurrency) == 1
+    assert status(tasks, "bad") == ("dead", 1, "asyncio.exceptions.CancelledError")
+
+
+@pytest.mark.parametrize("concurrency", [None, 2])
+async def test_cancelling_the_call_uses_no_attempt(rf, tasks, key, concurrency):
+    begun = asyncio.Event()
+
+    async def work(_):
+        begun.set()
+        await asyncio.sleep(LIMIT)
+
+    tasks.add("t", max_attempts=1)
+    call = asyncio.create_task(rf.asynchronous.tasks(key).work(work, concurrency=concurrency))
+    await begun.wait()
+    call.cancel()
+    await asyncio.wait([call])
+    assert call.cancelled() and status(tasks, "t") == ("waiting", 0, None)
+
+
+@pytest.mark.parametrize("code", [None, 0, 130, 143, 2, "cannot parse"])
+@pytest.mark.parametrize("form", ["work", "block"])
+def test_an_exit_uses_an_attempt_unless_its_code_is_that_of_a_shutdown(tasks, form, code):
+    tasks.add("t", max_attempts=1)
+    with pytest.raises(SystemExit) as exited:
+        if form == "work":
+            tasks.work(lambda _: sys.exit(code))
+        with tasks.claim("w"):
+            sys.exit(code)
+    is_failure = code in (2, "cannot parse")
+    assert exited.value.code == code
+    assert status(tasks, "t") == (("dead", 1, f"SystemExit: {code}") if is_failure else ("waiting", 0, None))
+
+
+async def test_under_concurrency_only_a_clean_exit_ends_the_workers(either, tasks, key):
+    tasks.add("bad", max_attempts=1)
+    tasks.add("good")
+    work = either.tasks(key).work
+    assert await done(work(lambda claim: sys.exit(2) if claim.task == "bad" else None, concurrency=1)) == 1
+    assert status(tasks, "bad") == ("dead", 1, "SystemExit: 2")
+    tasks.add("last")
+    with pytest.raises(SystemExit):
+        await done(work(lambda _: sys.exit(), concurrency=2))
+    assert status(tasks, "last") == ("waiting", 0, None)
+
+
+HUNG = ("dead", 1, "the function did not return within max_hold (0.2 s)")
+
+
+def test_a_hung_task_fails_while_it_blocks_its_worker_and_its_result_is_refused(rf, tasks, key):
+    def late(claim):
+        claim.spend(0)
+        eventually(lambda: tasks.status("t").state == "dead")
+        return {f"{key}/result": 1}
+
+    tasks.add("t", max_attempts=1)
+    assert tasks.work(late, budget=rf.budget(key), reserve=100, max_hold=0.2) == 0
+    assert (status(tasks, "t"), rf.memory.get(f"{key}/result"), totals(rf, key)) == (HUNG, None, (100, 0))
+
+
+def test_a_hung_thread_is_replaced_and_its_late_cost_is_charged(rf, tasks, key):
+    resume = threading.Event()
+
+    def hang(claim):
+        resume.wait()
+        claim.spend(130)
+        return {f"{key}/result": 1}
+
+    for task in "ab":
+        tasks.add(task, max_attempts=1)
+    assert tasks.work(hang, budget=rf.budget(key), reserve=100, max_hold=0.2, concurrency=1) == 0
+    assert (status(tasks, "a"), status(tasks, "b"), totals(rf, key)) == (HUNG, HUNG, (200, 0))
+    resume.set()
+    eventually(lambda: totals(rf, key) == (260, 0))
+    assert rf.memory.get(f"{key}/result") is None
+
+
+@pytest.mark.parametrize("concurrency", [None, 2])
+async def test_a_hung_coroutine_is_cancelled(rf, tasks, key, concurrency):
+    async def hang(claim):
+        claim.spend(0)
+        await asyncio.Event().wait()
+
+    tasks.add("t", max_attempts=1)
+    options = {"budget": rf.asynchronous.budget(key), "reserve": 100, "concurrency": concurrency}
+    assert await rf.asynchronous.tasks(key).work(hang, max_hold=0.2, **options) == 0
+    assert (status(tasks, "t"), totals(rf, key)) == (HUNG, (100, 0))
+
+
+def test_concurrent_workers_run_at_once(tasks):
+    together = threading.Barrier(3, timeout=LIMIT)
+
+    def meet(_):
+        together.wait()
+
+    for task in "abc":
+        tasks.add(task, max_attempts=1)
+    assert tasks.work(meet, concurrency=3) == 3
+
+
+async def test_an_error_of_the_program_ends_all_workers(either, tasks, key):
+    tasks.add("t", max_attempts=1)
+    missing = either.budget(f"{key}/missing")
+    with pytest.raises(redfence.Rejected, match="no budget"):
+        await done(either.tasks(key).work(print, budget=missing, reserve=1, concurrency=3, forever=True))
+    assert status(tasks, "t") == ("waiting", 0, None)
+
+
+@pytest.mark.parametrize(
+    ("returned", "advice"),
+    [("a summary", 'such as {f"results/{claim.task}": value}'), ({1: 2}, "not a string"), ({"k": {1}}, "into JSON")],
+)
+def test_a_result_that_cannot_be_stored_makes_its_task_dead_at_once(tasks, returned, advice):
+    tasks.add("t", max_attempts=3)
+    assert tasks.work(lambda _: returned) == 0
+    state, attempts, error = status(tasks, "t")
+    assert (state, attempts) == ("dead", 1) and advice in error
+    assert tasks.retry("t")
+    for attempt in [1, 2, 3]:
+        claim = tasks.claim("w")
+        assert claim.attempt == attempt
+        claim.give_back()
+    assert tasks.status("t").state == "dead"
+
+
+@pytest.mark.parametrize("result", [400, lambda _: 400], ids=["value", "update"])
+def test_a_result_cannot_replace_a_budget(rf, tasks, key, result):
+    tasks.add("t")
+    assert tasks.work(lambda _: {f"{key}/summary": "Sales rose.", key: result}) == 0
+    state, _, error = status(tasks, "t")
+    assert state == "dead" and "is a budget" in error
+    assert (rf.budget(key).account().limit, rf.memory.get(f"{key}/summary")) == (1000, None)
+
+
+@pytest.mark.parametrize(("name", "warnings"), [("answer", 1), ("{task}", 0)])
+def test_results_that_replace_each_other_cause_one_warning(tasks, key, caplog, name, warnings):
+    for task in "abcd":
+        tasks.add(task)
+    tasks.work(lambda claim: {f"{key}/{name.format(task=claim.task)}": 1, f"{key}/total": lambda n: (n or 0) + 1})
+    assert caplog.text.count("result keys are global") == warnings
+
+
+async def test_attempts_are_counted_from_one_and_a_rate_limit_uses_none(either, tasks, key):
+    assert await done(either.tasks(key).status("t")) is None
+    tasks.add("t")
+    tasks.claim("w").complete()
+    assert status(tasks, "t") == ("completed", 1, None)
+    tasks.purge()
+    tasks.add("t", max_attempts=1)
+    for delay in [0, 0, 3600]:
+        claim = await done(either.tasks(key).claim("w"))
+        assert (claim.attempt, claim.number > 1, tasks.status("t").state) == (1, True, "claimed")
+        await done(claim.give_back(delay=delay, error="rate limit", use_attempt=False))
+    assert status(tasks, "t") == ("delayed", 0, "rate limit")
+
+
+def test_bad_settings_are_named(rf, tasks, key):
+    for name, value in [("concurrency", 0), ("concurrency", 1.5), ("max_hold", 0), ("grace", -1)]:
+        with pytest.raises(redfence.Rejected, match=name):
+            tasks.work(print, **{name: value})
+    with pytest.raises(redfence.Rejected, match="are integers"):
+        rf.budget(key).open(5.00)
