@@ -59,6 +59,21 @@ def test_it_starts_again_if_the_old_part_has_changed(memory):
     assert memory.change(str) == "ONE\nTEN\n"
 
 
+def test_a_longer_last_line_is_a_change_and_no_append(memory):
+    inputs = []
+
+    def model(text):
+        inputs.append(text)
+        if len(inputs) == 1:
+            memory.change(lambda text: text.replace("two", "twofold"))
+        else:
+            memory.change(lambda text: text + "three\n")
+        return " ".join(text.split())
+
+    memory.compact(model)
+    assert memory.change(str) == "one twofold\nthree\n"
+
+
 def test_a_summary_without_a_line_break_does_not_join_the_next_line(rf, tmp_path):
     compact_file = guides.function("docs/updates.md", "compact_file", rf=rf)
     path = tmp_path / "MEMORY.md"

@@ -27,6 +27,9 @@ MAX_PAUSE = 0.1
 # An update logs one warning when it has been overtaken this often.
 WARN_AFTER = 5
 
+_ONE_LOCK = "let all pass the lease of one and the same lock, and not lock=True"
+_LOCK_OF_KEY = "let all use update(..., lock=True), or pass the lease of one lock"
+
 log = logging.getLogger("redfence")
 
 
@@ -123,9 +126,10 @@ class AsyncUpdate(ABC, Generic[T]):
         if self._turn.runs == WARN_AFTER:
             log.warning(
                 "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
-                "each other, let all use update(..., lock=True), or pass the lease of one lock",
+                "each other, %s",
                 ", ".join(map(repr, self._keys)),
                 WARN_AFTER,
+                _ONE_LOCK if has_lock(self.lease) or len(self._keys) > 1 else _LOCK_OF_KEY,
             )
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
