@@ -1,13 +1,18 @@
 """A worker outlasts a bad task, a hung call and an outage of the model."""
 
 import asyncio
+import multiprocessing
 import sys
 import threading
+import time
+from contextlib import suppress
 
 import pytest
+from proxy import response
 from support import LIMIT, done, eventually
 
 import redfence
+from redfence._async import pool
 from redfence._async import worker as async_worker
 from redfence._sync import worker as blocking_worker
 from redfence._worker_backoff import Backoff
@@ -164,6 +169,107 @@ async def test_a_hung_coroutine_is_cancelled(rf, tasks, key, concurrency):
     options = {"budget": rf.asynchronous.budget(key), "reserve": 100, "concurrency": concurrency}
     assert await rf.asynchronous.tasks(key).work(hang, max_hold=0.2, **options) == 0
     assert (status(tasks, "t"), totals(rf, key)) == (HUNG, (100, 0))
+
+
+async def test_a_coroutine_that_ignores_its_cancellation_is_abandoned(rf, tasks, key, monkeypatch):
+    monkeypatch.setattr(pool, "CANCELLATION_TIMEOUT", 0)
+    resume = asyncio.Event()
+
+    async def stubborn(_):
+        while not resume.is_set():
+            with suppress(asyncio.CancelledError):
+                await resume.wait()
+
+    tasks.add("t", max_attempts=1)
+    assert await rf.asynchronous.tasks(key).work(stubborn, max_hold=0.2, concurrency=1) == 0
+    resume.set()
+    assert status(tasks, "t") == HUNG
+
+
+def test_a_hung_update_among_the_results_is_abandoned(tasks, key):
+    resume = threading.Event()
+    tasks.add("t", max_attempts=1)
+    assert tasks.work(lambda _: {f"{key}/total": lambda _: resume.wait()}, max_hold=0.2, concurrency=1) == 0
+    resume.set()
+    assert status(tasks, "t") == HUNG
+
+
+def test_a_slow_settlement_does_not_count_toward_the_maximum_hold(flaky, proxy, tasks, key):
+    def slowly(forward):
+        time.sleep(2.1)
+        return forward()
+
+    tasks.add("t", max_attempts=1)
+    proxy.once("/settle ", slowly)
+    assert flaky.tasks(key).work(lambda _: None, budget=flaky.budget(key), reserve=1, max_hold=2) == 1
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
+@pytest.mark.parametrize("concurrency", [None, 1])
+async def test_a_failed_task_group_does_not_turn_a_later_timeout_into_a_shutdown(rf, tasks, key, concurrency):
+    async def fail():
+        raise ValueError
+
+    async def work(claim):
+        if claim.task == "hangs":
+            await asyncio.Event().wait()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+    for task in ["group", "hangs"]:
+        tasks.add(task, max_attempts=1)
+    assert await asyncio.create_task(rf.asynchronous.tasks(key).work(work, max_hold=0.2, concurrency=concurrency)) == 0
+    assert status(tasks, "hangs") == HUNG
+
+
+@pytest.mark.parametrize("concurrency", [None, 2])
+@pytest.mark.parametrize("in_helper", [False, True])
+def test_an_exit_of_a_coroutine_or_its_helper_uses_an_attempt(rf, tasks, key, concurrency, in_helper):
+    async def leave():
+        sys.exit(2)
+
+    async def main():
+        await rf.asynchronous.tasks(key).work(
+            lambda _: asyncio.gather(leave()) if in_helper else leave(), concurrency=concurrency
+        )
+
+    tasks.add("t", max_attempts=1)
+    with suppress(SystemExit):
+        asyncio.run(main())
+    state, attempts, error = eventually(lambda: tasks.status("t").state != "claimed" and status(tasks, "t"))
+    assert (state, attempts) == ("dead", 1) and error.endswith("SystemExit: 2")
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_still_ends_at_sigterm(tasks):
+    fork = multiprocessing.get_context("fork")
+    begun = fork.Event()
+
+    def idle():
+        begun.set()
+        while True:
+            time.sleep(0.05)
+
+    def work(_):
+        child = fork.Process(target=idle)
+        child.start()
+        begun.wait()
+        child.terminate()
+        child.join(LIMIT)
+        code = child.exitcode
+        child.kill()
+        assert code == -15
+
+    tasks.add("t", max_attempts=1)
+    assert tasks.work(work, grace=3600) == 1
+
+
+def test_an_older_server_is_named_instead_of_using_an_attempt(flaky, proxy, key):
+    proxy.once("/claim", lambda _: response(200, b'{"task": "t", "payload": "", "number": 4}'))
+    claim = flaky.tasks(key).claim("w")
+    for call in [lambda: claim.attempt, lambda: claim.give_back(use_attempt=False)]:
+        with pytest.raises(redfence.Unsupported, match="0.7.0"):
+            call()
 
 
 def test_concurrent_workers_run_at_once(tasks):

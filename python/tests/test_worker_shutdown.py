@@ -33,8 +33,23 @@ async def waiting(claim):
     while not may_finish():
         await asyncio.sleep(0.05)
 
+def wrapping(claim):
+    try:
+        blocking(claim)
+    except BaseException as error:
+        raise RuntimeError("the call failed") from error
+
+async def wrapping_async(claim):
+    try:
+        await waiting(claim)
+    except BaseException as error:
+        raise RuntimeError("the call failed") from error
+
 def work(client, function):
-    return client.tasks(name).work(function, budget=client.budget(name), reserve=100, **eval(options))
+    settings = eval(options)
+    if settings.pop("wraps", False):
+        function = wrapping if kind == "blocking" else wrapping_async
+    return client.tasks(name).work(function, budget=client.budget(name), reserve=100, **settings)
 
 work(rf, blocking) if kind == "blocking" else asyncio.run(work(rf.asynchronous, waiting))
 """
@@ -83,8 +98,9 @@ def test_a_task_may_finish_in_the_grace_period_and_no_other_begins(rf, key, work
 
 
 @pytest.mark.parametrize(("grace", "number"), [(0, signal.SIGTERM), (0.2, signal.SIGTERM), (3600, signal.SIGINT)])
-def test_an_interruption_gives_every_task_back(rf, key, working, concurrency, grace, number):
-    with working(grace=grace) as process:
+@pytest.mark.parametrize("wraps", [False, True], ids=["propagated", "wrapped"])
+def test_an_interruption_gives_every_task_back(rf, key, working, concurrency, grace, number, wraps):
+    with working(grace=grace, wraps=wraps) as process:
         process.send_signal(number)
         assert process.wait(LIMIT) in (-number, 128 + number)
     assert_outcome(rf, key, begun=concurrency or 1, completed=0)

@@ -35,7 +35,7 @@ pub(super) fn tasks() -> Vec<Entry> {
             None,
             &[],
         )
-        .with_states(20_757),
+        .with_states(61_467),
         entry(
             ("task-interruption-counts", "an interrupted claim uses an attempt"),
             Some(Mutant::InterruptionCounts),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import NoReturn
 
 from ._claim import ClaimGrant
@@ -11,15 +12,26 @@ from ._deadline import now
 
 
 class MaxHold:
-    """The time limit of one run, from now. At its end the claim is lost, and `fail` is called once, from any thread."""
+    """The time limit of a task's function. At its end the claim is lost, and `fail` is called once, from any thread."""
 
     def __init__(self, claim: ClaimGrant, seconds: float, fail: Callable[[], None]) -> None:
         self.seconds = seconds
         self._claim = claim
         self._fail = fail
         self._has_failed = threading.Lock()
-        claim._tenure.hold_until = now() + seconds
         claim._tenure.listen(self.is_over)
+
+    @contextmanager
+    def counting(self) -> Iterator[None]:
+        """Surrounds the user's code. The worker's own requests are not limited."""
+        tenure = self._claim._tenure
+        before = tenure.hold_until
+        tenure.hold_until = now() + self.seconds
+        try:
+            yield
+        finally:
+            self.is_over()
+            tenure.hold_until = max(before, tenure.hold_until)
 
     def is_over(self) -> bool:
         """Whether the limit has ended the claim."""

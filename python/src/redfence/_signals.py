@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -45,7 +46,14 @@ class Signals:
             yield
             return
 
+        process = os.getpid()
+
         def handler(_: int, frame: FrameType | None) -> None:
+            # A forked child, such as one of `multiprocessing`, has inherited this handler but no worker.
+            if os.getpid() != process:
+                signal.signal(number, previous)
+                signal.raise_signal(number)
+                return
             self.was_received = True
             if is_default:
                 handle(KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number))

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import inspect
 import logging
+import sys
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from .._fencing import read_versions
@@ -32,7 +34,7 @@ class AsyncJob:
 
 
 class AsyncAttempt:
-    """Its maximum hold counts from its creation."""
+    """Runs the function, and ends the claim."""
 
     def __init__(self, job: AsyncJob, claim: Any) -> None:
         self._job = job
@@ -46,17 +48,31 @@ class AsyncAttempt:
             if not inspect.iscoroutine(returned):
                 return await self._complete(returned)
         except BaseException as error:
-            if not self._fails_only_the_task(error):
-                raise
-            return await self._fail(error)
-        returned.close()
-        raise TypeError("an async function needs a queue of rf.asynchronous")
+            failure = error
+        else:
+            returned.close()
+            raise TypeError("an async function needs a queue of rf.asynchronous")
+        if self._fails_only_the_task(failure):
+            # The function may have turned its interruption into another error.
+            self._job.shutdown.repeat_interruption()
+            return await self._fail(failure)
+        if isinstance(failure, CancelledError):
+            self._fail_if_exiting()
+        raise failure
 
     async def _call(self) -> Any:
         self._claim.check()
         if self._claim._spending is not None:
             self._claim._spending.has_begun = True
-        return await settled(self._job.function(self._claim))
+        return await self._limited(self._job.function, self._claim)
+
+    async def _update(self, change: Callable[[Any], Any], old: Any) -> Any:
+        """An update among the results is the user's code too, and can hang."""
+        return await self._job.shutdown.call_again(partial(self._limited, change, old), self._hold)
+
+    async def _limited(self, function: Callable[[Any], Any], argument: Any) -> Any:
+        with self._hold.counting():
+            return await settled(function(argument))
 
     async def _settle(self) -> None:
         if self._claim._spending is not None:
@@ -75,8 +91,9 @@ class AsyncAttempt:
         if claim._decided and not returned:
             return
         replaced = [key for key in values if read_versions(claim).required(key) is None]
+        limited = {key: partial(self._update, change) for key, change in updates.items()}
         try:
-            await claim.complete(values or None, updates=updates or None)
+            await claim.complete(values or None, updates=limited or None)
         except Rejected as error:
             return await self._fail(error, is_permanent=error.problem.get("reason") == "budget")
         self._job.result_keys.note(replaced)
@@ -102,6 +119,17 @@ class AsyncAttempt:
         if claim.held:
             claim._has_failed = True
             await claim._fail_block(error, is_permanent)
+
+    def _fail_if_exiting(self) -> None:
+        """An exit in another asyncio task ends the event loop, and `asyncio.run` then cancels every function.
+
+        That task may be this function's helper, so the task fails as it would if the worker were killed.
+        """
+        # Outside of an `except` clause, this is the exception that `asyncio.run` is handling.
+        ending = sys.exc_info()[1]
+        if isinstance(ending, SystemExit) and not self._job.shutdown.is_interruption(ending) and self._claim.held:
+            self._claim._end("released")
+            self._claim._fail_in_background(f"the event loop ended with SystemExit: {ending.code}")
 
     def _time_out(self) -> None:
         reason = f"the function did not return within max_hold ({self._job.max_hold:g} s)"

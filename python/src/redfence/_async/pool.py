@@ -5,9 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
+from .._max_hold import MaxHold
 from .._signals import Stopped
 from .shutdown import AsyncShutdown
+
+# How long a cancelled function may take to end before it is abandoned, in seconds.
+CANCELLATION_TIMEOUT = 5.0
 
 
 class AsyncPool(AsyncShutdown):
@@ -19,8 +24,47 @@ class AsyncPool(AsyncShutdown):
         # Cancelling the calling task cancels this at once, before any worker runs again.
         self._ended: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
 
+    async def call(
+        self, function: Callable[[], Awaitable[Any]], cleanup: Callable[[], Awaitable[None]], hold: MaxHold
+    ) -> Any:
+        """Runs a task's function, and then `cleanup`. If it is abandoned, `cleanup` runs again when it ends."""
+        has_cleaned_up = False
+
+        async def run() -> Any:
+            try:
+                return await function()
+            finally:
+                if has_cleaned_up:
+                    await cleanup()
+
+        try:
+            self.check()
+            return await self.call_again(run, hold)
+        finally:
+            await cleanup()
+            has_cleaned_up = True
+
+    async def call_again(self, function: Callable[[], Awaitable[Any]], hold: MaxHold) -> Any:
+        """Runs the code in a task of its own, which can be abandoned if it ignores its cancellation."""
+        task = asyncio.create_task(_outcome(function))
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            task.cancel()
+            await asyncio.wait([task], timeout=CANCELLATION_TIMEOUT)
+            raise
+        value, error = task.result()
+        if error is not None:
+            raise error
+        return value
+
+    def repeat_interruption(self) -> None:
+        """No function can swallow its worker's cancellation."""
+        if self._watcher.has_ended_loop:
+            raise asyncio.CancelledError
+
     def check(self) -> None:
-        """Also ends a worker whose function has swallowed its cancellation."""
+        """Also ends the worker if the pool is ending."""
         super().check()
         if self._running and self._ended.done():
             raise Stopped
@@ -55,3 +99,11 @@ class AsyncPool(AsyncShutdown):
 
     def _is_cancelled(self) -> bool:
         return self._ended.done()
+
+
+async def _outcome(function: Callable[[], Awaitable[Any]]) -> tuple[Any, BaseException | None]:
+    """Returns any exception, because a task that raises `SystemExit` ends the event loop."""
+    try:
+        return await function(), None
+    except BaseException as error:
+        return None, error

@@ -14,6 +14,7 @@ from .._endpoint import Endpoint
 from .._max_hold import MaxHold
 from .._signals import Signals, Stopped, raise_now
 from .._threads import in_own_thread
+from .waiting import cancellations
 
 
 async def finish_cleanup(endpoint: Endpoint) -> None:
@@ -30,6 +31,7 @@ class AsyncShutdown:
     def __init__(self, grace: float) -> None:
         self._grace = grace
         self._watcher = _watchers.setdefault(asyncio.get_running_loop(), _Watcher())
+        self._earlier_cancellations = 0
 
     async def run(self, workers: Sequence[Callable[[], Awaitable[None]]]) -> None:
         """Runs the workers to their end."""
@@ -39,6 +41,7 @@ class AsyncShutdown:
                 self.check()
             except Stopped:
                 # The loop ends once its other workers have finished, and the program must not go on meanwhile.
+                self.repeat_interruption()
                 await asyncio.Event().wait()
 
     async def call(
@@ -51,8 +54,19 @@ class AsyncShutdown:
         finally:
             await cleanup()
 
+    async def call_again(self, function: Callable[[], Awaitable[Any]], hold: MaxHold) -> Any:
+        """Runs further code of a task whose function has returned."""
+        return await function()
+
+    def repeat_interruption(self) -> None:
+        """Cancels the worker again after a signal, in case that its function has swallowed the cancellation."""
+        was_cancelled = cancellations() > self._earlier_cancellations
+        if self._watcher.has_ended_loop or (was_cancelled and self._watcher.signals.was_received):
+            raise asyncio.CancelledError
+
     def holding_claim(self) -> AbstractContextManager[None]:
         """Surrounds the work on one task, which delays the exit for the grace period."""
+        self._earlier_cancellations = cancellations()
         return self._watcher.delaying(self._grace)
 
     def interruptible(self) -> AbstractContextManager[None]:
@@ -60,14 +74,15 @@ class AsyncShutdown:
         return nullcontext()
 
     def check(self) -> None:
-        """Ends the worker during a grace period."""
+        """Ends the worker after a signal."""
+        self.repeat_interruption()
         if self._watcher.is_draining:
             raise Stopped
 
     def is_interruption(self, error: BaseException | None) -> bool:
         """Whether this exception ends the worker without using an attempt."""
         if isinstance(error, asyncio.CancelledError):
-            return self._is_cancelled()
+            return self._watcher.has_ended_loop or self._is_cancelled()
         return self._watcher.signals.is_shutdown(error)
 
     async def _run_all(self, workers: Sequence[Callable[[], Awaitable[None]]]) -> None:
@@ -76,8 +91,7 @@ class AsyncShutdown:
 
     def _is_cancelled(self) -> bool:
         """Whether the worker itself was cancelled, and not something that it has awaited. Python 3.10 cannot tell."""
-        cancelling = getattr(asyncio.current_task(), "cancelling", None)
-        return cancelling is None or cancelling() > 0
+        return not hasattr(asyncio.Task, "cancelling") or cancellations() > self._earlier_cancellations
 
 
 class _Watcher:
@@ -86,6 +100,7 @@ class _Watcher:
     def __init__(self) -> None:
         self.signals = Signals()
         self.is_draining = False
+        self.has_ended_loop = False
         self._users = 0
         self._handlers = ExitStack()
         # One for each claim that is held.
@@ -98,6 +113,7 @@ class _Watcher:
         if self._users == 0:
             self.signals = Signals()
             self.is_draining = self._postponed is not None
+            self.has_ended_loop = False
             handling = self.signals.handling
             self._handlers.enter_context(handling(signal.SIGINT, raise_now))
             self._handlers.enter_context(
@@ -134,6 +150,7 @@ class _Watcher:
         error = self._postponed
         self._postponed = None
         if error is not None:
+            self.has_ended_loop = True
             raise error
 
 

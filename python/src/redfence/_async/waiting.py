@@ -14,9 +14,18 @@ from .._polling import ready
 from .._tenure import VOLUNTARY
 from .._threads import in_own_thread
 
-__all__ = ["AsyncBlock", "AsyncWaitable", "complete", "run_blocking", "sleep"]
+__all__ = ["AsyncBlock", "AsyncWaitable", "cancellations", "complete", "run_blocking", "sleep"]
 
 run_blocking = in_own_thread
+
+
+def cancellations() -> int:
+    """How often the running task was cancelled, or 0 on Python 3.10.
+
+    Compare it with an earlier count, because a failed `TaskGroup` of Python 3.11 or 3.12 can leave it raised.
+    """
+    cancelling: Callable[[], int] = getattr(asyncio.current_task(), "cancelling", int)
+    return cancelling()
 
 
 async def complete(exchange: Exchange) -> None:
@@ -49,6 +58,7 @@ class AsyncBlock:
         self._task = asyncio.current_task()
         self._tenure = lease._tenure
         self._cancelled = False
+        self._earlier_cancellations = cancellations()
         self._listener = _on_this_loop(self._cancel)
         self._tenure.listen(self._listener)
 
@@ -59,7 +69,7 @@ class AsyncBlock:
         del self._listener
         if self._cancelled and task is not None:
             others = task.uncancel() if hasattr(task, "uncancel") else 0
-            if kind is asyncio.CancelledError and others == 0:
+            if kind is asyncio.CancelledError and others <= self._earlier_cancellations:
                 return False
         return kind is not None
 

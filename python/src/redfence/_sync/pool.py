@@ -13,7 +13,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, NoReturn
 
 from .._deadline import now
 from .._max_hold import MaxHold
@@ -61,26 +61,21 @@ class Pool(Shutdown):
 
     def call(self, function: Callable[[], Any], cleanup: Callable[[], None], hold: MaxHold) -> Any:
         """Runs a task's function, and then `cleanup`. If it is abandoned, `cleanup` runs again when it ends."""
-        worker = threading.get_ident()
-        run: Future[Any] | None = None
+        run: Future[Any] = Future()
         is_abandoned = False
         try:
             self.check()
-            if worker not in self._runners:
-                self._runners[worker] = _Runner()
-            run = self._runners[worker].submit(function)
-            wait([run, self._interruption], min(hold.seconds, threading.TIMEOUT_MAX), FIRST_COMPLETED)
-            if run.done():
-                return run.result()
-            is_abandoned = True
-            self._runners.pop(worker).close()
-            if self._interruption.done():
-                raise Stopped
-            hold.expire()
+            is_abandoned = not self._ends_in_time(function, run, hold)
+            return self._give_up(hold) if is_abandoned else run.result()
         finally:
             cleanup()
-            if run is not None and is_abandoned:
+            if is_abandoned:
                 run.add_done_callback(lambda _: cleanup())
+
+    def call_again(self, function: Callable[[], Any], hold: MaxHold) -> Any:
+        """Runs further code of a task whose function has returned."""
+        run: Future[Any] = Future()
+        return run.result() if self._ends_in_time(function, run, hold) else self._give_up(hold)
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
@@ -92,6 +87,23 @@ class Pool(Shutdown):
         """Ends the worker if the pool is ending."""
         if self._is_stopped:
             raise Stopped
+
+    def _ends_in_time(self, function: Callable[[], Any], run: Future[Any], hold: MaxHold) -> bool:
+        """Otherwise its thread is abandoned."""
+        worker = threading.get_ident()
+        if worker not in self._runners:
+            self._runners[worker] = _Runner()
+        self._runners[worker].submit(function, run)
+        wait([run, self._interruption], min(hold.seconds, threading.TIMEOUT_MAX), FIRST_COMPLETED)
+        if run.done():
+            return True
+        self._runners.pop(worker).close()
+        return False
+
+    def _give_up(self, hold: MaxHold) -> NoReturn:
+        if self._interruption.done():
+            raise Stopped
+        hold.expire()
 
     def _terminate(self, error: BaseException) -> None:
         self._termination = error
@@ -136,10 +148,8 @@ class _Runner:
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         threading.Thread(target=copy_context().run, args=[self._run], name="redfence task", daemon=True).start()
 
-    def submit(self, function: Callable[[], Any]) -> Future[Any]:
-        future: Future[Any] = Future()
+    def submit(self, function: Callable[[], Any], future: Future[Any]) -> None:
         self._calls.put((function, future))
-        return future
 
     def close(self) -> None:
         """Ends the thread after its current function."""

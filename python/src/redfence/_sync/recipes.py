@@ -637,7 +637,7 @@ class Claim(ClaimGrant, Waitable):
 
     def _fail_in_background(self, error: str) -> None:
         """Gives the task back from any thread, although this process counts the claim as lost."""
-        body = {"task": self.task, "number": self.number, "back_off": True, "error": error}
+        body = {"task": self.task, "number": self.number, "back_off": True, "error": _printable(error)}
         _cleanup.give_back(self._tasks.transport.endpoint, path("tasks", self._tasks.name, "give-back"), body)
 
     def _interrupt(self) -> None:

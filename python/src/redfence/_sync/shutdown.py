@@ -32,6 +32,7 @@ class Shutdown:
         self._received: BaseException | None = None
         self._is_interruptible = False
         self._is_in_function = False
+        self._has_interrupted = False
         self._timer = _GraceTimer(grace)
 
     def run(self, workers: Sequence[Callable[[], None]]) -> None:
@@ -51,6 +52,15 @@ class Shutdown:
         finally:
             self._is_in_function = False
             cleanup()
+
+    def call_again(self, function: Callable[[], Any], hold: MaxHold) -> Any:
+        """Runs further code of a task whose function has returned."""
+        return function()
+
+    def repeat_interruption(self) -> None:
+        """Raises the exception of a signal that has already interrupted the function."""
+        if self._has_interrupted:
+            self.check()
 
     def holding_claim(self) -> AbstractContextManager[None]:
         """Surrounds the work on one task."""
@@ -82,6 +92,7 @@ class Shutdown:
         if is_first and isinstance(error, SystemExit) and self._grace and self._is_in_function:
             self._timer.start()
         elif self._is_interruptible or is_repeated:
+            self._has_interrupted = True
             raise error
 
 

@@ -35,7 +35,7 @@ impl TaskQueue {
     }
 
     /// Gives a task back for `delay`, as after a rate limit. The claim does not count as an attempt. The listings
-    /// show `error`, or else the earlier one.
+    /// show `error`, or else the earlier one. Without a delay, the task [backs off](Self::back_off) for 1 s.
     ///
     /// # Errors
     /// As [`complete`](Self::complete).

@@ -213,6 +213,8 @@ impl Record {
             ClaimAction::Postpone(delay) => {
                 self.apply(number, ClaimAction::Interrupt, None, now);
                 self.error = error.map(truncated).or(self.error.take());
+                // Otherwise a worker would take it again and again, without a limit on attempts.
+                self.timing = Timing::Backoff(FIRST_BACKOFF);
                 self.delay(delay);
             }
             ClaimAction::FailPermanently => {

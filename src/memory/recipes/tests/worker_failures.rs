@@ -90,16 +90,21 @@ async fn concurrent_tasks_may_finish_in_the_grace_period() {
 
 #[tokio::test(start_paused = true)]
 async fn a_postponed_task_waits_and_uses_no_attempt() {
-    let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
-    add(&queue, "t", 1).await;
-    let mut runs = Vec::new();
-    let work = |task: ClaimedTask| {
-        runs.push((task.attempt, Instant::now()));
-        ready(Returned::Ok(if runs.len() == 1 { Results::postponed(SECOND * 30) } else { Results::new() }))
-    };
-    assert_eq!(queue.worker("w").run(work).await.unwrap(), 1);
-    assert!(matches!(runs[..], [(1, first), (1, second)] if second - first >= SECOND * 30), "{runs:?}");
-    assert_eq!(status(&queue, "t").await, (TaskState::Completed, 1, String::new()));
+    for delay in [SECOND * 30, Duration::ZERO] {
+        let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
+        add(&queue, "t", 1).await;
+        let mut runs = Vec::new();
+        let work = |task: ClaimedTask| {
+            runs.push((task.attempt, Instant::now()));
+            ready(Returned::Ok(if runs.len() == 1 { Results::postponed(delay) } else { Results::new() }))
+        };
+        assert_eq!(queue.worker("w").run(work).await.unwrap(), 1);
+        assert!(
+            matches!(runs[..], [(1, first), (1, second)] if second - first >= delay.max(SECOND)),
+            "{runs:?}"
+        );
+        assert_eq!(status(&queue, "t").await, (TaskState::Completed, 1, String::new()));
+    }
 }
 
 #[tokio::test(start_paused = true)]
