@@ -2,7 +2,7 @@
 
 use std::future::{pending, ready};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::super::{ClaimedTask, Results, TaskState};
 use super::waiting::SECOND;
@@ -26,9 +26,9 @@ async fn add(queue: &TaskQueue, tasks: &str, max_attempts: u32) {
 async fn an_outage_of_the_model_does_not_drain_the_budget() {
     let (queue, budget) = queue_and_budget(&FaultyStore::new(), 10_000).await;
     add(&queue, "a b c d e f g h i j", 10).await;
-    let recovery = Instant::now() + SECOND * 3;
+    let recovery = queue.memory.clock.now() + SECOND * 3;
     let call_model = |task: ClaimedTask| {
-        if Instant::now() < recovery {
+        if queue.memory.clock.now() < recovery {
             return ready(Err("the model is unreachable"));
         }
         task.spend(400);
@@ -95,12 +95,12 @@ async fn a_postponed_task_waits_and_uses_no_attempt() {
         add(&queue, "t", 1).await;
         let mut runs = Vec::new();
         let work = |task: ClaimedTask| {
-            runs.push((task.attempt, Instant::now()));
+            runs.push((task.attempt, queue.memory.clock.now()));
             ready(Returned::Ok(if runs.len() == 1 { Results::postponed(delay) } else { Results::new() }))
         };
         assert_eq!(queue.worker("w").run(work).await.unwrap(), 1);
         assert!(
-            matches!(runs[..], [(1, first), (1, second)] if second - first >= delay.max(SECOND)),
+            matches!(runs[..], [(1, first), (1, second)] if second.since(first) >= delay.max(SECOND)),
             "{runs:?}"
         );
         assert_eq!(status(&queue, "t").await, (TaskState::Completed, 1, String::new()));
