@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use super::super::transaction::with_retries;
 use super::index::{IndexEntry, decode};
 use super::record::{Index, Record, Timing, system_time};
-use super::{TaskError, TaskQueue, TaskState};
+use super::{TaskError, TaskQueue};
 use crate::memory::{Entry, Query, StoreError};
 
 /// The maximum number of records that one page examines, including those of completed and dead tasks.
@@ -45,17 +45,6 @@ pub struct OpenTask {
     pub delayed_until: Option<SystemTime>,
     /// When it was added, claimed or given back, or its claim expired. Releases before 0.7.0 did not record that.
     pub since: Option<SystemTime>,
-}
-
-impl OpenTask {
-    /// Whether it is claimed, delayed or waiting.
-    pub const fn state(&self) -> TaskState {
-        match (self.claimed, self.delayed_until) {
-            (true, _) => TaskState::Claimed,
-            (false, Some(_)) => TaskState::Delayed,
-            (false, None) => TaskState::Waiting,
-        }
-    }
 }
 
 /// One page of open tasks, in the byte order of their names.

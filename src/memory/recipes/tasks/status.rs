@@ -34,6 +34,17 @@ impl fmt::Display for TaskState {
     }
 }
 
+impl OpenTask {
+    /// Whether it is claimed, delayed or waiting.
+    pub const fn state(&self) -> TaskState {
+        match (self.claimed, self.delayed_until) {
+            (true, _) => TaskState::Claimed,
+            (false, Some(_)) => TaskState::Delayed,
+            (false, None) => TaskState::Waiting,
+        }
+    }
+}
+
 /// What [`TaskQueue::status`] reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

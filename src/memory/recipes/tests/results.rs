@@ -11,7 +11,9 @@ async fn claimed(memory: SharedMemory) -> (TaskQueue, Claim) {
 
 #[tokio::test(start_paused = true)]
 async fn a_crash_leaves_all_results_and_the_completion_or_none() {
-    for crash_at in 0..3 {
+    // The commit follows the reads of both keys, which might be budgets, and that of the task.
+    const COMMIT: usize = 3;
+    for crash_at in 0..COMMIT + 2 {
         let store = FaultyStore::new();
         let (queue, claim) = claimed(store.memory(true)).await;
         let (call, results) =
@@ -20,7 +22,7 @@ async fn a_crash_leaves_all_results_and_the_completion_or_none() {
         let _ = call.complete_with(&claim, &results).await;
         store.inject(None);
         let state = (store.count("").await.unwrap(), queue.open_tasks().await.unwrap());
-        assert_eq!(state, if crash_at == 0 { (0, 1) } else { (2, 0) });
+        assert_eq!(state, if crash_at < COMMIT { (0, 1) } else { (2, 0) });
         call.complete_with(&claim, &results).await.unwrap();
         assert_eq!(store.read("b", None).await.unwrap(), Read::Value { value: b"2".to_vec(), version: 1 });
         assert!(matches!(call.complete_with(&claim, &results[..1]).await, Err(TaskError::KeyReused)));
