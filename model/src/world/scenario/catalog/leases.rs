@@ -9,15 +9,15 @@ use super::joins::{ONE_JOINER, THREE_JOINERS, TWO_JOINERS};
 use crate::world::Move::{Do, Join, Serve};
 use crate::world::Property::{
     self, Conflict, Ended, Extended, Finality, Joined, MutualExclusion, NoFreeQuorum, Promised, Quarantined,
-    QuorumLocked, Recoverable, Restored, StaysReleased, Survives, TrueLoss,
+    QuorumLocked, Recoverable, Restored, StaysReleased, Survives,
 };
 use crate::world::scenario::Scenario;
 use crate::world::{
     Action, Faults, JoinTask, Move, Reduction, Settings, Stateless, Time, Topology, Workload,
 };
 
-const NONE: Faults = Faults::NONE;
-const WIPE: Faults = Faults { wipe: 1, ..NONE };
+pub(super) const NONE: Faults = Faults::NONE;
+pub(super) const WIPE: Faults = Faults { wipe: 1, ..NONE };
 
 pub(super) const A: u8 = 0;
 pub(super) const B: u8 = 1;
@@ -54,7 +54,7 @@ pub(super) const HELD: Settings = Settings {
 };
 
 /// Like `HELD`, but A's lease is portable and on all nodes. B is an agent, which acts on it by owner value.
-const PORTABLE: Settings = Settings {
+pub(super) const PORTABLE: Settings = Settings {
     clients: 2,
     agents: 1,
     portable: true,
@@ -67,12 +67,12 @@ const PORTABLE: Settings = Settings {
 const SEQUENTIAL_JOINS: Settings = Settings { atomic_reads: true, in_turn: true, ..HELD };
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    [copies(), rounds(), breaks_and_releases(), reported_losses(), bootstraps(), replacements()].concat()
+    [copies(), rounds(), breaks_and_releases(), bootstraps(), replacements()].concat()
 }
 
 /// A scenario named `m-MUTANT`, in which that mutant must violate the given property in the given number of
 /// steps.
-fn caught_mutant(
+pub(super) fn caught_mutant(
     name: &'static str,
     shows: &'static str,
     settings: Settings,
@@ -381,88 +381,6 @@ fn breaks_and_releases() -> Vec<Scenario> {
                 &[violated(StaysReleased, 27)],
             ),
         ),
-    ]
-}
-
-fn reported_losses() -> Vec<Scenario> {
-    let lossy = Faults { loss: 2, repeat: 1, ..NONE };
-    let judged = Settings {
-        judges_releases: true,
-        release_rounds: 2,
-        reduction: Reduction::None,
-        joiners: &[],
-        ticks: 1,
-        ..HELD
-    };
-    let by_holder = Settings { release: true, ..faults(judged, lossy) };
-    let by_owner = Settings {
-        clients: 2,
-        agents: 1,
-        portable: true,
-        prefix: const { &[begin(A), Serve(A, &[0, 1]), Do(Action::GiveUp { client: A, node: 2 }), hand_over()] },
-        ..faults(judged, Faults { end: 1, loss: 3, ..lossy })
-    };
-    let rejoined = Settings {
-        joiners: ONE_JOINER,
-        atomic_reads: true,
-        ticks: 0,
-        ..faults(by_owner, Faults { end: 1, loss: 1, ..WIPE })
-    };
-    let beside_heartbeat = Settings {
-        clients: 3,
-        agents: 2,
-        prefix: PORTABLE.prefix,
-        ticks: 0,
-        ..faults(by_owner, Faults { end: 1, renew: 1, ..NONE })
-    };
-    let on_one_host = Settings {
-        one_host: true,
-        ..faults(beside_heartbeat, Faults { end: 1, renew: 1, verify: 1, loss: 1, ..NONE })
-    };
-    vec![
-        scenario(
-            "r14-holder-release",
-            "replies to a holder's release are lost, and requests repeated: it reports no false loss",
-            by_holder,
-            39_406,
-            &[holds(TrueLoss)],
-        ),
-        scenario(
-            "r14-portable-release",
-            "the same for a release by owner value, which does not know where the keys are",
-            by_owner,
-            16_990,
-            &[holds(TrueLoss), reached(Ended)],
-        ),
-        caught_mutant(
-            "m-repetition-refutes",
-            "a repeated release finds no key, and reports a loss",
-            by_owner,
-            (TrueLoss, 15),
-        ),
-        scenario(
-            "r14-rejoin-during-release",
-            "a rejoin drops a lease whose release has reached only one node: the others report a loss",
-            rejoined,
-            0,
-            &[violated(TrueLoss, 23)],
-        )
-        .excluded_by("undisturbed-releases"),
-        scenario(
-            "r14-own-heartbeat",
-            "a heartbeat meets the tombstone of its own host's release, and removes no key before that release has its outcome",
-            on_one_host,
-            333_525,
-            &[holds(TrueLoss), holds(Finality), reached(Ended)],
-        ),
-        scenario(
-            "r14-heartbeat-during-release",
-            "another host's heartbeat meets the release's tombstone and removes the other keys, so the release reports a loss",
-            beside_heartbeat,
-            0,
-            &[violated(TrueLoss, 23)],
-        )
-        .excluded_by("undisturbed-releases"),
     ]
 }
 

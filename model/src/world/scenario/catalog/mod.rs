@@ -12,6 +12,7 @@ mod holding;
 mod joins;
 mod leases;
 mod liveness;
+mod losses;
 mod mutants;
 mod safety;
 mod schedules;
@@ -32,5 +33,6 @@ pub fn everything() -> Vec<Scenario> {
     all.extend(holding::scenarios());
     all.extend(schedules::scenarios());
     all.extend(leases::scenarios());
+    all.extend(losses::scenarios());
     all
 }

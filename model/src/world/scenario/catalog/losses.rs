@@ -1,0 +1,91 @@
+//! The outcome of a release (`R31`): it reports a loss only if the lease had ended before.
+
+use super::builders::{faults, holds, reached, scenario, violated};
+use super::joins::ONE_JOINER;
+use super::leases::{A, HELD, NONE, PORTABLE, WIPE, begin, caught_mutant, hand_over};
+use crate::world::Move::{Do, Serve};
+use crate::world::Property::{Ended, Finality, TrueLoss};
+use crate::world::scenario::Scenario;
+use crate::world::{Action, Faults, Reduction, Settings};
+
+pub(super) fn scenarios() -> Vec<Scenario> {
+    let lossy = Faults { loss: 2, repeat: 1, ..NONE };
+    let judged = Settings {
+        judges_releases: true,
+        release_rounds: 2,
+        reduction: Reduction::None,
+        joiners: &[],
+        ticks: 1,
+        ..HELD
+    };
+    let by_holder = Settings { release: true, ..faults(judged, lossy) };
+    let by_owner = Settings {
+        clients: 2,
+        agents: 1,
+        portable: true,
+        prefix: const { &[begin(A), Serve(A, &[0, 1]), Do(Action::GiveUp { client: A, node: 2 }), hand_over()] },
+        ..faults(judged, Faults { end: 1, loss: 3, ..lossy })
+    };
+    let rejoined = Settings {
+        joiners: ONE_JOINER,
+        atomic_reads: true,
+        ticks: 0,
+        ..faults(by_owner, Faults { end: 1, loss: 1, ..WIPE })
+    };
+    let beside_heartbeat = Settings {
+        clients: 3,
+        agents: 2,
+        prefix: PORTABLE.prefix,
+        ticks: 0,
+        ..faults(by_owner, Faults { end: 1, renew: 1, ..NONE })
+    };
+    let on_one_host = Settings {
+        one_host: true,
+        ..faults(beside_heartbeat, Faults { end: 1, renew: 1, verify: 1, loss: 1, ..NONE })
+    };
+    vec![
+        scenario(
+            "r14-holder-release",
+            "replies to a holder's release are lost, and requests repeated: it reports no false loss",
+            by_holder,
+            39_406,
+            &[holds(TrueLoss)],
+        ),
+        scenario(
+            "r14-portable-release",
+            "the same for a release by owner value, which does not know where the keys are",
+            by_owner,
+            16_990,
+            &[holds(TrueLoss), reached(Ended)],
+        ),
+        caught_mutant(
+            "m-repetition-refutes",
+            "a repeated release finds no key, and reports a loss",
+            by_owner,
+            (TrueLoss, 15),
+        ),
+        scenario(
+            "r14-rejoin-during-release",
+            "a rejoin drops a lease whose release has reached only one node: the others report a loss",
+            rejoined,
+            0,
+            &[violated(TrueLoss, 23)],
+        )
+        .excluded_by("undisturbed-releases"),
+        scenario(
+            "r14-own-heartbeat",
+            "a heartbeat meets the tombstone of its own host's release, and removes no key before that release has its outcome",
+            on_one_host,
+            333_525,
+            &[holds(TrueLoss), holds(Finality), reached(Ended)],
+        ),
+        scenario(
+            "r14-heartbeat-during-release",
+            "another host's heartbeat meets the release's tombstone and removes the other keys, so the release reports a loss",
+            beside_heartbeat,
+            0,
+            &[violated(TrueLoss, 23)],
+        )
+        .excluded_by("undisturbed-releases"),
+    ]
+}
