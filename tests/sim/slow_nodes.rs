@@ -227,6 +227,35 @@ fn a_late_heartbeat_does_not_make_its_clients_release_report_a_loss() {
     assert_eq!(run(2761, Mutants::NONE), Ok(()));
 }
 
+/// The heartbeat meets the tombstone on node 0, and defers its own release (`R31`). It has all its replies before the
+/// client's release has an outcome, because it is repeated on a new connection to node 2.
+#[test]
+fn a_drain_waits_for_a_deferred_release() {
+    let latency = Duration::from_millis(100);
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder.ttl(SECOND * 5).node_timeout(SECOND * 2));
+    let lease = harness.call(&client, async |caller| caller.locks.lock("r").acquire_portable().await);
+    let lease = lease.expect("free");
+    harness.run_for(latency);
+    harness.world.set_latency(client.host, Host::Node(0), latency);
+    harness.world.refuse(client.host, 1, true);
+    harness.world.stall_connection(client.host, Host::Node(2));
+
+    let drain_time = harness.call(&client, async move |caller| {
+        let heartbeat = async {
+            caller.clock.sleep(latency).await;
+            lease.extend(SECOND * 5).await
+        };
+        let (released, extended) = tokio::join!(lease.release(), heartbeat);
+        assert_eq!(released.outcome, ReleaseOutcome::Unknown);
+        assert!(extended.is_err());
+        let began = caller.clock.now();
+        assert!(caller.locks.drain(SECOND).await);
+        caller.clock.now().since(began)
+    });
+    assert!(drain_time >= latency * 2, "the release takes a round trip, not {drain_time:?}");
+}
+
 /// Replays `REDFENCE_SIM_SEED`, or `REDFENCE_SIM_SEEDS` seeds from there.
 #[test]
 fn runs_on_slow_nodes() {

@@ -186,8 +186,8 @@ impl SessionHandler for OwnerSession {
             self.result.is_final = self.exchange.session.is_final();
             outbox.woken += usize::from(result_sender.send(self.result.clone()).is_ok());
         }
-        // A drain waits for the requests under way, but not for repetitions.
-        if self.result_sender.is_none() && self.exchange.is_idle() {
+        // A drain waits for the requests under way and for a deferred release, but not for repetitions.
+        if self.result_sender.is_none() && self.exchange.is_idle() && !self.awaits_release {
             self.tracked = None;
         }
     }
