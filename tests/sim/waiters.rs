@@ -9,7 +9,7 @@ use std::time::Duration;
 use redfence::lock::clock::Clock;
 
 use crate::checker;
-use crate::harness::Harness;
+use crate::harness::{Client, Harness};
 use crate::scripted::world_config;
 use crate::world::capture::NotificationFault;
 use crate::world::worker::{Job, Worker};
@@ -308,26 +308,88 @@ fn a_semaphore_outlasts_killed_holders_and_waiters() {
     assert_fair(2, load, 3, |world| (0..3).for_each(|worker| world.crash(Host::Worker(worker))));
 }
 
-/// The node would otherwise reserve the lock for each former waiter in turn.
-#[test]
-fn a_node_that_was_away_does_not_keep_the_entries_of_former_waiters() {
+/// The number of waiters for the lock `r` at each node.
+fn listed(harness: &mut Harness, client: &Client) -> Vec<usize> {
+    let seen = harness.call(client, async |caller| caller.locks.inspect("r").await.expect("a name"));
+    seen.into_iter().map(|node| node.answer.expect("an answer").waiters.len()).collect()
+}
+
+/// A waiter gives up while node 2 refuses it. `disturb` runs between the start of the wait and that outage.
+/// If the node kept the entry, it would reserve the lock for each former waiter in turn.
+#[track_caller]
+fn assert_entry_is_removed_after_outage(disturb: impl FnOnce(&mut Harness, Host)) {
     let mut harness = Harness::new(3, 2);
-    let [holder, waiter] = [(); 2].map(|()| harness.client(|builder| builder));
-    let listed = |harness: &mut Harness| {
-        let seen = harness.call(&holder, async |caller| caller.locks.inspect("r").await.expect("a name"));
-        Vec::from_iter(seen.into_iter().map(|node| node.answer.expect("an answer").waiters.len()))
-    };
-    let _guard = harness.call(&holder, async |caller| caller.locks.acquire("r").await.expect("free"));
-    let waiting = waiter.start(async |caller| caller.locks.acquire_timeout("r", ms(1_000)).await);
+    let holder = harness.client(|builder| builder.ttl(ms(30_000)));
+    let waiter = harness.client(|builder| builder.ttl(ms(30_000)));
+    let _guards = harness.call(&holder, async |caller| {
+        [caller.locks.acquire("r").await.expect("free"), caller.locks.acquire("other").await.expect("free")]
+    });
+    // A node drops the entries of a client that does not listen, and this wait makes it listen throughout.
+    let _other = waiter.start(async |caller| caller.locks.acquire("other").await);
     harness.run_for(ms(500));
-    assert_eq!(listed(&mut harness), [1; 3]);
+
+    let waiting = waiter.start(async |caller| caller.locks.acquire_timeout("r", ms(2_000)).await);
+    disturb(&mut harness, waiter.host);
+    assert_eq!(listed(&mut harness, &holder), [1; 3]);
     harness.world.refuse(waiter.host, 2, true);
     assert!(harness.finish(&waiting).is_err());
     harness.run_for(ms(1_000));
+
+    harness.world.repair(waiter.host, Host::Node(2));
     harness.world.refuse(waiter.host, 2, false);
-    // A node drops the entries of a client that does not listen, and this wait makes it listen again.
-    let _other = harness.call(&holder, async |caller| caller.locks.acquire("other").await.expect("free"));
-    let _waiting = waiter.start(async |caller| caller.locks.acquire("other").await);
-    harness.run_for(ms(2_500));
-    assert_eq!(listed(&mut harness), [0; 3]);
+    harness.run_for(ms(4_000));
+    let entries = listed(&mut harness, &holder);
+    assert_eq!([entries[0], entries[2]], [0, 0]);
+}
+
+#[test]
+fn a_node_that_was_away_does_not_keep_the_entries_of_former_waiters() {
+    assert_entry_is_removed_after_outage(|harness, _| harness.run_for(ms(500)));
+}
+
+#[test]
+fn an_entry_is_removed_although_no_reply_confirmed_it() {
+    assert_entry_is_removed_after_outage(|harness, waiter| {
+        harness.world.partition_one_way(Host::Node(2), waiter);
+        harness.run_for(ms(200));
+    });
+}
+
+/// Without nodes 1 and 2 the waiter makes an attempt, whose release is then repeated for a TTL.
+#[test]
+fn an_entry_is_removed_while_a_failed_attempt_still_cleans_up() {
+    assert_entry_is_removed_after_outage(|harness, waiter| {
+        harness.run_for(ms(500));
+        harness.world.partition(waiter, Host::Node(1));
+    });
+}
+
+/// The entry would take the turn at that node, which would then refuse the next winner and keep its entry too.
+/// A server keeps each lease as soon as it is granted.
+#[test]
+fn a_winner_leaves_the_list_of_a_node_whose_refusal_comes_late() {
+    // A poll that is in flight also removes the entry, so the release comes at several times.
+    for (keeps, hold) in [(false, 500), (true, 500), (true, 550), (true, 600)] {
+        let mut harness = Harness::new(3, 2);
+        let holder = harness.client(|builder| builder.ttl(ms(30_000)));
+        let waiter = harness.client(|builder| builder);
+        let held = harness.call(&holder, async |caller| caller.locks.acquire("r").await.expect("free"));
+        let waiting = waiter.start(async move |caller| {
+            let guard = caller.locks.acquire("r").await.expect("its turn");
+            match keeps {
+                true => _ = guard.keep(),
+                false => _ = guard.release().await,
+            }
+        });
+        harness.run_for(ms(hold));
+        assert_eq!(listed(&mut harness, &holder), [1; 3]);
+
+        // Node 2 misses the release, and so refuses the waiter.
+        harness.world.refuse(holder.host, 2, true);
+        harness.world.set_latency(waiter.host, Host::Node(2), ms(100));
+        harness.call(&holder, async |_| held.release().await);
+        harness.finish(&waiting);
+        harness.run_for(ms(500));
+        assert_eq!(listed(&mut harness, &waiter), [0; 3], "keeps: {keeps}, hold: {hold} ms");
+    }
 }

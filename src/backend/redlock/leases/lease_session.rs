@@ -73,7 +73,7 @@ pub(super) struct LeaseSession {
     /// Set from the drop of the guard until the release has completed or failed at one node. An attempt of
     /// this client that meets the old key meanwhile is repeated.
     pending_release: Option<PendingRelease>,
-    /// The caller has called `keep`, so the keys are left to expire and no further request is sent.
+    /// The caller has called `keep`, so the keys are left to expire and no further round begins.
     kept: bool,
     current_span: CurrentSpan,
     /// The round that the current span covers.
@@ -307,9 +307,10 @@ impl LeaseSession {
     }
 
     /// Once the lock is acquired, leaves the wait lists of the nodes that did not grant it. A node that
-    /// grants the lock removes the waiter by itself.
+    /// grants the lock removes the waiter by itself. A refusal can arrive after the caller has kept the lease.
     fn leave_lists(&mut self) {
-        if let (Precedence::Listed(entry), Some(_)) = (&self.exchange.precedence, &self.lease) {
+        let has_won = self.lease.is_some() || self.kept;
+        if has_won && let Precedence::Listed(entry) = &self.exchange.precedence {
             entry.leave(std::mem::take(&mut self.ungranted));
             if self.unanswered.is_empty() {
                 self.exchange.precedence = Precedence::Unordered;
@@ -394,6 +395,8 @@ impl LeaseSession {
                 self.leave_lists();
             }
             Event::Failed(reason) => {
+                // The cleanup can outlast the wait. A failed removal of the entry is retried only once nothing refers to it.
+                self.exchange.precedence = Precedence::Unordered;
                 let (report, elapsed) = (self.report(), elapsed());
                 tracing::info!(resource = lock_name, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");
                 self.current_span.end(match reason {

@@ -79,7 +79,7 @@ impl WaiterSender {
         while let Some((request, _token)) = lane.recv().await {
             let answer = self.send(node, request).await;
             match (request, &answer) {
-                (Request::Enter(_), Ok(Some(_))) => removal.entered(),
+                (Request::Enter(_), Ok(Some(_)) | Err(NodeError::NoAnswer(_))) => removal.entered(),
                 (Request::Leave, answer) => removal.left(answer.is_ok()),
                 _ => {}
             }
