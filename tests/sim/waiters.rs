@@ -335,11 +335,11 @@ fn assert_entry_is_removed_after_outage(disturb: impl FnOnce(&mut Harness, Host)
     assert!(harness.finish(&waiting).is_err());
     harness.run_for(ms(1_000));
 
+    harness.world.repair(waiter.host, Host::Node(1));
     harness.world.repair(waiter.host, Host::Node(2));
     harness.world.refuse(waiter.host, 2, false);
-    harness.run_for(ms(4_000));
-    let entries = listed(&mut harness, &holder);
-    assert_eq!([entries[0], entries[2]], [0, 0]);
+    harness.run_for(ms(2_500));
+    assert_eq!(listed(&mut harness, &holder), [0; 3]);
 }
 
 #[test]
