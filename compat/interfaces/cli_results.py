@@ -27,7 +27,7 @@ EXPERIMENTS = {
 }
 
 # A short experiment can end before these faults strike, and then has no such field.
-TIMED_FAULT = re.compile(r"\.faults_injected\.(node-restart|partition-majority)\b")
+TIMED_FAULT = re.compile(r"\.faults_injected\.(node-restart|partition-majority|partition-workers)\b")
 
 # These run in order on one store.
 MEMORY = {
@@ -45,10 +45,14 @@ MEMORY = {
     "import, invalid": "import invalid.jsonl",
     "abandon-import": "abandon-import",
     "embed": "embed",
+    "embed, again": "embed --again",
+    "task-status, missing": "task-status jobs missing",
     "cancel-task, missing": "cancel-task jobs missing",
     "upgrade": "upgrade",
     "repair-queues": "repair-queues",
     "forget": "forget a",
+    "forget-removed, no prefix": "forget-removed --removed-for 1h",
+    "forget-removed, no keys": "forget-removed --prefix sessions/ --removed-for 1h",
     "change-backend": "change-backend redlock etcd",
     "reset-tokens": "reset-tokens",
 }
@@ -84,7 +88,7 @@ def observe(program: Program, *options: str) -> Results:
         started = [next_document(stack.enter_context(program.start("node", "--port=0", "--json"))) for _ in range(3)]
         results.documents["node"] = started[0]
         nodes = ",".join(node["url"] for node in started)
-        for scenario in (_locks, _commands, _semaphores, _edits, _failures, _agents, _memory, _tasks):
+        for scenario in (_locks, _commands, _semaphores, _edits, _failures, _agents, _memory, _removed_keys, _tasks):
             scenario(results, nodes)
         for run in [pool.submit(results.run, name, "embedded:3", line) for name, line in EXPERIMENTS.items()]:
             run.result()
@@ -151,6 +155,7 @@ def _edits(results: Results, nodes: str) -> None:
     results.run("edit, command failed", nodes, "edit list.json -- sh -c 'exit 7'")
     results.run("edit, no output", nodes, "edit list.json -- true")
     results.run("edit, invalid JSON", nodes, "edit list.json -- echo [")
+    results.run("edit, too much output", nodes, "edit list.json --max-output 2 -- echo [1]")
     results.run("edit, not found", nodes, "edit list.json -- ./missing")
     results.run("edit, no directory", nodes, "edit missing/list.json -- echo []")
 
@@ -196,9 +201,26 @@ def _memory(results: Results, nodes: str) -> None:
     del results.exits["doctor, store"]
 
 
+def _removed_keys(results: Results, nodes: str) -> None:
+    store = "--store=sqlite:removed.sqlite"
+    # No command removes a value, but an expired one counts too.
+    results.program.run(*results.arguments(nodes, f"memory put sessions/a text --ttl 1ms {store}"))
+    while results.program.run(*results.arguments(nodes, f"memory get sessions/a {store}"))[0] == 0:
+        pass
+    results.run("memory forget-removed", nodes, f"memory forget-removed --prefix sessions/ --removed-for 1h {store}")
+
+
 def _tasks(results: Results, nodes: str) -> None:
     store = "--store=sqlite:tasks.sqlite"
     # No command adds a task.
     with results.program.start("mcp", "--embedded=3", store, "--tools=tasks") as server:
-        McpClient(server).call("task_add", queue="jobs", task="report", payload="")
+        client = McpClient(server)
+        for task, max_attempts in (("dead", 1), ("failed", 2), ("claimed", 2)):
+            client.call("task_add", queue="jobs", task=task, payload="", max_attempts=max_attempts)
+            claim_id = client.call("task_claim", queue="jobs", claim_s=3600)["claim_id"]
+            if task != "claimed":
+                client.call("task_give_back", claim_id=claim_id, error="failed", delay_s=3600)
+        client.call("task_add", queue="jobs", task="report", payload="")
+    results.run("overview, tasks", nodes, f"overview {store}")
+    results.run("memory task-status", nodes, f"memory task-status jobs failed {store}")
     results.run("memory cancel-task", nodes, f"memory cancel-task jobs report {store}")

@@ -23,7 +23,8 @@ def observe(program: Program, *options: str) -> Any:
     with program.start("mcp", *OPTIONS, *options, "--ttl=1m", *all_tools) as process:
         client = McpClient(process)
         _call_every_tool(client)
-        return {"default": default, "tools": client.request("tools/list")["tools"], "results": client.results}
+        tools = client.request("tools/list")["tools"]
+    return {"default": default, "tools": tools, "results": client.results | _with_allowed_path(program, *options)}
 
 
 def facts(observed: Any) -> Iterator[str]:
@@ -65,6 +66,7 @@ def _call_every_tool(client: McpClient) -> None:
     _retry_a_task(client)
     client.call("task_add", queue="q", task="unwanted", payload="p")
     client.call("task_cancel", queue="q", task="unwanted")
+    _postpone_a_task(client)
     _change_a_file(client)
     client.call("budget_reserve", budget="b", amount=11)
     reserved = client.call("budget_reserve", budget="b", amount=5)
@@ -84,6 +86,23 @@ def _retry_a_task(client: McpClient) -> None:
     for version in (0, 1):
         results = [{"key": "k", "value": "result", "expected_version": version}]
         client.call("task_complete", " with results", claim_id=claim_id, results=results)
+
+
+def _postpone_a_task(client: McpClient) -> None:
+    client.call("task_add", queue="q", task="limited", payload="p")
+    claim_id = client.call("task_claim", " postponed", queue="q", claim_s=300)["claim_id"]
+    client.call("task_give_back", " postponed", claim_id=claim_id, error="busy", delay_s=3600, use_attempt=False)
+    client.call("task_read", " postponed", queue="q", task="limited")
+    client.call("task_read", " completed", queue="q", task="t")
+    client.call("task_read", " missing", queue="q", task="missing")
+
+
+def _with_allowed_path(program: Program, *options: str) -> dict[str, Any]:
+    with program.start("mcp", *OPTIONS, *options, "--ttl=1m", "--project=.", "--allow-path=allowed.md") as process:
+        client = McpClient(process)
+        client.call("file_edit", " allowed", path="allowed.md", append="line")
+        client.call("file_read", " not allowed", path="notes.md")
+        return client.results
 
 
 def _change_a_file(client: McpClient) -> None:
