@@ -23,7 +23,7 @@ fn open(name: &str) -> Trace {
 
 #[test]
 fn a_trace_of_each_release_opens() {
-    for release in ["3f761c1", "efecec4", "7857852", "65bacf0d", "8471ae65", "3c2cf8d5"] {
+    for release in ["3f761c1", "efecec4", "7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613"] {
         let trace = open(&format!("{release}/s12-plain-delete-release-safety"));
         assert_eq!(trace.mutant.as_deref(), Some("plain-delete"), "{release}");
         let last = trace.steps.last().expect("a step");
@@ -51,7 +51,7 @@ fn assert_kept(released: &Value, current: &Value, at: &str) {
 
 #[test]
 fn a_trace_of_0_3_0_or_later_loses_no_field() {
-    for release in ["7857852", "65bacf0d", "8471ae65", "3c2cf8d5"] {
+    for release in ["7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613"] {
         for trace in ["s10-pause-after-check-no-lost-update", "s12-plain-delete-release-safety"] {
             let name = format!("{release}/{trace}");
             let released =
