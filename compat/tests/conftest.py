@@ -1,5 +1,9 @@
+import shutil
+import subprocess
+
 import pytest
-from harness.programs import BINARY, CHECKOUT
+from harness.programs import BINARY, CHECKOUT, require
+from harness.servers import Backend, Node
 from interfaces.program import Program
 
 
@@ -18,3 +22,19 @@ def program(tmp_path_factory):
 def recorded(release):
     """The folder with the data that a release wrote."""
     return CHECKOUT / "tests/upgrade/fixtures" / release.commit
+
+
+@pytest.fixture(params=["sqlite", "redis", "postgres"])
+def store(request, recorded, stack, tmp_path):
+    """The URL of a copy of the release's store."""
+    if request.param == "sqlite":
+        return f"sqlite:{shutil.copy(recorded / 'store.sqlite', tmp_path)}"
+    if request.param == "redis":
+        url = Node(stack).url
+        with (recorded / "store.aof").open("rb") as log:
+            subprocess.run([require("redis-cli"), "-u", url, "--pipe"], stdin=log, check=True)
+        return url
+    psql = require("psql")
+    url = Backend(stack, "postgres").store
+    subprocess.run([psql, "--no-psqlrc", "--set=ON_ERROR_STOP=1", f"--file={recorded / 'store.sql'}", url], check=True)
+    return url

@@ -1,32 +1,10 @@
 """A result expects the version that an agent has read under its claim, in an MCP session of a release."""
 
-import shutil
-import subprocess
-
-import pytest
-from harness.programs import require
-from harness.servers import Backend, Node
 from interfaces.mcp_client import McpClient
 from interfaces.program import PATIENT
 from released.marks import since
 
 CLAIM_ID = "1:6:agents/summary"
-
-
-@pytest.fixture(params=["sqlite", "redis", "postgres"])
-def store(request, recorded, stack, tmp_path):
-    """The URL of a copy of the release's store."""
-    if request.param == "sqlite":
-        return f"sqlite:{shutil.copy(recorded / 'store.sqlite', tmp_path)}"
-    if request.param == "redis":
-        url = Node(stack).url
-        with (recorded / "store.aof").open("rb") as log:
-            subprocess.run([require("redis-cli"), "-u", url, "--pipe"], stdin=log, check=True)
-        return url
-    psql = require("psql")
-    url = Backend(stack, "postgres").store
-    subprocess.run([psql, "--no-psqlrc", "--set=ON_ERROR_STOP=1", f"--file={recorded / 'store.sql'}", url], check=True)
-    return url
 
 
 @since("0.6.0")

@@ -72,6 +72,18 @@ def test_only_the_values_that_lack_an_embedding_of_the_model_are_sent(http, sent
     assert "models/opted-out" not in ranked()
 
 
+@since("0.7.0")
+def test_a_text_keeps_its_pieces_until_it_is_replaced(http):
+    def lengths():
+        [found] = search(http, "pieces/", vector=[1, 0], embeddings=True)["items"]
+        return len(found["value"]), [length for length, _ in found["embeddings"]]
+
+    whole, pieces = lengths()
+    assert (len(pieces), sum(pieces)) == (3, whole)
+    http.put("/v1/memory/pieces%2Flong", content="short", headers={"if-match": '"1"'}).raise_for_status()
+    assert lengths() == (5, [5])
+
+
 @since("0.5.0")
 def test_a_conditional_write_replaces_only_computed_embeddings(http):
     for key, embedding in {"notes/current": [3, 1], "notes/result": [3, 1], "east": [1, 0]}.items():

@@ -70,6 +70,14 @@ impl Fixture {
         Self::all().into_iter().filter(|fixture| fixture.is_since_0_6_0()).collect()
     }
 
+    pub(crate) fn is_since_0_7_0(self) -> bool {
+        self.is_since_0_6_0() && self.release != "0.6.0"
+    }
+
+    pub(crate) fn since_0_7_0() -> Vec<Self> {
+        Self::all().into_iter().filter(|fixture| fixture.is_since_0_7_0()).collect()
+    }
+
     pub(crate) fn path(self, file: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade/fixtures").join(self.commit).join(file)
     }

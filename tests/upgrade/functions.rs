@@ -8,7 +8,7 @@ use redfence::memory::{
 };
 use redfence_testing::{DEADLINE, PostgresServer, eventually_async, live, require_postgres};
 
-use crate::upgrade::{Fixture, Result};
+use crate::upgrade::{Fixture, Result, since_0_7_0};
 
 const CREATE_USER: &str = "CREATE USER app;
     GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
@@ -16,6 +16,11 @@ const CREATE_USER: &str = "CREATE USER app;
 /// The releases whose functions record no read versions.
 fn with_old_functions() -> Vec<Fixture> {
     Fixture::with_schema(2).into_iter().filter(|fixture| !fixture.is_since_0_6_0()).collect()
+}
+
+/// The releases whose functions record an expiry like a removal.
+fn without_expiries() -> Vec<Fixture> {
+    Fixture::with_schema(2).into_iter().filter(|fixture| !fixture.is_since_0_7_0()).collect()
 }
 
 #[live(on = with_old_functions(), needs = require_postgres)]
@@ -52,7 +57,7 @@ async fn postgres_functions_protect_without_the_owner(fixture: Fixture) -> Resul
     Ok(())
 }
 
-#[live(on = Fixture::with_schema(2), needs = require_postgres)]
+#[live(on = without_expiries(), needs = require_postgres)]
 async fn postgres_tells_an_expiry_from_a_removal_once_the_owner_has_opened_it(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
     let user = open_as_user(fixture, &server).await?;
@@ -60,6 +65,14 @@ async fn postgres_tells_an_expiry_from_a_removal_once_the_owner_has_opened_it(fi
     PostgresStore::open_within(&PostgresServer::url_at(server.addr(), "postgres"), DEADLINE * 10).await?;
     assert!(reports_an_expiry(&user, "after").await?);
     Ok(())
+}
+
+#[live(on = Fixture::since_0_7_0(), needs = require_postgres)]
+async fn postgres_knows_expiries_and_the_table_of_marks_without_the_owner(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    let user = open_as_user(fixture, &server).await?;
+    assert!(reports_an_expiry(&user, "key").await?);
+    since_0_7_0::check_marks(&user).await
 }
 
 #[live(on = Fixture::with_schema(2), needs = require_postgres)]

@@ -9,6 +9,7 @@ mod old_client;
 mod schema_2;
 mod since_0_5_0;
 mod since_0_6_0;
+mod since_0_7_0;
 mod stores;
 
 use fixture::Fixture;

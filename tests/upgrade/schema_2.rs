@@ -18,7 +18,7 @@ use redfence_testing::{
 use serde_json::{Value, json};
 
 use crate::upgrade::stores::{self, LONG_TTL};
-use crate::upgrade::{Fixture, Result, since_0_5_0, since_0_6_0};
+use crate::upgrade::{Fixture, Result, since_0_5_0, since_0_6_0, since_0_7_0};
 
 #[live(on = Fixture::with_schema(2), needs = require_nothing)]
 async fn sqlite(fixture: Fixture) -> Result {
@@ -83,6 +83,9 @@ async fn export(fixture: Fixture) -> Result {
     if fixture.is_since_0_6_0() {
         since_0_6_0::check_export(&memory).await?;
     }
+    if fixture.is_since_0_7_0() {
+        since_0_7_0::check_export(&memory).await?;
+    }
     check_repeated_calls(&memory).await?;
     let reservation = Reservation::known(fixture.reservation("sqlite"), 30);
     stores::check_budget(&Budget::new(memory.clone(), "budget"), &reservation).await?;
@@ -119,7 +122,7 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         keys.extend(since_0_6_0::KEYS);
         if has_vector_search {
             keys.extend(since_0_6_0::MODELS);
-            since_0_6_0::check_models(store.as_ref()).await?;
+            since_0_6_0::check_models(fixture, store.as_ref()).await?;
         }
         // On Redis, the MCP server has a store of its own, under another prefix.
         if name != "redis" {
@@ -127,6 +130,16 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
         }
     } else if fixture.is_since_0_5_0() && has_vector_search {
         since_0_5_0::check_digests(fixture, store.as_ref()).await?;
+    }
+    if fixture.is_since_0_7_0() {
+        keys.extend(since_0_7_0::KEYS);
+        if has_vector_search {
+            keys.push(since_0_7_0::PIECES);
+            since_0_7_0::check_pieces(store.as_ref()).await?;
+        }
+        if name != "redis" {
+            keys.extend(since_0_7_0::TRANSACTION);
+        }
     }
     keys.sort_unstable();
     assert_eq!(store.keys("", None, 100).await?, keys);
@@ -149,6 +162,9 @@ async fn continue_work(fixture: Fixture, name: &str, store: Arc<dyn Store>) -> R
     if fixture.is_since_0_6_0() {
         since_0_6_0::check_store(&memory).await?;
     }
+    if fixture.is_since_0_7_0() {
+        since_0_7_0::check_store(&memory).await?;
+    }
     check_repeated_calls(&memory).await?;
     stores::continue_work(fixture, name, memory).await
 }
@@ -164,7 +180,8 @@ async fn check_vector_search(store: &dyn Store) -> Result {
     for (near, expected) in [([1.0, 0.1], ["east", "north"]), ([-1.0, -0.1], ["north", "east"])] {
         let page = store.search(&Query::prefix("").near(near.to_vec())).await?;
         let keys = page.entries.iter().map(|entry| entry.key.as_str());
-        let nearest: Vec<_> = keys.filter(|key| !since_0_5_0::NOTES.contains(key)).take(2).collect();
+        let is_computed = |key: &&str| since_0_5_0::NOTES.contains(key) || *key == since_0_7_0::PIECES;
+        let nearest: Vec<_> = keys.filter(|key| !is_computed(key)).take(2).collect();
         assert_eq!(nearest, expected);
     }
     Ok(())

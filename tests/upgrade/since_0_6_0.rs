@@ -16,7 +16,7 @@ use redfence::{DistributedLock, FencingToken};
 use redfence_testing::{DEADLINE, Stopwatch, live, require_nothing};
 
 use crate::upgrade::stores::LONG_TTL;
-use crate::upgrade::{Fixture, Result};
+use crate::upgrade::{Fixture, Result, since_0_7_0};
 
 /// The keys that every store has gained.
 pub(crate) const KEYS: [&str; 3] = ["read/changed", "read/written", "tied"];
@@ -155,11 +155,12 @@ async fn check_refused_results(memory: &SharedMemory) -> Result {
 }
 
 /// The model `length` has two dimensions, like the store, and `wide` has three.
-pub(crate) async fn check_models(store: &dyn Store) -> Result {
+pub(crate) async fn check_models(fixture: Fixture, store: &dyn Store) -> Result {
     check_sources(store, SourceState::Current).await?;
     assert_eq!(ranked(store, "models/", "wide", &[16.0, 1.0, 2.0]).await?, ["models/wide"]);
     assert_eq!(ranked(store, "models/", "length", &[16.0, 1.0]).await?, [""; 0]);
-    let for_wide = ["models/marked", "notes/current", "notes/outdated", "notes/result"];
+    let mut for_wide = vec!["models/marked", "notes/current", "notes/outdated", "notes/result"];
+    for_wide.extend(fixture.is_since_0_7_0().then_some(since_0_7_0::PIECES));
     assert_eq!(awaiting_repair(store, "wide").await?, for_wide);
 
     let current = store.read(&EmbeddingSource::model_key(), None).await?;
