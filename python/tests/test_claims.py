@@ -230,7 +230,7 @@ def test_an_overrun_can_be_recorded(rf, key):
 
 def test_the_documented_example_prints_what_it_says(tmp_path, monkeypatch):
     page = (Path(__file__).parents[2] / "docs/guides/tasks.md").read_text()
-    [example] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    [example, _] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     for variable in ("HOME", "XDG_STATE_HOME", "XDG_DATA_HOME"):
         monkeypatch.setenv(variable, str(tmp_path))
     ran = subprocess.run([sys.executable, "-c", example], capture_output=True, text=True, timeout=LIMIT)

@@ -1,4 +1,4 @@
-"""A worker outlasts a bad task, a hung call and an outage of the model."""
+"""A worker outlasts a bad task and a hung call."""
 
 import asyncio
 import multiprocessing
@@ -13,9 +13,6 @@ from support import LIMIT, done, eventually
 
 import redfence
 from redfence._async import pool
-from redfence._async import worker as async_worker
-from redfence._sync import worker as blocking_worker
-from redfence._tasks.backoff import Backoff
 
 pytestmark = pytest.mark.anyio
 
@@ -34,39 +31,6 @@ def status(tasks, task):
 def totals(rf, key):
     account = rf.budget(key).account()
     return account.spent, account.reserved
-
-
-def test_the_pause_doubles_with_each_further_task_that_fails():
-    backoff = Backoff()
-    assert [backoff.after_failure(task) for task in "aabbcdefghij"] == [0, 0, 1, 1, 2, 4, 8, 16, 32, 60, 60, 60]
-    backoff.reset()
-    assert backoff.after_failure("b") == 0
-
-
-@pytest.mark.parametrize("has_budget", [True, False])
-async def test_only_a_worker_with_a_budget_pauses_in_an_outage(either, tasks, key, monkeypatch, has_budget):
-    clock, runs = [0.0], []
-
-    def sleep(seconds):
-        clock[0] += seconds
-
-    async def sleep_async(seconds):
-        sleep(seconds)
-
-    for module, fake in [(blocking_worker, sleep), (async_worker, sleep_async)]:
-        monkeypatch.setattr(module, "now", lambda: clock[0])
-        monkeypatch.setattr(module, "sleep", fake)
-
-    def call_model(_):
-        runs.append(clock[0])
-        if len(runs) <= 4:
-            raise ConnectionError("the model is unreachable")
-
-    for task in "abcdef":
-        tasks.add(task, max_attempts=1)
-    options = {"budget": either.budget(key), "reserve": 10} if has_budget else {}
-    assert await done(either.tasks(key).work(call_model, **options)) == 2
-    assert runs == ([0, 0, 1, 3, 7, 7] if has_budget else [0] * 6)
 
 
 @pytest.mark.parametrize("concurrency", [None, 2])
@@ -126,6 +90,23 @@ async def test_under_concurrency_only_a_clean_exit_ends_the_workers(either, task
     with pytest.raises(SystemExit):
         await done(work(lambda _: sys.exit(), concurrency=2))
     assert status(tasks, "last") == ("waiting", 0, None)
+
+
+@pytest.mark.parametrize("cost", [40.5, None, -1])
+@pytest.mark.parametrize(("later", "charged"), [(None, 50), (7, 50), (80, 80)])
+async def test_a_refused_cost_is_charged_at_least_the_reservation(rf, either, tasks, key, cost, later, charged):
+    def call_model(claim):
+        claim.spend(0)
+        try:
+            claim.spend(cost)
+        except redfence.Rejected:
+            if later is None:
+                raise
+            claim.spend(later)
+
+    tasks.add("t", max_attempts=1)
+    await done(either.tasks(key).work(call_model, budget=either.budget(key), reserve=50))
+    assert totals(rf, key) == (charged, 0)
 
 
 HUNG = ("dead", 1, "the function did not return within max_hold (0.2 s)")
@@ -340,7 +321,7 @@ async def test_attempts_are_counted_from_one_and_a_rate_limit_uses_none(either, 
 
 
 def test_bad_settings_are_named(rf, tasks, key):
-    for name, value in [("concurrency", 0), ("concurrency", 1.5), ("max_hold", 0), ("grace", -1)]:
+    for name, value in [("concurrency", 0), ("concurrency", 1.5), ("max_hold", 0), ("grace", -1), ("max_pause", -1)]:
         with pytest.raises(redfence.Rejected, match=name):
             tasks.work(print, **{name: value})
     with pytest.raises(redfence.Rejected, match="are integers"):

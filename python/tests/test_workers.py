@@ -8,6 +8,7 @@ import threading
 
 import pytest
 from support import LIMIT, done, eventually
+from test_manual import example
 
 import redfence
 
@@ -183,3 +184,21 @@ async def test_a_cancelled_call_leaves_nothing_open(flaky, proxy, rf, tasks, key
     over.wait()
     assert totals(rf, key) == (3 if route == "settle" else 0, 0)
     assert [(task.claims, task.claimed) for task in tasks.list_open()] == [(0, False)]
+
+
+@pytest.mark.anyio
+async def test_the_guides_lifespan_lets_the_current_task_finish(rf, key):
+    begun, may_finish = asyncio.Event(), asyncio.Event()
+
+    async def answer(_):
+        begun.set()
+        await may_finish.wait()
+
+    names = {"rf": rf, "answer": answer}
+    exec(example("docs/guides/tasks.md", "python", "lifespan", {"summaries": key}), names)
+    for task in "ab":
+        rf.tasks(key).add(task)
+    async with names["lifespan"](None):
+        await begun.wait()
+        may_finish.set()
+    assert sorted(rf.tasks(key).status(task).state for task in "ab") == ["completed", "waiting"]

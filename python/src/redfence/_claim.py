@@ -7,6 +7,8 @@ from typing import Any, NoReturn
 
 from ._grant import Grant
 from ._heartbeats import Heartbeats
+from ._leases.drafts import Drafts
+from ._leases.runs import Run
 from .errors import LeaseLost, StaleClaim, Unsupported, from_blob
 
 
@@ -33,6 +35,9 @@ class ClaimGrant(Grant):
         self._attempt: int | None = claimed.get("attempt")
         # The keys that were read under this claim, each at the version of its latest read or write.
         self._versions: dict[str, int] = {}
+        self._drafts = Drafts(self._versions)
+        # Under `work`, the latest run of the user's code.
+        self._run: Run | None = None
         answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
         answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
         # No lock can have a name with this prefix.

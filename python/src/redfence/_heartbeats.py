@@ -216,7 +216,7 @@ class Heartbeats:
                 self.tenures.discard(tenure)
                 continue
             earliest = min(earliest, tenure.deadline.until, tenure.hold_until)
-            if not tenure.renew or self._endpoint.closed:
+            if not tenure.is_renewed() or self._endpoint.closed:
                 continue
             # Sending slightly early lets many leases share one scan.
             if tenure.due - time <= tenure.deadline.pause(failed=True) / 4:
@@ -226,7 +226,7 @@ class Heartbeats:
         for held in self._updates.copy():
             if self._endpoint.closed:
                 self._updates.discard(held)
-            elif time < held.until:
+            elif held.is_renewed():
                 if held.due <= time:
                     self._send_renewal(held)
                 earliest = min(earliest, held.due)

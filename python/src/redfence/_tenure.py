@@ -34,6 +34,8 @@ class Tenure:
         self.renew = True
         self.hold_until = math.inf
         """The end of a maximum hold that the server does not enforce."""
+        self.is_overdue: Callable[[], bool] | None = None
+        """For the lock of an update in a worker's function, whether that has exceeded its maximum hold."""
         self.keep_until = 0.0
         """The end of the minimum hold."""
         self.renewal: dict[str, int] | None = None
@@ -63,6 +65,10 @@ class Tenure:
         self.deadline.horizon = ttl_ms / 1000
         if self.due != math.inf:
             self.due = min(self.due, now() + self.deadline.pause(failed=False))
+
+    def is_renewed(self) -> bool:
+        """Whether heartbeats are to be sent."""
+        return self.renew and not (self.is_overdue and self.is_overdue())
 
     def is_kept(self) -> bool:
         """Whether a release must wait for the end of the minimum hold."""

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from .._memory.fencing import read_versions
+from .._tasks.backoff import Failures
 from .._tasks.max_hold import MaxHold
 from .._tasks.returned_results import ResultKeys, split_results
 from ..errors import Rejected, StaleClaim
@@ -31,6 +32,7 @@ class AsyncJob:
     outlasts_exits: bool
     shutdown: AsyncShutdown
     result_keys: ResultKeys
+    failures: Failures
 
 
 class AsyncAttempt:
@@ -40,13 +42,16 @@ class AsyncAttempt:
         self._job = job
         self._claim = claim
         self._hold = MaxHold(claim, job.max_hold, self._time_out)
+        self._has_shutdown_begun = job.shutdown.watch()
+        claim._is_shutting_down = self._is_shutting_down
 
     async def run(self) -> None:
         """Completes or fails the task. An exception leaves that to the claim's block."""
         try:
-            returned = await self._job.shutdown.call(self._call, self._settle, self._hold)
-            if not inspect.iscoroutine(returned):
-                return await self._complete(returned)
+            with self._claim._drafts.accepting():
+                returned = await self._job.shutdown.call(self._call, self._settle, self._hold)
+                if not inspect.iscoroutine(returned):
+                    return await self._complete(returned)
         except BaseException as error:
             failure = error
         else:
@@ -76,7 +81,7 @@ class AsyncAttempt:
 
     async def _settle(self) -> None:
         if self._claim._spending is not None:
-            self._claim._spending.has_hung = self._hold.is_over()
+            self._claim._spending.has_unknown_cost |= self._hold.is_over()
             await self._claim._spending.settle()
 
     async def _complete(self, returned: object) -> None:
@@ -109,10 +114,19 @@ class AsyncAttempt:
         # Each extension module that is written in Rust has its own class for a panic.
         return isinstance(error, Exception) or type(error).__name__ == "PanicException"
 
+    def _is_shutting_down(self) -> bool:
+        """A signal to the process group can kill the function's command before this process has handled it."""
+        self._job.shutdown.await_handlers()
+        return self._has_shutdown_begun()
+
     async def _fail(self, error: BaseException, is_permanent: bool = False) -> None:
         claim = self._claim
         # Otherwise the end of the block would complete the task.
         claim._tried_to_decide = True
+        if self._is_shutting_down():
+            log.info("task %r of the queue %r has failed during a shutdown: %r", claim.task, self._job.queue, error)
+            await claim._interrupt()
+            return
         # The end of the block reports a lost claim.
         if claim.held or not isinstance(error, StaleClaim):
             log.warning("task %r of the queue %r has failed", claim.task, self._job.queue, exc_info=error)
@@ -132,7 +146,10 @@ class AsyncAttempt:
             self._claim._fail_in_background(f"the event loop ended with SystemExit: {ending.code}")
 
     def _time_out(self) -> None:
-        reason = f"the function did not return within max_hold ({self._job.max_hold:g} s)"
+        if self._has_shutdown_begun():
+            self._claim._interrupt_in_background()
+            return
+        reason = self._hold.explain()
         log.warning("task %r of the queue %r has failed: %s", self._claim.task, self._job.queue, reason)
         self._claim._has_failed = True
         self._claim._fail_in_background(reason)

@@ -160,6 +160,7 @@ class AsyncBaseClient:
         wait: float | None = 60,
         ttl: float = 10,
         note: str | None = None,
+        max_hold: float | None = None,
         min_hold: float = 0,
     ) -> AsyncLocks:
         """Several locks for one `with` block, taken one after the other in the order of their names.
@@ -167,9 +168,10 @@ class AsyncBaseClient:
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
         locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
-        of one counts for all. A single string counts as its characters, and causes a warning.
+        of one counts for all. `max_hold` counts from each lock's own grant. A single string counts as its characters,
+        and causes a warning.
         """
-        return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, min_hold=min_hold)
+        return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold)
 
     async def acquire(
         self,

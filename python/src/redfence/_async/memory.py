@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
 
 from .._entries import Embedding, Vector, encoded, vector
+from .._leases.drafts import note_plain_write
 from .._memory.fencing import Leases, has_lock, under
 from .._patience import DefaultWait
 from ..errors import NotJSON, Rejected, from_blob
@@ -85,7 +86,10 @@ class AsyncMemory(AsyncValues[T]):
         clear them. Repeating a write with its `idempotency_key` within 10 minutes returns the first result.
         """
         target, body = self._request(key, value, embedding, ttl)
-        return await self._change("PUT", key, target, expected, lease, idempotency_key, **body)
+        version = await self._change("PUT", key, target, expected, lease, idempotency_key, **body)
+        if expected is None and not lease:
+            note_plain_write(self._transport.endpoint.label, key, version)
+        return version
 
     async def remove(
         self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None

@@ -62,6 +62,13 @@ class AsyncShutdown:
         if self._watcher.has_ended_loop or (was_cancelled and self._watcher.signals.was_received):
             raise asyncio.CancelledError
 
+    def watch(self) -> Callable[[], bool]:
+        """Returns a function that tells whether a signal has begun a shutdown since this call."""
+        return self._watcher.signals.watch()
+
+    def await_handlers(self) -> None:
+        """The event loop's thread runs its signal handlers before any other code."""
+
     def holding_claim(self) -> AbstractContextManager[None]:
         """Surrounds the work on one task, which delays the exit for the grace period."""
         self._earlier_cancellations = cancellations()

@@ -37,8 +37,8 @@ class AsyncSpending:
     def __init__(self, budget: AsyncBudgetLike, reservation: AsyncReservationLike) -> None:
         self.has_begun = False
         """Until then, nothing can have been spent."""
-        self.has_hung = False
-        """The cost of a call that hangs is unknown, so at least the reservation is charged."""
+        self.has_unknown_cost = False
+        """A call has hung, or its cost was refused, so at least the reservation is charged."""
         self._budget = budget
         self._reservation = reservation
         self._stated: int | None = None
@@ -47,14 +47,16 @@ class AsyncSpending:
     def add(self, amount: int) -> None:
         """States a cost."""
         if not isinstance(amount, int) or amount < 0:
-            raise Rejected(f"amount must be a whole number of at least 0, not {amount!r}")
+            self.has_unknown_cost = True
+            detail = f"amount must be a whole number of at least 0, not {amount!r}"
+            raise Rejected(f"{detail}; this run is charged at least its reservation")
         self._stated = (self._stated or 0) + amount
 
     async def settle(self) -> None:
         """Records what is not yet charged. After a failure, the end of the claim charges the whole reservation."""
         unstated = self._reservation.amount if self.has_begun else 0
         cost = unstated if self._stated is None else self._stated
-        if self.has_hung:
+        if self.has_unknown_cost:
             cost = max(cost, unstated)
         try:
             await self._charge(cost)

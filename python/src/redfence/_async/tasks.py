@@ -21,6 +21,7 @@ from .._leases.read_versions import changed
 from .._memory.fencing import Leases, each, note_refusal, under
 from .._memory.losses import combined
 from .._tasks import cleanup
+from .._tasks.backoff import MAX_PAUSE, Backoff, Failures
 from .._tasks.returned_results import ResultKeys
 from .._tasks.signals import is_shutdown
 from .._tasks.status import DeadTask, OpenTask, TaskStatus, task_status
@@ -103,23 +104,26 @@ class AsyncTasks:
         max_hold: float = 86_400,
         concurrency: int | None = None,
         grace: float = 0,
+        max_pause: float = MAX_PAUSE,
     ) -> int:
         """Calls `function` with the claim of one task after another, until none is open. Returns how many it completed.
 
         The function returns the task's results, as a dict by memory key; a value that is itself a function updates its
         key. They are written in the transaction that completes the task. If the function raises, the error is logged
         and kept with the task, which is tried again after a backoff. The claim is renewed meanwhile; if this process
-        dies, the task is free again after `lease` seconds. A run that lasts over `max_hold` seconds fails its task.
+        dies, the task is free again after `lease` seconds. A run that lasts over `max_hold` seconds fails its task,
+        and the locks of its updates are no longer renewed. A lock that it took itself keeps its own `max_hold`.
 
         With `concurrency`, it works on that many tasks at once, in threads or asyncio tasks of their own. The workers
         then also go on after a function has called `sys.exit` with an error.
 
         With a `budget`, each run first reserves `reserve`, and waits while too little is left. It is charged what the
-        function states with `claim.spend`, or else the whole reservation. A worker pauses while tasks keep failing.
+        function states with `claim.spend`, or else the whole reservation. While tasks keep failing, a worker pauses
+        between them for up to `max_pause` seconds; 0 turns that off.
 
         With `forever`, it waits for new tasks. Once the event `stop` is set, it returns after the current task. Ctrl-C,
         SIGTERM and a cancellation interrupt the function, and give its task back without using an attempt. After
-        SIGTERM, the function first has `grace` seconds to finish.
+        SIGTERM, the function first has `grace` seconds to finish. If it fails after a signal, that uses no attempt.
         """
         if not callable(function):
             raise TypeError(f"function must be callable, not {type(function).__name__}")
@@ -131,13 +135,15 @@ class AsyncTasks:
             raise TypeError(f"budget must come from budget() of the same kind of client, not be {budget!r}")
         _check_max_hold(max_hold)
         milliseconds("grace", grace)
+        milliseconds("max_pause", max_pause)
         if concurrency is not None and (type(concurrency) is not int or concurrency < 1):
             raise Rejected(f"concurrency must be a whole number of at least 1, not {concurrency!r}")
         holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
         shutdown = AsyncShutdown(grace) if concurrency is None else AsyncPool(grace)
-        job = AsyncJob(self.name, function, max_hold, concurrency is not None, shutdown, ResultKeys(self.name))
+        outlasts_exits = concurrency is not None
+        job = AsyncJob(self.name, function, max_hold, outlasts_exits, shutdown, ResultKeys(self.name), Failures())
         new_worker = partial(AsyncWorker, self, job, holder, lease, budget, reserve or 0, forever, stop)
-        workers = [new_worker() for _ in range(concurrency or 1)]
+        workers = [new_worker(Backoff(max_pause)) for _ in range(concurrency or 1)]
         await shutdown.run([worker.run for worker in workers])
         return sum(worker.completed for worker in workers)
 
@@ -309,6 +315,8 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._has_failed = False
         # Whether a block that ends with this exception gives the task back without using an attempt.
         self._is_interruption: Callable[[BaseException | None], bool] = is_shutdown
+        # Under `work`, whether a shutdown has begun since the claim. Its signal may be what makes the function fail.
+        self._is_shutting_down: Callable[[], bool] = lambda: False
         # By idempotency key, the computed results of the calls that ended as `Unknown`.
         self._in_doubt: dict[str | None, list[Result]] = {}
 
@@ -403,21 +411,30 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         delay: float = 0,
         error: str | None = None,
         use_attempt: bool = True,
+        permanent: bool = False,
         idempotency_key: str | None = None,
     ) -> None:
         """Lets others claim the task, after `delay` seconds. The listings show `error`.
 
         After a rate limit, pass `use_attempt=False`: this claim then does not count toward `max_attempts`.
+        If the task can never succeed, pass `permanent=True` with an `error`: it is then dead at once, and its worker
+        does not pause.
         """
         self._tried_to_decide = True
+        if permanent and (error is None or delay or not use_attempt):
+            raise Rejected("permanent=True needs an error, and cannot be combined with delay or use_attempt=False")
+        # An older server would ignore these fields.
+        if self._attempt is None and (permanent or not use_attempt):
+            option = "permanent=True" if permanent else "use_attempt=False"
+            raise self._tasks.transport.endpoint.too_old(f"{option} needs a server of version 0.7.0 or later")
         more: dict[str, Any] = {} if error is None else {"error": _printable(error)}
         if not use_attempt:
-            # An older server would ignore the field.
-            if self._attempt is None:
-                message = "use_attempt=False needs a server of version 0.7.0 or later"
-                raise self._tasks.transport.endpoint.too_old(message)
             more["use_attempt"] = False
             self._has_failed = True
+        elif self._is_shutting_down():
+            more["use_attempt"] = False
+        elif permanent:
+            more["permanent"] = True
         await self._finish("give-back", idempotency_key, None, None, delay_ms=milliseconds("delay", delay), **more)
 
     async def extend(self, lease: float, *, idempotency_key: str | None = None) -> None:
@@ -492,10 +509,12 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         if not self.held:
             return
         self._end("released")
-        endpoint = self._tasks.transport.endpoint
+        self._interrupt_in_background()
+        await finish_cleanup(self._tasks.transport.endpoint)
+
+    def _interrupt_in_background(self) -> None:
         body = {"task": self.task, "number": self.number, "interrupted": True}
-        cleanup.give_back(endpoint, path("tasks", self._tasks.name, "give-back"), body)
-        await finish_cleanup(endpoint)
+        cleanup.give_back(self._tasks.transport.endpoint, path("tasks", self._tasks.name, "give-back"), body)
 
     async def _extend(self, ms: int, key: str | None) -> None:
         sent = now()

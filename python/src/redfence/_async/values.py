@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 from .. import _outcomes
 from .._entries import Embedding, attributes
 from .._leases.read_versions import changed
-from .._memory.fencing import Leases, read_versions, under
+from .._memory.fencing import Leases, claims, read_versions, under
 from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
 from .client_like import AsyncClientLike
 from .transport import AsyncTransport, TurnHeaders, path
@@ -41,7 +41,8 @@ class AsyncValues(Generic[T]):
         self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
     ) -> VersionedValue[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
-        seen = read_versions(leases if "redfence-lease" in headers else None)
+        sent_under = leases if "redfence-lease" in headers else None
+        seen = read_versions(sent_under)
         try:
             answer = await self._transport.call_again(
                 "GET", target, headers=headers, leases=leases, unanswered=partial(seen.lock.note_unanswered, key)
@@ -50,7 +51,7 @@ class AsyncValues(Generic[T]):
             if error.problem.get("code") != "missing":
                 raise
             version = int(error.problem["version"])
-            seen.note_read(key, version)
+            self._note_read(key, version, sent_under)
             return VersionedValue(None, version, exists=False)
         if refresh_ttl:
             entry = answer.json()
@@ -59,8 +60,13 @@ class AsyncValues(Generic[T]):
         else:
             content = answer.content
             version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
-        seen.note_read(key, version)
+        self._note_read(key, version, sent_under)
         return VersionedValue(self._decode(key, content), version)
+
+    def _note_read(self, key: str, version: int, leases: Leases | None) -> None:
+        read_versions(leases).note_read(key, version)
+        for claim in claims(leases)[:1]:
+            claim._drafts.note_read(self._transport.endpoint.label, key)
 
     def _decode(self, key: str, content: bytes) -> T:
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from .._deadline import now
@@ -60,8 +60,8 @@ class AsyncWorker:
     amount: int
     forever: bool
     stop: StopFlag | None
+    backoff: Backoff
     completed: int = 0
-    _backoff: Backoff = field(default_factory=Backoff)
     _paused_until: float = 0.0
 
     @property
@@ -140,8 +140,12 @@ class AsyncWorker:
     def _count(self, claim: Any) -> None:
         if claim._is_completed:
             self.completed += 1
-            self._backoff.reset()
-        elif claim._has_failed and self.budget is not None and (pause := self._backoff.after_failure(claim.task)):
+            self.job.failures.note_completion(claim.task)
+            self.backoff.reset()
+            return
+        if not claim._has_failed or self.budget is None:
+            return
+        if self.job.failures.note_failure(claim.task) and (pause := self.backoff.after_failure(claim.task)):
             log.warning("tasks of the queue %r keep failing, so a worker pauses for %g s", self.tasks.name, pause)
             self._paused_until = now() + pause
 

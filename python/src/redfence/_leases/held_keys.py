@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Callable
 
 from .._deadline import now
 from .._http.endpoint import Endpoint
@@ -27,11 +28,17 @@ class HeldKeys:
         self.paths: dict[str, str] = {}
         """For each key, the path that gives it up."""
         self.until = -math.inf
-        """The limit of the renewal. Reservations have none."""
+        """The limit of the renewal. Reservations have none of their own."""
+        self.is_overdue: Callable[[], bool] | None = None
+        """For an update in a worker's function, whether that has exceeded its maximum hold."""
         self.due = math.inf
         self.answered_at = -math.inf
         """When the latest renewal ended."""
         self.has_ended = False
+
+    def is_renewed(self) -> bool:
+        """Whether renewals are to be sent."""
+        return now() < self.until and not (self.is_overdue and self.is_overdue())
 
     def schedule(self) -> None:
         """Makes a renewal due within one interval."""

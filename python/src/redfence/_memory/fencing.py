@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
 from .._claim import ClaimGrant
 from .._grant import Grant
 from .._leases.read_versions import ReadVersions, RequestReads
+from .._leases.runs import current_run
 from ..errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
@@ -30,10 +31,21 @@ def has_lock(leases: Leases | None) -> bool:
     return any(lease._locks for lease in each(leases))
 
 
+def claims(leases: Leases | None) -> list[ClaimGrant]:
+    """Those of them that are claims."""
+    return [lease for lease in each(leases) if isinstance(lease, ClaimGrant)]
+
+
+def overdue_check(leases: Leases | None) -> Callable[[], bool] | None:
+    """For a call that begins in a worker's function, tells whether that function has exceeded its maximum hold."""
+    run = current_run(*(claim._run for claim in claims(leases)))
+    return None if run is None else run.is_overdue
+
+
 def read_versions(leases: Leases | None) -> RequestReads:
     """What the lock's lease and the claim have read. For one that is absent, nothing is remembered."""
     lock = next((lease._read_versions for lease in each(leases) if lease._locks), None)
-    claim = next((lease._versions for lease in each(leases) if isinstance(lease, ClaimGrant)), {})
+    claim = next((claim._versions for claim in claims(leases)), {})
     return RequestReads(lock or ReadVersions(), claim)
 
 

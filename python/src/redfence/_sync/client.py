@@ -162,6 +162,7 @@ class BaseClient:
         wait: float | None = 60,
         ttl: float = 10,
         note: str | None = None,
+        max_hold: float | None = None,
         min_hold: float = 0,
     ) -> Locks:
         """Several locks for one `with` block, taken one after the other in the order of their names.
@@ -169,9 +170,10 @@ class BaseClient:
         Not all at once: while it waits for the second, it keeps others from the first. But no two clients that take their
         locks so wait for each other for ever. `wait` is for all of them together. If one is lost during the wait for
         another, the rest are released and `LeaseLost` is raised before the block starts. Within the block, the loss
-        of one counts for all. A single string counts as its characters, and causes a warning.
+        of one counts for all. `max_hold` counts from each lock's own grant. A single string counts as its characters,
+        and causes a warning.
         """
-        return Locks(self, resources, wait=wait, ttl=ttl, note=note, min_hold=min_hold)
+        return Locks(self, resources, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold)
 
     def acquire(
         self,

@@ -17,6 +17,7 @@ from .._deadline import now
 from .._leases.decorator import F, locking
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._leases.nesting import Nesting
+from .._leases.runs import current_run
 from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
 from .acquiring import request
@@ -41,6 +42,8 @@ class Lease(Waitable):
     def __init__(self, client: ClientLike, resource: str, sent: float, answer: dict[str, Any]) -> None:
         super().__init__(client.transport.heartbeats.get(), resource, sent, answer)
         self._client = client
+        if (run := current_run()) is not None:
+            run.note_lease(self._tenure)
 
     def extend(self, ttl: float | None = None) -> float:
         """Holds the lock for `ttl` seconds from now, by default its own TTL, and returns `remaining`.
@@ -307,14 +310,14 @@ class Locks:
         self._client = client
         # Everybody takes them in this order, so that no two clients wait for each other.
         self._resources = sorted(set(resources))
-        self._terms = terms
+        self._terms = {"max_hold": None, **terms}
         self._blocks: OpenBlocks[ExitStack] = OpenBlocks()
 
     def __enter__(self) -> dict[str, Lease]:
         terms = dict(self._terms)
         wait = terms.pop("wait")
         until = None if wait is None else now() + wait
-        hold = MinHold(terms.pop("min_hold", 0), terms["ttl"])
+        hold = MinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
         terms["ttl"] = hold.ttl
         granted = self._request({**terms, "wait": wait}, hold)
         try:
@@ -324,7 +327,7 @@ class Locks:
                     leases[lease.resource] = held.enter_context(_Granted(self._client, lease))
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
-                    lock = Lock(self._client, resource, wait=left, max_hold=None, **terms)
+                    lock = Lock(self._client, resource, wait=left, **terms)
                     with hold.acquiring():
                         leases[resource] = held.enter_context(lock)
                     for lease in leases.values():
@@ -354,7 +357,7 @@ class Locks:
         """All leases; or none, if there is one lock, there are too many, or the server is older than 0.4.0."""
         if not 2 <= len(self._resources) <= MAX_BATCH:
             return []
-        wanted = Wanted(self._resources, self._client.name, max_hold=None, **terms)
+        wanted = Wanted(self._resources, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
         try:
             names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, NoReturn
 
 from .._deadline import now
@@ -23,17 +23,23 @@ from .shutdown import Shutdown
 # The calling thread waits in steps, because Python can miss a signal that arrives as a wait begins.
 STEP = 0.2
 
+# How long a failure waits for the signal handlers, in seconds. A program's own handler may be waiting for the worker.
+HANDLER_TIMEOUT = 5.0
+
 
 class Pool(Shutdown):
     """The calling thread only waits, and receives the signals."""
 
     def __init__(self, grace: float) -> None:
         super().__init__(grace)
-        self._is_stopped = False
+        # The first ends the claiming of tasks, and the second abandons the running functions.
+        self._stop: Future[None] = Future()
         self._interruption: Future[None] = Future()
         self._termination: BaseException | None = None
         self._errors: list[BaseException] = []
         self._ends: list[threading.Event] = []
+        # Each entry wakes the calling thread, which completes it.
+        self._wakeups: SimpleQueue[Future[None]] = SimpleQueue()
         # By the worker's thread.
         self._runners: dict[int, _Runner] = {}
         self._mutex = threading.Lock()
@@ -47,7 +53,7 @@ class Pool(Shutdown):
                     self._start(worker)
                 self._wait_for_workers(math.inf)
             except BaseException as error:
-                self._is_stopped = True
+                self._set(self._stop)
                 if error is self._termination:
                     self._wait_for_workers(self._grace)
                 raise
@@ -75,6 +81,16 @@ class Pool(Shutdown):
         run: Future[Any] = Future()
         return run.result() if self._ends_in_time(function, run, hold) else self._give_up(hold)
 
+    def watch(self) -> Callable[[], bool]:
+        """Returns a function that tells whether the pool is ending."""
+        return self._stop.done
+
+    def await_handlers(self) -> None:
+        """Waits for an answer of the calling thread, which runs its pending signal handlers before any other code."""
+        answer: Future[None] = Future()
+        self._wakeups.put(answer)
+        wait([answer, self._stop], HANDLER_TIMEOUT, FIRST_COMPLETED)
+
     @contextmanager
     def interruptible(self) -> Iterator[None]:
         """No signal reaches a worker's thread, so it checks before each wait."""
@@ -83,7 +99,7 @@ class Pool(Shutdown):
 
     def check(self) -> None:
         """Ends the worker if the pool is ending."""
-        if self._is_stopped:
+        if self._stop.done():
             raise Stopped
 
     def _ends_in_time(self, function: Callable[[], Any], run: Future[Any], hold: MaxHold) -> bool:
@@ -115,13 +131,14 @@ class Pool(Shutdown):
                 with suppress(Stopped):
                     worker()
             except BaseException as error:
-                if not self._is_stopped:
+                if not self._stop.done():
                     self._errors.append(error)
                     self._interrupt()
             finally:
                 if (runner := self._runners.pop(threading.get_ident(), None)) is not None:
                     runner.close()
                 end.set()
+                self._wakeups.put(Future())
 
         threading.Thread(target=copy_context().run, args=[run], name="redfence worker", daemon=True).start()
         self._ends.append(end)
@@ -130,13 +147,17 @@ class Pool(Shutdown):
         until = now() + timeout
         for end in self._ends:
             while not end.is_set() and now() < until:
-                end.wait(min(STEP, until - now()))
+                with suppress(Empty):
+                    self._wakeups.get(timeout=max(0.0, min(STEP, until - now()))).set_result(None)
 
     def _interrupt(self) -> None:
-        self._is_stopped = True
+        self._set(self._stop)
+        self._set(self._interruption)
+
+    def _set(self, event: Future[None]) -> None:
         with self._mutex:
-            if not self._interruption.done():
-                self._interruption.set_result(None)
+            if not event.done():
+                event.set_result(None)
 
 
 class _Runner:

@@ -30,7 +30,6 @@ class Shutdown:
         self._received: BaseException | None = None
         self._is_interruptible = False
         self._is_in_function = False
-        self._has_interrupted = False
         self._timer = _GraceTimer(grace)
 
     def run(self, workers: Sequence[Callable[[], None]]) -> None:
@@ -56,9 +55,14 @@ class Shutdown:
         return function()
 
     def repeat_interruption(self) -> None:
-        """Raises the exception of a signal that has already interrupted the function."""
-        if self._has_interrupted:
-            self.check()
+        """The worker's next `check` raises an exception that its function has swallowed."""
+
+    def watch(self) -> Callable[[], bool]:
+        """Returns a function that tells whether a signal has begun a shutdown since this call."""
+        return self._signals.watch()
+
+    def await_handlers(self) -> None:
+        """The worker's thread runs its signal handlers before any other code."""
 
     def holding_claim(self) -> AbstractContextManager[None]:
         """Surrounds the work on one task."""
@@ -90,7 +94,6 @@ class Shutdown:
         if is_first and isinstance(error, SystemExit) and self._grace and self._is_in_function:
             self._timer.start()
         elif self._is_interruptible or is_repeated:
-            self._has_interrupted = True
             raise error
 
 

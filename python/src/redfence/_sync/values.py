@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 from .. import _outcomes
 from .._entries import Embedding, attributes
 from .._leases.read_versions import changed
-from .._memory.fencing import Leases, read_versions, under
+from .._memory.fencing import Leases, claims, read_versions, under
 from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
 from .client_like import ClientLike
 from .transport import Transport, TurnHeaders, path
@@ -43,7 +43,8 @@ class Values(Generic[T]):
         self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
     ) -> VersionedValue[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
-        seen = read_versions(leases if "redfence-lease" in headers else None)
+        sent_under = leases if "redfence-lease" in headers else None
+        seen = read_versions(sent_under)
         try:
             answer = self._transport.call_again(
                 "GET", target, headers=headers, leases=leases, unanswered=partial(seen.lock.note_unanswered, key)
@@ -52,7 +53,7 @@ class Values(Generic[T]):
             if error.problem.get("code") != "missing":
                 raise
             version = int(error.problem["version"])
-            seen.note_read(key, version)
+            self._note_read(key, version, sent_under)
             return VersionedValue(None, version, exists=False)
         if refresh_ttl:
             entry = answer.json()
@@ -61,8 +62,13 @@ class Values(Generic[T]):
         else:
             content = answer.content
             version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
-        seen.note_read(key, version)
+        self._note_read(key, version, sent_under)
         return VersionedValue(self._decode(key, content), version)
+
+    def _note_read(self, key: str, version: int, leases: Leases | None) -> None:
+        read_versions(leases).note_read(key, version)
+        for claim in claims(leases)[:1]:
+            claim._drafts.note_read(self._transport.endpoint.label, key)
 
     def _decode(self, key: str, content: bytes) -> T:
         try:

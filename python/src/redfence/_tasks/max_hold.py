@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from .._claim import ClaimGrant
 from .._deadline import now
+from .._leases.runs import Run
 
 
 class MaxHold:
@@ -27,8 +28,10 @@ class MaxHold:
         tenure = self._claim._tenure
         before = tenure.hold_until
         tenure.hold_until = now() + self.seconds
+        self._claim._run = Run(tenure.hold_until)
         try:
-            yield
+            with self._claim._run.running():
+                yield
         finally:
             self.is_over()
             tenure.hold_until = max(before, tenure.hold_until)
@@ -39,6 +42,15 @@ class MaxHold:
         if is_over and self._has_failed.acquire(blocking=False):
             self._fail()
         return is_over
+
+    def explain(self) -> str:
+        """The task's error at the end of the limit."""
+        reason = f"the function did not return within max_hold ({self.seconds:g} s)"
+        locks = self._claim._run.own_locks() if self._claim._run else []
+        if not locks:
+            return reason
+        names = ", ".join(map(repr, locks))
+        return f"{reason}; a lock that it took itself stays held while it runs, up to that lock's max_hold: {names}"
 
     def expire(self) -> NoReturn:
         """Raises `ClaimLost`, for a caller that has waited for the whole time."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import os
+import asyncio
 import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
+
+from .handlers import installed
 
 _DEFAULTS: dict[signal.Signals, Any] = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: signal.SIG_DFL}
 
@@ -32,6 +34,13 @@ class Signals:
 
     def __init__(self) -> None:
         self.was_received = False
+        # Only the signals that the program does not handle itself.
+        self._shutdowns = 0
+
+    def watch(self) -> Callable[[], bool]:
+        """Returns a function that tells whether a signal has begun a shutdown since this call."""
+        before = self._shutdowns
+        return lambda: self._shutdowns > before
 
     def is_shutdown(self, error: BaseException | None) -> bool:
         """Like the function of this name, and true of every exit after a signal."""
@@ -46,26 +55,23 @@ class Signals:
             yield
             return
 
-        process = os.getpid()
-
         def handler(_: int, frame: FrameType | None) -> None:
-            # A forked child, such as one of `multiprocessing`, has inherited this handler but no worker.
-            if os.getpid() != process:
-                signal.signal(number, previous)
-                signal.raise_signal(number)
-                return
             self.was_received = True
+            if is_default or _is_of_asyncio_run(previous):
+                self._shutdowns += 1
             if is_default:
                 handle(KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number))
             elif callable(previous):
                 previous(number, frame)
 
-        signal.signal(number, handler)
-        try:
+        with installed(number, handler):
             yield
-        finally:
-            if signal.getsignal(number) is handler:
-                signal.signal(number, previous)
+
+
+def _is_of_asyncio_run(handler: object) -> bool:
+    """From Python 3.11, `asyncio.run` replaces the default handler of Ctrl-C with one that cancels its main task."""
+    method = getattr(handler, "func", None)
+    return isinstance(getattr(method, "__self__", None), getattr(asyncio, "Runner", ()))
 
 
 def raise_now(error: BaseException) -> None:

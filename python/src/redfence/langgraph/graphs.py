@@ -29,12 +29,14 @@ def exclusive(
     ttl: float = 10,
     prefix: str = "threads/",
     idle: float | None = 60,
+    max_hold: float | None = None,
 ) -> ExclusiveGraph:
     """Wraps a compiled graph so that each thread has one run at a time.
 
     Every method that runs the graph or updates its state holds the lock `prefix` + `thread_id`, and raises `Busy`
     after waiting `wait` seconds for it. A run whose lock is lost raises `LeaseLost`; an async one is cancelled at once.
     A stream that is not read for `idle` seconds is closed, and raises `LeaseLost` if read again; `None` sets no limit.
+    A run loses its lock after `max_hold` seconds, so that one that hangs frees its thread. Default: the server's limit.
 
     A `Command` or `None` refers to the thread's state, so it raises `CheckpointConflict` if the thread moved on while it
     waited. An answer by interrupt ID is accepted while that interrupt is open, and refused later if it could answer
@@ -42,7 +44,7 @@ def exclusive(
 
     An exclusive subgraph shares the lock of its parent. Otherwise the lock is not reentrant.
     """
-    return ExclusiveGraph(graph, client, prefix, {"wait": wait, "ttl": ttl}, idle=idle)
+    return ExclusiveGraph(graph, client, prefix, {"wait": wait, "ttl": ttl, "max_hold": max_hold}, idle=idle)
 
 
 class ExclusiveGraph(Runnable[Any, Any]):
