@@ -3,23 +3,26 @@
 use std::any::Any;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use super::super::tasks::{ClaimGuard, TaskError};
+use super::super::tasks::{ClaimGuard, TaskError, TaskState};
 use super::spending::Spending;
-use super::task::StatedCost;
+use super::task::{Ending, StatedCost};
 use super::{ClaimedTask, Results, Settings, WorkerError};
 use crate::memory::fault::with_causes;
 
 /// What has become of a claimed task.
 pub(super) enum Progress {
-    Completed,
+    Completed {
+        task: String,
+    },
     /// It has failed or was postponed.
     Failed {
         task: String,
     },
-    /// Its claim was lost or interrupted.
+    /// Its claim was lost or interrupted, or the function has made it dead.
     NotCompleted,
 }
 
@@ -113,8 +116,14 @@ impl Settings {
 
     async fn complete(&self, mut guard: ClaimGuard, results: &Results) -> Result<Progress, WorkerError> {
         let task = guard.claim().task.clone();
-        if let Some(delay) = results.postponement {
-            return ignore_stale(guard.postpone(delay, None).await).map(|()| Progress::Failed { task });
+        match &results.ending {
+            Ending::Complete => {}
+            Ending::Postpone(delay) => {
+                return ignore_stale(guard.postpone(*delay, None).await).map(|()| Progress::Failed { task });
+            }
+            Ending::FailPermanently(error) => {
+                return self.fail_permanently(guard, error).await.map(|()| Progress::NotCompleted);
+            }
         }
         match guard.complete_with(&results.puts()).await {
             Ok(()) => {
@@ -127,12 +136,10 @@ impl Settings {
                          name into the key"
                     );
                 }
-                Ok(Progress::Completed)
+                Ok(Progress::Completed { task })
             }
             Err(error @ TaskError::ReplacesBudget { .. }) => {
-                tracing::warn!(queue = self.queue.name, task, %error, "a task has failed permanently");
-                ignore_stale(guard.fail_permanently(&error.to_string()).await)?;
-                Ok(Progress::Failed { task })
+                self.fail_permanently(guard, &error.to_string()).await.map(|()| Progress::Failed { task })
             }
             Err(error) => self.fail(guard, &with_causes(&error)).await,
         }
@@ -140,8 +147,38 @@ impl Settings {
 
     async fn fail(&self, guard: ClaimGuard, error: &str) -> Result<Progress, WorkerError> {
         let task = guard.claim().task.clone();
+        if self.is_shutting_down(&task, error).await {
+            return interrupt(guard).await;
+        }
         tracing::warn!(queue = self.queue.name, task, error, "a task has failed");
-        ignore_stale(guard.fail(error).await).map(|()| Progress::Failed { task })
+        match guard.fail(error).await {
+            // The function may have called `fail_permanently` on the queue.
+            Err(TaskError::Stale { .. }) if self.is_dead(&task).await? => Ok(Progress::NotCompleted),
+            given_back => ignore_stale(given_back).map(|()| Progress::Failed { task }),
+        }
+    }
+
+    async fn fail_permanently(&self, guard: ClaimGuard, error: &str) -> Result<(), WorkerError> {
+        let task = &guard.claim().task;
+        if self.is_shutting_down(task, error).await {
+            return interrupt(guard).await.map(drop);
+        }
+        tracing::warn!(queue = self.queue.name, task, %error, "a task has failed permanently");
+        ignore_stale(guard.fail_permanently(error).await)
+    }
+
+    /// A signal to the process group can kill the function's command before the runtime has reported the signal.
+    /// Tokio reports the pending signals before it completes a timer, however short.
+    async fn is_shutting_down(&self, task: &str, error: &str) -> bool {
+        self.sleep(Duration::from_millis(1)).await;
+        if self.stop.is_cancelled() {
+            tracing::info!(queue = self.queue.name, task, error, "a task has failed during a shutdown");
+        }
+        self.stop.is_cancelled()
+    }
+
+    async fn is_dead(&self, task: &str) -> Result<bool, TaskError> {
+        Ok(self.queue.status(task).await?.is_some_and(|status| status.state == TaskState::Dead))
     }
 }
 

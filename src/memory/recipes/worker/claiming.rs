@@ -29,7 +29,7 @@ impl Settings {
         E: Display,
     {
         let mut completed = 0;
-        let mut backoff = Backoff::default();
+        let mut backoff = Backoff::new(self.max_pause);
         let mut pause = Duration::ZERO;
         while !self.stop.is_cancelled() {
             let progress = match self.next_claim(&mut pause).await {
@@ -38,11 +38,16 @@ impl Settings {
                 Err(error) => Err(error),
             };
             match progress {
-                Ok(Progress::Completed) => {
+                Ok(Progress::Completed { task }) => {
                     completed += 1;
-                    backoff = Backoff::default();
+                    self.failures.lock().note_completion(&task);
+                    backoff.reset();
                 }
-                Ok(Progress::Failed { task }) if self.budget.is_some() => pause = backoff.after_failure(task),
+                Ok(Progress::Failed { task }) if self.budget.is_some() => {
+                    if self.failures.lock().note_failure(&task) {
+                        pause = backoff.after_failure(task);
+                    }
+                }
                 Ok(Progress::Failed { .. } | Progress::NotCompleted) => {}
                 Err(error) if error.is_transient() => {
                     tracing::warn!(
@@ -96,7 +101,7 @@ impl Settings {
         queue.wait(wait).stop_waiting_on(self.stop.clone()).acquire(&self.holder, self.ttl).await
     }
 
-    async fn sleep(&self, duration: Duration) {
+    pub(super) async fn sleep(&self, duration: Duration) {
         self.stop.run_until_cancelled(self.queue.memory.clock.sleep(duration)).await;
     }
 }

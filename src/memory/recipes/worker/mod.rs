@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::budget::Budget;
 use super::tasks::TaskQueue;
 use crate::sync::Mutex;
+use backoff::{DEFAULT_MAX_PAUSE, Failures};
 pub use error::WorkerError;
 use result_keys::ResultKeys;
 pub use task::{ClaimedTask, Results};
@@ -64,6 +65,7 @@ struct Settings {
     ttl: Duration,
     max_hold: Duration,
     budget: Option<(Budget, u64)>,
+    max_pause: Duration,
     forever: bool,
     concurrency: usize,
     grace: Duration,
@@ -72,6 +74,7 @@ struct Settings {
     /// Drops the running functions.
     interrupt: CancellationToken,
     result_keys: Mutex<ResultKeys>,
+    failures: Mutex<Failures>,
 }
 
 impl TaskQueue {
@@ -83,12 +86,14 @@ impl TaskQueue {
             ttl: Duration::from_secs(60),
             max_hold: self.max_hold,
             budget: None,
+            max_pause: DEFAULT_MAX_PAUSE,
             forever: false,
             concurrency: 1,
             grace: Duration::ZERO,
             stop: CancellationToken::new(),
             interrupt: CancellationToken::new(),
             result_keys: Mutex::default(),
+            failures: Mutex::default(),
         };
         Worker { settings, shutdown: std::future::pending().boxed() }
     }
@@ -125,9 +130,18 @@ impl Worker {
     /// little is left, the worker logs a warning and waits. The reservation is [tied](Budget::for_claim) to the claim.
     ///
     /// After two different tasks have failed in a row, the worker pauses for 1 s. Each further one doubles that, up to
-    /// a minute, so that an outage of the model does not drain the budget.
+    /// the [maximum](Self::max_pause), so that an outage of the model does not drain the budget. A failure does not
+    /// count if the function has made it [permanent](Results::failed_permanently), or if that task also failed before
+    /// this worker last completed one.
     pub fn budget(mut self, budget: &Budget, amount: u64) -> Self {
         self.settings.budget = Some((budget.clone(), amount));
+        self
+    }
+
+    /// Limits the pause of a worker with a [budget](Self::budget) whose tasks keep failing. Zero turns the pause off.
+    /// Default: 60 s.
+    pub fn max_pause(mut self, max_pause: Duration) -> Self {
+        self.settings.max_pause = max_pause;
         self
     }
 
@@ -138,7 +152,8 @@ impl Worker {
     }
 
     /// Stops when `shutdown` completes, as `tokio::signal::ctrl_c()` does. After any [grace period](Self::grace), a
-    /// running function is dropped, and its task is given back without using an attempt.
+    /// running function is dropped, and its task is given back without using an attempt. So is the task of a function
+    /// that fails in that period, because the same signal may have killed its command.
     pub fn stop_on(mut self, shutdown: impl Future + Send + 'static) -> Self {
         self.shutdown = shutdown.map(drop).boxed();
         self

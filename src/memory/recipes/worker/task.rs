@@ -44,7 +44,16 @@ impl StatedCost {
 #[must_use]
 pub struct Results {
     values: Vec<TaskResult>,
-    pub(super) postponement: Option<Duration>,
+    pub(super) ending: Ending,
+}
+
+/// How the worker ends the claim.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Ending {
+    #[default]
+    Complete,
+    Postpone(Duration),
+    FailPermanently(String),
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +72,13 @@ impl Results {
     /// Instead of completing the task, [gives it back](super::super::TaskQueue::postpone) for `delay` without using an
     /// attempt, as after a rate limit. No value is written.
     pub fn postponed(delay: Duration) -> Self {
-        Self { postponement: Some(delay), ..Self::default() }
+        Self { ending: Ending::Postpone(delay), ..Self::default() }
+    }
+
+    /// Instead of completing the task, [makes it dead](super::super::TaskQueue::fail_permanently), because no further
+    /// attempt can succeed. No value is written, and the worker does not pause.
+    pub fn failed_permanently(error: impl Into<String>) -> Self {
+        Self { ending: Ending::FailPermanently(error.into()), ..Self::default() }
     }
 
     /// Adds a value, which replaces any other at its key.
