@@ -14,10 +14,13 @@ from .processes import CONFIGURATION, HELD, LOST, NO_QUORUM, Client, Node, lease
 
 pytestmark = [pytest.mark.long, only("0.3.0")]
 
-NODE_RECORD = "2"
-
 UPGRADE = "upgrade this client"
 CONVERTED = "converted the node record to version 3"
+
+
+@pytest.fixture
+def node_record() -> str:
+    return "2"
 
 
 def test_a_running_job_is_stopped_before_the_next_holder_starts(old: Client, new: Client, tmp_path: Path) -> None:

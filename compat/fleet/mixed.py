@@ -3,7 +3,6 @@
 import json
 import subprocess
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,22 +10,14 @@ from pathlib import Path
 import httpx
 import pytest
 from harness.programs import BINARY, CHECKOUT
-from harness.servers import Backend
 from interfaces.program import PATIENT, Program
 from released.marks import only, since
 
 import redfence
 
-from .processes import HELD, LOST, Client, Node, lease, python_client, wait_until
+from .processes import HELD, LOST, Client, Node, claim_task, lease, python_client, under_new_lease, wait_until
 
 pytestmark = pytest.mark.long
-
-NODE_RECORD = "3"
-
-
-@pytest.fixture(params=["old-first", "new-first"])
-def clients(request: pytest.FixtureRequest, old: Client, new: Client) -> tuple[Client, Client]:
-    return (old, new) if request.param == "old-first" else (new, old)
 
 
 def restart_each(nodes: list[Node], joiners: tuple[Client, Client]) -> None:
@@ -160,40 +151,14 @@ def test_readers_leaders_and_delayed_tasks_are_seen_by_the_other_release(
         assert claim_task(other).status_code == 204
 
 
-@pytest.fixture(params=["sqlite", "redis", "postgres"])
-def store(request: pytest.FixtureRequest, nodes: list[Node], stack: ExitStack, tmp_path: Path) -> str:
-    if request.param == "postgres":
-        return str(Backend(stack, "postgres").store)
-    return nodes[0].url if request.param == "redis" else f"sqlite:{tmp_path / 'memory.sqlite'}"
-
-
 @pytest.fixture
-def servers(clients: tuple[Client, Client], store: str) -> Iterator[tuple[httpx.Client, httpx.Client]]:
-    """A server of each release on one store, whose queue `jobs` has the task `report`."""
-    with clients[0].serve(f"--store={store}") as one, clients[1].serve(f"--store={store}") as other:
-        one.post("/v1/tasks/jobs", json={"task": "report", "payload": ""}).raise_for_status()
-        yield one, other
-
-
-@pytest.fixture
-def old_server(
-    servers: tuple[httpx.Client, httpx.Client], clients: tuple[Client, Client], old: Client
-) -> httpx.Client:
+def old_server(servers: tuple[httpx.Client, httpx.Client], clients: tuple[Client, Client], old: Client) -> httpx.Client:
     return servers[clients.index(old)]
 
 
 @pytest.fixture
 def new_server(servers: tuple[httpx.Client, httpx.Client], old_server: httpx.Client) -> httpx.Client:
     return servers[1 - servers.index(old_server)]
-
-
-def under_new_lease(http: httpx.Client, resource: str) -> dict[str, str]:
-    return {"redfence-lease": lease(http, resource).raise_for_status().json()["lease_id"]}
-
-
-def claim_task(http: httpx.Client, **fields: object) -> httpx.Response:
-    claim = {"holder": "worker", "claim_ms": 300_000, **fields}
-    return http.post("/v1/tasks/jobs/claim", json=claim).raise_for_status()
 
 
 @since("0.5.0")

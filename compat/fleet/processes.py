@@ -79,6 +79,15 @@ def lease(http: httpx.Client, resource: str) -> httpx.Response:
     return http.post("/v1/leases", json={"resource": resource, "ttl_ms": 300_000})
 
 
+def under_new_lease(http: httpx.Client, resource: str) -> dict[str, str]:
+    return {"redfence-lease": lease(http, resource).raise_for_status().json()["lease_id"]}
+
+
+def claim_task(http: httpx.Client, **fields: object) -> httpx.Response:
+    claim = {"holder": "worker", "claim_ms": 300_000, **fields}
+    return http.post("/v1/tasks/jobs/claim", json=claim).raise_for_status()
+
+
 def python_client(checkout: Path, binary: Path, program: str, *args: str) -> subprocess.Popen[str]:
     """Runs a program with the Python package of a checkout."""
     environment = {"PYTHONPATH": str(checkout / "python/src"), "REDFENCE_BIN": str(binary)}
