@@ -60,7 +60,8 @@ CALLS = {
 def test_a_hung_update_loses_its_lock_and_its_reservation(rf, tasks, key, hang, call):
     tasks.work(lambda claim: CALLS[call](rf, key, claim, hang), max_hold=MAX_HOLD, concurrency=1)
     assert tasks.status("t").error == "the function did not return within max_hold (2 s)"
-    eventually(lambda: not rf.locked(key) and is_free(rf, key))
+    assert not rf.locked(key)
+    eventually(lambda: is_free(rf, key))
     assert (hang.calls, rf.memory.update(key, lambda _: "next", wait=0)) == (1, "next")
 
 
@@ -108,6 +109,33 @@ def test_a_hung_update_of_a_file_loses_its_lock_and_is_not_repeated(rf, tasks, t
     assert (path.read_text().strip(), hang.calls) == ("next", 1)
 
 
+def test_an_interruption_releases_the_lock_of_an_abandoned_update(rf, tasks, key, hang):
+    def work(claim):
+        if claim.task == "t":
+            rf.memory.update(key, hang, lock=True)
+        eventually(lambda: hang.calls)
+        raise KeyboardInterrupt
+
+    tasks.add("interrupts")
+    with pytest.raises(KeyboardInterrupt):
+        tasks.work(work, concurrency=2)
+    assert (rf.locked(key), tasks.status("t").attempts) == (False, 0)
+
+
+@pytest.mark.parametrize("of_file", [False, True])
+def test_an_update_that_is_still_waiting_for_its_lock_is_not_applied(rf, tasks, key, tmp_path, of_file):
+    def work(_):
+        try:
+            rf.update_file(name, outcomes.append) if of_file else rf.memory.update(name, outcomes.append, lock=True)
+        except redfence.LeaseLost as loss:
+            outcomes.append(loss.reason)
+
+    name, outcomes = str(tmp_path.resolve() / "notes.md") if of_file else key, []
+    with rf.lock(name):
+        tasks.work(work, max_hold=MAX_HOLD, concurrency=1)
+    assert eventually(lambda: outcomes) == ["max_hold"]
+
+
 def test_a_slow_function_can_still_make_a_quick_update(rf, tasks, key):
     def work(_):
         eventually(lambda: tasks.status("t").state == "dead")
@@ -137,6 +165,22 @@ def test_an_update_that_outlives_a_timely_function_keeps_its_lock(rf, tasks, key
         rf.acquire(key, wait=MAX_HOLD + 4)
     hang.resume.set()
     assert updates[0].result(LIMIT) == "late"
+
+
+@pytest.mark.anyio
+async def test_a_helper_that_a_hung_function_has_started_keeps_the_locks_of_its_later_updates(rf, tasks, key, hang):
+    async def work(_):
+        contexts.append(copy_context())
+        await asyncio.Event().wait()
+
+    contexts = []
+    await rf.asynchronous.tasks(key).work(work, max_hold=0.2)
+    update = ThreadPoolExecutor(1).submit(contexts[0].run, rf.memory.update, key, hang, lock=True)
+    eventually(lambda: hang.calls)
+    with pytest.raises(redfence.Busy):
+        rf.acquire(key, wait=4)
+    hang.resume.set()
+    assert update.result(LIMIT) == "late"
 
 
 def test_an_own_lock_is_named_and_stays_held_without_its_reservation(rf, tasks, key, hang):

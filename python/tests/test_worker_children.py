@@ -10,7 +10,7 @@ import threading
 from contextlib import contextmanager, suppress
 
 import pytest
-from support import LIMIT, done, eventually
+from support import LIMIT, done
 
 WORKER = """
 import asyncio, os, signal, subprocess, sys, redfence
@@ -40,13 +40,16 @@ async def waiting(claim):
         await claim.give_back(error="cannot convert", permanent=True)
 
 async def main():
-    worker = asyncio.create_task(rf.asynchronous.tasks(name).work(waiting, **eval(options)))
+    stop = asyncio.Event()
+    working = rf.asynchronous.tasks(name).work(waiting, stop=stop, **eval(options))
+    if variant != "shielded":
+        return await working
+    worker = asyncio.create_task(working)
     try:
         await asyncio.shield(worker)
     finally:
-        # A program's own cleanup delays the cancellation of its worker.
-        while variant == "cleanup" and any(task.claims == 1 and task.claimed for task in rf.tasks(name).list_open()):
-            await asyncio.sleep(0.02)
+        stop.set()
+        await worker
 
 rf.tasks(name).work(blocking, **eval(options)) if kind == "blocking" else asyncio.run(main())
 """
@@ -93,11 +96,11 @@ def test_a_signal_that_kills_the_command_uses_no_attempt(server, rf, key, kind, 
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="asyncio.run has no handler of its own")
-def test_ctrl_c_uses_no_attempt_before_asyncio_has_cancelled_the_worker(server, rf, key):
-    with working(server, rf, key, "asynchronous", {}, "cleanup") as process:
+def test_ctrl_c_uses_no_attempt_if_the_worker_is_shielded_from_its_cancellation(server, rf, key):
+    with working(server, rf, key, "asynchronous", {}, "shielded") as process:
         os.killpg(process.pid, signal.SIGINT)
-        eventually(lambda: process.poll() is not None or any(task.claims > 1 for task in rf.tasks(key).list_open()))
-        assert rf.tasks(key).status("0").state != "dead"
+        assert process.wait(LIMIT) == -signal.SIGINT
+    assert states(rf, key, 1) == {("waiting", 0)}
 
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])

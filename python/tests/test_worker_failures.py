@@ -324,5 +324,11 @@ def test_bad_settings_are_named(rf, tasks, key):
     for name, value in [("concurrency", 0), ("concurrency", 1.5), ("max_hold", 0), ("grace", -1), ("max_pause", -1)]:
         with pytest.raises(redfence.Rejected, match=name):
             tasks.work(print, **{name: value})
+    for name in ["max_hold", "grace", "max_pause"]:
+        with pytest.raises(TypeError, match=name):
+            tasks.work(print, **{name: None})
+    tasks.add("t")
+    with pytest.raises(TypeError, match="error must be a string"):
+        tasks.claim("w").give_back(error=ValueError("cannot parse"))
     with pytest.raises(redfence.Rejected, match="are integers"):
         rf.budget(key).open(5.00)

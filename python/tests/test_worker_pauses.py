@@ -145,7 +145,7 @@ async def test_a_permanent_failure_causes_no_pause(rf, either, tasks, key, work,
             assert not then_raises
 
     for task in [*"abcd", "good"]:
-        tasks.add(task)
+        tasks.add(task, max_attempts=2)
     assert await work(parse if isinstance(either, redfence.Client) else parse_async) == 1
     assert [(task.attempts, task.error) for task in tasks.dead()] == [(1, "cannot parse")] * 4
     assert (clock.now, rf.budget(key).account().spent) == (0, 0)

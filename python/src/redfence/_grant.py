@@ -27,6 +27,8 @@ SHORTEST_REMAINDER = 0.5
 
 def milliseconds(name: str, seconds: float) -> int:
     """Converts the duration argument `name`."""
+    if seconds is None:
+        raise TypeError(f"{name} must be a number of seconds, not None")
     if not (math.isfinite(seconds) and seconds >= 0):
         raise Rejected(f"{name} must be a finite, non-negative number of seconds, not {seconds!r}")
     return int(seconds * 1000)

@@ -54,6 +54,7 @@ class AsyncAttempt:
                     return await self._complete(returned)
         except BaseException as error:
             failure = error
+            self._hold.release_updates()
         else:
             returned.close()
             raise TypeError("an async function needs a queue of rf.asynchronous")

@@ -41,14 +41,13 @@ jitter = random.SystemRandom()
 class AsyncTurn:
     """A server of 0.5.0 or earlier ignores the headers, and answers at once. One of 0.6.0 needs no renewals."""
 
-    def __init__(self, transport: AsyncTransport, patience: Patience, is_overdue: Callable[[], bool] | None) -> None:
+    def __init__(self, transport: AsyncTransport, patience: Patience, is_overdue: Callable[[], bool]) -> None:
         self._transport = transport
         self._patience = patience
         self._identity = {"redfence-turn": os.urandom(12).hex(), "redfence-renews": "true"}
         self._runs: list[float] = []
         self._round_trip = math.inf
-        self._held = HeldKeys(self._identity)
-        self._held.is_overdue = is_overdue
+        self._held = HeldKeys(self._identity, is_overdue)
         self._may_take_early = False
 
     @property

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 from .._deadline import now
 from .._memory import reservations
-from .._memory.fencing import Leases, has_lock, overdue_check, under
+from .._memory.fencing import Leases, has_lock, under, update_limit
 from .._patience import Patience
 from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, _is_transient
 from .transport import TurnHeaders
@@ -46,8 +46,8 @@ class AsyncUpdate(ABC, Generic[T]):
         self.patience = Patience(wait)
         # All updates take their turns in this order, so that no two wait for each other.
         self._keys = sorted(keys)
-        self._is_overdue = overdue_check(lease)
-        self._turn = AsyncTurn(values._transport, self.patience, self._is_overdue)
+        self._limit = update_limit(lease)
+        self._turn = AsyncTurn(values._transport, self.patience, self._limit.is_overdue)
 
     async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         """Whether the call ends without a write."""

@@ -138,7 +138,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         is_applied = False
         try:
             async with self._lock(lock_name(self.key), self.wait, query) as lease:
-                lease._tenure.is_overdue = self._is_overdue
+                self._limit.apply_to(lease)
                 self.lease = (lease, *each(self.lease))
                 await self.run()
                 is_applied = True

@@ -1,8 +1,8 @@
 """Recognizes a plain write that a worker's function makes to a key that it has read under its claim.
 
 Such a draft advances the claim's version of the key if the same thread or task has read the key, and the write has
-created exactly the next version. Nobody else can then have written in between. The scenario `read-version-draft`
-checks that rule.
+created exactly the next version. No other value can then have been written in between. The scenario
+`read-version-draft` checks that rule.
 """
 
 from __future__ import annotations

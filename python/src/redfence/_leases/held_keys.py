@@ -22,15 +22,15 @@ RENEWAL_INTERVAL = 3.0
 class HeldKeys:
     """The keys stay here until the server is known to have freed them."""
 
-    def __init__(self, headers: dict[str, str]) -> None:
+    def __init__(self, headers: dict[str, str], is_overdue: Callable[[], bool]) -> None:
         self.headers = headers
         """They name the update and, for reservations, its lease."""
         self.paths: dict[str, str] = {}
         """For each key, the path that gives it up."""
         self.until = -math.inf
         """The limit of the renewal. Reservations have none of their own."""
-        self.is_overdue: Callable[[], bool] | None = None
-        """For an update in a worker's function, whether that has exceeded its maximum hold."""
+        # Whether the update is in a worker's function that has exceeded its maximum hold.
+        self._is_overdue = is_overdue
         self.due = math.inf
         self.answered_at = -math.inf
         """When the latest renewal ended."""
@@ -38,7 +38,7 @@ class HeldKeys:
 
     def is_renewed(self) -> bool:
         """Whether renewals are to be sent."""
-        return now() < self.until and not (self.is_overdue and self.is_overdue())
+        return now() < self.until and not self._is_overdue()
 
     def schedule(self) -> None:
         """Makes a renewal due within one interval."""

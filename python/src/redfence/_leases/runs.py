@@ -1,7 +1,7 @@
 """Ties locks to the run of a worker's function that takes them.
 
-An update's lock and reservation protect only that update, so their renewal ends with the run's maximum hold. A lock
-that the program took itself may still be in use, and is only reported.
+An update's lock and reservation protect only that update, so they end with the run's maximum hold, or when the
+run is abandoned. A lock that the program took itself may still be in use, and is only reported.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from contextvars import ContextVar
 from functools import partial
 
 from .._deadline import now
+from .._grant import Grant
 from .._tenure import Tenure
+from ..errors import LeaseLost
 
 _current: ContextVar[Run | None] = ContextVar("redfence run", default=None)
 
@@ -22,7 +24,7 @@ class Run:
     """One run of a task's function, or of an update among its results."""
 
     def __init__(self, until: float) -> None:
-        self.has_ended_in_time = False
+        self.has_ended = False
         self._until = until
         self._tenures: set[Tenure] = set()
 
@@ -35,7 +37,7 @@ class Run:
             if not self.is_overdue():
                 self._until = math.inf
         finally:
-            self.has_ended_in_time = not self.is_overdue()
+            self.has_ended = True
             # The garbage collector closes an abandoned coroutine in another context.
             with suppress(ValueError):
                 _current.reset(token)
@@ -49,15 +51,47 @@ class Run:
         self._tenures.add(tenure)
         tenure.listen(partial(self._tenures.discard, tenure))
 
+    def abandon(self) -> list[Grant]:
+        """Ends the limit now. Returns the leases of the run's updates, for the caller to release."""
+        self._until = -math.inf
+        leases = [tenure._lease() for tenure in self._tenures.copy() if tenure.is_overdue is not None]
+        return [lease for lease in leases if isinstance(lease, Grant) and lease.held]
+
     def own_locks(self) -> list[str]:
         """The names of the locks that the program has taken itself, and still holds."""
         return sorted({tenure.resource for tenure in self._tenures.copy() if tenure.is_overdue is None})
 
 
-def current_run(*of_claims: Run | None) -> Run | None:
-    """The run that the caller is part of. A thread without the function's context is known only by its claim.
+class UpdateLimit:
+    """What a run's maximum hold means for one update. Outside of a run, it limits nothing."""
 
-    An asyncio task can inherit that context, and outlive the function. It is then part of no run.
+    def __init__(self, run: Run | None) -> None:
+        self._run = run
+        self._began_overdue = self.is_overdue()
+
+    def is_overdue(self) -> bool:
+        """Whether the update's lock and reservations are no longer renewed."""
+        return self._run is not None and self._run.is_overdue()
+
+    def apply_to(self, lease: Grant) -> None:
+        """Limits a lock that the update has just acquired. Raises `LeaseLost` if the limit passed during the call."""
+        if self._run is None:
+            return
+        lease._tenure.is_overdue = self.is_overdue
+        self._run.note_lease(lease._tenure)
+        if self.is_overdue() and not self._began_overdue:
+            raise self.loss(lease)
+
+    def loss(self, lease: Grant) -> LeaseLost:
+        """The error of an update that the limit has ended."""
+        why = "its task's function has exceeded max_hold, or was interrupted"
+        return LeaseLost(f"the update under the lock on {lease.resource!r} was not applied: {why}", reason="max_hold")
+
+
+def current_run(*of_claims: Run | None) -> Run | None:
+    """The run that the caller is part of: that of its claim, or else that of its context.
+
+    An asyncio task can inherit a function's context, and outlive the function. It is then part of no run.
     """
-    runs = (_current.get(), *of_claims)
-    return next((run for run in runs if run is not None and not run.has_ended_in_time), None)
+    runs = (*of_claims, _current.get())
+    return next((run for run in runs if run is not None and not run.has_ended), None)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from .._claim import ClaimGrant
 from .._grant import Grant
 from .._leases.read_versions import ReadVersions, RequestReads
-from .._leases.runs import current_run
+from .._leases.runs import UpdateLimit, current_run
 from ..errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
@@ -36,10 +36,9 @@ def claims(leases: Leases | None) -> list[ClaimGrant]:
     return [lease for lease in each(leases) if isinstance(lease, ClaimGrant)]
 
 
-def overdue_check(leases: Leases | None) -> Callable[[], bool] | None:
-    """For a call that begins in a worker's function, tells whether that function has exceeded its maximum hold."""
-    run = current_run(*(claim._run for claim in claims(leases)))
-    return None if run is None else run.is_overdue
+def update_limit(leases: Leases | None) -> UpdateLimit:
+    """The limit of an update that begins now, perhaps in a worker's function."""
+    return UpdateLimit(current_run(*(claim._run for claim in claims(leases))))
 
 
 def read_versions(leases: Leases | None) -> RequestReads:

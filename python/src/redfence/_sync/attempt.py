@@ -55,6 +55,7 @@ class Attempt:
                     return self._complete(returned)
         except BaseException as error:
             failure = error
+            self._hold.release_updates()
         else:
             returned.close()
             raise TypeError("an async function needs a queue of rf.asynchronous")

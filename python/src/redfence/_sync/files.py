@@ -16,8 +16,8 @@ from .._files.content import Format, decode, encode
 from .._files.enclosing_run import EnclosingRun, enclosing_run
 from .._grant import Grant
 from .._leases.nesting import Nesting
-from .._memory.fencing import overdue_check
-from ..errors import AlreadyHeld, Conflict, LeaseLost, Rejected, Unsupported
+from .._memory.fencing import update_limit
+from ..errors import AlreadyHeld, Conflict, Rejected, Unsupported
 from .client_like import ClientLike
 from .leases import Lock
 from .waiting import run_blocking, sleep
@@ -55,7 +55,7 @@ class FileUpdate:
         callers = [grant for grant in (lease, held, enclosing_run(lock_name)) if grant is not None]
         is_locked = any(grant.resource == lock_name for grant in callers)
         lock = Lock(client, lock_name, wait=wait, ttl=ttl, note=None, max_hold=None)
-        is_overdue = overdue_check(lease)
+        limit = update_limit(lease)
         for attempts in range(MAX_ATTEMPTS):
             _check(callers)
             if attempts:
@@ -64,17 +64,16 @@ class FileUpdate:
             own = None if is_locked else lock.acquire(expire_if_dropped=True)
             try:
                 if own:
-                    own._tenure.is_overdue = is_overdue
+                    limit.apply_to(own)
                 new = self._attempt(client, callers, own)
+                # Every further attempt would pay for the function, and lose its lock in the same way.
+                if new is None and own and not own.held and limit.is_overdue():
+                    raise limit.loss(own)
             finally:
                 if own and own.held:
                     own.release()
             if new is not None:
                 return new
-            # Every further attempt would pay for the function, and lose its lock in the same way.
-            if own and own.lost_reason != "released" and is_overdue and is_overdue():
-                why = "the task's function has exceeded its max_hold"
-                raise LeaseLost(f"no result was written to {self._path}: {why}", reason="max_hold")
         _check(callers)
         why = f"each of {MAX_ATTEMPTS} attempts met another writer or lost the lock"
         raise Conflict(f"no result was written to {self._path}: {why}")

@@ -113,7 +113,7 @@ class Tasks:
         key. They are written in the transaction that completes the task. If the function raises, the error is logged
         and kept with the task, which is tried again after a backoff. The claim is renewed meanwhile; if this process
         dies, the task is free again after `lease` seconds. A run that lasts over `max_hold` seconds fails its task,
-        and the locks of its updates are no longer renewed. A lock that it took itself keeps its own `max_hold`.
+        and the locks of its updates are released. A lock that it took itself keeps its own `max_hold`.
 
         With `concurrency`, it works on that many tasks at once, in threads or asyncio tasks of their own. The workers
         then also go on after a function has called `sys.exit` with an error.
@@ -315,6 +315,7 @@ class Claim(ClaimGrant, Waitable):
         self._is_interruption: Callable[[BaseException | None], bool] = is_shutdown
         # Under `work`, whether a shutdown has begun since the claim. Its signal may be what makes the function fail.
         self._is_shutting_down: Callable[[], bool] = lambda: False
+        self._is_excused = False
         # By idempotency key, the computed results of the calls that ended as `Unknown`.
         self._in_doubt: dict[str | None, list[Result]] = {}
 
@@ -419,17 +420,22 @@ class Claim(ClaimGrant, Waitable):
         does not pause.
         """
         self._tried_to_decide = True
+        if error is not None and not isinstance(error, str):
+            raise TypeError(f"error must be a string, such as str(exception), not {type(error).__name__}")
         if permanent and (error is None or delay or not use_attempt):
             raise Rejected("permanent=True needs an error, and cannot be combined with delay or use_attempt=False")
         # An older server would ignore these fields.
         if self._attempt is None and (permanent or not use_attempt):
             option = "permanent=True" if permanent else "use_attempt=False"
             raise self._tasks.transport.endpoint.too_old(f"{option} needs a server of version 0.7.0 or later")
+        # A repetition must be the same request.
+        if not self._decided:
+            self._is_excused = self._is_shutting_down()
         more: dict[str, Any] = {} if error is None else {"error": _printable(error)}
         if not use_attempt:
             more["use_attempt"] = False
             self._has_failed = True
-        elif self._is_shutting_down():
+        elif self._is_excused:
             more["use_attempt"] = False
         elif permanent:
             more["permanent"] = True
@@ -562,6 +568,8 @@ class Claim(ClaimGrant, Waitable):
 
 
 def _check_max_hold(max_hold: float) -> None:
+    if max_hold is None:
+        raise TypeError("max_hold must be a number of seconds, not None; omit it for the default of 24 hours")
     if not max_hold > 0:
         raise Rejected(f"max_hold must be a positive number of seconds, not {max_hold!r}")
 

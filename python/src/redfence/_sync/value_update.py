@@ -139,7 +139,7 @@ class ValueUpdate(Update[T]):
         is_applied = False
         try:
             with self._lock(lock_name(self.key), self.wait, query) as lease:
-                lease._tenure.is_overdue = self._is_overdue
+                self._limit.apply_to(lease)
                 self.lease = (lease, *each(self.lease))
                 self.run()
                 is_applied = True

@@ -1,4 +1,4 @@
-"""Finishes the budget and task calls that a cancellation or Ctrl-C has interrupted.
+"""Finishes the budget and task calls that a cancellation or Ctrl-C has interrupted, and frees a task's locks.
 
 Each runs in a thread that the interpreter waits for at its exit, so a second cancellation cannot stop it.
 """
@@ -35,6 +35,11 @@ _running: dict[threading.Thread, Endpoint] = {}
 def send(endpoint: Endpoint, target: str, body: Mapping[str, Any], key: str | None = None) -> None:
     """Sends a request in the background."""
     _start(endpoint, lambda: _post(endpoint, target, body, _outcomes.checked(key)))
+
+
+def release(endpoint: Endpoint, lease_path: str) -> None:
+    """Tries once to release a lease in the background."""
+    _start(endpoint, lambda: _exchange(endpoint, endpoint.encode("DELETE", lease_path)))
 
 
 def give_back(endpoint: Endpoint, target: str, body: Mapping[str, Any]) -> None:

@@ -54,7 +54,11 @@ def installed(number: signal.Signals, handler: Handler) -> Iterator[None]:
 def _block_signals() -> None:
     """Python discards a signal that reaches a child before its handlers are restored."""
     numbers = [installation.number for installation in _installations.copy()]
-    _fork.mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers) if numbers else None
+    _fork.mask = None
+    if numbers:
+        # The mask is saved first, because a pending handler can raise in either call.
+        _fork.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+        signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 
 
 def _unblock_signals() -> None:

@@ -10,6 +10,7 @@ from typing import NoReturn
 from .._claim import ClaimGrant
 from .._deadline import now
 from .._leases.runs import Run
+from . import cleanup
 
 
 class MaxHold:
@@ -40,8 +41,18 @@ class MaxHold:
         """Whether the limit has ended the claim."""
         is_over = self._claim._tenure.ended() == "max_hold"
         if is_over and self._has_failed.acquire(blocking=False):
+            self.release_updates()
             self._fail()
         return is_over
+
+    def release_updates(self) -> None:
+        """If the user's code is still running, releases the locks of its updates."""
+        run = self._claim._run
+        if run is None or run.has_ended:
+            return
+        for lease in run.abandon():
+            lease._end("released")
+            cleanup.release(lease._heartbeats._endpoint, lease._tenure.path)
 
     def explain(self) -> str:
         """The task's error at the end of the limit."""
