@@ -140,23 +140,15 @@ async fn a_failure_after_the_shutdown_uses_no_attempt() {
     assert_eq!(spent_and_reserved(&budget).await, (4 * 7 + 100, 0));
 }
 
-#[cfg(unix)]
-#[tokio::test]
-async fn a_failure_waits_for_the_runtime_to_report_a_signal_that_has_arrived() {
-    use std::io::Write;
-
-    let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
-    add(&queue, "t", 1).await;
-    // Tokio's signal handler writes to such a socket.
-    let (mut handler, signals) = std::os::unix::net::UnixStream::pair().unwrap();
-    signals.set_nonblocking(true).unwrap();
-    let signals = tokio::net::UnixStream::from_std(signals).unwrap();
-    let work = |_| {
-        handler.write_all(b"!").unwrap();
-        ready(Returned::Err("the command was killed"))
-    };
-    queue.worker("w").stop_on(async move { signals.readable().await }).run(work).await.unwrap();
-    assert_eq!(status(&queue, "t").await, (TaskState::Waiting, 0, String::new()));
+#[tokio::test(start_paused = true)]
+async fn a_failure_waits_briefly_for_the_runtime_to_report_a_signal() {
+    for (signal_at, state) in [(SECOND / 20, TaskState::Waiting), (SECOND / 5, TaskState::Dead)] {
+        let (queue, _) = queue_and_budget(&FaultyStore::new(), 0).await;
+        add(&queue, "t", 1).await;
+        let work = |_| ready(Returned::Err("the command was killed"));
+        queue.worker("w").stop_on(sleep(signal_at)).run(work).await.unwrap();
+        assert_eq!(status(&queue, "t").await.0, state);
+    }
 }
 
 #[tokio::test(start_paused = true)]

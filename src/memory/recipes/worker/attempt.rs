@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 
@@ -167,10 +166,12 @@ impl Settings {
         ignore_stale(guard.fail_permanently(error).await)
     }
 
-    /// A signal to the process group can kill the function's command before the runtime has reported the signal.
-    /// Tokio reports the pending signals before it completes a timer, however short.
+    /// Waits briefly for a shutdown that may have caused this failure.
     async fn is_shutting_down(&self, task: &str, error: &str) -> bool {
-        self.sleep(Duration::from_millis(1)).await;
+        if !self.signal_delay.is_zero() {
+            // This is a delay of the runtime, so the memory's clock does not apply.
+            self.stop.run_until_cancelled(tokio::time::sleep(self.signal_delay)).await;
+        }
         if self.stop.is_cancelled() {
             tracing::info!(queue = self.queue.name, task, error, "a task has failed during a shutdown");
         }

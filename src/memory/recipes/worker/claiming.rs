@@ -101,7 +101,7 @@ impl Settings {
         queue.wait(wait).stop_waiting_on(self.stop.clone()).acquire(&self.holder, self.ttl).await
     }
 
-    pub(super) async fn sleep(&self, duration: Duration) {
+    async fn sleep(&self, duration: Duration) {
         self.stop.run_until_cancelled(self.queue.memory.clock.sleep(duration)).await;
     }
 }

@@ -24,6 +24,10 @@ pub use error::WorkerError;
 use result_keys::ResultKeys;
 pub use task::{ClaimedTask, Results};
 
+/// A signal to the process group can kill a function's command before the runtime reports that signal. Any thread may
+/// have to handle it first, and none can be asked whether it has, so a failure waits this long.
+const SIGNAL_DELAY: Duration = Duration::from_millis(100);
+
 /// Runs a function on the tasks of a queue.
 ///
 /// The claim is renewed while the function runs, and the function is dropped if the claim is lost. Its results are
@@ -69,6 +73,8 @@ struct Settings {
     forever: bool,
     concurrency: usize,
     grace: Duration,
+    /// Zero without a shutdown to wait for.
+    signal_delay: Duration,
     /// Ends the claiming of tasks.
     stop: CancellationToken,
     /// Drops the running functions.
@@ -90,6 +96,7 @@ impl TaskQueue {
             forever: false,
             concurrency: 1,
             grace: Duration::ZERO,
+            signal_delay: Duration::ZERO,
             stop: CancellationToken::new(),
             interrupt: CancellationToken::new(),
             result_keys: Mutex::default(),
@@ -153,9 +160,10 @@ impl Worker {
 
     /// Stops when `shutdown` completes, as `tokio::signal::ctrl_c()` does. After any [grace period](Self::grace), a
     /// running function is dropped, and its task is given back without using an attempt. So is the task of a function
-    /// that fails in that period, because the same signal may have killed its command.
+    /// that fails in that period or up to 100 ms before it, because the same signal may have killed its command.
     pub fn stop_on(mut self, shutdown: impl Future + Send + 'static) -> Self {
         self.shutdown = shutdown.map(drop).boxed();
+        self.settings.signal_delay = SIGNAL_DELAY;
         self
     }
 
