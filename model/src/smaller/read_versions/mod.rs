@@ -2,6 +2,9 @@
 //!
 //! A write may follow an expiry, but no other change. The server learns that in three steps: its write meets a
 //! conflict, it asks the store, and it writes again. At any moment the value may expire, or be removed or written.
+//!
+//! A worker may also store a draft, which is a write without a claim or a version. That advances its version only if
+//! the draft has created exactly the next one.
 
 pub(crate) mod scenarios;
 
@@ -18,6 +21,7 @@ const DEADLINE: i64 = 1;
 pub(crate) struct ReadVersionsModel {
     /// The search ends when the key has this version.
     pub(crate) versions: u64,
+    pub(crate) has_drafts: bool,
     pub(crate) mutant: Option<Mutant>,
 }
 
@@ -32,6 +36,10 @@ pub(crate) enum Mutant {
     AnyExpiry,
     /// A worker's own write does not advance its version.
     NotAdvanced,
+    /// A draft advances the version, whichever one it has created.
+    AnyDraft,
+    /// No draft advances the version.
+    NoDraft,
 }
 
 /// A worker's next request.
@@ -51,6 +59,8 @@ struct Worker {
     read_version: u64,
     /// Another client has written or removed the value since the read. Only the properties use this.
     has_missed_change: bool,
+    /// The value has expired between the read and a draft, which the client cannot tell from a change. Likewise.
+    has_draft_after_expiry: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -66,6 +76,8 @@ pub(crate) struct State {
 pub(crate) enum Action {
     /// The store executes this worker's request.
     Perform(usize),
+    /// This worker stores a draft between its read and its write.
+    Draft(usize),
     Expire,
     Remove,
 }
@@ -81,11 +93,12 @@ impl State {
 
     fn know(&mut self, who: usize, read_version: u64) {
         self.workers[who] =
-            Worker { request: Request::Write(read_version), read_version, has_missed_change: false };
+            Worker { request: Request::Write(read_version), read_version, ..Worker::default() };
     }
 
     fn refuse(&mut self, who: usize) {
-        self.is_refusal_needless |= !self.workers[who].has_missed_change;
+        let Worker { has_missed_change, has_draft_after_expiry, .. } = self.workers[who];
+        self.is_refusal_needless |= !has_missed_change && !has_draft_after_expiry;
         self.workers[who] = Worker::default();
     }
 }
@@ -106,6 +119,24 @@ impl ReadVersionsModel {
             }
             Request::IsExpiry(_) => state.refuse(who),
         }
+    }
+
+    fn draft(&self, state: &mut State, who: usize) {
+        let before = state.workers[who];
+        let current = state.key.version();
+        let follows_expiry = current != before.read_version && state.key.is_expiry(current);
+        let Written::Applied { version } = state.key.write((), None, None, state.new_operation()) else {
+            unreachable!("a write without a condition is applied");
+        };
+        state.key.set_deadline(Some(DEADLINE));
+        state.note_change();
+        let is_next = version == before.read_version + 1;
+        let advances = self.has(Mutant::AnyDraft) || (is_next && !self.has(Mutant::NoDraft));
+        if advances {
+            state.know(who, version);
+        }
+        state.workers[who].has_missed_change = before.has_missed_change;
+        state.workers[who].has_draft_after_expiry = before.has_draft_after_expiry || follows_expiry;
     }
 
     fn write(&self, state: &mut State, who: usize, expected: u64) {
@@ -141,6 +172,11 @@ impl Model for ReadVersionsModel {
         if state.key.version() < self.versions {
             actions.extend([Action::Perform(0), Action::Perform(1), Action::Remove]);
             actions.extend(state.key.deadline().map(|_| Action::Expire));
+            for (who, worker) in state.workers.iter().enumerate() {
+                if self.has_drafts && worker.request == Request::Write(worker.read_version) {
+                    actions.push(Action::Draft(who));
+                }
+            }
         }
     }
 
@@ -148,6 +184,7 @@ impl Model for ReadVersionsModel {
         let mut state = state.clone();
         match action {
             Action::Perform(who) => self.perform(&mut state, who),
+            Action::Draft(who) => self.draft(&mut state, who),
             Action::Expire => state.key.expire(DEADLINE),
             Action::Remove => {
                 state.key.remove(None, None, state.new_operation());
@@ -173,6 +210,9 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         Action::Expire => return format!("the value expires, which creates version {version}"),
         Action::Remove => {
             return format!("another client removes the value, which creates version {version}");
+        }
+        Action::Draft(who) => {
+            return format!("{} stores a draft, which creates version {version}", client(who));
         }
         Action::Perform(who) => who,
     };

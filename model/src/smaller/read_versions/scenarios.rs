@@ -12,13 +12,16 @@ const READ_VERSIONS: Model = Model {
 };
 
 pub(crate) fn entries() -> Vec<Entry> {
-    let entry = |title, mutant, violated: &[&'static str]| {
-        let model = ReadVersionsModel { versions: 6, mutant };
+    let scenario = |has_drafts, title, mutant, violated: &[&'static str]| {
+        let model = ReadVersionsModel { versions: 6, has_drafts, mutant };
         let system = adapt(model, |before, action, after| read_versions::describe(before, *action, after));
         let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-        let assumptions_text = format!("2 workers, 6 versions{}", mutant_assumption(mutant));
+        let drafts = if has_drafts { ", drafts" } else { "" };
+        let assumptions_text = format!("2 workers, 6 versions{drafts}{}", mutant_assumption(mutant));
         Entry::new(READ_VERSIONS, title, assumptions_text, system, expect)
     };
+    let entry = |title, mutant, violated| scenario(false, title, mutant, violated);
+    let with_drafts = |title, mutant, violated| scenario(true, title, mutant, violated);
     vec![
         entry(("read-version-stated", "a write follows an expiry, but no other change"), None, &[])
             .with_states(4_036),
@@ -40,6 +43,18 @@ pub(crate) fn entries() -> Vec<Entry> {
         entry(
             ("read-version-not-advanced", "a worker's own write refuses its next"),
             Some(Mutant::NotAdvanced),
+            &["only-changes-refuse"],
+        ),
+        with_drafts(("read-version-draft", "a write follows the worker's own draft"), None, &[])
+            .with_states(9_228),
+        with_drafts(
+            ("read-version-any-draft", "a draft hides the write before it"),
+            Some(Mutant::AnyDraft),
+            &["no-lost-update"],
+        ),
+        with_drafts(
+            ("read-version-no-draft", "a worker's own draft refuses its write"),
+            Some(Mutant::NoDraft),
             &["only-changes-refuse"],
         ),
     ]
