@@ -9,7 +9,7 @@
 //! | Server | this module | Builds the state, runs, and shuts down |
 //! | Routes | `api`, `admission` | The handlers, and the decision whether a request may run |
 //! | State | `state` | What all handlers share |
-//! | Leases | `parked`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
+//! | Leases | `parked`, `release`, `lease`, `portable`, `observers` | Waits and leases that outlast a request |
 //! | Security | `reload`, `access`, `tokens`, `tls` | Bearer tokens, allowed hosts, the certificate |
 //! | Transport | `listen`, `observe`, `capacity`, `buffers`, `connections` | Sockets, telemetry, limits |
 //! | Formats | `problem`, `blob`, `lease_id`, `claim`, `error`, `address` | Errors, IDs and encodings |
@@ -33,6 +33,7 @@ mod observers;
 mod parked;
 mod portable;
 mod problem;
+mod release;
 mod reload;
 mod state;
 mod tls;
@@ -209,6 +210,7 @@ impl Server {
         let client_leases = lease::ClientLeases::new(Arc::clone(&service));
         let server = Arc::new(ServerState {
             client_leases: client_leases.clone(),
+            releases: release::Releases::new(client_leases.clone(), options.max_ttl),
             observers: observers::ElectionObservers::default(),
             overview: crate::overview::Collector::new(
                 service.locks.clone(),

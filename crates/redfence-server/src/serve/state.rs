@@ -18,6 +18,7 @@ use super::observe::Telemetry;
 use super::observers::ElectionObservers;
 use super::parked::ParkedAcquisitions;
 use super::problem::Problem;
+use super::release::Releases;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
 
@@ -38,6 +39,7 @@ pub(super) struct Limits {
 pub(super) struct ServerState {
     pub(super) service: Arc<Service>,
     pub(super) client_leases: ClientLeases,
+    pub(super) releases: Arc<Releases>,
     pub(super) observers: ElectionObservers,
     pub(super) overview: crate::overview::Collector,
     pub(super) health: HealthCheck,

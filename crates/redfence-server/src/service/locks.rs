@@ -213,11 +213,7 @@ impl LockTarget<'_> {
             return Err(NotAcquired::LabelTooLong);
         }
         let count = if let LeaseKind::All(names) = &self.kind { names.len() } else { 1 };
-        let permit = |_| {
-            Arc::clone(&self.service.lease_permits)
-                .try_acquire_owned()
-                .map_err(|_| NotAcquired::TooManyLeases)
-        };
+        let permit = |_| self.service.lease_permit().ok_or(NotAcquired::TooManyLeases);
         (0..count).map(permit).collect()
     }
 

@@ -34,7 +34,7 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::lock::clock::Clock;
 use redfence::memory::{SharedMemory, Store};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use leases::LocalLeases;
@@ -106,6 +106,11 @@ impl Service {
             }
         };
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, unshared).await;
+    }
+
+    /// Counts one more lease toward the limit, unless that is reached.
+    pub(crate) fn lease_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.lease_permits).try_acquire_owned().ok()
     }
 
     /// Whether the limit of held and pending leases is reached.

@@ -149,3 +149,24 @@ fn a_data_directory_keeps_locks_through_a_crash() {
     assert_eq!(second.release(id), "released");
     assert!(second.acquire("r", 300_000, 0).expect(201).json()["token"].as_u64() > lease["token"].as_u64());
 }
+
+#[test]
+fn a_release_that_reaches_another_server_during_an_outage_is_repeated() {
+    let nodes = Servers::initialized(3);
+    let address = |node: &Server| node.url["redis://".len()..].trim_end_matches('/').parse().unwrap();
+    let proxies: Vec<_> = nodes.0.iter().map(|node| Proxy::to(address(node))).collect();
+    let urls: Vec<_> = proxies.iter().map(|proxy| format!("redis://{}", proxy.addr())).collect();
+    let granting = server(&nodes, &[]);
+    let other = server(&nodes, &["--nodes", &urls.join(","), "--max-leases", "2"]);
+    let [id, second, beyond_limit] = ["r", "second", "third"].map(|name| granting.lease(name, 300_000));
+
+    proxies.iter().for_each(Proxy::cut);
+    // The client's own repetition takes no further place.
+    for id in [&id, &id, &second, &beyond_limit] {
+        assert_eq!(other.release(id), "unknown");
+    }
+    proxies.iter().for_each(Proxy::pass);
+    wait_until(DEADLINE, || keys(&nodes) == 0 && granting.heartbeat(&second).status == 410);
+    granting.heartbeat(&beyond_limit).expect(200);
+    wait_until(DEADLINE, || other.post("/v1/leases", &json!({ "resource": "r" })).status < 300);
+}

@@ -295,15 +295,7 @@ pub(super) async fn release(
         if let Some(claim) = ClaimId::parse(&id) {
             return claims::release(&server, &client, claim).await;
         }
-        match server.client_leases.find(&id, &client, Lookup::Unverified).await {
-            Ok(lease) => {
-                let outcome = lease.release().await;
-                server.reservations.release(lease.fence()).await;
-                outcome
-            }
-            Err(problem) if problem.is_lost() => ReleaseOutcome::NotHeld,
-            Err(_) => ReleaseOutcome::Unknown,
-        }
+        server.releases.release(id, client).await
     };
     let outcome = match tokio::spawn(releasing.in_current_span()).await {
         Ok(ReleaseOutcome::Released) => "released",

@@ -1,0 +1,95 @@
+//! Releases a lease by its ID.
+//!
+//! A server that has not granted the lease must first find its owner value on the nodes. If they do not answer, it repeats
+//! that lookup in the background, as a release that has begun repeats itself. Such a release counts toward
+//! `--max-leases`, because its ID cannot be verified yet.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use redfence::ReleaseOutcome;
+use redfence::proto::wait::retry::Backoff;
+
+use super::lease::{ClientLeases, Lookup};
+use super::lease_id::LeaseId;
+use crate::service::client::Client;
+
+const LOOKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(1) };
+
+/// A client's name and a lease ID.
+type Request = (Arc<str>, String);
+
+/// The releases of HTTP clients.
+pub(super) struct Releases {
+    leases: ClientLeases,
+    /// No heartbeat extends a lease by more, so its lookup is repeated for at most this long.
+    max_ttl: Duration,
+    /// Those whose lookup is being repeated.
+    pending: Mutex<HashSet<Request>>,
+}
+
+impl Releases {
+    pub(super) fn new(leases: ClientLeases, max_ttl: Duration) -> Arc<Self> {
+        Arc::new(Self { leases, max_ttl, pending: Mutex::default() })
+    }
+
+    pub(super) async fn release(self: &Arc<Self>, id: String, client: Client) -> ReleaseOutcome {
+        if let Some(outcome) = self.try_release(&id, &client).await {
+            return outcome;
+        }
+        // Any other ID is that of a lease which only its own server can release.
+        if LeaseId::parse(&id).is_some() {
+            self.repeat(id, client);
+        }
+        ReleaseOutcome::Unknown
+    }
+
+    /// `None` if the lookup has failed, so that no release has begun.
+    async fn try_release(&self, id: &str, client: &Client) -> Option<ReleaseOutcome> {
+        match self.leases.find(id, client, Lookup::Unverified).await {
+            Ok(lease) => {
+                let outcome = lease.release().await;
+                self.leases.service.reservations.release(lease.fence()).await;
+                Some(outcome)
+            }
+            Err(problem) => problem.is_lost().then_some(ReleaseOutcome::NotHeld),
+        }
+    }
+
+    fn repeat(self: &Arc<Self>, id: String, client: Client) {
+        let request = (Arc::clone(&client.name), id);
+        if self.pending().contains(&request) {
+            return;
+        }
+        let Some(permit) = self.leases.service.lease_permit() else {
+            tracing::warn!("a release is not repeated, because the server has reached --max-leases");
+            return;
+        };
+        self.pending().insert(request.clone());
+        let releases = Arc::clone(self);
+        tokio::spawn(async move {
+            let repeating = releases.repeat_until_begun(&request.1, &client);
+            releases.leases.service.stop.run_until_cancelled(repeating).await;
+            releases.pending().remove(&request);
+            drop(permit);
+        });
+    }
+
+    async fn repeat_until_begun(&self, id: &str, client: &Client) {
+        let clock = &self.leases.service.clock;
+        let end = clock.now() + self.max_ttl;
+        let mut failures = 0;
+        while clock.now() < end {
+            clock.sleep(LOOKUP_BACKOFF.delay(failures, 1.0)).await;
+            if self.try_release(id, client).await.is_some() {
+                return;
+            }
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    fn pending(&self) -> MutexGuard<'_, HashSet<Request>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
