@@ -127,6 +127,9 @@ class Grant:
     _loss_seen = False
     """For a claim, whether its work has been told of a loss."""
 
+    _is_release_due = False
+    """Whether its release has begun while it was held, and has yet to be sent."""
+
     _companions: tuple[Tenure, ...] = ()
     """All leases of an open `lock_in_order` block. The loss of one counts for each."""
 
@@ -268,8 +271,18 @@ class Grant:
 
     def _cancel_min_hold(self) -> None:
         """Lets another client run a job that was interrupted or never started."""
-        if self.held:
+        if self._needs_release:
             self._tenure.keep_until = 0.0
+
+    @property
+    def _needs_release(self) -> bool:
+        return self.held or (self._is_release_due and not self._inherited)
+
+    def _begin_release(self) -> None:
+        """Ends a lease that is held. Its expiry from now on is no loss, however long its release takes."""
+        if self.held:
+            self._is_release_due = True
+            self._end("released")
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a lease cannot be copied or pickled; pass lease.detach() to client.resume()")

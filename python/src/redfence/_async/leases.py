@@ -66,18 +66,25 @@ class AsyncLease(AsyncWaitable):
     async def release(self) -> str:
         """Gives the lock back: `released`; `not_held` if it was lost; `unknown` if it ends with its TTL.
 
+        If a valid lease expires while its release is under way, the result is `unknown`, and not `not_held`.
         During a `min_hold` the result is `kept`: the lease ends now, and the lock stays held until the hold ends.
         """
         before = self.lost_reason
         if before in ("forked", "detached"):
             return "not_held"
         try:
+            self._begin_release()
+            was_held = self._is_release_due
+            self._is_release_due = False
             self._end("released")
             outcome = await self._keep() if self._tenure.is_kept() else await self._delete()
         except BaseException:
             self._abandon()
             raise
-        if before is None and outcome == "not_held":
+        if was_held and outcome == "not_held":
+            # After the deadline, the lock may have expired on the way. This is the protocol's rule R31.
+            if self._tenure.deadline.remaining() <= 0:
+                return "unknown"
             self._tenure.reason = outcome
         return outcome
 
@@ -145,12 +152,12 @@ class AsyncScope(ABC):
             if isinstance(error, (KeyboardInterrupt, CancelledError)):
                 lease._cancel_min_hold()
             # A lock that is lost is left to its TTL: nothing may hold up the news.
-            if lease.held:
+            if lease._needs_release:
                 await lease.release()
         except BaseException:
             # Ctrl-C can arrive in any of these calls.
             entry = entry or self._blocks.abort()
-            if entry is not None and entry[0].held:
+            if entry is not None and entry[0]._needs_release:
                 entry[0]._abandon()
             raise
         reason = lease.lost_reason or "released"
@@ -332,6 +339,9 @@ class AsyncLocks:
                         lease.check()
                 if not granted:
                     await hold.store(leases.values())
+                # All releases begin together, so that a slow one does not make the next lease expire.
+                for lease in leases.values():
+                    held.callback(lease._begin_release)
                 # The link ends first, so that the locks that remain are released.
                 held.callback(_link, list(leases.values()), ())
                 _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
