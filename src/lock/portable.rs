@@ -189,11 +189,13 @@ impl PortableLease {
     pub async fn release(&self) -> ReleaseReport {
         let (backend, span) = (&self.locks.inner.backend, spans::release(&self.lock_name, self.owner));
         let token = self.token.map_or(0, FencingToken::get);
+        let valid_until = Some(self.valid_until()).filter(|deadline| self.now() < *deadline);
         let ReleaseReport { outcome, report } =
             backend.release(&self.lock_name, self.owner, self.ttl, token).instrument(span.clone()).await;
         if outcome == ReleaseOutcome::Unknown && !backend.repeats_releases() {
             self.keep_releasing();
         }
+        let outcome = outcome.reported_at(self.now(), valid_until);
         spans::end(&span, spans::released(outcome));
         tracing::info!(resource = self.lock_name, owner = self.owner.short(), %outcome, nodes = %report, "released");
         self.record_end(LostReason::Released);

@@ -237,6 +237,8 @@ fn replay(bytes: &[u8], mut redo: impl FnMut(&[Bytes]) -> Result<(), String>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::node::keys::NODE_RECORD;
+    use crate::proto::node::lua::{INDEX, TOMBSTONE_PREFIX};
 
     fn words(text: &str) -> Effect {
         text.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
@@ -258,7 +260,10 @@ mod tests {
         let waiter = || words("ZADD redfence:waiters:x 1 w");
         log.append(vec![waiter(), words("SET redfence:turn:x w"), words("SET redfence:label:o me")]).unwrap();
         assert!(log.is_synced());
-        for other in ["SET x owner", "DEL x", "FLUSHALL"] {
+        let raise = format!("HSET {NODE_RECORD} vote 7");
+        let tombstone = format!("SET {TOMBSTONE_PREFIX}owner released");
+        let listing = format!("ZADD {INDEX} 1 x");
+        for other in ["SET x owner", "DEL x", "FLUSHALL", &raise, &tombstone, &listing] {
             log.append(vec![waiter(), words(other)]).unwrap();
             assert!(!log.is_synced(), "{other}");
             log.sync().unwrap();

@@ -85,6 +85,7 @@ pub struct NodeOptions {
     aof: Option<PathBuf>,
     seed: Option<u64>,
     mutants: Mutants,
+    interprets_all_scripts: bool,
 }
 
 impl NodeOptions {
@@ -125,6 +126,14 @@ impl NodeOptions {
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
+        self
+    }
+
+    /// Executes the lock's scripts as Lua, instead of by their specification, for this repository's tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn interpret_all_scripts(mut self, interprets: bool) -> Self {
+        self.interprets_all_scripts = interprets;
         self
     }
 
@@ -200,6 +209,7 @@ impl EmbeddedNode {
         let identity = Identity { run_id, replid, ids, password, durable: false };
         let mut state = State::new(identity);
         state.keyspace.mutants = options.mutants;
+        state.interprets_all_scripts = options.interprets_all_scripts;
         Self {
             state: Arc::new(Mutex::new(state)),
             clock,

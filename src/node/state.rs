@@ -102,6 +102,8 @@ pub(crate) struct State {
     pub(crate) identity: Identity,
     /// The append-only file, if there is one.
     pub(crate) log_path: Option<PathBuf>,
+    /// Whether the lock's scripts run as Lua too.
+    pub(crate) interprets_all_scripts: bool,
 }
 
 impl Identity {
@@ -114,6 +116,7 @@ impl Identity {
 impl State {
     pub(crate) fn new(identity: Identity) -> Self {
         Self {
+            interprets_all_scripts: false,
             keyspace: Keyspace::default(),
             scripts: Scripts::default(),
             bus: Bus::default(),

@@ -332,6 +332,12 @@ mod list {
             RepetitionRefutes "repetition-refutes";
             /// An extension waits only for the node timeout.
             ExtensionTimesOut "extension-times-out";
+            /// A waiter's removal is not repeated although an earlier request may still list it.
+            LateEntryStays "late-entry-stays";
+            /// A release that finds no key reports a loss although the lease may have expired on its way.
+            ExpiryRefutes "expiry-refutes";
+            /// An extension by owner value that meets a tombstone leaves the other keys to the releaser.
+            MissedKeyStays "missed-key-stays";
         }
         /// Mutants of queued acquisitions.
         QUEUE {

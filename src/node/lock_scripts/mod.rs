@@ -38,6 +38,9 @@ static BY_DIGEST: LazyLock<HashMap<String, KnownScript>> = LazyLock::new(|| {
 
 /// Runs a script if it is one of the lock's and the specification can express the call.
 pub(crate) fn run(state: &mut State, digest: &str, keys: &[Bytes], argv: &[Bytes]) -> Outcome {
+    if state.interprets_all_scripts {
+        return None;
+    }
     let script = match (*BY_DIGEST.get(digest)?, keys) {
         (KnownScript::Lock(script), _) => script,
         (KnownScript::Wait, [lock]) => return WaitList::of(state, lock)?.wait(argv).map(Ok),

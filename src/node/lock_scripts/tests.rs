@@ -70,6 +70,13 @@ fn the_specification_handles_batches() {
 }
 
 #[test]
+fn a_node_can_leave_every_call_to_lua() {
+    let mut state = voter();
+    state.interprets_all_scripts = true;
+    assert_eq!(call_script(&mut state, Script::Acquire, &LOCK_AND_RECORD, &[OWNER, "100", "n1", "0"]), None);
+}
+
+#[test]
 fn calls_that_the_specification_cannot_express_are_left_to_lua() {
     let usual = [OWNER, "100", "n1", "0"];
     for argv in

@@ -14,6 +14,7 @@ pub(crate) mod node;
     deprecated(since = "0.4.0", note = "admits two holders in rare schedules; use `rejoin`")
 )]
 pub mod recovery;
+pub(crate) mod removal;
 #[cfg_attr(
     not(test),
     deprecated(

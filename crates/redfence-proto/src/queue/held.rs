@@ -81,7 +81,7 @@ impl HeldPhase {
         out: &mut Vec<Output>,
     ) -> NextPhase {
         match input {
-            Input::Release if !self.left_to_expire => return self.release(config, out),
+            Input::Release if !self.left_to_expire => return self.release(config, now, out),
             Input::Keep => {
                 (self.renewal_sent_at, self.renew_at, self.extend_requested_at, self.watch_at) =
                     (None, None, None, None);
@@ -177,15 +177,19 @@ impl HeldPhase {
         if self.left_to_expire { lost.keep(config, now, out) } else { lost.wake(config, now, out) }
     }
 
-    fn release(self, config: &Config, out: &mut Vec<Output>) -> NextPhase {
+    fn release(self, config: &Config, now: Timestamp, out: &mut Vec<Output>) -> NextPhase {
         if let Some(requested_at) = self.extend_requested_at {
             out.push(Output::Event(Event::NotExtended {
                 asked: requested_at,
                 reason: ExtendFailure::Released,
             }));
         }
-        LeavePhase::begin(config, true, Some(entry_expiry(config, self.keep_alive)), out)
-            .map_or(NextPhase::Done, NextPhase::Leaving)
+        let expires_at = Some(entry_expiry(config, self.keep_alive));
+        let Some(mut leaving) = LeavePhase::begin(config, true, expires_at, out) else {
+            return NextPhase::Done;
+        };
+        leaving.valid_until = Some(self.valid_until).filter(|deadline| now < *deadline);
+        NextPhase::Leaving(leaving)
     }
 }
 

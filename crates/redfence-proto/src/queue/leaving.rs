@@ -13,6 +13,8 @@ use crate::values::time::Timestamp;
 pub(super) struct LeavePhase {
     /// The outcome has yet to be reported to the caller.
     report: bool,
+    /// Until the outcome is reported: the deadline of a lease that was valid when its release began.
+    pub(super) valid_until: Option<Timestamp>,
     /// When an entry with its own lease expires, if that is known.
     expires_at: Option<Timestamp>,
     /// The number of failed removals.
@@ -38,7 +40,7 @@ impl LeavePhase {
 
     /// A removal whose first request has already been sent.
     pub(super) fn already_sent(report: bool, expires_at: Option<Timestamp>) -> Self {
-        Self { report, expires_at, failures: 0, retry_at: None }
+        Self { report, valid_until: None, expires_at, failures: 0, retry_at: None }
     }
 
     /// Handles one input. Returns `None` once the removal has ended.
@@ -53,16 +55,16 @@ impl LeavePhase {
             Input::Left(reply) if self.retry_at.is_none() => match reply {
                 Ok(was_there) => {
                     let outcome = if was_there { ReleaseOutcome::Released } else { ReleaseOutcome::NotHeld };
-                    self.report(outcome, out);
+                    self.report(now, outcome, out);
                     out.push(Output::Tidy);
                     return None;
                 }
                 Err(Fault::Gone) => {
-                    self.report(ReleaseOutcome::NotHeld, out);
+                    self.report(now, ReleaseOutcome::NotHeld, out);
                     return None;
                 }
                 Err(Fault::Failed) => {
-                    self.report(ReleaseOutcome::Unknown, out);
+                    self.report(now, ReleaseOutcome::Unknown, out);
                     if self.should_give_up(config, now) {
                         return None;
                     }
@@ -84,9 +86,9 @@ impl LeavePhase {
     }
 
     /// Reports the outcome, at most once.
-    fn report(&mut self, outcome: ReleaseOutcome, out: &mut Vec<Output>) {
+    fn report(&mut self, now: Timestamp, outcome: ReleaseOutcome, out: &mut Vec<Output>) {
         if core::mem::take(&mut self.report) {
-            out.push(Output::Event(Event::Released(outcome)));
+            out.push(Output::Event(Event::Released(outcome.reported_at(now, self.valid_until.take()))));
         }
     }
 

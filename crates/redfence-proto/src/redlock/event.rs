@@ -123,7 +123,17 @@ pub enum ReleaseOutcome {
     Released,
     /// The lease had ended before the release: too many nodes did not have this owner's key.
     NotHeld,
-    /// Too few nodes replied, or a reply was lost. The release is repeated in the background, and any remaining key expires with
-    /// its TTL.
+    /// Too few nodes replied, a reply was lost, or a valid lease expired while its release was under way. The release is
+    /// repeated in the background, and any remaining key expires with its TTL.
     Unknown,
+}
+
+impl ReleaseOutcome {
+    /// The outcome to report at `now` (`R31`). `valid_until` is the lease's deadline, if the lease was valid when its
+    /// release began. After that deadline a missing key proves no earlier loss, because it may have expired since.
+    #[must_use]
+    pub fn reported_at(self, now: Timestamp, valid_until: Option<Timestamp>) -> Self {
+        let may_have_expired = valid_until.is_some_and(|deadline| now >= deadline);
+        if self == Self::NotHeld && may_have_expired { Self::Unknown } else { self }
+    }
 }

@@ -216,7 +216,9 @@ impl<const MAX: usize> Session<MAX> {
                 let all_replied = renewing.count(&mut self.keys, config, now, (node, round, reply), out);
                 // If the lease has ended, release it on all nodes. Otherwise further failing extensions could
                 // keep its keys on a minority until the tombstones have expired.
-                let must_release = self.keys.tombstone.is_some() && renewing.extends();
+                let must_release = self.keys.tombstone.is_some()
+                    && renewing.extends()
+                    && !mutated!(config.mutants, MissedKeyStays);
                 if must_release && renewing.is_release_under_way {
                     self.phase = Phase::ReleaseDeferred;
                 } else if must_release {
@@ -376,7 +378,9 @@ impl<const MAX: usize> Session<MAX> {
             return;
         }
         out.push(self.keys.release(targets));
-        self.phase = Phase::Releasing(ReleasePhase::new(&self.keys, config, now, targets, report));
+        let mut releasing = ReleasePhase::new(&self.keys, config, now, targets, report);
+        releasing.valid_until = self.held().map(|(_, deadline)| deadline).filter(|deadline| now < *deadline);
+        self.phase = Phase::Releasing(releasing);
     }
 
     /// The nodes to send the release to. They include those whose grant may still be executed, and those to

@@ -35,6 +35,8 @@ const ROUNDS_IN_DOUBT: u8 = 6;
 pub(super) struct ReleasePhase<const MAX: usize> {
     /// The outcome has yet to be reported to the caller.
     report: bool,
+    /// Until the outcome is reported: the deadline of a lease that was valid when this release began.
+    pub(super) valid_until: Option<Timestamp>,
     /// When to report [`ReleaseOutcome::Unknown`].
     report_by: Timestamp,
     /// When all keys from before the release have expired, provided that clocks stay within the drift
@@ -75,6 +77,7 @@ impl<const MAX: usize> ReleasePhase<MAX> {
     ) -> Self {
         Self {
             report,
+            valid_until: None,
             report_by: now + config.node_timeout,
             keys_expire_at: now + keys.max_ttl.as_duration() + config.drift.margin(keys.max_ttl),
             // The caller has sent the first release.
@@ -208,7 +211,9 @@ impl<const MAX: usize> ReleasePhase<MAX> {
             };
             if let Some(outcome) = outcome {
                 self.report = false;
-                out.push(Output::Event(Event::Released(outcome)));
+                let valid_until =
+                    self.valid_until.take().filter(|_| !mutated!(config.mutants, ExpiryRefutes));
+                out.push(Output::Event(Event::Released(outcome.reported_at(now, valid_until))));
             }
         }
         // Expired keys need no release. A release by owner value does not know when they expire.
@@ -347,6 +352,7 @@ impl<const MAX: usize> ByNode for ReleasePhase<MAX> {
     fn hash_shared<H: Hasher>(&self, state: &mut H) {
         (self.report, self.report_by, self.keys_expire_at, self.rounds, self.retry_at, self.by_owner)
             .hash(state);
+        self.valid_until.hash(state);
     }
 
     fn hash_node<H: Hasher>(&self, node: NodeId, state: &mut H) {

@@ -395,7 +395,7 @@ impl LeaseSession {
                 self.leave_lists();
             }
             Event::Failed(reason) => {
-                // The cleanup can outlast the wait. A failed removal of the entry is retried only once nothing refers to it.
+                // The cleanup can outlast the wait. The entry's wait ends only once nothing refers to it.
                 self.exchange.precedence = Precedence::Unordered;
                 let (report, elapsed) = (self.report(), elapsed());
                 tracing::info!(resource = lock_name, owner = owner(), %reason, ?elapsed, nodes = %report, "not acquired");

@@ -13,16 +13,18 @@ use crate::backend::redlock::nodes::{Cluster, Node};
 use crate::backend::redlock::wire::layout::Keys;
 use crate::backend::redlock::wire::{ListedWaiter, Precedence};
 use crate::lease::Label;
+use crate::lease::clock::until;
 use crate::lease::report::{NodeAnswer, NodeError, Report};
 use crate::proto::wait::acquisition::Input;
-use crate::proto::wait::waitlist::{Config, EntryRemoval, Obstacle, Reply, Standing, scripts};
+use crate::proto::wait::waitlist::{
+    Config, EntryReply, EntryRequest, EntryRequests, Obstacle, Reply, Standing, scripts,
+};
 use crate::proto::{NodeId, NodeSet};
-use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
-    /// Enter the list with this ticket; 0 asks for a new one.
-    Enter(u64),
+    /// Enter the list with this ticket; `None` asks for a new one.
+    Enter(Option<u64>),
     Leave,
     /// Subscribe to the lock's releases, or unsubscribe after its last waiter.
     Update,
@@ -35,8 +37,6 @@ struct WaitListEntry {
     sender: Arc<WaiterSender>,
     /// The queue of requests to each node. Each request has a tracker token, which makes a drain wait for it.
     lanes: Vec<UnboundedSender<(Request, TaskTrackerToken)>>,
-    /// Nodes that were asked to list the entry, and not yet to remove it.
-    entered: Mutex<NodeSet>,
     tasks: TaskTracker,
 }
 
@@ -54,9 +54,7 @@ impl ListedWaiter for WaitListEntry {
     }
 
     fn leave(&self, nodes: NodeSet) {
-        let mut entered = self.entered.lock();
-        self.send(entered.intersection(nodes), Request::Leave);
-        *entered = entered.without(nodes);
+        self.send(nodes, Request::Leave);
     }
 }
 
@@ -67,36 +65,80 @@ struct WaiterSender {
     keys: Keys,
     /// The channel on which its client listens.
     channel: String,
-    /// How long the list outlives a poll, in milliseconds.
-    ttl_ms: u64,
+    config: Config,
     inputs: UnboundedSender<Input>,
 }
 
 impl WaiterSender {
-    /// Each request waits for the previous one, so that none overtakes another.
+    /// Sends the requests to one node, one at a time. Ends after the wait, once no removal is due.
     async fn serve(&self, node: &Node, mut lane: UnboundedReceiver<(Request, TaskTrackerToken)>) {
-        let mut removal = EntryRemoval::default();
-        while let Some((request, _token)) = lane.recv().await {
-            let answer = self.send(node, request).await;
-            match (request, &answer) {
-                (Request::Enter(_), Ok(Some(_)) | Err(NodeError::NoAnswer(_))) => removal.entered(),
-                (Request::Leave, answer) => removal.left(answer.is_ok()),
-                _ => {}
-            }
-            let _ = self.inputs.send(match (request, answer) {
-                (Request::Enter(_), Ok(value)) => {
-                    Input::Reply(node.id, value.and_then(standing).map_or(Reply::Denied, Reply::Listed))
+        let clock = &*node.context.clock;
+        let mut entry = EntryRequests::new(&self.config, node.context.settings.mutants);
+        let mut updates = 0;
+        let mut tokens = Vec::new();
+        let mut is_waiting = true;
+        loop {
+            let next = if let Ok(next) = lane.try_recv() {
+                Some(next)
+            } else if let Some(request) = entry.poll_request(clock.now()) {
+                let reply = self.send_entry_request(node, request).await;
+                entry.complete(clock.now(), reply);
+                continue;
+            } else if updates > 0 {
+                updates -= 1;
+                self.send_update(node).await;
+                continue;
+            } else {
+                // A drain does not wait for the repetitions of a removal.
+                tokens.clear();
+                tokio::select! {
+                    biased;
+                    next = lane.recv(), if is_waiting => next,
+                    () = until(clock, entry.poll_timeout()), if entry.poll_timeout().is_some() => continue,
+                    else => return,
                 }
-                (Request::Enter(_), Err(_)) => Input::Reply(node.id, Reply::Failed),
-                (Request::Update, Ok(Some(_))) => Input::Subscribed(node.id),
-                (Request::Update, Err(_)) => Input::Disconnected(node.id),
-                (Request::Update, Ok(None)) | (Request::Leave, _) => continue,
-            });
+            };
+            let Some((request, token)) = next else {
+                is_waiting = false;
+                entry.end(clock.now());
+                continue;
+            };
+            tokens.push(token);
+            match request {
+                Request::Enter(ticket) => entry.enter(ticket),
+                Request::Leave => entry.leave(clock.now()),
+                Request::Update => updates += 1,
+            }
         }
-        while let Some(pause) = removal.retry(node.context.clock.now(), Duration::from_millis(self.ttl_ms)) {
-            node.context.clock.sleep(pause).await;
-            removal.left(self.send(node, Request::Leave).await.is_ok());
+    }
+
+    async fn send_entry_request(&self, node: &Node, request: EntryRequest) -> EntryReply {
+        let request = match request {
+            EntryRequest::Enter(ticket) => Request::Enter(ticket),
+            EntryRequest::Leave => Request::Leave,
+            _ => unreachable!("the driver does not know the request {request:?}"),
+        };
+        let answer = self.send(node, request).await;
+        let reply = match &answer {
+            Ok(Some(_)) => EntryReply::Executed,
+            Ok(None) => EntryReply::Denied,
+            Err(NodeError::NoAnswer(_)) => EntryReply::Unknown,
+            Err(_) => EntryReply::Failed,
+        };
+        if let Request::Enter(_) = request {
+            let listed = answer.map(|value| value.and_then(standing).map_or(Reply::Denied, Reply::Listed));
+            let _ = self.inputs.send(Input::Reply(node.id, listed.unwrap_or(Reply::Failed)));
         }
+        reply
+    }
+
+    async fn send_update(&self, node: &Node) {
+        let input = match self.send(node, Request::Update).await {
+            Ok(Some(_)) => Input::Subscribed(node.id),
+            Ok(None) => return,
+            Err(_) => Input::Disconnected(node.id),
+        };
+        let _ = self.inputs.send(input);
     }
 
     /// `None` if the node denies the request.
@@ -108,7 +150,11 @@ impl WaiterSender {
                     Request::Enter(ticket) => {
                         // Subscribe first, because a node drops the entry of a client that is not listening.
                         notifications.listen(node.id, (&connection, generation), &self.channel).await?;
-                        layout.wait.call(&connection, lock, (&self.member, ticket, self.ttl_ms)).await
+                        let life_ms = u64::try_from(self.config.list_life().as_millis()).unwrap_or(u64::MAX);
+                        layout
+                            .wait
+                            .call(&connection, lock, (&self.member, ticket.unwrap_or(0), life_ms))
+                            .await
                     }
                     Request::Leave => layout.wait.call(&connection, lock, &self.member).await,
                     Request::Update => notifications.update(node.id, &connection, &self.keys.channel).await,
@@ -170,7 +216,7 @@ impl WaitListClient {
             member: format!("{client:x} {serial} {} {label}", config.turn_timeout().as_millis()),
             keys,
             channel: cluster.layout.namespace.own(&format!("{}{client:x}", scripts::CHANNEL_PREFIX)),
-            ttl_ms: u64::try_from(config.list_life().as_millis()).unwrap_or(u64::MAX),
+            config,
             inputs: input_sender,
         });
         let (lanes, requests): (Vec<_>, Vec<_>) = cluster.nodes.iter().map(|_| unbounded_channel()).unzip();
@@ -178,12 +224,7 @@ impl WaitListClient {
         tokio::spawn(async move {
             join_all(nodes.iter().zip(requests).map(|(node, lane)| serving.serve(node, lane))).await;
         });
-        let entry = Arc::new(WaitListEntry {
-            sender,
-            lanes,
-            entered: Mutex::default(),
-            tasks: cluster.tasks.clone(),
-        });
+        let entry = Arc::new(WaitListEntry { sender, lanes, tasks: cluster.tasks.clone() });
         let answers = vec![NodeAnswer::Silent; cluster.nodes.len()];
         Self { cluster: Arc::clone(cluster), entry, serial, inputs, is_subscribed: false, answers }
     }
@@ -193,9 +234,7 @@ impl WaitListClient {
     }
 
     pub(crate) fn enter(&self, nodes: NodeSet, ticket: Option<u64>) {
-        let mut entered = self.entry.entered.lock();
-        *entered = entered.union(nodes);
-        self.entry.send(nodes, Request::Enter(ticket.unwrap_or(0)));
+        self.entry.send(nodes, Request::Enter(ticket));
     }
 
     pub(crate) fn leave(&self, nodes: NodeSet) {

@@ -14,10 +14,11 @@
 //! exclusion or tokens.
 //!
 //! [`node`] is one node's side, and [`scripts`] the same in Lua. [`Waiter`] is the client's side, and the
-//! state of an [`Acquisition`](crate::wait::acquisition::Acquisition) while it is listed.
+//! state of an [`Acquisition`](crate::wait::acquisition::Acquisition) while it is listed. [`EntryRequests`] orders
+//! its requests to one node.
 
+mod entry;
 pub mod node;
-mod removal;
 pub mod scripts;
 #[cfg(test)]
 mod tests;
@@ -25,8 +26,11 @@ mod waiter;
 
 use core::time::Duration;
 
-pub use removal::EntryRemoval;
+pub use entry::{EntryReply, EntryRequest, EntryRequests};
 pub use waiter::{Config, Input, Output, Reply, Waiter};
+
+#[allow(deprecated)]
+pub use crate::deprecated::removal::EntryRemoval;
 
 /// A waiter's state in one node's list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -2,11 +2,11 @@
 
 use super::builders::{faults, holds, reached, scenario, violated};
 use super::joins::ONE_JOINER;
-use super::leases::{A, HELD, NONE, PORTABLE, WIPE, begin, caught_mutant, hand_over};
+use super::leases::{A, ALL_NODES, HELD, NONE, PORTABLE, WIPE, agent, begin, caught_mutant, hand_over};
 use crate::world::Move::{Do, Serve};
-use crate::world::Property::{Ended, Finality, TrueLoss};
+use crate::world::Property::{Ended, Finality, MissedKeyRemoved, TrueLoss};
 use crate::world::scenario::Scenario;
-use crate::world::{Action, Faults, Reduction, Settings};
+use crate::world::{Action, Faults, Reduction, Settings, Stateless};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let lossy = Faults { loss: 2, repeat: 1, ..NONE };
@@ -43,6 +43,24 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         one_host: true,
         ..faults(beside_heartbeat, Faults { end: 1, renew: 1, verify: 1, loss: 1, ..NONE })
     };
+    // The TTL is two ticks, so the keys can expire while the release is under way.
+    let expiring = Settings { ticks: 3, ..faults(by_holder, Faults { loss: 1, ..NONE }) };
+    let expiring_by_owner = Settings { ticks: 3, ..faults(by_owner, Faults { end: 1, loss: 1, ..NONE }) };
+    // B's release has finished without reaching node 2.
+    let missed = Settings {
+        release_rounds: 1,
+        prefix: const {
+            &[
+                begin(A),
+                Serve(A, ALL_NODES),
+                hand_over(),
+                agent(1, Stateless::Release),
+                Serve(1, &[0, 1]),
+                Do(Action::GiveUp { client: 1, node: 2 }),
+            ]
+        },
+        ..faults(beside_heartbeat, Faults { end: 1, renew: 1, loss: 1, ..NONE })
+    };
     vec![
         scenario(
             "r14-holder-release",
@@ -63,6 +81,40 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "a repeated release finds no key, and reports a loss",
             by_owner,
             (TrueLoss, 15),
+        ),
+        scenario(
+            "r14-expiry-during-release",
+            "a valid lease expires while its holder's release is under way: the outcome is unknown, and no loss",
+            expiring,
+            5_669,
+            &[holds(TrueLoss)],
+        ),
+        caught_mutant(
+            "m-expiry-refutes",
+            "a release finds that the keys have expired on its way, and reports a loss",
+            expiring,
+            (TrueLoss, 12),
+        ),
+        scenario(
+            "r14-expiry-by-owner",
+            "a release by owner value alone knows no deadline, so it takes such an expiry for an earlier loss",
+            expiring_by_owner,
+            0,
+            &[violated(TrueLoss, 14)],
+        )
+        .excluded_by("known-deadline"),
+        scenario(
+            "r14-missed-key",
+            "a finished release has missed a node: a heartbeat that meets its tombstone removes the key there",
+            missed,
+            518,
+            &[holds(MissedKeyRemoved), reached(Ended)],
+        ),
+        caught_mutant(
+            "m-missed-key-stays",
+            "the heartbeat leaves that key to the finished release: it fails, but has extended the key",
+            missed,
+            (MissedKeyRemoved, 17),
         ),
         scenario(
             "r14-rejoin-during-release",

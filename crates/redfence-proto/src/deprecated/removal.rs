@@ -10,6 +10,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One waiter's entry at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[deprecated(since = "0.8.0", note = "misses a request that arrives late; use `EntryRequests`")]
 pub struct EntryRemoval {
     is_listed: bool,
     has_failed: bool,
