@@ -7,6 +7,7 @@
 //! derives a second run from each seed, in which no key expires, and `slow_nodes` a third. Most other modules are
 //! scripted tests, built on `harness`. `docs/internals/testing.md` explains how to run and replay seeds.
 
+mod amendments;
 mod by_owner;
 mod checker;
 mod counterexamples;

@@ -3,9 +3,9 @@
 
 use redfence_proto::mutant::Mutants;
 
-use crate::progress;
 use crate::swarm::config::Strategy;
 use crate::sweep::Sweep;
+use crate::{progress, slow_nodes};
 
 /// Mutants that a sweep detects within a few seeds.
 const QUICKLY_DETECTED: [&str; 11] = [
@@ -51,6 +51,7 @@ fn progress_runs_find_mutants() {
         ("conflict-without-owners", "is not granted"),
         ("no-catch-up", "epochs still change"),
         ("release-ignores-epoch", "is not granted"),
+        ("late-entry-stays", "has had waiters for"),
     ] {
         let mutants = Mutants::named(name).expect("a mutant");
         let finds =
@@ -63,6 +64,18 @@ fn progress_runs_find_mutants() {
         );
         eprintln!("{name}: seed {seed}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "mutants"), ignore = "this build has no mutants; run scripts/test long mutants")]
+fn runs_on_slow_nodes_find_the_false_loss_of_a_guard() {
+    let mutants = Mutants::named("expiry-refutes").expect("a mutant");
+    let finds = |seed: &u64| {
+        slow_nodes::run(*seed, mutants).is_err_and(|text| text.contains("a false loss of a Guard"))
+    };
+    let seed = (0..500).find(finds).expect("a seed that finds it");
+    assert_eq!(slow_nodes::run(seed, Mutants::NONE), Ok(()), "seed {seed}");
+    eprintln!("expiry-refutes: seed {seed}");
 }
 
 /// Prints how many seeds find each mutant, or only `REDFENCE_MUTANT`. `REDFENCE_SIM_MUTANTS` limits the

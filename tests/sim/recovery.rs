@@ -47,6 +47,7 @@ fn world<F: Future<Output = ()> + 'static>(
     let (tick, latency) = (ms(4), ms(8));
     let world_config = WorldConfig {
         seed,
+        executes_lua: false,
         nodes,
         workers: 3,
         lock,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::{AcquireError, ExtendError};
 use redfence::lock::report::{NodeAnswer, Report};
 
@@ -32,6 +33,29 @@ fn a_failed_extension_does_not_report_earlier_replies() {
         Err(ExtendError::NoQuorum { report, .. }) => assert_only_the_first_responded(&report),
         other => panic!("{other:?}"),
     }
+}
+
+/// The command line counts the answers of a report, so they must not show a loss that the session has not found.
+#[test]
+fn a_repeated_release_that_finds_no_key_is_not_reported_as_a_refusal() {
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder);
+    harness.warm_up(&client, TTL);
+    let lease = harness
+        .call(&client, async |caller| caller.locks.lock("r").ttl(TTL).acquire_portable().await.unwrap());
+    harness.run_for(TTL / 1_000);
+    harness.world.hold(client.host, Host::Node(2));
+    let release = client.start(async move |_| lease.release().await);
+    harness.world.step();
+    // To the client, these nodes have executed the release and lost its reply.
+    for node in 0..2 {
+        harness.world.evict(node, Some("r"), false);
+        harness.world.reset_connections(node);
+    }
+    let release = harness.finish(&release);
+    let is_explained = |answer: &NodeAnswer| answer.to_string().contains("an earlier release was lost");
+    assert_eq!(release.outcome, ReleaseOutcome::Unknown);
+    assert_eq!(release.report.count(is_explained), 2, "{}", release.report);
 }
 
 #[test]

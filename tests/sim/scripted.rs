@@ -36,6 +36,7 @@ pub(crate) fn world_config(workers: usize, ttl: u64, node_timeout: u64) -> World
         latency,
         latency_curve: 5.0,
         node_lists: NodeLists::Same,
+        executes_lua: false,
     }
 }
 

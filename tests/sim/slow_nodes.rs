@@ -3,20 +3,21 @@
 //! Once the locks are held, each reply takes up to a tenth of the TTL. A minority of the nodes may be dead, and the
 //! connections may break once. Every holder must keep its lease for three TTLs, and no release may report a loss.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::lock::error::ExtendError;
 use redfence::lock::{PortableLease, ReleaseOutcome};
-use redfence_proto::Ttl;
 use redfence_proto::connection::patience::slow_reply;
 use redfence_proto::mutant::Mutants;
+use redfence_proto::{Timestamp, Ttl};
 
 use crate::checker;
 use crate::harness::{Harness, PendingCall, SECOND};
 use crate::scripted::world_config;
 use crate::world::caller::{Caller, LeaseHandle};
-use crate::world::{Host, World, WorldConfig};
+use crate::world::{Host, World, WorldConfig, is_lua_seed};
 
 const TICK: Duration = Duration::from_millis(20);
 const TTL_SECONDS: [u64; 6] = [2, 3, 5, 10, 30, 40];
@@ -26,7 +27,7 @@ const TTL_SECONDS: [u64; 6] = [2, 3, 5, 10, 30, 40];
 enum Holder {
     /// A guard that extends itself, as in `run` and MCP.
     Guard,
-    /// A guard whose user extends it.
+    /// A guard whose user extends it, and releases it just before its deadline.
     ManualGuard,
     /// Extensions by owner value, as for HTTP and Python.
     Portable,
@@ -57,23 +58,29 @@ struct Plan {
     /// Both count from the moment at which the locks are held.
     slow_from: Duration,
     breakage_at: Duration,
+    /// Whether the portable lease is resumed for every extension, as by a server that has not granted it.
+    resumes_each_time: bool,
 }
 
 impl Plan {
-    fn draw(rng: &mut fastrand::Rng) -> Self {
+    fn draw(seed: u64, rng: &mut fastrand::Rng) -> Self {
         let nodes = rng.choice([3, 3, 5]).expect("a size");
         let ttl = Duration::from_secs(rng.choice(TTL_SECONDS).expect("a TTL"));
         // Each direction can take one step longer than its latency.
         let limit = slow_reply(Ttl::from_duration(ttl).expect("a valid TTL")) - TICK * 2;
+        let round_trip = if rng.bool() { limit } else { limit.mul_f64(rng.f64()) };
         Self {
             nodes,
             ttl,
-            round_trip: if rng.bool() { limit } else { limit.mul_f64(rng.f64()) },
+            round_trip,
             has_jitter: rng.bool(),
             dead_nodes: if rng.bool() { nodes / 2 } else { 0 },
             breakage: rng.choice([Breakage::None, Breakage::Reset, Breakage::Silence]).expect("a breakage"),
             slow_from: ttl.mul_f64(rng.f64()),
             breakage_at: ttl.mul_f64(rng.f64() * 2.0),
+            // Such a heartbeat takes three round trips, so "Timely replies" allows it half the time. It is chosen
+            // without a draw, which would change the runs of pinned seeds.
+            resumes_each_time: seed.is_multiple_of(2) && round_trip <= limit / 2,
         }
     }
 
@@ -104,7 +111,7 @@ impl Plan {
 /// Returns a description of the run if a holder has lost its lease, or the checker has found an error.
 pub(crate) fn run(seed: u64, mutants: Mutants) -> Result<(), String> {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x510e);
-    let plan = Plan::draw(&mut rng);
+    let plan = Plan::draw(seed, &mut rng);
     let (mut harness, holders) = start_holders(seed, plan, mutants);
 
     for worker in harness.world.workers() {
@@ -143,19 +150,21 @@ fn start_holders(seed: u64, plan: Plan, mutants: Mutants) -> (Harness, [PendingC
     let defaults = world_config(HOLDERS.len(), 1_000, 500);
     let mut config = WorldConfig { seed, nodes: plan.nodes, tick: TICK, latency: TICK, ..defaults };
     config.lock.mutants = mutants;
+    config.executes_lua = is_lua_seed(seed);
     let mut harness = Harness::with_config(config);
     let clients = HOLDERS.map(|_| harness.client(|builder| builder));
     clients.iter().for_each(|client| harness.warm_up(client, plan.ttl));
     let holders = std::array::from_fn(|index| {
         let (holder, lock_name) = HOLDERS[index];
-        clients[index].start(async move |caller| hold(&caller, holder, lock_name, plan.ttl).await)
+        clients[index].start(async move |caller| hold(&caller, holder, lock_name, plan).await)
     });
     harness.run_for(SECOND / 2);
     (harness, holders)
 }
 
 /// Holds a lock for three TTLs, and releases it.
-async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, ttl: Duration) -> Result<(), String> {
+async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, plan: Plan) -> Result<(), String> {
+    let ttl = plan.ttl;
     let request = caller.locks.lock(lock_name).ttl(ttl);
     let release = match holder {
         Holder::Guard => {
@@ -168,12 +177,17 @@ async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, ttl: Dur
         Holder::ManualGuard => {
             let guard = request.auto_extend(false).acquire().await.expect("a free lock");
             keep_extending(caller, ttl, async || guard.extend(ttl).await.map(drop)).await?;
+            // Its keys may expire while the release is under way (`R31`).
+            caller.clock.sleep(guard.remaining().saturating_sub(TICK * 2)).await;
             guard.release().await
         }
         Holder::Portable => {
             let handle = caller.acquire(lock_name, ttl, SECOND).await.expect("a free lock");
             let lease = caller.resume(handle).await.expect("it is held");
-            keep_extending(caller, ttl, async || extend_in_time(caller, handle, &lease).await).await?;
+            let deadline = Cell::new(lease.valid_until());
+            let registered = Some(&lease).filter(|_| !plan.resumes_each_time);
+            keep_extending(caller, ttl, async || extend_in_time(caller, handle, registered, &deadline).await)
+                .await?;
             caller.release_with_report(&lease).await
         }
     };
@@ -187,11 +201,25 @@ async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, ttl: Dur
 async fn extend_in_time(
     caller: &Caller,
     handle: LeaseHandle,
-    lease: &PortableLease,
+    registered: Option<&PortableLease>,
+    deadline: &Cell<Timestamp>,
 ) -> Result<(), ExtendError> {
+    let heartbeat = async {
+        let resumed;
+        let lease = match registered {
+            Some(lease) => lease,
+            None => {
+                resumed = caller.try_resume(handle).await?;
+                &resumed
+            }
+        };
+        caller.try_extend(handle, lease, handle.ttl).await?;
+        deadline.set(lease.valid_until());
+        Ok(())
+    };
     tokio::select! {
-        outcome = caller.try_extend(handle, lease, handle.ttl) => outcome,
-        () = caller.clock.sleep(lease.remaining()) => Err(ExtendError::Lost(redfence::LostReason::Expired)),
+        outcome = heartbeat => outcome,
+        () = caller.clock.sleep(deadline.get().since(caller.clock.now())) => Err(ExtendError::Lost(redfence::LostReason::Expired)),
     }
 }
 
@@ -254,6 +282,24 @@ fn a_drain_waits_for_a_deferred_release() {
         caller.clock.now().since(began)
     });
     assert!(drain_time >= latency * 2, "the release takes a round trip, not {drain_time:?}");
+}
+
+#[test]
+fn unanswered_acquisitions_do_not_crowd_out_an_extension() {
+    let mut harness = Harness::new(3, 1);
+    let client = harness.client(|builder| builder.ttl(SECOND * 30).node_timeout(SECOND * 5));
+    let guard =
+        harness.call(&client, async |caller| caller.locks.lock("r").auto_extend(false).await.expect("free"));
+    (0..3).for_each(|node| harness.world.hold(client.host, Host::Node(node)));
+    // Each leaves in a pipeline of its own, and they exceed the limit for a silent node.
+    for name in 0..300 {
+        client.start(async move |caller| drop(caller.locks.try_acquire(&format!("other-{name}")).await));
+        harness.world.step();
+    }
+    let extension = client.start(async move |_| guard.extend(SECOND * 30).await);
+    harness.run_for(SECOND / 10);
+    (0..3).for_each(|node| harness.world.repair(client.host, Host::Node(node)));
+    harness.finish(&extension).expect("an extension");
 }
 
 /// Replays `REDFENCE_SIM_SEED`, or `REDFENCE_SIM_SEEDS` seeds from there.

@@ -174,9 +174,9 @@ pub(crate) fn errors(run: &Run) -> Vec<String> {
     let broken =
         run.findings.violations.iter().filter(|violation| !tolerated.contains_key(violation.property()));
     let broken = broken.map(|violation| format!("{}: {violation}", violation.property()));
-    let unprotected_leases =
-        run.findings.unprotected_leases.iter().filter(|_| !tolerated.contains_key(MUTUAL_EXCLUSION));
-    broken.chain(unprotected_leases.chain(&run.findings.problems).cloned()).collect()
+    let of_leases = run.findings.unprotected_leases.iter().chain(&run.findings.false_losses);
+    let of_leases = of_leases.filter(|_| !tolerated.contains_key(MUTUAL_EXCLUSION));
+    broken.chain(of_leases.chain(&run.findings.problems).cloned()).collect()
 }
 
 /// The shell command that replays this run.

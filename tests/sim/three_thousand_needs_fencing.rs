@@ -157,6 +157,7 @@ fn start_workers(progress: &Arc<Progress>) -> World {
         latency: MAX_LATENCY,
         latency_curve: 5.0,
         node_lists: NodeLists::Same,
+        executes_lua: true,
     };
     let progress = Arc::clone(progress);
     let job: Job = Arc::new(move |worker| Box::pin(increment_many_times(worker, Arc::clone(&progress))));

@@ -179,6 +179,7 @@ impl Exporter<'_> {
             | LogEvent::DumpSaved(_)
             | LogEvent::NotificationFault(_)
             | LogEvent::Declined(_)
+            | LogEvent::LossReported { .. }
             | LogEvent::ClockRead(_) => {}
         }
     }

@@ -3,8 +3,8 @@
 //! `history` builds the input for [`redfence_proto::redlock::invariants`], which the model also uses. `nodes` compares
 //! every reply with the node specification. `sessions` replays each session and checks for leftover keys.
 //! `attempts` and `votes` restate the rules of clients and nodes independently. `leases` checks exclusion and
-//! finality across processes, and `protection` checks the keys that they depend on. `coverage` records the
-//! coverage marks.
+//! finality across processes, and `protection` checks the keys that they depend on. `releases` judges the
+//! outcome of each release, and `coverage` records the coverage marks.
 
 mod attempts;
 mod coverage;
@@ -13,6 +13,7 @@ mod keyspace;
 mod leases;
 pub(crate) mod nodes;
 mod protection;
+mod releases;
 mod sessions;
 mod votes;
 
@@ -24,6 +25,7 @@ use redfence_testing::marks::Mark;
 use attempts::AttemptChecker;
 use nodes::NodeChecker;
 use protection::ProtectionChecker;
+use releases::ReleaseChecker;
 use sessions::SessionChecker;
 
 use crate::world::World;
@@ -36,6 +38,8 @@ pub(crate) struct Findings {
     pub(crate) violations: Vec<Violation>,
     /// Valid leases during which a rival could have won. They are tolerated whenever two holders are.
     pub(crate) unprotected_leases: Vec<String>,
+    /// Valid leases whose release reported a loss. They are tolerated likewise.
+    pub(crate) false_losses: Vec<String>,
     /// All other errors. They are never tolerated.
     pub(crate) problems: Vec<String>,
     pub(crate) marks: BTreeSet<Mark>,
@@ -57,7 +61,7 @@ impl Findings {
     /// All errors, for a run in which no violation is tolerated.
     pub(crate) fn errors(self) -> Vec<String> {
         let violations = self.violations.iter().map(|found| format!("{}: {found}", found.property()));
-        violations.chain(self.unprotected_leases).chain(self.problems).collect()
+        violations.chain(self.unprotected_leases).chain(self.false_losses).chain(self.problems).collect()
     }
 
     /// How often each property was broken.
@@ -75,12 +79,14 @@ pub(crate) fn check(entries: &[LogEntry], world: &World) -> Findings {
     let mut findings = Findings::default();
     let (mut nodes, mut sessions) = (NodeChecker::of(world), SessionChecker::default());
     let mut attempts = AttemptChecker::default();
+    let mut releases = ReleaseChecker::default();
     let histories = history::histories(entries, world);
     let revoked = leases::check(entries, &histories, world, &mut findings);
     let mut protection = ProtectionChecker::new(world, &revoked);
     for entry in entries {
         nodes.observe(entry, &mut findings);
         protection.observe(entry, &nodes, &mut findings);
+        releases.observe(entry, &mut findings);
         attempts.observe(&entry.event, &mut findings);
         sessions.observe(entry, &nodes, world, &mut findings);
     }

@@ -85,8 +85,17 @@ impl Replay {
         let (tick, latency) = (Duration::from_millis(1), Duration::from_millis(1));
         let (nodes, workers) = (trace.start.nodes.len(), trace.start.clients.len());
         let node_lists = NodeLists::Same;
-        let world_config =
-            WorldConfig { seed: 1, nodes, workers, lock, tick, latency, latency_curve: 1.0, node_lists };
+        let world_config = WorldConfig {
+            seed: 1,
+            nodes,
+            workers,
+            lock,
+            tick,
+            latency,
+            latency_curve: 1.0,
+            node_lists,
+            executes_lua: false,
+        };
         let (commands, queues): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
         let queues = Arc::new(Mutex::new(queues.into_iter().map(Some).collect::<Vec<_>>()));
         let job: Job = Arc::new(move |worker| {

@@ -10,7 +10,7 @@ use redfence_proto::mutant::Mutants;
 
 use crate::harness::{Client, Harness, PendingCall, SECOND};
 use crate::scripted::world_config;
-use crate::world::{Host, PORT, WorldConfig};
+use crate::world::{Host, PORT, WorldConfig, is_lua_seed};
 
 pub(super) const CLIENTS: usize = 3;
 
@@ -50,6 +50,11 @@ pub(super) enum Fault {
     Stuck,
 }
 
+impl Fault {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Partitioned, Self::Refused, Self::RepliesLost, Self::Held, Self::Stuck];
+}
+
 impl Deployment {
     /// Returns once every client is connected to voting nodes.
     pub(super) fn new(seed: u64, mutants: Mutants) -> Self {
@@ -60,6 +65,7 @@ impl Deployment {
             WorldConfig { seed, nodes, tick: TICK, latency, ..world_config(CLIENTS, 1, node_timeout) };
         (world_config.lock.ttl, world_config.lock.max_rejoin_wait, world_config.lock.mutants) =
             (TTL, QUARANTINE_CAP, mutants);
+        world_config.executes_lua = is_lua_seed(seed);
         let servers: Vec<_> = (0..nodes as u8).collect();
         let (harness, addresses) = (Harness::with_config(world_config), servers.clone());
         let (clients, outdated, retired, calls, faulty_links, names) = Default::default();

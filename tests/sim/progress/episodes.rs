@@ -144,14 +144,12 @@ fn resent_grant(deployment: &mut Deployment, name: &str, client: usize, nodes: &
 }
 
 fn partition(deployment: &mut Deployment, name: &str) {
-    const FAULTS: [Fault; 5] =
-        [Fault::Partitioned, Fault::Refused, Fault::RepliesLost, Fault::Held, Fault::Stuck];
     (0..CLIENTS).for_each(|client| deployment.compete(client, name));
     for _ in 0..deployment.rng.usize(1..=deployment.servers.len() + 1) {
         deployment.run_up_to(SECOND / 4);
         let (client, node, fault) =
-            (deployment.any_client(), deployment.any_node(), deployment.rng.usize(..FAULTS.len()));
-        deployment.inject(client, node, FAULTS[fault]);
+            (deployment.any_client(), deployment.any_node(), deployment.rng.usize(..Fault::ALL.len()));
+        deployment.inject(client, node, Fault::ALL[fault]);
     }
     if deployment.rng.bool() {
         let node = deployment.any_node();

@@ -1,10 +1,11 @@
 //! The second run of every seed, whose TTLs are so long that no key expires.
 //!
 //! `episodes` injects faults, `moves` copies servers, and `property` checks progress once the faults have
-//! stopped. The checker then verifies the log. Clocks are exact and no client dies, so it tolerates nothing.
+//! stopped. `minority` then checks it with nodes that stay down. The checker finally verifies the log. Clocks are exact and no client dies, so it tolerates nothing.
 
 mod deployment;
 mod episodes;
+mod minority;
 mod moves;
 mod property;
 
@@ -39,6 +40,10 @@ pub(crate) struct Totals {
     last_epoch: Duration,
     /// The longest wait for a released lock.
     last_grant: Duration,
+    /// Runs in which a minority stayed down.
+    pub(crate) minorities: u64,
+    /// The longest time for which a free lock then had waiters, in turns.
+    longest_vacancy: f64,
 }
 
 pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
@@ -49,7 +54,10 @@ pub(crate) fn run(seed: u64, mutants: Mutants) -> Run {
         *totals.episodes.entry(*episode).or_default() += 1;
         episode.run(&mut deployment);
     }
-    let stalls = property::check(&mut deployment, &mut totals);
+    let mut stalls = property::check(&mut deployment, &mut totals);
+    if stalls.is_empty() {
+        stalls.extend(minority::check(&mut deployment, &mut totals));
+    }
     let world = &deployment.harness.world;
     let (hash, tail) = (world.log.hash(), format!("{:?}\n{episodes:?}\n{}", world.config, world.tail()));
     let mut errors = checker::check(&world.log.take(), world).errors();
@@ -78,14 +86,21 @@ impl Totals {
         self.granted += other.granted;
         self.last_epoch = self.last_epoch.max(other.last_epoch);
         self.last_grant = self.last_grant.max(other.last_grant);
+        self.minorities += other.minorities;
+        self.longest_vacancy = self.longest_vacancy.max(other.longest_vacancy);
     }
 }
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { episodes, granted, unreleased, last_epoch, last_grant } = self;
+        let Self { episodes, granted, unreleased, last_epoch, last_grant, minorities, longest_vacancy } =
+            self;
         writeln!(f, "  progress runs: {episodes:?}")?;
         writeln!(f, "    epochs settled within {last_epoch:.1?}")?;
+        writeln!(
+            f,
+            "    with a minority down in {minorities} runs, a free lock had waiters for at most {longest_vacancy:.1} turns"
+        )?;
         writeln!(
             f,
             "    {granted} released locks were granted within {last_grant:.1?}; {unreleased} were released only at an original"

@@ -229,6 +229,7 @@ impl RunConfig {
         );
         let world = WorldConfig {
             seed: rng.u64(..),
+            executes_lua: crate::world::is_lua_seed(seed),
             nodes: *one_of(rng, &[3, 3, 5]),
             workers: rng.usize(2..=4),
             lock: LockSettings {

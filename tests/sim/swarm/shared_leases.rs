@@ -67,6 +67,10 @@ impl LeaseRegistry {
                 self.state().handles.extend(acquired);
                 continue;
             };
+            // A server that has not granted a lease resumes it for every request.
+            if rng.bool() {
+                resumed.retain(|lease| lease.owner() != handle.owner);
+            }
             if !resumed.iter().any(|lease| lease.owner() == handle.owner) {
                 resumed.extend(caller.resume(handle).await);
             }

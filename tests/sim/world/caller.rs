@@ -56,10 +56,14 @@ impl Caller {
 
     /// Checks the lease, as a server does that sees its handle for the first time.
     pub(crate) async fn resume(&self, handle: LeaseHandle) -> Option<PortableLease> {
+        self.try_resume(handle).await.ok()
+    }
+
+    pub(crate) async fn try_resume(&self, handle: LeaseHandle) -> Result<PortableLease, ExtendError> {
         let (started_at, LeaseHandle { lock_name, owner, token, ttl }) = (self.log.now(), handle);
-        let lease = self.locks.resume(lock_name, ttl, token, |candidate| candidate == owner).await.ok()?;
+        let lease = self.locks.resume(lock_name, ttl, token, |candidate| candidate == owner).await?;
         self.log_validity(handle, started_at, lease.valid_until());
-        Some(lease)
+        Ok(lease)
     }
 
     pub(crate) async fn verify(&self, handle: LeaseHandle, lease: &PortableLease) -> bool {
@@ -87,7 +91,12 @@ impl Caller {
 
     pub(crate) async fn release_with_report(&self, lease: &PortableLease) -> ReleaseReport {
         self.log.add(self.host, LogEvent::Revoking(lease.owner()));
+        let started_at = self.log.now();
+        let was_valid = !lease.remaining().is_zero();
         let release = lease.release().await;
+        if release.outcome == ReleaseOutcome::NotHeld && was_valid {
+            self.log.add(self.host, LogEvent::LossReported { owner: lease.owner(), started_at });
+        }
         if release.outcome == ReleaseOutcome::Released {
             self.log.add(self.host, LogEvent::Revoked(lease.owner()));
         }

@@ -87,6 +87,12 @@ pub(crate) enum LogEvent {
     Revoking(Owner),
     /// A portable release of this owner has reported success.
     Revoked(Owner),
+    /// A portable release that began at true time `started_at`, within the validity that its handle knew, has reported a
+    /// loss.
+    LossReported {
+        owner: Owner,
+        started_at: u64,
+    },
     /// The counter store has served a request.
     StoreAccess(StoreAccess),
     /// A free-form message from a worker.
@@ -274,6 +280,9 @@ impl fmt::Display for LogEntry {
             }
             LogEvent::Revoking(owner) => write!(f, "{} is being revoked", owner.short()),
             LogEvent::Revoked(owner) => write!(f, "{} is revoked", owner.short()),
+            LogEvent::LossReported { owner, started_at } => {
+                write!(f, "{} was not held, by a release begun at {started_at}us", owner.short())
+            }
             LogEvent::StoreAccess(access) => write!(f, "{access}"),
             LogEvent::Note(text) => write!(f, "{text}"),
             LogEvent::UpdateDone(index) => write!(f, "update {index} is done"),

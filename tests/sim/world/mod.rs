@@ -97,6 +97,14 @@ pub(crate) struct WorldConfig {
     /// The rate of the exponential distribution of latencies. A higher rate makes slow messages rarer.
     pub(crate) latency_curve: f64,
     pub(crate) node_lists: NodeLists,
+    /// Whether the nodes execute the Lua scripts that ship. Otherwise, and under a mutant, they execute the scripts'
+    /// specification, which is faster and has the mutants of nodes.
+    pub(crate) executes_lua: bool,
+}
+
+/// Whether the runs of this seed execute Lua. That changes no event of a run, unless a script is wrong.
+pub(crate) const fn is_lua_seed(seed: u64) -> bool {
+    seed.is_multiple_of(3)
 }
 
 /// How the workers' node lists differ. A correct list has all nodes, in any order.
@@ -246,6 +254,8 @@ impl World {
         let (clock, switch) = self.add_clock_and_switch(host, seed);
         let node_clock = clock.clone();
         let options = NodeOptions::new().clock(move || node_millis(&node_clock)).seed(seed);
+        let is_mutated = self.config.lock.mutants.name().is_some();
+        let options = options.interpret_all_scripts(self.config.executes_lua && !is_mutated);
         #[cfg(feature = "mutants")]
         let options = options.mutants(self.config.lock.mutants);
         let node = EmbeddedNode::new(&options);
