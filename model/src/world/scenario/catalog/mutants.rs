@@ -327,7 +327,7 @@ fn extensions() -> Vec<Scenario> {
             "l3-restore-forgotten-repaired",
             "a release is retried where a key may have been restored",
             full_cleanup,
-            39_636,
+            41_640,
             &[unreached(KeyLeftBehind), reached(Restored)],
         ),
         scenario(
