@@ -2,10 +2,11 @@
 //!
 //! Two clients each try once to take a lock on three nodes, and to add 1 to a stored value. The checker tries every
 //! order of their steps and of three faults: a node's clock drifts, a client pauses, and the network is partitioned.
-//! `tests/verdicts.rs` runs the searches:
+//! `tests/verdicts.rs` runs the searches, and stateright's Explorer shows the states in a browser:
 //!
 //! ```text
 //! cargo test -p redfence-model-redlock
+//! cargo run --bin explore -- stateright
 //! ```
 //!
 //! This file has no rule of the lock. The shipped code decides, and the model supplies the network and the clocks:
@@ -22,7 +23,7 @@
 //! - Time passes in ticks, and the TTL is three. Drift is one node's clock gaining one tick, once. The margin for it is
 //!   a whole tick too, where the library's default is 1% of the TTL and 2 ms.
 //! - A write takes no time, unless a pause or the partition delays it.
-//! - Only a holder pauses. A pause before that has the effect of slow requests.
+//! - A client pauses only before its write. An earlier pause has the effect of slow requests and a slow read.
 //! - A client neither extends nor releases its lease, so its keys expire. Requests that it has not
 //!   delivered by the end of its program are lost.
 //! - No node restarts.
@@ -47,8 +48,12 @@ const CLIENTS: usize = 2;
 /// In ticks. The shipped code sees a tick as a millisecond.
 const TTL: u64 = 3;
 
+/// The nodes' token counters begin equal, or as after attempts that reached only one node. From equal counters alone,
+/// even the largest counter of a quorum would order two tokens.
+const INITIAL_COUNTERS: [[u64; NODES]; 2] = [[0, 0, 0], [2, 0, 0]];
+
 /// The partition cuts this client and this node off from the other client, the other nodes and the store. Clients
-/// are alike, and so are nodes, so the choice does not matter.
+/// are alike, and any request can be late anyway, so the choice does not matter.
 const MINORITY_CLIENT: usize = 0;
 const MINORITY_NODE: usize = 0;
 
@@ -70,6 +75,8 @@ pub struct State {
     store: Guarded<usize>,
     has_drifted: bool,
     is_partitioned: bool,
+    /// A wrong rule in the shipped code. There is none, unless a test sets one in the initial states.
+    pub mutants: Mutants,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -139,15 +146,15 @@ impl Model for Redlock {
 
     fn init_states(&self) -> Vec<State> {
         let epoch = 1;
-        let counter = 0;
-        let voter = Node::new(NodeState::member(epoch, counter));
-        vec![State {
-            nodes: std::array::from_fn(|_| voter.clone()),
+        let start = |counters: [u64; NODES]| State {
+            nodes: counters.map(|counter| Node::new(NodeState::member(epoch, counter))),
             clients: Default::default(),
             store: Guarded::starting_at(0),
             has_drifted: false,
             is_partitioned: false,
-        }]
+            mutants: Mutants::NONE,
+        };
+        INITIAL_COUNTERS.map(start).into()
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -167,7 +174,7 @@ impl Model for Redlock {
                     actions.push(Action::Request { client: id, node });
                 }
             }
-            if client.has_valid_lease() {
+            if matches!(client.stage, Stage::Writing(_)) {
                 actions.push(Action::Pause(id));
             }
         }
@@ -184,7 +191,7 @@ impl Model for Redlock {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let config = &self.config();
+        let config = &self.config(state.mutants);
         let mut next = state.clone();
         match action {
             Action::Acquire(id) => {
@@ -201,7 +208,7 @@ impl Model for Redlock {
             Action::Request { client, node } => {
                 let client = &mut next.clients[client];
                 let (round, operation) = client.requests[node].pop_front()?;
-                let reply = node::apply(&mut next.nodes[node], operation, Mutants::NONE);
+                let reply = node::apply(&mut next.nodes[node], operation, state.mutants);
                 let reply = reply.expect("no node is damaged");
                 client.handle(config, Input::Reply { node: NodeId::new(node), round, reply });
             }
@@ -247,6 +254,11 @@ impl Model for Redlock {
             }
             Action::Partition => next.is_partitioned = true,
             Action::Heal => next.is_partitioned = false,
+        }
+        // Once no client can win the lock, nothing reads the nodes again. Resetting them merges most states.
+        if next.count(Stage::Idle) + next.count(Stage::Acquiring) == 0 {
+            next.nodes = Default::default();
+            next.clients.iter_mut().for_each(|client| client.requests = Default::default());
         }
         Some(next)
     }
@@ -294,7 +306,7 @@ impl Model for Redlock {
 }
 
 impl Redlock {
-    fn config(&self) -> Config {
+    fn config(&self, mutants: Mutants) -> Config {
         let tick = Duration::from_millis(1);
         Config {
             quorum: Quorum::of(NODES),
@@ -306,7 +318,7 @@ impl Redlock {
             extend_slack: Duration::ZERO,
             release_backoff: Backoff { initial: tick, max: tick },
             release_rounds: 1,
-            mutants: Mutants::NONE,
+            mutants,
         }
     }
 }

@@ -1,8 +1,11 @@
-//! stateright searches the model with its two safeguards, and without each.
+//! stateright searches the model with its two safeguards, without each, and with a wrong token rule.
 
-use redfence_model_redlock::{Action, Redlock};
+use std::fmt::Debug;
+
+use redfence_model_redlock::{Action, Redlock, State};
+use redfence_proto::mutant::Mutants;
 use redfence_testing::print_uncaptured;
-use stateright::{Checker, HasDiscoveries, Model};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const SAFEGUARDED: Redlock = Redlock { drift_margin: 1, is_fenced: true };
 
@@ -17,15 +20,58 @@ fn the_three_properties_hold_under_drift_a_pause_and_a_partition() {
 }
 
 #[test]
-fn without_the_drift_margin_two_clients_hold_the_lock() {
-    let steps = counterexample(Redlock { drift_margin: 0, ..SAFEGUARDED }, "mutual-exclusion");
+fn without_the_drift_margin_two_clients_hold_the_lock_but_the_fence_loses_no_update() {
+    let model = Redlock { drift_margin: 0, ..SAFEGUARDED };
+    let steps = counterexample(model, "mutual-exclusion");
     assert!(steps.iter().any(|step| matches!(step, Action::Drift(_))), "{steps:?}");
+
+    let checker = model.checker().threads(2).spawn_dfs().join();
+    checker.assert_no_discovery("no-lost-update");
+    checker.assert_no_discovery("token-order");
+    let states = checker.unique_state_count();
+    print_uncaptured(&format!("model: token-order+no-lost-update holds in {model:?} ({states} states)"));
 }
 
 #[test]
 fn without_the_fence_an_update_is_lost() {
     let steps = counterexample(Redlock { is_fenced: false, ..SAFEGUARDED }, "no-lost-update");
     assert!(steps.iter().any(|step| matches!(step, Action::Pause(_) | Action::Partition)), "{steps:?}");
+}
+
+#[test]
+fn without_the_confirm_round_tokens_are_out_of_order() {
+    counterexample(Mutated("no-write-back"), "token-order");
+}
+
+/// The safeguarded model, whose shipped code has the mutant of this name.
+#[derive(Clone, Copy, Debug)]
+struct Mutated(&'static str);
+
+impl Model for Mutated {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        let mut states = SAFEGUARDED.init_states();
+        for state in &mut states {
+            state.mutants = Mutants::named(self.0).expect("a mutant that exists");
+        }
+        states
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        SAFEGUARDED.actions(state, actions);
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        SAFEGUARDED.next_state(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let holds =
+            |_: &Self, state: &State| (SAFEGUARDED.property("token-order").condition)(&SAFEGUARDED, state);
+        vec![Property::always("token-order", holds)]
+    }
 }
 
 /// The first client is cut off with its write under way, and the second commits.
@@ -38,7 +84,10 @@ fn partition_without_a_pause() -> Vec<Action> {
 }
 
 /// The steps to a violation. `--nocapture` shows them.
-fn counterexample(model: Redlock, property: &'static str) -> Vec<Action> {
+fn counterexample<M>(model: M, property: &'static str) -> Vec<Action>
+where
+    M: Model<State = State, Action = Action> + Copy + Debug + Send + Sync + 'static,
+{
     let until_violated = HasDiscoveries::AnyOf([property].into());
     let checker = model.checker().finish_when(until_violated).spawn_bfs().join();
     let steps = checker.assert_any_discovery(property).into_actions();

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::entry::{Entry, ModelInstance};
 use super::finding::Finding;
-use crate::checker::{Checker, Control, Search};
+use super::reduced;
+use super::replay::Discovery;
+use crate::checker::{Checker, Control, Search, SearchOutcome};
 use crate::world::Kind;
 use crate::world::scenario::Verdict;
 
@@ -36,6 +38,16 @@ impl Entry {
     /// state contradicts one of them, that search ends, and each is searched separately. Any other property
     /// gets its own search, unless the shared search decided it and its trace length is not pinned.
     pub fn check(&self, checker: Checker, threads: usize, control: &Control) -> Outcome {
+        if let Some(scenario) = self.scenario().filter(|scenario| scenario.is_reduced()) {
+            let began = now();
+            let (search, discoveries) =
+                reduced::decide(&scenario.settings, &scenario.expect, checker, threads, control);
+            let mut outcome = Outcome::new(self.clone(), &search, &discoveries, began.elapsed());
+            for (finding, discovery) in outcome.found.iter_mut().zip(&discoveries) {
+                finding.steps.take_if(|_| !discovery.is_shortest());
+            }
+            return outcome;
+        }
         let system = self.system();
         let mut outcome = Outcome {
             entry: self.clone(),
@@ -107,7 +119,7 @@ impl Entry {
 }
 
 /// The verdict of a search that was not cancelled.
-pub(crate) const fn verdict(kind: Kind, has_discovery: bool) -> Verdict {
+const fn verdict(kind: Kind, has_discovery: bool) -> Verdict {
     match (kind, has_discovery) {
         (Kind::Always, false) => Verdict::Holds,
         (Kind::Always, true) => Verdict::Violated,
@@ -122,6 +134,33 @@ pub(crate) fn now() -> Instant {
 }
 
 impl Outcome {
+    /// The outcome of a search with one discovery for each of the entry's properties.
+    pub(crate) fn new(
+        entry: Entry,
+        search: &SearchOutcome,
+        discoveries: &[Discovery],
+        took: Duration,
+    ) -> Self {
+        let finding = |(expect, discovery): (&Finding, &Discovery)| {
+            let verdict = match discovery {
+                Discovery::Found(_) => verdict(expect.kind, true),
+                Discovery::Absent => verdict(expect.kind, false),
+                Discovery::Unknown => Verdict::Unknown,
+            };
+            Finding { verdict, steps: discovery.path().map(<[usize]>::len), ..*expect }
+        };
+        Self {
+            found: entry.expect.iter().zip(discoveries).map(finding).collect(),
+            entry,
+            complete: search.path.is_none() && !search.cut,
+            states: search.states,
+            generated: search.generated,
+            depth: search.depth,
+            search: took,
+            took,
+        }
+    }
+
     /// The expectations that were not met.
     pub fn unmet(&self) -> impl Iterator<Item = &Finding> {
         let differs = |(expect, found): &(&Finding, &Finding)| {

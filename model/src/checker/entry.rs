@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use super::described::DescribedSystem;
 use super::finding::Finding;
+use super::reduced;
+use super::replay::{Discovery, Run};
 use crate::checker::{AnyModel, Checker, Control, Search};
 use crate::explorer::trace::{self, Clock, Error, Moment, SCHEMA, Step, Trace, Unit};
 use crate::world::Kind;
-use crate::world::scenario::{self, Scenario, Size, Verdict};
+use crate::world::scenario::{self, Expect, Scenario, Size, Verdict};
 
 /// One of the models in this crate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,6 +111,26 @@ impl Entry {
         if found.cut { Err(Error::Ended) } else { Ok(found.path) }
     }
 
+    /// Like [`shortest`](Self::shortest), but settles for a longer run if the scenario is
+    /// [reduced](Scenario::is_reduced) and its whole model is too large.
+    pub fn run_to(&self, property: &str, control: &Control) -> Result<Option<Run>, Error> {
+        let Some(scenario) = self.scenario().filter(|scenario| scenario.is_reduced()) else {
+            return Ok(self.shortest(property, control)?.map(Run::shortest));
+        };
+        let name = trace::current_name(property);
+        let Some(&expect) = scenario.expect.iter().find(|expect| expect.property.as_str() == name) else {
+            return Ok(None);
+        };
+        let question = [Expect { verdict: Verdict::Unknown, ..expect }];
+        let (_, mut discoveries) =
+            reduced::decide(&scenario.settings, &question, Checker::Native, 1, control);
+        match discoveries.remove(0) {
+            Discovery::Found(run) => Ok(Some(run)),
+            Discovery::Absent => Ok(None),
+            Discovery::Unknown => Err(Error::Ended),
+        }
+    }
+
     /// The trace of a path. Outside the main model it has sentences and verdicts, but no lanes or messages.
     pub fn record(&self, path: &[usize]) -> Result<Trace, Error> {
         let model = match &self.instance {
@@ -190,6 +212,10 @@ impl Entry {
 
 impl From<Scenario> for Entry {
     fn from(scenario: Scenario) -> Self {
+        let mut bounds = scenario::bounds(&scenario.settings);
+        if scenario.is_reduced() {
+            bounds.push(("reductions", reduced::NAMES.to_owned()));
+        }
         Self {
             model: LOCK,
             name: scenario.name,
@@ -197,7 +223,7 @@ impl From<Scenario> for Entry {
             size: scenario.size,
             mutant: scenario.mutant(),
             assumptions: scenario::assumptions(&scenario.settings),
-            bounds: scenario::bounds(&scenario.settings),
+            bounds,
             expect: scenario.expect.iter().copied().map(Finding::from).collect(),
             states: scenario.states,
             conditions: scenario.conditions.clone(),

@@ -8,6 +8,8 @@ pub(crate) mod described;
 pub(crate) mod entry;
 pub(crate) mod finding;
 mod meaning;
+pub(crate) mod reduced;
 pub mod registry;
+pub(crate) mod replay;
 
 pub use redfence_model_core::check::*;

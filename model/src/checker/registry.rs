@@ -7,6 +7,7 @@ pub use super::decide::Outcome;
 pub use super::entry::{Entry, LOCK, Model, QUEUE};
 pub use super::finding::Finding;
 pub use super::meaning::meaning;
+pub use super::replay::Run;
 use crate::explorer::trace;
 use crate::smaller;
 use crate::world::scenario::{self, similar};

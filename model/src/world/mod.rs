@@ -10,8 +10,8 @@ pub mod walk;
 pub use redfence_model_core::world::*;
 
 /// The numbers of nodes and clients for which the model is compiled.
-pub(crate) const SIZES: [(usize, usize); 8] =
-    [(1, 2), (2, 2), (3, 1), (3, 2), (3, 3), (4, 2), (5, 1), (5, 2)];
+pub(crate) const SIZES: [(usize, usize); 9] =
+    [(1, 2), (2, 2), (3, 1), (3, 2), (3, 3), (4, 2), (5, 1), (5, 2), (5, 3)];
 
 /// The initial state of the world with these settings.
 ///
@@ -22,7 +22,7 @@ pub(crate) fn start(settings: &Settings) -> Box<dyn Position> {
         (1, 2) => start_sized::<1, 2>(settings),
         (2, 2) => start_sized::<2, 2>(settings),
         (3, 1) => start_sized::<3, 1>(settings),
-        (3, 2) => start_optimized(settings),
+        (3, 2) | (5, 3) => start_optimized(settings),
         (3, 3) => start_sized::<3, 3>(settings),
         (4, 2) => start_sized::<4, 2>(settings),
         (5, 1) => start_sized::<5, 1>(settings),

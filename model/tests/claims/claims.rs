@@ -1,6 +1,10 @@
 //! Each claim's test, scenario, property and verdict. The program that includes this list defines `claims!`.
 
 claims! {
+    all_three_properties_hold_with_five_nodes_and_three_clients: "fact9-five-nodes", NoLostUpdate Holds;
+    five_nodes_lose_an_update_without_fencing: "fact9-no-fence", NoLostUpdate Violated;
+    five_nodes_have_two_holders_with_too_small_a_drift_margin: "fact9-small-margin", MutualExclusion Violated;
+
     exclusion_holds_under_clock_drift_and_a_gc_pause: "fact8-drift-and-pause", MutualExclusion Holds;
     exclusion_fails_with_too_small_a_drift_margin: "fact8-small-margin", MutualExclusion Violated;
     exclusion_fails_if_the_clock_stops_during_the_pause: "fact8-stopped-clock", MutualExclusion Violated;

@@ -5,8 +5,8 @@
 
 use redfence_model::checker::{Checker, Control, registry};
 use redfence_model::explorer::report;
-use redfence_model::world::Property;
 use redfence_model::world::scenario::Verdict;
+use redfence_model::world::{Property, question};
 use redfence_testing::print_uncaptured;
 
 macro_rules! claims {
@@ -19,6 +19,9 @@ macro_rules! claims {
 }
 
 mod claims;
+
+/// The scenario whose size and faults `scripts/test` reports.
+const HEADLINE: &str = "fact9-five-nodes";
 
 fn decide(name: &str, property: Property, verdict: Verdict) {
     let scenario = registry::find(name).expect("a scenario of this name");
@@ -33,4 +36,9 @@ fn decide(name: &str, property: Property, verdict: Verdict) {
         _ => "is violated, as expected,",
     };
     print_uncaptured(&format!("model: {} {verdict} in {name} ({} states)", claim.property, outcome.states));
+    if name == HEADLINE {
+        let scenario = scenario.scenario().expect("a scenario of the main model");
+        let bounds = question::bounds_in_words(&scenario.settings);
+        print_uncaptured(&format!("deployment: safe with {bounds} ({} reduced states)", outcome.states));
+    }
 }

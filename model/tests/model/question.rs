@@ -1,5 +1,7 @@
 //! A user's own question gets all three verdicts, a warning if they prove little, or a refusal.
 
+use std::sync::atomic::Ordering;
+
 use redfence_model::checker::{Checker, Control};
 use redfence_model::world::question::{self, Answer};
 use redfence_model::world::scenario::Verdict;
@@ -12,6 +14,12 @@ fn ask(name: &str, checker: Checker) -> Answer {
     question::answer(&scenario, checker, 2, &Control::default())
 }
 
+fn ask_whole_model(name: &str, checker: Checker) -> Answer {
+    let mut scenario = question::find(name).expect("a question that the model accepts");
+    scenario.settings.prefers_reduced_model = false;
+    question::answer(&scenario, checker, 2, &Control::default())
+}
+
 /// Mutual exclusion, token order and no lost update, each with the length of its counterexample.
 fn verdicts(answer: &Answer) -> Vec<(Verdict, Option<usize>)> {
     answer.invariants().take(3).map(|(finding, _)| (finding.verdict, finding.steps)).collect()
@@ -20,13 +28,13 @@ fn verdicts(answer: &Answer) -> Vec<(Verdict, Option<usize>)> {
 const HOLDS: (Verdict, Option<usize>) = (Verdict::Holds, None);
 
 #[test]
-fn both_checkers_agree_with_the_recorded_scenario_of_the_same_settings() {
+fn on_the_whole_model_both_checkers_agree_with_the_recorded_scenario_of_the_same_settings() {
     for checker in [Checker::Native, Checker::Stateright] {
-        let fenced = ask("custom~nodes=1~pause=1", checker);
+        let fenced = ask_whole_model("custom~nodes=1~pause=1", checker);
         assert_eq!(verdicts(&fenced), [HOLDS; 3]);
         assert_eq!(fenced.outcome.states, 6_659, "as s10-pause-one-node-repaired");
         assert_eq!(fenced.warnings, [""; 0]);
-        let unfenced = ask("custom~nodes=1~pause=1~fence=none", checker);
+        let unfenced = ask_whole_model("custom~nodes=1~pause=1~fence=none", checker);
         assert_eq!(verdicts(&unfenced), [HOLDS, HOLDS, (Verdict::Violated, Some(17))]);
     }
 }
@@ -80,7 +88,7 @@ fn a_question_that_the_model_cannot_answer_is_refused_with_the_reason() {
     for (arguments, reason) in [
         ("--nodes 1 --fault empty-restart", "can give two holders"),
         ("s3-empty-restart-fenced --nodes 2", "can give two holders"),
-        ("--nodes 7", "1/2, 2/2, 3/1, 3/2, 3/3, 4/2, 5/1, 5/2"),
+        ("--nodes 7", "1/2, 2/2, 3/1, 3/2, 3/3, 4/2, 5/1, 5/2, 5/3"),
         ("--protocol classic~nodes=1", "is not one of"),
         ("--fault pause --fault pause", "pause=2"),
         ("--ttl 1", "less than the TTL"),
@@ -120,4 +128,111 @@ fn the_fence_follows_the_protocol_unless_it_is_given() {
     let unfenced = ask("s1-clock-jump~nodes=1~fence=none~protocol=fenced", Checker::Native);
     assert_eq!(verdicts(&unfenced)[2].0, Verdict::Violated);
     assert!(unfenced.warnings.iter().any(|warning| warning.contains("does not check every token")));
+}
+
+#[test]
+fn the_reduced_model_gives_the_verdicts_and_shortest_lengths_of_the_whole_one() {
+    for changes in [
+        "nodes=1~pause=1~fence=none",
+        "nodes=1~pause=1~fence=writes",
+        "nodes=1~delayed-write=1~fence=none",
+        "nodes=1~margin=0~drift=1",
+        "nodes=1~margin=0~slow-clients=1",
+        "nodes=1~stopped-clock=1",
+        "nodes=1~client-clock-back=1",
+        "nodes=2~client-crash=1",
+        "nodes=2~eviction=2",
+        "protocol=classic~jump=1",
+    ] {
+        let name = format!("custom~{changes}");
+        let reduced = ask(&name, Checker::Stateright);
+        let whole = ask_whole_model(&name, Checker::Native);
+        assert!(reduced.is_reduced && !whole.is_reduced, "{name}");
+        assert_eq!(reduced.outcome.found, whole.outcome.found, "{name}");
+        assert_eq!(reduced.warnings, whole.warnings, "{name}");
+    }
+}
+
+#[test]
+fn a_question_outside_the_assumptions_of_the_reductions_uses_the_whole_model() {
+    for name in [
+        "custom~empty-restart=1",
+        "custom~protocol=classic~empty-restart=1",
+        "custom~loss=1",
+        "custom~extension=1",
+        "custom~attempts=2",
+        "fact7-fenced~pause=1",
+        "f3-no-write-back-pause~nodes=2",
+    ] {
+        assert!(!question::find(name).expect("accepted").is_reduced(), "{name}");
+    }
+}
+
+#[test]
+fn an_answer_names_its_checker_its_model_and_its_start() {
+    let printed = text(&explore(&["check", "--fault", "pause"]).stdout);
+    for part in ["initial counters: 0,0,0", "Searched by stateright, on the reduced model."] {
+        assert!(printed.contains(part), "{part} is not in\n{printed}");
+    }
+    for (options, checker) in [(&[][..], "stateright"), (&["--checker", "native"], "native")] {
+        let output = explore(&[&["check", "--json", "--fault", "pause"], options].concat());
+        let document: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let answer = &document["scenarios"][0];
+        assert_eq!(document["checker"], checker);
+        assert_eq!(answer["checker"], checker);
+        assert_eq!(answer["holds"], true);
+        assert!(answer["states"].as_u64().is_some_and(|states| states < 1_000), "{answer}");
+    }
+}
+
+#[test]
+fn the_headline_scenario_has_the_settings_of_its_question() {
+    let asked = question::find("custom~nodes=5~clients=3~drift=1~pause=1~partition=1").expect("accepted");
+    assert_eq!(asked.settings, question::find("fact9-five-nodes").expect("a scenario").settings);
+    assert_eq!(
+        question::in_words(&asked),
+        "Is the fenced lock safe with 5 nodes, 3 clients, clock drift of 1 tick, a pause and a partition?"
+    );
+}
+
+#[test]
+fn a_violation_at_five_nodes_is_a_run_of_the_whole_model_and_is_not_called_shortest() {
+    let name = "custom~nodes=5~clients=3~fence=none~pause=1";
+    let answer = ask(name, Checker::Stateright);
+    let (lost, path) = answer.invariants().nth(2).expect("no lost update");
+    assert_eq!(answer.describe(lost), "violated within 25 steps");
+    let trace = answer.outcome.entry.record(path.expect("a path")).expect("a run of the whole model");
+    assert_eq!(trace.moment(25).violated, ["no-lost-update"]);
+
+    let traced = text(&explore(&["trace", name, "no-lost-update"]).stdout);
+    assert!(traced.contains("a shorter path may exist") && !traced.contains("shortest"), "{traced}");
+}
+
+#[test]
+fn a_stopped_question_is_unknown_on_either_model() {
+    for name in ["custom~pause=1~fence=none", "custom~loss=1"] {
+        for checker in [Checker::Native, Checker::Stateright] {
+            let control = Control::default();
+            control.stop.store(true, Ordering::Relaxed);
+            let answer = question::answer(&question::find(name).expect("accepted"), checker, 2, &control);
+            assert_eq!(verdicts(&answer), [(Verdict::Unknown, None); 3], "{name}");
+            assert_eq!(answer.checked_depth, Some(0), "{name}");
+        }
+    }
+}
+
+#[test]
+fn an_unfenced_store_that_loses_no_update_gets_a_warning() {
+    for name in
+        ["custom~protocol=classic", "custom~nodes=1~fence=none", "custom~nodes=1~protocol=classic~loss=1"]
+    {
+        let answer = ask(name, Checker::Stateright);
+        assert!(answer.invariants().all(|(finding, _)| finding.verdict == Verdict::Holds), "{name}");
+        let [warning] = &answer.warnings[..] else { panic!("{name}: {:?}", answer.warnings) };
+        assert!(
+            warning.contains("a write takes no time") && warning.contains("`--fault pause`"),
+            "{warning}"
+        );
+    }
+    assert_eq!(ask("custom", Checker::Stateright).warnings, [""; 0]);
 }

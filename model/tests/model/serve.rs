@@ -350,6 +350,53 @@ fn a_question_that_is_stopped_keeps_its_violations_and_states_its_depth() {
 }
 
 #[test]
+fn an_answer_is_headed_by_its_question_in_words_and_names_its_checker() {
+    let server = Server::start();
+    server.post("/run", "scenario=custom&pause=1").assert_contains(303, &[]);
+    assert_eq!(server.wait_for_the_run()["outcome"]["holds"], true);
+    let heading = "<h2>Is the fenced lock safe with 3 nodes, 2 clients and a pause?</h2>";
+    server.get("/run").assert_contains(200, &[heading, "Searched by stateright", "counters begin at 0,0,0"]);
+}
+
+#[test]
+fn every_step_of_a_question_that_holds_is_marked_as_safe() {
+    let server = Server::start();
+    let marked = |path: &str| {
+        wait_until(DEADLINE, || Some(server.get(path).body).filter(|body| !body.contains("data-pending")))
+    };
+    for steps in ["-", "0.0.0"] {
+        let page = marked(&format!("/path/custom~pause=1?steps={steps}"));
+        assert!(page.matches("no violation within the bounds").count() > 2, "{page}");
+        assert!(!page.contains("search cut short"), "{page}");
+    }
+    let unfenced = marked("/path/custom~nodes=1~pause=1~fence=none");
+    assert!(unfenced.contains("no-lost-update violated in 17 steps"), "{unfenced}");
+}
+
+#[test]
+fn a_limit_stops_the_search_of_the_reduced_model() {
+    let server = Server::start();
+    server.post("/run", "scenario=custom&nodes=5&clients=3&pause=1&states=2000").assert_contains(303, &[]);
+    let end = server.wait_for_the_run();
+    assert_eq!(end["ended"], "state limit reached");
+    assert_eq!(end["outcome"]["holds"], false, "{end}");
+    server.get("/run").assert_contains(200, &["unknown beyond"]);
+}
+
+#[test]
+fn staterights_explorer_serves_the_one_file_model_on_loopback() {
+    let server = Server::of_command("stateright", &["--no-fence"]);
+    assert!(server.address.starts_with("127.0.0.1:"), "{}", server.address);
+    server.get("/").assert_contains(200, &["Stateright Explorer"]);
+    server.get("/.status").assert_contains(200, &["Redlock", "no-lost-update"]);
+    server.get("/.states/0").assert_contains(200, &["Acquire(0)"]);
+    let port = server.address.rsplit(':').next().expect("a port");
+    let second = crate::cli::explore(&["stateright", "--port", port]);
+    assert_eq!(second.status.code(), Some(1));
+    assert!(crate::cli::text(&second.stderr).contains("choose another"));
+}
+
+#[test]
 fn a_port_in_use_is_reported() {
     let server = Server::start();
     let port = server.address.rsplit(':').next().expect("a port");

@@ -14,8 +14,13 @@ pub(crate) struct Server {
 impl Server {
     /// Starts the server on a free port, with extra arguments.
     pub(crate) fn with(arguments: &[&str]) -> Self {
+        Self::of_command("serve", arguments)
+    }
+
+    /// The same for any command of `explore` that serves pages.
+    pub(crate) fn of_command(command: &str, arguments: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_explore"))
-            .args(["serve", "--port", "0"])
+            .args([command, "--port", "0"])
             .args(arguments)
             .stdout(Stdio::piped())
             .spawn()

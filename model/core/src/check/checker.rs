@@ -1,8 +1,8 @@
 //! Checks named properties with stateright or with the native search.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use stateright::{HasDiscoveries, Model};
@@ -50,22 +50,21 @@ impl Checker {
             .stopped_by(control.stop.clone())
             .checker()
             .finish_when(HasDiscoveries::AnyOf(targets.iter().map(|target| target.name).collect()));
-        match strategy {
+        let (mut outcome, mut discoveries) = match strategy {
             // Use one thread, because with several, stateright's breadth-first search does not go level by
             // level.
-            Search::Shortest | Search::Length(_) => {
-                finish(&mut builder.spawn_bfs(), control, targets, observed)
-            }
-            Search::Verdict(threads) => {
-                finish(&mut builder.threads(threads).spawn_dfs(), control, targets, observed)
-            }
-        }
+            Search::Shortest | Search::Length(_) => finish(&mut builder.spawn_bfs(), control),
+            Search::Verdict(threads) => finish(&mut builder.threads(threads).spawn_dfs(), control),
+        };
+        let names = observed.iter().map(|property| property.name);
+        let seen = names.filter(|name| discoveries.contains_key(name)).collect();
+        outcome.path = targets.iter().find_map(|target| discoveries.remove(target.name));
+        outcome.cut &= outcome.path.is_none();
+        (outcome, seen)
     }
 
     /// Searches breadth first until every property of the model has a discovery, or all states are visited. Returns a
-    /// shortest path for each property that has one. The outcome is that of the longest search.
-    ///
-    /// The native checker needs one search. stateright needs one for each property; see [`LockModel`].
+    /// shortest path for each property that has one. stateright uses one thread.
     pub fn find_each(
         self,
         model: &Arc<AnyModel>,
@@ -79,14 +78,36 @@ impl Checker {
             let all_passed = |_: &dyn DynState| watches.iter().all(Watch::has_passed);
             return search_dyn(&*model.system, Search::Length(threads), control, &all_passed, &watches);
         }
-        let find =
-            |property: &AnyProperty| self.find(model, Search::Shortest, control, &[property.name], &[]).0;
-        let outcomes: Vec<_> = properties.map(find).collect();
-        let paths = outcomes.iter().map(|outcome| outcome.path.clone()).collect();
-        // Of the searches that were cancelled, the shallowest limits what is known.
-        let shallowest = outcomes.iter().filter(|outcome| outcome.cut).min_by_key(|outcome| outcome.depth);
-        let longest = shallowest.or(outcomes.iter().max_by_key(|outcome| outcome.states));
-        (longest.expect("a model has a property").clone(), paths)
+        let checked = LockModel::new(model.clone(), model.properties().to_vec());
+        let checked = checked.stopped_by(control.stop.clone()).keeping_first_discoveries();
+        let (mut outcome, mut discoveries) = finish(&mut checked.checker().spawn_bfs(), control);
+        let paths: Vec<_> = properties.map(|property| discoveries.remove(property.name)).collect();
+        if paths.iter().all(Option::is_some) {
+            outcome.path = paths.iter().flatten().max_by_key(|path| path.len()).cloned();
+            outcome.cut = false;
+        }
+        (outcome, paths)
+    }
+}
+
+impl AnyModel {
+    /// Searches natively for a shortest path to a discovery of one of `targets`. The search is cut once it has
+    /// visited `max_states`.
+    ///
+    /// # Panics
+    /// If a name is not that of a property of the model.
+    pub fn find_within(&self, max_states: u64, control: &Control, targets: &[&str]) -> SearchOutcome {
+        let targets = self.named(targets);
+        let visited = AtomicU64::new(0);
+        let is_last = |state: &dyn DynState| {
+            targets.iter().any(|&target| self.discovers(target, state))
+                || visited.fetch_add(1, Ordering::Relaxed) >= max_states
+        };
+        let (outcome, _) = search_dyn(&*self.system, Search::Shortest, control, &is_last, &[]);
+        if visited.into_inner() > max_states {
+            return SearchOutcome { path: None, cut: true, ..outcome };
+        }
+        outcome
     }
 }
 
@@ -113,36 +134,38 @@ fn native(
     )
 }
 
-/// Waits for a running stateright checker and converts its result.
+/// A path for each property that has a discovery.
+type Discoveries = HashMap<&'static str, Vec<usize>>;
+
+/// Waits for a running stateright checker. The outcome has no path, and is cut if the search was told to stop.
 fn finish(
     checker: &mut impl stateright::Checker<LockModel<AnyModel>>,
     control: &Control,
-    targets: &[AnyProperty],
-    observed: &[AnyProperty],
-) -> (SearchOutcome, Vec<&'static str>) {
+) -> (SearchOutcome, Discoveries) {
     let threads = checker.handles();
+    let states = || checker.unique_state_count() as u64;
     // Subtract 1, because stateright measures depth in states, not in steps.
-    let counts = || (checker.unique_state_count() as u64, checker.max_depth().saturating_sub(1) as u64);
-    join(threads, control, &counts);
-    let (states, depth) = counts();
-    let mut discoveries = checker.discoveries();
-    let seen =
-        observed.iter().map(|property| property.name).filter(|name| discoveries.contains_key(name)).collect();
-    let path = targets.iter().find_map(|&target| discoveries.remove(target.name));
-    let path = path.map(|path| path.into_actions().into_iter().map(|(index, _)| index).collect());
-    let cut = path.is_none() && control.stop.load(Ordering::Relaxed);
-    (SearchOutcome { path, states, generated: checker.state_count() as u64, depth, cut }, seen)
-}
-
-/// Joins the checker's threads, publishing its state count and depth meanwhile.
-fn join(threads: Vec<JoinHandle<()>>, control: &Control, counts: &dyn Fn() -> (u64, u64)) {
+    let depth = || checker.max_depth().saturating_sub(1) as u64;
     for thread in threads {
         while !thread.is_finished() {
             std::thread::sleep(Duration::from_millis(5));
-            let (states, depth) = counts();
-            control.progress.states.store(states, Ordering::Relaxed);
-            control.progress.depth.store(depth, Ordering::Relaxed);
+            let frontier = states().saturating_sub(checker.model().expanded());
+            control.progress.states.store(states(), Ordering::Relaxed);
+            control.progress.frontier.store(frontier, Ordering::Relaxed);
+            control.progress.depth.store(depth(), Ordering::Relaxed);
         }
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
+    let outcome = SearchOutcome {
+        path: None,
+        states: states(),
+        generated: checker.state_count() as u64,
+        depth: depth(),
+        cut: control.stop.load(Ordering::Relaxed),
+    };
+    let mut discoveries = Discoveries::new();
+    for (name, path) in checker.discoveries() {
+        discoveries.insert(name, path.into_actions().into_iter().map(|(index, _)| index).collect());
+    }
+    (outcome, discoveries)
 }

@@ -17,7 +17,7 @@ pub struct Control {
 pub struct Progress {
     /// Distinct states found.
     pub states: AtomicU64,
-    /// States that were found but not yet expanded. stateright does not report this.
+    /// States that were found but not yet expanded.
     pub frontier: AtomicU64,
     /// Length of the longest path so far.
     pub depth: AtomicU64,

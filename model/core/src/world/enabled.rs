@@ -67,10 +67,6 @@ pub(super) fn enabled<const N: usize, const C: usize>(
     }
 }
 
-fn has_budget<const N: usize, const C: usize>(state: &State<N, C>, fault: Fault) -> bool {
-    state.budget[fault as usize] > 0
-}
-
 fn client_steps<const N: usize, const C: usize>(
     settings: &Settings,
     state: &State<N, C>,
@@ -80,7 +76,6 @@ fn client_steps<const N: usize, const C: usize>(
 ) {
     let timed = matches!(settings.time, Time::Timed { .. });
     let is_valid = !timed || client.in_validity();
-    let pauses = settings.faults.pause > 0 || settings.faults.stop > 0;
     let may_release = settings.release && client.holds();
     let write = if client.is_isolated { Action::WriteIsolated(id) } else { Action::Write(id) };
     let is_last = usize::from(id) + 1 == C;
@@ -107,8 +102,8 @@ fn client_steps<const N: usize, const C: usize>(
             actions.push(Action::Read(id))
         }
         App::Read if is_valid => {
-            actions.push(if timed && pauses { Action::Check(id) } else { write });
-            if has_budget(state, Fault::Delay) {
+            actions.push(if settings.checks_before_write() { Action::Check(id) } else { write });
+            if state.has_budget(Fault::Delay) {
                 actions.push(Action::Delay(id));
             }
         }
@@ -116,7 +111,7 @@ fn client_steps<const N: usize, const C: usize>(
         App::Wrote | App::Fenced if may_release => actions.push(Action::Release(id)),
         _ => {}
     }
-    if has_budget(state, Fault::Extend) && is_valid && client.session.as_ref().is_some_and(may_extend) {
+    if state.has_budget(Fault::Extend) && is_valid && client.session.as_ref().is_some_and(may_extend) {
         actions.push(Action::Extend(id));
     }
     if settings.portable && Signer::new(id, client.attempt) == LEASE && client.in_validity() {
@@ -141,7 +136,7 @@ fn agent_steps<const N: usize, const C: usize>(
     let other = Some(settings.extended_ttl).filter(|other| ![0, ttl].contains(other));
     let rounds = [Stateless::Renew(ttl), Stateless::Check, Stateless::Release, Stateless::Break];
     for round in rounds.into_iter().chain(other.map(Stateless::Renew)) {
-        if has_budget(state, round.budget()) {
+        if state.has_budget(round.budget()) {
             actions.extend((0..=slowest).map(|slow| Action::Stateless { client, round, slow }));
         }
     }
@@ -197,10 +192,10 @@ fn link_steps<const N: usize, const C: usize>(
         Slot::Answered(..) => {}
     }
     let may_be_late = !matches!(link.slot, Slot::Asked(_)) || link.has_room();
-    if link.slot != Slot::Idle && may_be_late && runs && has_budget(state, Fault::Loss) {
+    if link.slot != Slot::Idle && may_be_late && runs && state.has_budget(Fault::Loss) {
         actions.push(Action::GiveUp { client, node });
     }
-    if matches!(link.slot, Slot::Answered(..)) && link.has_room() && has_budget(state, Fault::Repeat) {
+    if matches!(link.slot, Slot::Answered(..)) && link.has_room() && state.has_budget(Fault::Repeat) {
         actions.push(Action::Repeat { client, node });
     }
     if !silent && !is_isolated {
@@ -218,7 +213,7 @@ fn independent_joiner_action<const N: usize, const C: usize>(state: &State<N, C>
         Fault::JoinerLoss,
         Fault::JoinerRepeat,
     ];
-    if interfering_faults.iter().any(|fault| has_budget(state, *fault)) {
+    if interfering_faults.iter().any(|fault| state.has_budget(*fault)) {
         return None;
     }
     let mut active = state.joiners.iter().zip(0u8..).filter(|(joiner, _)| !joiner.is_over());
@@ -230,7 +225,7 @@ fn independent_joiner_action<const N: usize, const C: usize>(state: &State<N, C>
         return needs_join(state).then_some(Action::Joiner(id, JoinerAction::Begin));
     }
     // Do not force a claim while the joiner can still crash, since a crash may keep the claim from arriving.
-    let claims = !has_budget(state, Fault::JoinerCrash);
+    let claims = !state.has_budget(Fault::JoinerCrash);
     let pending = ids(N).filter(|(at, _)| match joiner.call(*at) {
         Some(Command::Probe) => true,
         Some(Command::Join { request: Request::Claim { .. } | Request::Begin { .. }, .. }) => claims,
@@ -300,12 +295,12 @@ fn joiner_steps<const N: usize, const C: usize>(
             }
             if !joiner.is_looking()
                 && !joiner.is_reading()
-                && has_budget(state, Fault::JoinerRepeat)
+                && state.has_budget(Fault::JoinerRepeat)
                 && joiner.has_late_capacity(at)
             {
                 add(JoinerAction::AskTwice(node));
             }
-            if has_budget(state, Fault::JoinerLoss) && joiner.has_late_capacity(at) {
+            if state.has_budget(Fault::JoinerLoss) && joiner.has_late_capacity(at) {
                 add(JoinerAction::GiveUp(node));
             }
         }
@@ -313,7 +308,7 @@ fn joiner_steps<const N: usize, const C: usize>(
             add(JoinerAction::ArriveLate(node));
         }
     }
-    if has_budget(state, Fault::JoinerCrash) && !joiner.has_ended() {
+    if state.has_budget(Fault::JoinerCrash) && !joiner.has_ended() {
         add(JoinerAction::Die);
     }
 }
@@ -327,20 +322,20 @@ fn client_faults<const N: usize, const C: usize>(
     let busy = client.app != App::Dead && !client.is_idle();
     match client.pace {
         Pace::Running if busy => {
-            if has_budget(state, Fault::Pause) {
+            if state.has_budget(Fault::Pause) {
                 actions.push(Action::Pause(id));
             }
-            if has_budget(state, Fault::Stop) {
+            if state.has_budget(Fault::Stop) {
                 actions.push(Action::Stop(id));
             }
-            if has_budget(state, Fault::ClockBack) {
+            if state.has_budget(Fault::ClockBack) {
                 actions.push(Action::SetBack(id));
             }
         }
         Pace::Running => {}
         Pace::Paused | Pace::Stopped => actions.push(Action::Resume(id)),
     }
-    if busy && has_budget(state, Fault::Crash) {
+    if busy && state.has_budget(Fault::Crash) {
         actions.push(Action::Die(id));
     }
     if client.app == App::Sent {
@@ -348,7 +343,7 @@ fn client_faults<const N: usize, const C: usize>(
     } else if client.is_isolated {
         actions.push(Action::Heal(id));
     }
-    if busy && !client.is_isolated && has_budget(state, Fault::Partition) {
+    if busy && !client.is_isolated && state.has_budget(Fault::Partition) {
         actions.push(Action::Isolate(id));
     }
 }
@@ -369,37 +364,37 @@ fn node_faults<const N: usize, const C: usize>(
     if node.left == NO_TTL && node.signer.client().is_some_and(alive) {
         actions.push(Action::Arm(id));
     }
-    if has_budget(state, Fault::Jump) && (locked || node.silent > 0) {
+    if state.has_budget(Fault::Jump) && (locked || node.silent > 0) {
         actions.push(Action::Jump(id));
     }
-    if has_budget(state, Fault::JumpBack) && locked {
+    if state.has_budget(Fault::JumpBack) && locked {
         actions.push(Action::JumpBack(id));
     }
-    if has_budget(state, Fault::Evict) && locked {
+    if state.has_budget(Fault::Evict) && locked {
         actions.push(Action::Evict(id));
     }
     let busy = state.links.iter().any(|links| links[at].slot != Slot::Idle);
     let breaks_connections = busy && settings.reduction < Reduction::PartialOrder;
     let loses_vote = settings.mode == Mode::Fenced && (node.epoch > 0 || node.joining > 0);
-    if has_budget(state, Fault::Restart) && (breaks_connections || loses_vote) {
+    if state.has_budget(Fault::Restart) && (breaks_connections || loses_vote) {
         actions.push(Action::Restart(id));
     }
-    if has_budget(state, Fault::Neighbour) && node.epoch > 0 {
+    if state.has_budget(Fault::Neighbour) && node.epoch > 0 {
         actions.push(Action::Neighbour(id));
     }
-    if has_budget(state, Fault::Slot) && node.epoch > 0 {
+    if state.has_budget(Fault::Slot) && node.epoch > 0 {
         actions.push(Action::Slot(id));
     }
     let may_lose = may_lose_data(settings, state, at);
-    if has_budget(state, Fault::Unrecord) && may_lose && (node.epoch > 0 || node.joining > 0) {
+    if state.has_budget(Fault::Unrecord) && may_lose && (node.epoch > 0 || node.joining > 0) {
         actions.push(Action::Unrecord(id));
     }
-    if has_budget(state, Fault::Wipe) && may_lose && (state.joiners.is_empty() || *node != Node::default()) {
+    if state.has_budget(Fault::Wipe) && may_lose && (state.joiners.is_empty() || *node != Node::default()) {
         actions.push(Action::Wipe(id));
     }
     if let Some(saved) = &state.saved
         && saved[at] != *node
-        && has_budget(state, Fault::Rollback)
+        && state.has_budget(Fault::Rollback)
     {
         // Allow no further save after one in the scripted prefix, so that a rollback loads the prefix's copy.
         let saves = |step: &Move| matches!(step, Move::Do(Action::Save(_)));

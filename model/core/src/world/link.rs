@@ -252,6 +252,11 @@ impl Link {
         self.set_packed_queue(packed | u128::from(packet.pack_word()) << length);
     }
 
+    /// Whether the request in flight is a grant.
+    pub(super) fn has_grant_in_flight(&self) -> bool {
+        matches!(self.slot, Slot::Asked(packet) if packet.ask == Ask::Grant)
+    }
+
     /// Discards the message in flight, and sends the next queued packet.
     pub fn advance(&mut self) {
         let packed = self.packed_queue();

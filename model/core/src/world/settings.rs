@@ -50,6 +50,9 @@ pub struct Settings {
     pub release: bool,
     /// Which steps are left out because they cannot matter.
     pub reduction: Reduction,
+    /// Verdicts come from the reduced model if [it can decide](super::is_reducible) every invariant. This changes no
+    /// step of a [`World`](super::World), and so no trace.
+    pub prefers_reduced_model: bool,
     /// How often a session sends a release to one node at most.
     pub release_rounds: u8,
     /// How long a session waits for nodes, ticks; 0: for a whole TTL.
@@ -254,6 +257,7 @@ impl Settings {
         abandon: true,
         release: true,
         reduction: Reduction::Leave,
+        prefers_reduced_model: false,
         release_rounds: 1,
         node_timeout: 0,
         extended_ttl: 0,
@@ -335,6 +339,11 @@ impl Settings {
         let max_ttl = ttl.max(self.extended_ttl);
         let held = self.automatic.map_or(0, |automatic| automatic.max_hold);
         Some(held + (self.faults.extend + 2) * max_ttl + 3 * margin)
+    }
+
+    /// Whether a holder's last check of its lease is a step of its own, so that a pause can follow it.
+    pub(super) fn checks_before_write(&self) -> bool {
+        self.time != Time::Untimed && (self.faults.pause > 0 || self.faults.stop > 0)
     }
 
     /// Whether this client is an agent.

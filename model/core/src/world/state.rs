@@ -347,6 +347,11 @@ impl<const N: usize, const C: usize> State<N, C> {
         client + usize::from(self.agents) >= C
     }
 
+    /// Whether this fault can still happen.
+    pub(super) fn has_budget(&self, fault: Fault) -> bool {
+        self.budget[fault as usize] > 0
+    }
+
     /// Whether a fault with a limited budget has happened.
     pub(super) fn has_happened(&self, settings: &Settings, fault: Fault) -> bool {
         self.budget[fault as usize] < settings.faults.counts()[fault as usize]

@@ -37,12 +37,12 @@ pub(crate) struct Check {
     /// Print one JSON document.
     #[arg(long)]
     json: bool,
-    /// Threads per search.
+    /// Threads per search. A question uses one, unless the native checker searches its whole model.
     #[arg(long, default_value_t = default_threads())]
     threads: usize,
-    /// The model checker to use.
-    #[arg(long, value_enum, default_value_t = Checker::Native)]
-    checker: Checker,
+    /// The model checker to use. [default: stateright for a question, native for a recorded scenario]
+    #[arg(long, value_enum)]
+    checker: Option<Checker>,
     /// Abandon a scenario when resident memory exceeds this, and continue with the next (Linux only).
     /// A question has a limit of 4096 by default.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..))]
@@ -61,7 +61,7 @@ impl Check {
             models: true,
             json: false,
             threads: default_threads(),
-            checker: Checker::Native,
+            checker: None,
             max_memory: None,
             changes: Changes::default(),
         }
@@ -81,7 +81,9 @@ impl Check {
         let failures = results.iter().filter(|result| !result.ok).count();
         let ok = failures == 0 && results.len() == jobs.len();
         if self.json {
-            print_json(&json::report(self.checker, results, ok));
+            let has_native = jobs.iter().any(|job| self.checker_for(job) == Checker::Native);
+            let checker = if has_native { Checker::Native } else { Checker::Stateright };
+            print_json(&json::report(checker, results, ok));
         } else if results.len() > 1 {
             let states = results.iter().map(|result| result.states).sum();
             let seconds = results.iter().map(|result| result.seconds).sum();
@@ -110,7 +112,7 @@ impl Check {
         jobs.retain(|job| {
             self.models || job.model == registry::LOCK || (self.queues && job.model == registry::QUEUE)
         });
-        if self.checker == Checker::Stateright {
+        if self.checker == Some(Checker::Stateright) {
             // Search the smallest scenarios first, so that an interrupted run has covered as many as
             // possible.
             jobs.sort_by_key(estimated_states);
@@ -167,12 +169,18 @@ impl Check {
         })
     }
 
+    fn checker_for(&self, job: &Entry) -> Checker {
+        let default = if question::is_question(job.name) { Checker::Stateright } else { Checker::Native };
+        self.checker.unwrap_or(default)
+    }
+
     fn search(&self, job: &Entry, control: &Control) -> (String, CheckedScenario) {
+        let checker = self.checker_for(job);
         if let Some(scenario) = job.scenario().filter(|_| question::is_question(job.name)) {
-            let answer = question::answer(scenario, self.checker, self.threads.max(1), control);
+            let answer = question::answer(scenario, checker, self.threads.max(1), control);
             return (crate::question::text(&answer), json::answer(&answer));
         }
-        let outcome = job.check(self.checker, self.threads.max(1), control);
+        let outcome = job.check(checker, self.threads.max(1), control);
         (report::line(&outcome), json::outcome(&outcome))
     }
 }

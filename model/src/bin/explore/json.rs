@@ -60,6 +60,9 @@ pub(crate) struct CheckedScenario {
     /// Only for a question.
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<String>>,
+    /// Only for a question: the checker that has decided it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    checker: Option<Checker>,
 }
 
 #[derive(Serialize)]
@@ -69,6 +72,9 @@ pub(crate) struct CheckedProperty {
     pub(crate) expected: &'static str,
     pub(crate) found: &'static str,
     pub(crate) steps: Option<usize>,
+    /// Only for a question's property with `steps`: whether it is known that no run has fewer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shortest: Option<bool>,
 }
 
 pub(crate) fn list(scenarios: &[Entry]) -> List {
@@ -107,6 +113,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
         expected: expect.verdict.name(),
         found: found.verdict.name(),
         steps: found.steps,
+        shortest: None,
     });
     CheckedScenario {
         name: entry.name,
@@ -125,20 +132,26 @@ pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
         checked_depth: None,
         holds: None,
         warnings: None,
+        checker: None,
     }
 }
 
 pub(crate) fn answer(answer: &Answer) -> CheckedScenario {
     let mut checked = outcome(&answer.outcome);
+    for (property, finding) in checked.properties.iter_mut().zip(&answer.outcome.found) {
+        property.shortest = finding.steps.map(|_| answer.is_shortest(finding));
+    }
     checked.properties.extend(answer.not_applicable.iter().map(|(name, _)| CheckedProperty {
         name: (*name).into(),
         kind: kind(Kind::Always),
         expected: Verdict::Unknown.name(),
         found: "not-applicable",
         steps: None,
+        shortest: None,
     }));
     checked.ok = answer.is_decided();
     checked.holds = Some(answer.invariants().all(|(finding, _)| finding.verdict == Verdict::Holds));
+    checked.checker = Some(answer.checker);
     checked.checked_depth = answer.checked_depth;
     checked.warnings = Some(answer.warnings.clone());
     checked

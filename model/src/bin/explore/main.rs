@@ -5,6 +5,7 @@ mod file;
 mod json;
 mod lessons;
 mod lookup;
+mod one_file;
 mod output;
 mod progress;
 mod question;
@@ -55,6 +56,8 @@ struct Serve {
 enum Command {
     /// Serve the lessons, the scenarios and their traces to a browser; runs when no command is given.
     Serve(Serve),
+    /// Serve the one-file model in stateright's own Explorer.
+    Stateright(one_file::Explorer),
     /// Write the lessons as HTML files that need no server.
     ///
     /// Writes DIR/NAME.html for each lesson, and the first lesson also as DIR/index.html. Nothing is
@@ -77,6 +80,8 @@ enum Command {
     #[command(verbatim_doc_comment)]
     Check(Box<check::Check>),
     /// Print the shortest trace to a violation of a property, or to an instance of it.
+    ///
+    /// If only the reduced model is small enough for a search, a shorter trace may exist, and the output says so.
     Trace {
         /// Name of the scenario, or of a question such as `custom~fence=none~pause=1`.
         scenario: String,
@@ -122,6 +127,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     match args.command.unwrap_or(Command::Serve(args.serve)) {
         Command::Serve(serve) => serve_page(serve, &control),
+        Command::Stateright(explorer) => explorer.serve(&control.stop),
         Command::Lessons(lessons) => lessons.write(),
         Command::List { json } => list(json),
         Command::Check(check) => check.run(&control),
@@ -178,9 +184,9 @@ fn print_trace(
         );
         return ExitCode::from(USAGE_ERROR);
     }
-    match entry.shortest(target.property, control) {
-        Ok(Some(path)) => {
-            let trace = match entry.record(&path) {
+    match entry.run_to(target.property, control) {
+        Ok(Some(run)) => {
+            let trace = match entry.record(&run.path) {
                 Ok(trace) => trace,
                 Err(error) => return report_error(&error),
             };
@@ -190,9 +196,13 @@ fn print_trace(
                 return code;
             }
             if json {
+                if !run.is_shortest {
+                    eprintln!("explore: a shorter trace may exist");
+                }
                 return print_json(&trace);
             }
-            print_line(report::story(&trace, target).trim_end());
+            let story = if run.is_shortest { report::story } else { report::longer_story };
+            print_line(story(&trace, target).trim_end());
         }
         Ok(None) => print_line(&format!(
             "{name}: no state {}: there is no trace",
@@ -207,7 +217,7 @@ fn print_trace(
 fn first_violated(name: &str, control: &Control) -> Result<&'static str, ExitCode> {
     let entry = find_scenario(name)?;
     let scenario = entry.scenario().expect("a question belongs to the main model");
-    let answer = world::question::answer(scenario, Checker::Native, check::default_threads(), control);
+    let answer = world::question::answer(scenario, Checker::Stateright, check::default_threads(), control);
     let violated = answer.invariants().find(|(_, path)| path.is_some());
     violated.map(|(finding, _)| finding.property).ok_or_else(|| {
         print_line(&question::text(&answer));

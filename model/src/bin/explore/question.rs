@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
+use redfence_model::checker::Checker;
 use redfence_model::explorer::report::group_thousands;
-use redfence_model::world::Fault;
 use redfence_model::world::question::{self, Answer, Setting};
+use redfence_model::world::{Fault, Property};
 
 /// The advice for a question that was not decided.
 pub(crate) const SMALLER_SEARCH: &str = "The search was stopped. Fewer faults or nodes, a smaller TTL or the classic \
@@ -16,7 +17,7 @@ pub(crate) struct Changes {
     /// Redis nodes, 1 to 5. [default: 3]
     #[arg(long, value_name = "N")]
     nodes: Option<String>,
-    /// Clients, which each add 1 to a stored value under the lock; 1 or 3 need 3 nodes. [default: 2]
+    /// Clients, which each add 1 to a stored value under the lock; 1 or 3 need 3 or 5 nodes. [default: 2]
     #[arg(long, value_name = "N")]
     clients: Option<String>,
     /// `fenced` gives each holder a token; `classic` only locks. [default: fenced]
@@ -99,6 +100,23 @@ fn fault_help() -> String {
     text
 }
 
+/// The checker of an answer and the model that it has searched, as a sentence.
+pub(crate) fn method(answer: &Answer) -> String {
+    let checker = match answer.checker {
+        Checker::Stateright => "stateright",
+        Checker::Native => "the native checker",
+    };
+    let model = if answer.is_reduced { "reduced" } else { "whole" };
+    format!("Searched by {checker}, on the {model} model.")
+}
+
+/// The nodes' token counters in the initial state, if the question has tokens.
+pub(crate) fn initial_counters(answer: &Answer) -> Option<&str> {
+    let entry = &answer.outcome.entry;
+    entry.property(Property::TokenOrder.as_str())?;
+    entry.bounds.iter().find(|(name, _)| *name == "numbers").map(|(_, counters)| counters.as_str())
+}
+
 /// The assumptions, the verdicts, and the steps of each counterexample.
 pub(crate) fn text(answer: &Answer) -> String {
     let outcome = &answer.outcome;
@@ -109,9 +127,16 @@ pub(crate) fn text(answer: &Answer) -> String {
     for (setting, value) in size.chain(assumptions) {
         let _ = writeln!(text, "  {}: {value}", setting.replace('_', " "));
     }
+    if let Some(counters) = initial_counters(answer) {
+        let _ = writeln!(text, "  initial counters: {counters}");
+    }
     for (finding, path) in answer.invariants() {
         let Some(trace) = path.and_then(|path| outcome.entry.record(path).ok()) else { continue };
-        let _ = writeln!(text, "\nA shortest run that violates {}:", finding.property);
+        let _ = if answer.is_shortest(finding) {
+            writeln!(text, "\nA shortest run that violates {}:", finding.property)
+        } else {
+            writeln!(text, "\nA run that violates {} (a shorter one may exist):", finding.property)
+        };
         for step in &trace.steps {
             let _ = writeln!(text, "{:>3}  {}", step.number, step.sentence);
         }
@@ -127,7 +152,7 @@ pub(crate) fn text(answer: &Answer) -> String {
         let _ = writeln!(text, "warning: {warning}");
     }
     let states = group_thousands(outcome.states);
-    let _ = writeln!(text, "\n{states} states in {:.1}s.", outcome.took.as_secs_f64());
+    let _ = writeln!(text, "\n{states} states in {:.1}s. {}", outcome.took.as_secs_f64(), method(answer));
     if !answer.is_decided() {
         let _ = writeln!(text, "{SMALLER_SEARCH}");
     }

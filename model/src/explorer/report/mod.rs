@@ -79,13 +79,19 @@ pub fn looked_for(property: &str, kind: Kind) -> String {
     }
 }
 
-/// A trace as numbered sentences, with what each step changes.
-pub fn story(trace: &Trace, Finding { property, kind, .. }: Finding) -> String {
+/// A shortest trace as numbered sentences, with what each step changes.
+pub fn story(trace: &Trace, target: Finding) -> String {
+    format_path(trace, "shortest path", target)
+}
+
+/// Like [`story`], for a trace that may not be a shortest one.
+pub fn longer_story(trace: &Trace, target: Finding) -> String {
+    format_path(trace, "a path", target) + "a shorter path may exist\n"
+}
+
+fn format_path(trace: &Trace, path: &str, Finding { property, kind, .. }: Finding) -> String {
     let steps = trace.steps.len();
-    format_steps(
-        trace,
-        &format!("shortest path to a state that {}: {steps} steps", looked_for(property, kind)),
-    )
+    format_steps(trace, &format!("{path} to a state that {}: {steps} steps", looked_for(property, kind)))
 }
 
 /// Like [`story`], for a trace without a target property, such as one from a file.

@@ -39,7 +39,8 @@ A violation of the shipped protocol is followed by the [conditions](../concepts/
 Any other violation is that of a mutant, or of a rule that redfence does not have.
 
 Times are in model ticks. States are counted up to symmetry, and only where a verdict requires an
-exhaustive search. The first sections belong to the main model of the lock. Each section after the
+exhaustive search. Where a scenario uses the [reduced model](../concepts/model.md#the-reduced-model), they are the states of that.
+The first sections belong to the main model of the lock. Each section after the
 leases across restarts is a [smaller model](../concepts/model.md#models).
 ";
 
@@ -147,7 +148,8 @@ fn section(name: &str) -> &'static str {
 fn table(entry: &Entry) -> String {
     let Entry { name, shows, size, mutant, states, .. } = *entry;
     let counts = entry.scenario().map(|scenario| {
-        format!("nodes: {}, clients: {}", scenario.settings.nodes, scenario.settings.clients)
+        let search = if scenario.is_reduced() { "; reduced model" } else { "" };
+        format!("nodes: {}, clients: {}{search}", scenario.settings.nodes, scenario.settings.clients)
     });
     let assumed = entry.assumptions.iter().map(|(_, value)| value.clone());
     let assumed = assumed.filter(|value| value != "none" && value != "not modeled");

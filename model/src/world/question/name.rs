@@ -13,7 +13,7 @@ use crate::world::{Settings, Time};
 /// The name of the settings from which a question starts by default: redfence as it ships, without a fault.
 pub const CUSTOM: &str = "custom";
 
-const CUSTOM_SETTINGS: Settings =
+pub(super) const CUSTOM_SETTINGS: Settings =
     Settings { time: Time::Timed { ttl: 3, margin: 1, fast: 0, slow: 0 }, abandon: false, ..Settings::BASIC };
 
 /// Precedes each change in a name.
@@ -116,7 +116,7 @@ fn changed(base: &Settings, name: &str) -> Result<Settings, String> {
     }
     // The protocol comes first, because it sets the default of the store's check.
     parsed.sort_by_key(|(setting, _)| *setting != Setting::Protocol);
-    let mut settings = *base;
+    let mut settings = Settings { prefers_reduced_model: true, ..*base };
     for (setting, value) in parsed {
         setting.set(&mut settings, value)?;
     }

@@ -3,7 +3,7 @@
 use redfence_proto::redlock::Mode;
 
 use crate::checker::AnyModel;
-use crate::world::{self, Guard, Owners, Property, Rejoin, Settings, Workload};
+use crate::world::{self, Guard, Kind, Owners, Property, Rejoin, Settings, Workload};
 
 /// A named configuration of the model, with its expected results.
 #[derive(Clone, Debug)]
@@ -31,7 +31,15 @@ impl Scenario {
         self.settings.mutants.name()
     }
 
-    /// The model of this scenario, with all its properties.
+    /// Whether the verdicts on the invariants come from the reduced model.
+    pub fn is_reduced(&self) -> bool {
+        let properties = self.expect.iter().map(|expect| expect.property);
+        let mut invariants = properties.filter(|property| property.kind() == Kind::Always);
+        self.settings.prefers_reduced_model
+            && invariants.all(|invariant| world::is_reducible(&self.settings, invariant))
+    }
+
+    /// The whole model of this scenario, with all its properties.
     pub fn model(&self) -> AnyModel {
         let properties = self.expect.iter().map(|expect| expect.property).collect();
         world::start(&self.settings).model(properties)

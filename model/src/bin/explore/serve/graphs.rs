@@ -1,15 +1,38 @@
-//! A cache of state graphs, which one background thread searches on demand. No request waits for it.
+//! A cache of state graphs and of the verdicts of questions, which background threads search on demand. No request
+//! waits for them.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use redfence_model::checker::{AnyState, StateGraph, System};
+use redfence_model::world::question;
 use redfence_model::world::scenario::Scenario;
+
+use super::run::Runs;
 
 /// The limit of one search, which takes a few seconds.
 const MAX_STATES: usize = 250_000;
 const MAX_GRAPHS: usize = 8;
+/// The limit of the search for a question's verdicts, which keeps no transitions.
+const MAX_VERDICT_STATES: u64 = 2_000_000;
+
+/// What the server knows about the states of scenarios.
+pub(super) struct Knowledge<'a> {
+    pub(super) graphs: &'a Graphs,
+    pub(super) runs: &'a Runs,
+}
+
+impl Knowledge<'_> {
+    /// The invariants that are known to hold in every state of a question; `None` while they are searched.
+    pub(super) fn holding_invariants(&self, scenario: &Scenario) -> Option<Vec<&'static str>> {
+        if !question::is_question(scenario.name) {
+            return Some(Vec::new());
+        }
+        let answered = self.runs.holding_invariants(scenario.name);
+        if answered.is_empty() { self.graphs.holding_invariants(scenario) } else { Some(answered) }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Graphs(Mutex<Cache>);
@@ -19,6 +42,9 @@ struct Cache {
     /// The latest first.
     finished: VecDeque<CachedGraph>,
     running: Option<JoinHandle<CachedGraph>>,
+    /// The invariants that hold in each question.
+    verdicts: HashMap<&'static str, Vec<&'static str>>,
+    running_question: Option<(&'static str, JoinHandle<Vec<&'static str>>)>,
 }
 
 struct CachedGraph {
@@ -44,6 +70,23 @@ impl Graphs {
             return Some(Arc::clone(&cached.graph));
         }
         cache.running.get_or_insert_with(|| start_search(scenario, state));
+        None
+    }
+
+    /// If the question has not been searched yet, this starts its search, unless another is running.
+    fn holding_invariants(&self, scenario: &Scenario) -> Option<Vec<&'static str>> {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((name, search)) = cache.running_question.take_if(|(_, search)| search.is_finished()) {
+            cache.verdicts.insert(name, search.join().unwrap_or_default());
+        }
+        if let Some(holding) = cache.verdicts.get(scenario.name) {
+            return Some(holding.clone());
+        }
+        cache.running_question.get_or_insert_with(|| {
+            let searched = scenario.clone();
+            let search = move || question::holding_invariants(&searched, MAX_VERDICT_STATES);
+            (scenario.name, std::thread::spawn(search))
+        });
         None
     }
 }

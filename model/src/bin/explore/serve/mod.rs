@@ -32,7 +32,7 @@ use maud::Markup;
 use crate::file::TraceFile;
 use crate::output;
 use error::PageError;
-use graphs::Graphs;
+use graphs::{Graphs, Knowledge};
 pub(crate) use pages::tour::files as lesson_files;
 use paths::ShortestPaths;
 use run::Runs;
@@ -44,6 +44,12 @@ struct AppState {
     graphs: Graphs,
     runs: Runs,
     files: Vec<TraceFile>,
+}
+
+impl AppState {
+    fn knowledge(&self) -> Knowledge<'_> {
+        Knowledge { graphs: &self.graphs, runs: &self.runs }
+    }
 }
 
 type QueryParameters = Query<HashMap<String, String>>;
@@ -234,7 +240,7 @@ async fn trace(
     run_blocking(move || {
         let at = selection::parse_step(&query)?;
         let selected = SelectedTrace::shortest(&app.paths, &scenario, &property, paths::PAGE_TIMEOUT)?;
-        page(pages::trace::page(&selected, at, None, &app.graphs)?)
+        page(pages::trace::page(&selected, at, None, &app.knowledge())?)
     })
     .await
 }
@@ -266,7 +272,7 @@ async fn path(
             &selected,
             selection::parse_step(&query)?,
             selected.origin(&app.paths).as_ref(),
-            &app.graphs,
+            &app.knowledge(),
         )?)
     })
     .await

@@ -8,7 +8,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use redfence_model::checker::{Control, registry};
+use redfence_model::checker::Control;
+use redfence_model::checker::registry::{self, Run};
 use redfence_model::explorer::trace::Error;
 use tokio::time::Instant;
 
@@ -61,7 +62,7 @@ enum CacheEntry {
         control: Control,
         idle_polls: u32,
     },
-    Found(Option<Vec<usize>>),
+    Found(Option<Run>),
     /// The search reached a limit. After the time limit, it may be repeated from `retry_at`; after the state
     /// limit, it is never repeated.
     LimitReached {
@@ -83,14 +84,14 @@ impl Cache {
 }
 
 impl ShortestPaths {
-    /// The shortest path to a violation or an instance of the property, if there is one. Waits up to
+    /// The shortest known run to a violation or an instance of the property, if there is one. Waits up to
     /// `timeout` for the search to start, and as long again for its result.
     pub(super) fn shortest(
         &self,
         scenario: &registry::Entry,
         property: &'static str,
         timeout: Duration,
-    ) -> Result<Option<Vec<usize>>, PageError> {
+    ) -> Result<Option<Run>, PageError> {
         let name = (scenario.name, property);
         let full = |entries: &mut HashMap<CacheKey, CacheEntry>| {
             !entries.contains_key(&name) && running_searches(entries) >= MAX_SEARCHES
@@ -114,7 +115,7 @@ impl ShortestPaths {
             .wait_timeout_while(entries, timeout, searching)
             .unwrap_or_else(PoisonError::into_inner);
         match entries.get(&name) {
-            Some(CacheEntry::Found(path)) => Ok(path.clone()),
+            Some(CacheEntry::Found(run)) => Ok(run.clone()),
             Some(CacheEntry::LimitReached { states, .. }) => Err(PageError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!(
@@ -128,7 +129,7 @@ impl ShortestPaths {
                 let depth = control.progress.depth.load(Ordering::Relaxed);
                 Err(PageError::temporary(
                     StatusCode::ACCEPTED,
-                    format!("searching for the shortest trace: {states} states, {depth} steps deep"),
+                    format!("searching for a trace: {states} states, {depth} steps deep"),
                 ))
             }
             None => Err(PageError::temporary(
@@ -165,7 +166,7 @@ impl Cache {
         let cache = self.clone();
         let watched = control.clone();
         std::thread::spawn(move || cache.enforce_limits(name, &watched));
-        let search = || scenario.shortest(property, control);
+        let search = || scenario.run_to(property, control);
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(search));
         let states = control.progress.states.load(Ordering::Relaxed);
         let mut entries = self.entries();
@@ -174,8 +175,8 @@ impl Cache {
             _ => 0,
         };
         match found {
-            Ok(Ok(path)) => {
-                entries.insert(name, CacheEntry::Found(path));
+            Ok(Ok(run)) => {
+                entries.insert(name, CacheEntry::Found(run));
             }
             Ok(Err(Error::Ended)) if idle_polls < MAX_IDLE_POLLS => {
                 let retry_at = (states <= MAX_STATES).then(|| Instant::now() + RETRY_DELAY);
@@ -222,7 +223,7 @@ mod tests {
         };
         assert!(request(Some(Instant::now() + DOWNLOAD_TIMEOUT)).is_err());
         assert!(request(None).is_err());
-        let path = request(Some(Instant::now())).expect("an answer").expect("a path");
-        assert_eq!(path.len(), 11);
+        let run = request(Some(Instant::now())).expect("an answer").expect("a run");
+        assert_eq!(run.path.len(), 11);
     }
 }

@@ -10,7 +10,7 @@ use redfence_model::checker::registry::{Entry, Outcome};
 use redfence_model::checker::{Checker, Control};
 use redfence_model::explorer::report::memory_kib;
 use redfence_model::world::question::{self, Answer};
-use redfence_model::world::scenario::Scenario;
+use redfence_model::world::scenario::{Scenario, Verdict};
 use serde::Serialize;
 
 use super::error::PageError;
@@ -82,6 +82,13 @@ impl Runs {
     /// The latest outcome of each scenario that this process has searched.
     pub(super) fn outcomes(&self) -> BTreeMap<&'static str, Outcome> {
         self.state().outcomes.clone()
+    }
+
+    /// The invariants that have held in the latest search of this scenario.
+    pub(super) fn holding_invariants(&self, scenario: &str) -> Vec<&'static str> {
+        let state = self.state();
+        let found = state.outcomes.get(scenario).into_iter().flat_map(|outcome| &outcome.found);
+        found.filter(|finding| finding.verdict == Verdict::Holds).map(|finding| finding.property).collect()
     }
 
     /// Begins the run that a form asks for.
@@ -212,7 +219,7 @@ fn search(state: &Mutex<RunsState>, scenario: &Scenario, control: &Control) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checked = || {
         if question::is_question(scenario.name) {
-            let answer = question::answer(scenario, Checker::Native, threads, control);
+            let answer = question::answer(scenario, Checker::Stateright, threads, control);
             return (answer.outcome.clone(), Some(answer));
         }
         (Entry::from(scenario.clone()).check(Checker::Native, threads, control), None)

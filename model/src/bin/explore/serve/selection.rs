@@ -21,12 +21,14 @@ pub(super) struct SelectedTrace {
     pub(super) path: Vec<usize>,
     pub(super) source: PathSource,
     pub(super) trace: Trace,
+    /// Whether a search has shown that no path to the property is shorter.
+    pub(super) is_shortest: bool,
 }
 
 /// Where a path comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PathSource {
-    /// The shortest path to a violation or an instance of this property.
+    /// The shortest known path to a violation or an instance of this property.
     Shortest(Property),
     /// A path chosen step by step, possibly forked from the shortest path for this property.
     Chosen(Option<Property>),
@@ -56,7 +58,7 @@ impl Export {
 }
 
 impl SelectedTrace {
-    /// The shortest trace to a violation or an instance of a property.
+    /// The shortest known trace to a violation or an instance of a property.
     pub(super) fn shortest(
         paths: &ShortestPaths,
         name: &str,
@@ -65,7 +67,7 @@ impl SelectedTrace {
     ) -> Result<Self, PageError> {
         let scenario = scenario(name)?;
         let property = self::property(&scenario, property)?;
-        let Some(path) = paths.shortest(&scenario.clone().into(), property.as_str(), timeout)? else {
+        let Some(run) = paths.shortest(&scenario.clone().into(), property.as_str(), timeout)? else {
             return Err(PageError::new(
                 StatusCode::NOT_FOUND,
                 format!(
@@ -75,7 +77,8 @@ impl SelectedTrace {
             )
             .with_suggestions(vec![(format!("search {name} again"), format!("/run?scenario={name}"))]));
         };
-        Self::new(scenario, path, PathSource::Shortest(property))
+        let selected = Self::new(scenario, run.path, PathSource::Shortest(property))?;
+        Ok(Self { is_shortest: run.is_shortest, ..selected })
     }
 
     /// Builds the trace whose steps a URL lists.
@@ -101,7 +104,7 @@ impl SelectedTrace {
             }
             _ => error.into(),
         })?;
-        Ok(Self { scenario, path, source, trace })
+        Ok(Self { scenario, path, source, trace, is_shortest: false })
     }
 
     /// The number of steps.

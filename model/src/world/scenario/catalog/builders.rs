@@ -19,6 +19,11 @@ pub(super) const fn violated(property: Property, steps: usize) -> Expect {
     expect(property, Verdict::Violated, Some(steps))
 }
 
+/// A violation whose shortest trace is too deep for a breadth-first search of the whole model.
+pub(super) const fn violated_eventually(property: Property) -> Expect {
+    expect(property, Verdict::Violated, None)
+}
+
 pub(super) const fn reached(property: Property) -> Expect {
     expect(property, Verdict::Reached, None)
 }
@@ -58,7 +63,7 @@ pub(super) fn scenario(
 /// of its trace is not pinned.
 #[inline(never)]
 pub(super) fn breaks_token_order(name: &'static str, shows: &'static str, settings: Settings) -> Scenario {
-    scenario(name, shows, settings, 0, &[expect(Property::TokenOrder, Verdict::Violated, None)])
+    scenario(name, shows, settings, 0, &[violated_eventually(Property::TokenOrder)])
 }
 
 /// Marks a scenario as too long for `scripts/test`.
@@ -89,6 +94,14 @@ pub(super) const REDUCED: Settings = Settings { reduction: Reduction::PartialOrd
 /// The fenced protocol with time, the resource fenced on reads and writes.
 pub(super) const FENCED: Settings =
     Settings { time: Time::Timed { ttl: 3, margin: 1, fast: 0, slow: 0 }, abandon: false, ..Settings::BASIC };
+
+/// `FENCED`, decided on the reduced model as a question is.
+pub(super) const QUESTION: Settings = Settings { prefers_reduced_model: true, ..FENCED };
+
+/// The question `--fault pause`, after attempts that reached only one node. From equal counters, even the largest
+/// counter of a quorum would order the tokens of two clients.
+pub(super) const PAUSE_FROM_UNEQUAL_COUNTERS: Settings =
+    with_counters(faults(QUESTION, Faults { pause: 1, ..Faults::NONE }), [2, 0, 0, 0, 0]);
 
 #[inline(never)]
 pub(super) const fn with_counters(settings: Settings, numbers: [u8; 5]) -> Settings {

@@ -1,7 +1,8 @@
 //! Scenarios for the claims that the design relies on.
 
 use super::builders::{
-    FENCED, TOKENS_ONLY, drift, faults, guard, holds, long, open, reached, reached_in, scenario, violated,
+    FENCED, QUESTION, TOKENS_ONLY, drift, faults, guard, holds, long, open, reached, reached_in, scenario,
+    violated,
 };
 use crate::world::Property::{
     AllWin, Confirm, Failure, FenceRefuses, MutualExclusion, NoExpiredGrant, NoLostUpdate, NoWakeUpLoop,
@@ -57,13 +58,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             ],
         )
         .excluded_by("steady-clocks"),
-        open(scenario(
+        scenario(
             "fact5-fence-timed",
             "the same under a pause, a delayed write and a clock jump, while exclusion does fail",
-            faults(FENCED, Faults { pause: 1, delay: 1, jump: 1, ..Faults::NONE }),
-            0,
+            faults(QUESTION, Faults { pause: 1, delay: 1, jump: 1, ..Faults::NONE }),
+            4_489,
             &[holds(NoLostUpdate), holds(TokenOrder), reached(FenceRefuses)],
-        )),
+        ),
         scenario(
             "fact6-empty-node-votes",
             "one node that restarts empty and votes breaks token order",

@@ -1,9 +1,12 @@
 //! F1 to F6: fencing designs that fail.
 
 use super::builders::{
-    FENCED, TOKENS_ONLY, expect, faults, guard, holds, long, reached, scenario, violated, with_counters,
+    FENCED, PAUSE_FROM_UNEQUAL_COUNTERS, TOKENS_ONLY, expect, faults, guard, holds, long, reached, scenario,
+    violated, with_counters,
 };
-use crate::world::Property::{AllWin, FenceRefuses, LockOrder, NoLostUpdate, TokenOrder};
+use crate::world::Property::{
+    AllWin, Confirm, FenceRefuses, LockOrder, MutualExclusion, NoLostUpdate, TokenOrder,
+};
 use crate::world::scenario::{Scenario, Verdict};
 use crate::world::{Faults, Guard, Hint, Reduction, Rejoin, Settings};
 
@@ -34,6 +37,13 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             2_894_495,
             &[holds(TokenOrder), reached(AllWin)],
         )),
+        scenario(
+            "f3-no-write-back-pause-repaired",
+            "the question `--fault pause` from counters 2,0,0: all three properties hold",
+            PAUSE_FROM_UNEQUAL_COUNTERS,
+            1_328,
+            &[holds(MutualExclusion), holds(TokenOrder), holds(NoLostUpdate), reached(Confirm)],
+        ),
         scenario(
             "f4-lost-counter",
             "a node loses its counter on restart and keeps voting: tokens repeat",

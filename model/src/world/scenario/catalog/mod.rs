@@ -6,6 +6,7 @@
 //! model.
 
 mod builders;
+mod deployment;
 mod facts;
 mod fencing;
 mod holding;
@@ -24,6 +25,7 @@ use super::Scenario;
 pub fn everything() -> Vec<Scenario> {
     let mut all = Vec::new();
     all.extend(facts::scenarios());
+    all.extend(deployment::scenarios());
     all.extend(safety::scenarios());
     all.extend(liveness::scenarios());
     all.extend(fencing::scenarios());

@@ -3,8 +3,8 @@
 use redfence_proto::redlock::Mode;
 
 use super::builders::{
-    FENCED, TOKENS_ONLY, drift, faults, holds, long, reached, reached_in, scenario, unreached, violated,
-    with_counters, with_mutant,
+    FENCED, PAUSE_FROM_UNEQUAL_COUNTERS, TOKENS_ONLY, drift, faults, holds, long, reached, reached_in,
+    scenario, unreached, violated, with_counters, with_mutant,
 };
 use super::leases::{A, begin};
 use crate::world::Property::{
@@ -360,6 +360,13 @@ fn tokens() -> Vec<Scenario> {
             "the largest of a quorum of grants, from counters 3,0,0: tokens decrease",
             with_counters(no_hint, [3, 0, 0, 0, 0]),
             11,
+        ),
+        order(
+            "no-write-back",
+            "f3-no-write-back-pause",
+            "the largest of a quorum of grants, in the question `--fault pause` from counters 2,0,0: tokens decrease",
+            PAUSE_FROM_UNEQUAL_COUNTERS,
+            13,
         ),
         order("fast-path-minority", "m-fast-path-minority", "one matching vote too few", no_hint, 6),
         order("confirm-minority", "m-confirm-minority", "a confirm with one vote too few", no_hint, 13),

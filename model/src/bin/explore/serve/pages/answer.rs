@@ -6,7 +6,7 @@ use redfence_model::world::question::{self, Answer};
 use super::super::run::RunStatus;
 use super::super::selection::format_path;
 use crate::json::CheckedScenario;
-use crate::question::SMALLER_SEARCH;
+use crate::question::{SMALLER_SEARCH, initial_counters, method};
 
 pub(super) fn section(status: &RunStatus) -> Markup {
     let name = status.scenario.unwrap_or_default();
@@ -19,7 +19,7 @@ pub(super) fn section(status: &RunStatus) -> Markup {
     ];
     html! {
         section id="progress" data-running=(status.running) {
-            h2 { (name) }
+            h2 { (heading(name)) }
             p role="status" { @match (status.running, status.ended) {
                 (true, _) => "searching \u{2026}",
                 (false, Some(reason)) => { "ended early: " (reason) }
@@ -43,6 +43,14 @@ pub(super) fn section(status: &RunStatus) -> Markup {
     }
 }
 
+/// A question in words, or the name of a recorded scenario.
+fn heading(name: &str) -> String {
+    match question::find(name) {
+        Ok(scenario) if question::is_question(name) => question::in_words(&scenario),
+        _ => name.to_owned(),
+    }
+}
+
 fn verdicts(answer: &Answer) -> Markup {
     let entry = &answer.outcome.entry;
     html! {
@@ -53,6 +61,7 @@ fn verdicts(answer: &Answer) -> Markup {
                     span class=(format!("verdict {}", finding.verdict.name())) { (answer.describe(finding)) }
                     @if let Some(path) = path {
                         " " a href=(format!("/path/{}?steps={}", entry.name, format_path(path))) { "see the steps" }
+                        @if !answer.is_shortest(finding) { " (a shorter run may exist)" }
                     }
                 }
             } }
@@ -62,6 +71,10 @@ fn verdicts(answer: &Answer) -> Markup {
         } }
         @for warning in &answer.warnings { p class="warning" { "Warning: " (warning) "." } }
         @if !answer.is_decided() { p { (SMALLER_SEARCH) } }
+        p {
+            (method(answer))
+            @if let Some(counters) = initial_counters(answer) { " The nodes' token counters begin at " (counters) "." }
+        }
         details { summary { "What is assumed" }
             dl { @for (name, value) in &entry.assumptions { dt { (name) } dd { (value) } } }
         }

@@ -40,8 +40,8 @@ pub(in super::super) fn page(found: &BTreeMap<&'static str, Outcome>) -> Markup 
         &html! {
             h1 { "What Redlock can and cannot do" }
             p class="lead" {
-                "Each row is a scenario: the shipped state machine under the listed faults. Red cells open the "
-                "shortest counterexample, step by step. New here? " a href="/" { "Begin with the tour" } "."
+                "Each row is a scenario: the shipped state machine under the listed faults. Red cells open a "
+                "counterexample, step by step. New here? " a href="/" { "Begin with the tour" } "."
             }
             nav class="parts" aria-label="Parts of this page" {
                 a href="#debate" { "The debate" }

@@ -82,7 +82,7 @@ pub(in super::super) fn trace(
             .with_suggestions(entry.expect.iter().map(link).collect())
     })?;
     let goal = report::looked_for(expect.property, expect.kind);
-    let path = paths.shortest(&entry, expect.property, PAGE_TIMEOUT)?;
+    let path = paths.shortest(&entry, expect.property, PAGE_TIMEOUT)?.map(|run| run.path);
     let trace =
         entry.record(&path.ok_or_else(|| missing(format!("{name}: no state {goal}: there is no trace")))?)?;
     let body = html! {

@@ -7,9 +7,10 @@ use redfence_model::checker::{AnyState, Reachability, StateGraph};
 use redfence_model::explorer::report::group_thousands;
 use redfence_model::explorer::trace::{Choice, choices, follow};
 use redfence_model::world::scenario::Verdict;
+use redfence_model::world::{Kind, question};
 
 use super::super::error::PageError;
-use super::super::graphs::Graphs;
+use super::super::graphs::Knowledge;
 use super::super::selection::{self, SelectedTrace, format_path};
 use super::super::ways::ReplayedTrace;
 
@@ -31,7 +32,11 @@ pub(super) struct Position<'a> {
     current: AnyState,
     /// The state after each enabled action.
     successors: Vec<AnyState>,
-    /// `None` during the search.
+    /// The invariants that hold in every state of a question.
+    holding: Vec<&'static str>,
+    /// Whether those are all its invariants, so that no graph is needed.
+    is_safe: bool,
+    /// `None` during the search, and if the question is safe.
     graph: Option<Arc<StateGraph>>,
 }
 
@@ -48,12 +53,32 @@ struct Vertex {
 }
 
 impl<'a> Position<'a> {
-    pub(super) fn new(selected: &'a SelectedTrace, at: usize, graphs: &Graphs) -> Self {
+    pub(super) fn new(selected: &'a SelectedTrace, at: usize, knowledge: &Knowledge<'_>) -> Self {
         let replayed = ReplayedTrace::new(selected);
         let current = replayed.states[at].clone();
         let successors = replayed.successors(&current);
-        let graph = graphs.after(&selected.scenario, &current);
-        Self { selected, at, replayed, current, successors, graph }
+        let holding = knowledge.holding_invariants(&selected.scenario);
+        let mut invariants =
+            replayed.model.properties().iter().filter(|property| property.kind == Kind::Always);
+        let is_safe = holding
+            .as_ref()
+            .is_some_and(|holding| invariants.all(|invariant| holding.contains(&invariant.name)));
+        let needs_graph = holding.is_some() && !is_safe;
+        let graph = if needs_graph { knowledge.graphs.after(&selected.scenario, &current) } else { None };
+        Self {
+            selected,
+            at,
+            replayed,
+            current,
+            successors,
+            holding: holding.unwrap_or_default(),
+            is_safe,
+            graph,
+        }
+    }
+
+    fn is_pending(&self) -> bool {
+        self.graph.is_none() && !self.is_safe
     }
 
     /// On the small pair, says what to do and links to the other scenario.
@@ -96,7 +121,7 @@ impl<'a> Position<'a> {
     /// What can follow the current state.
     pub(super) fn summary(&self) -> Markup {
         html! {
-            p class="reachability" role="status" data-pending[self.graph.is_none()] {
+            p class="reachability" role="status" data-pending[self.is_pending()] {
                 "From here: " (self.marks(&self.current, &[]))
                 @if let Some(graph) = &self.graph {
                     @let states = group_thousands(graph.states() as u64);
@@ -107,7 +132,10 @@ impl<'a> Position<'a> {
                         " " small { a href="/states" { "Browse a smaller scenario completely" } }
                         (self.known_verdicts())
                         (self.known_traces())
+                        (self.question_verdicts())
                     }
+                } @else if self.is_safe {
+                    small { " (a complete search of this question found none in any state)" }
                 } @else {
                     noscript { " Reload the page for the result." }
                 }
@@ -130,6 +158,21 @@ impl<'a> Position<'a> {
         }
     }
 
+    /// What holds in a question, and a link to its answer.
+    fn question_verdicts(&self) -> Markup {
+        let name = self.selected.scenario.name;
+        html! {
+            @if question::is_question(name) {
+                br; small {
+                    @if !self.holding.is_empty() {
+                        "A complete search found no violation of " (self.holding.join(", ")) ". "
+                    }
+                    a href=(format!("/run?scenario={name}")) { "Check this question" }
+                }
+            }
+        }
+    }
+
     /// Links to the scenario's counterexamples, which a search that was cut short may not reach.
     fn known_traces(&self) -> Markup {
         let scenario = &self.selected.scenario;
@@ -139,7 +182,7 @@ impl<'a> Position<'a> {
         html! {
             @for property in others {
                 br; small { a href=(format!("/trace/{}/{}?at=0", scenario.name, property.name())) {
-                    "Start on the shortest trace that violates " (property.name())
+                    (if scenario.is_reduced() { "Start on a trace" } else { "Start on the shortest trace" }) " that violates " (property.name())
                 } }
             }
         }
@@ -152,12 +195,13 @@ impl<'a> Position<'a> {
 
     /// `actions` lead from the current state to `state`. The mark of a violation plays the way there.
     fn marks(&self, state: &AnyState, actions: &[usize]) -> Markup {
-        let Some(graph) = &self.graph else {
+        if self.is_pending() {
             return html! { span class="verdict unknown" { "searching\u{2026}" } };
-        };
+        }
         let all = self.reachability(state, actions.len());
         let play = |name: &str| {
-            let shortest = graph.shortest_way(&self.replayed.model, state, name);
+            let shortest =
+                self.graph.as_ref().and_then(|graph| graph.shortest_way(&self.replayed.model, state, name));
             let way = shortest
                 .or_else(|| self.replayed.way(state, DEPTH - actions.len(), name))
                 .unwrap_or_default();
@@ -184,11 +228,13 @@ impl<'a> Position<'a> {
     }
 
     /// For each invariant, what the search or else the trace knows about a state that is `ahead` steps after the
-    /// current one. Empty during the search.
+    /// current one. Empty without a graph.
     fn reachability(&self, state: &AnyState, ahead: usize) -> Vec<(&'static str, Reachability)> {
         let mut all = self.graph.as_ref().map(|graph| graph.reachability(state)).unwrap_or_default();
         for (name, reachability) in &mut all {
-            if *reachability == Reachability::Unknown
+            if self.holding.contains(name) {
+                *reachability = Reachability::NoViolation;
+            } else if *reachability == Reachability::Unknown
                 && let Some(way) = self.replayed.way(state, DEPTH - ahead, name)
             {
                 *reachability = Reachability::ViolationWithin(way.len());
@@ -284,7 +330,7 @@ impl<'a> Position<'a> {
 
     fn vertex(&self, vertex: &Vertex, (x, y): (usize, usize)) -> Markup {
         let reachability = match vertex.column {
-            _ if self.graph.is_none() => Reachability::Unknown,
+            _ if self.is_pending() => Reachability::Unknown,
             0 => self.nearest_after_previous(&vertex.state),
             column => nearest(&self.reachability(&vertex.state, column - 1)),
         };

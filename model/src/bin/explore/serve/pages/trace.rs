@@ -7,7 +7,7 @@ use redfence_model::explorer::trace::{Change, Choice, Trace, choices};
 use redfence_model::world::{Hint, Kind, Property, Settings, scenario};
 
 use super::super::error::PageError;
-use super::super::graphs::Graphs;
+use super::super::graphs::Knowledge;
 use super::super::selection::{PathSource, SelectedTrace};
 use super::matrix::repaired_scenario;
 use super::served_page;
@@ -19,7 +19,7 @@ pub(in super::super) fn page(
     selected: &SelectedTrace,
     at: Option<usize>,
     origin: Option<&SelectedTrace>,
-    graphs: &Graphs,
+    knowledge: &Knowledge<'_>,
 ) -> Result<Markup, PageError> {
     let last = selected.len();
     let at = at.unwrap_or(last);
@@ -31,7 +31,7 @@ pub(in super::super) fn page(
         .with_suggestions(vec![(format!("step {last}"), selected.url_at(last))]));
     }
     let possible = choices(&selected.scenario, &selected.path[..at])?;
-    let position = Position::new(selected, at, graphs);
+    let position = Position::new(selected, at, knowledge);
     let introduction = position.introduction()?;
     let drawing = position.drawing(&possible)?;
     let trace = &selected.trace;
@@ -67,7 +67,9 @@ fn heading(selected: &SelectedTrace) -> Markup {
     let name = selected.scenario.name;
     html! {
         @match selected.source {
-            PathSource::Shortest(property) => { (name) ": shortest trace to " em { (property.name()) } },
+            PathSource::Shortest(property) => {
+                (name) (if selected.is_shortest { ": shortest trace to " } else { ": a trace to " }) em { (property.name()) }
+            }
             PathSource::Chosen(Some(property)) => {
                 (name) ": what if? "
                 small {

@@ -1,0 +1,144 @@
+//! Leftovers: the grants and confirms that are still in flight when their attempt has won or failed.
+
+use std::hash::Hash;
+
+use redfence_proto::Owner;
+use redfence_proto::redlock::{Config, Operation};
+
+use crate::world::digests::hash_with;
+use crate::world::link::{Ask, Link, Slot};
+use crate::world::node::Node;
+use crate::world::owner::Signer;
+use crate::world::settings::{MAX_NODES, Settings};
+
+/// The owner of every leftover. No client has this value.
+const ANONYMOUS: Owner = Owner::from_bits(13);
+
+/// The leftovers of all clients for one node. They are sorted, so they do not tell which client sent them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Leftovers<const C: usize>(pub(super) [Leftover; C]);
+
+/// The leftovers of one client for one node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct Leftover {
+    /// Without a grant, the confirms belong to the node's latest key.
+    pub(super) has_grant: bool,
+    /// The counter of each confirm, in ascending order; 0 for none.
+    pub(super) confirms: [u8; MAX_NODES],
+}
+
+/// A node, with the leftovers that have yet to reach it.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(in crate::world) struct Receiver<const C: usize> {
+    pub(super) node: Node,
+    pub(super) leftovers: Leftovers<C>,
+}
+
+impl<const C: usize> Leftovers<C> {
+    pub(super) const NONE: Self = Self([Leftover::NONE; C]);
+
+    /// Adds the requests on a connection, whose client may have the node's key.
+    pub(super) fn add(&mut self, link: &Link, has_key: bool) {
+        let mut leftover = Leftover::NONE;
+        let in_flight = if let Slot::Asked(packet) = link.slot { Some(packet) } else { None };
+        for packet in in_flight.into_iter().chain(link.waiting()) {
+            match packet.ask {
+                Ask::Grant => {
+                    assert_eq!(packet.number, 0, "a first attempt has no hint");
+                    leftover.has_grant = true;
+                }
+                Ask::Confirm if has_key || leftover.has_grant => {
+                    assert_eq!(
+                        leftover.confirms[0], 0,
+                        "an attempt confirms at most once for each node's vote"
+                    );
+                    leftover.confirms[0] = packet.number;
+                    leftover.confirms.sort_unstable();
+                }
+                Ask::Confirm | Ask::Release | Ask::End => {}
+                Ask::Extend | Ask::Restore => unreachable!("no reducible model sends {packet:?}"),
+            }
+        }
+        if leftover != Leftover::NONE {
+            assert_eq!(self.0[0], Leftover::NONE, "a client sends no grant or confirm after its attempt");
+            self.0[0] = leftover;
+            self.0.sort_unstable();
+        }
+    }
+
+    /// Drops the confirms that cannot raise a node with this counter.
+    pub(super) fn keep_above(&mut self, counter: u8) {
+        if *self == Self::NONE {
+            return;
+        }
+        for leftover in &mut self.0 {
+            let reached = counter + u8::from(leftover.has_grant);
+            leftover.confirms = leftover.confirms.map(|confirm| if confirm > reached { confirm } else { 0 });
+        }
+        self.0.sort_unstable();
+    }
+
+    pub(super) fn digest(self) -> u64 {
+        if self == Self::NONE { 0 } else { hash_with(|hasher| self.hash(hasher)) }
+    }
+
+    fn without(mut self, index: usize) -> Self {
+        self.0[index] = Leftover::NONE;
+        self.0.sort_unstable();
+        self
+    }
+}
+
+impl Leftover {
+    pub(super) const NONE: Self = Self { has_grant: false, confirms: [0; MAX_NODES] };
+
+    /// The states of a free node after the grant and any one confirm, or none, once the key is gone again. Several
+    /// confirms have the effect of the largest.
+    fn results(self, settings: &Settings, config: &Config, mut node: Node) -> impl Iterator<Item = Node> {
+        if self.has_grant {
+            node.perform(settings, Operation::Acquire { owner: ANONYMOUS, ttl: config.ttl, hint: 0 });
+        } else {
+            node = Node { signer: Signer::from_owner(ANONYMOUS), left: 1, ..node };
+        }
+        let confirms = self.confirms.into_iter().filter(|counter| *counter > 0);
+        [None].into_iter().chain(confirms.map(Some)).map(move |confirm| {
+            let mut node = node;
+            if let Some(counter) = confirm {
+                node.perform(settings, Operation::Confirm { owner: ANONYMOUS, counter: counter.into() });
+            }
+            node.with(settings.time, |node| node.expire());
+            node
+        })
+    }
+}
+
+impl<const C: usize> Receiver<C> {
+    /// Every state in which a grant can find this free node, after any of its leftovers have arrived.
+    pub(super) fn after_leftovers(self, settings: &Settings, config: &Config) -> Vec<Self> {
+        // The next grant replaces the latest key, so the confirms for that key arrive first or never.
+        let mut leftovers = self.leftovers;
+        let mut nodes = vec![self.node];
+        for leftover in &mut leftovers.0 {
+            if !leftover.has_grant && *leftover != Leftover::NONE {
+                nodes.extend(leftover.results(settings, config, self.node).skip(1));
+                *leftover = Leftover::NONE;
+            }
+        }
+        leftovers.0.sort_unstable();
+
+        let mut all: Vec<Self> = nodes.into_iter().map(|node| Self { node, leftovers }).collect();
+        let mut expanded = 0;
+        while let Some(&Self { node, leftovers }) = all.get(expanded) {
+            expanded += 1;
+            for index in (0..C).filter(|index| leftovers.0[*index].has_grant) {
+                for node in leftovers.0[index].results(settings, config, node) {
+                    let next = Self { node, leftovers: leftovers.without(index) };
+                    if !all.contains(&next) {
+                        all.push(next);
+                    }
+                }
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,345 @@
+//! The reduced model follows random runs of the whole model, and fails to if a reduction omits more than it may.
+//!
+//! Equal verdicts would not show that: a reduction can lose runs without losing the last violation.
+
+use std::collections::HashMap;
+use std::fmt::Write;
+use std::sync::Arc;
+
+use redfence_proto::redlock::Mode;
+
+use super::leftovers::Leftover;
+use super::state::{ReducedState, Step};
+use super::{Reduced, dead_variables, is_reducible};
+use crate::check::System;
+use crate::world::{
+    Action, App, Client, Faults, Guard, Hint, Node, Property, Settings, Slot, State, Time, Workload, World,
+};
+
+const MAX_STEPS: usize = 200;
+
+const DRIFT: Settings = Settings {
+    time: Time::Timed { ttl: 3, margin: 1, fast: 1, slow: 0 },
+    faults: Faults { pause: 1, partition: 1, ..Faults::NONE },
+    abandon: false,
+    ..Settings::BASIC.plain()
+};
+const UNEQUAL_COUNTERS: Settings = Settings { numbers: [2, 0, 0, 0, 0], ..DRIFT };
+const SMALL_MARGIN: Settings =
+    Settings { time: Time::Timed { ttl: 3, margin: 0, fast: 2, slow: 1 }, ..UNEQUAL_COUNTERS };
+const LOST_KEYS: Settings =
+    Settings { faults: Faults { jump: 1, evict: 1, ..DRIFT.faults }, ..UNEQUAL_COUNTERS };
+const CLIENT_FAULTS: Settings = Settings {
+    faults: Faults { stop: 1, clock_back: 1, crash: 1, delay: 1, ..DRIFT.faults },
+    ..UNEQUAL_COUNTERS
+};
+const ONLY_PAUSE: Settings = Settings { faults: Faults { pause: 2, ..Faults::NONE }, ..DRIFT };
+const NO_PAUSE: Settings =
+    Settings { faults: Faults { partition: 2, ..Faults::NONE }, abandon: true, ..DRIFT };
+const NO_STORE: Settings = Settings { workload: Workload::Nothing, ..LOST_KEYS };
+const CLASSIC: Settings =
+    Settings { mode: Mode::Classic, hint: Hint::None, workload: Workload::Update(Guard::Open), ..LOST_KEYS };
+const ALL_SETTINGS: [Settings; 9] = [
+    DRIFT,
+    ONLY_PAUSE,
+    NO_PAUSE,
+    UNEQUAL_COUNTERS,
+    SMALL_MARGIN,
+    LOST_KEYS,
+    CLIENT_FAULTS,
+    NO_STORE,
+    CLASSIC,
+];
+
+/// The runs on three nodes. Each sabotage is noticed within them.
+const RUNS: u64 = 2_000;
+
+#[test]
+fn the_reduced_model_follows_runs_of_five_nodes_and_three_clients() {
+    for settings in ALL_SETTINGS {
+        assert_follows::<5, 3>(Settings { nodes: 5, clients: 3, ..settings }, 100);
+    }
+}
+
+#[test]
+fn the_reduced_model_follows_runs_with_every_fault_that_it_accepts() {
+    for settings in ALL_SETTINGS {
+        assert_follows::<3, 2>(settings, RUNS);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn the_reduced_model_follows_many_more_runs() {
+    for settings in ALL_SETTINGS {
+        assert_follows::<3, 2>(settings, 30_000);
+        assert_follows::<5, 3>(Settings { nodes: 5, clients: 3, ..settings }, 3_000);
+    }
+}
+
+#[test]
+fn a_reduction_that_omits_more_misses_a_run() {
+    for (sabotage, settings) in [
+        (Sabotage::ResetNodesEarly, DRIFT),
+        (Sabotage::ResetLateWriter, DRIFT),
+        (Sabotage::OmitPauses, ONLY_PAUSE),
+        (Sabotage::OmitPartitions, NO_PAUSE),
+        (Sabotage::OmitFailures, DRIFT),
+        (Sabotage::ForgetLateGrants, DRIFT),
+        (Sabotage::ForgetLateConfirms, UNEQUAL_COUNTERS),
+        (Sabotage::MergeDespiteKeyLoss, LOST_KEYS),
+        (Sabotage::MergeDespiteShortKey, SMALL_MARGIN),
+    ] {
+        let missed = Simulation::<3, 2>::new(settings, Some(sabotage)).follow_runs(RUNS);
+        assert!(missed.is_err(), "{sabotage:?} went unnoticed");
+    }
+}
+
+#[test]
+fn settings_and_invariants_without_an_argument_are_not_reducible() {
+    let mutants = redfence_proto::mutant::Mutants::named("no-write-back").expect("a mutant");
+    assert!(is_reducible(&DRIFT, Property::TokenOrder));
+    assert!(!is_reducible(&DRIFT, Property::ReleaseSafety));
+    for settings in [
+        Settings { attempts: 2, ..DRIFT },
+        Settings { time: Time::Untimed, ..DRIFT },
+        Settings { node_timeout: 1, ..DRIFT },
+        Settings { hint: Hint::Any(2), ..DRIFT },
+        Settings { mutants, ..DRIFT },
+        Settings { faults: Faults { wipe: 1, ..Faults::NONE }, ..DRIFT },
+        Settings { faults: Faults { restart: 1, ..Faults::NONE }, ..DRIFT },
+        Settings { faults: Faults { loss: 1, ..Faults::NONE }, ..DRIFT },
+        Settings { faults: Faults { extend: 1, ..Faults::NONE }, ..DRIFT },
+    ] {
+        assert!(!is_reducible(&settings, Property::TokenOrder), "{settings:?}");
+    }
+}
+
+fn assert_follows<const N: usize, const C: usize>(settings: Settings, runs: u64) {
+    match Simulation::<N, C>::new(settings, None).follow_runs(runs) {
+        Ok(contended) => {
+            assert!(contended > runs / 20, "two clients won in {contended} runs of {settings:?}")
+        }
+        Err(missed) => panic!("{settings:?}\n{missed}"),
+    }
+}
+
+/// An error in one reduction.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Sabotage {
+    /// Dead variables: the nodes count as dead between two attempts.
+    ResetNodesEarly,
+    /// Dead variables: a write counts as dead once its lease has ended.
+    ResetLateWriter,
+    /// Stuttering: no client pauses, even before its write.
+    OmitPauses,
+    /// Stuttering: no client is cut off, even before its write.
+    OmitPartitions,
+    /// Abstraction: an attempt fails only at its deadline.
+    OmitFailures,
+    /// Abstraction: a grant is lost with its attempt.
+    ForgetLateGrants,
+    /// Abstraction: a confirm is lost with its attempt.
+    ForgetLateConfirms,
+    /// Transactions: a reply arrives at once although a fault can delete the key first.
+    MergeDespiteKeyLoss,
+    /// Transactions: a reply arrives at once although the key can expire first.
+    MergeDespiteShortKey,
+}
+
+struct Simulation<const N: usize, const C: usize> {
+    whole: Arc<World<N, C>>,
+    reduced: Reduced<N, C>,
+    sabotage: Option<Sabotage>,
+}
+
+/// The reduced states that agree with a state of the whole model, by their fingerprints, each with the fewest steps
+/// that lead to it.
+type Candidates<const N: usize, const C: usize> = HashMap<u64, (ReducedState<N, C>, usize)>;
+
+impl<const N: usize, const C: usize> Simulation<N, C> {
+    fn new(settings: Settings, sabotage: Option<Sabotage>) -> Self {
+        assert!(is_reducible(&settings, Property::TokenOrder));
+        let whole = Arc::new(World::new(settings));
+        Self { reduced: Reduced(whole.clone()), whole, sabotage }
+    }
+
+    /// Returns the number of runs in which two clients won, or describes the first run that was not followed.
+    fn follow_runs(&self, runs: u64) -> Result<u64, String> {
+        let mut contended = 0;
+        for seed in 0..runs {
+            let winners = self.follow_run(seed).map_err(|missed| format!("seed {seed}: {missed}"))?;
+            contended += u64::from(winners > 1);
+        }
+        Ok(contended)
+    }
+
+    /// Returns the number of clients that won.
+    fn follow_run(&self, seed: u64) -> Result<usize, String> {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let odds = random.usize(1..=12);
+        let mut state = self.whole.start();
+        let mut seen = self.observe(&state);
+        let start = self.reduced.start();
+        let mut candidates = Candidates::from([(start.fingerprint(), (start, 0))]);
+        let mut run = Vec::new();
+        let mut winners = 0;
+        while run.len() < MAX_STEPS
+            && let Some(action) = self.choose(&state, odds, &mut random)
+        {
+            run.push(action);
+            let next = self.whole.step(&state, action);
+            let clients = state.clients.iter().zip(&next.clients);
+            winners += clients.filter(|(old, new)| !old.holds() && new.holds()).count();
+            state = next;
+            let now_seen = self.observe(&state);
+            if now_seen == seen {
+                continue;
+            }
+            candidates = self.advance(candidates, &seen, &now_seen, &run);
+            if candidates.is_empty() {
+                return Err(format!("{run:?}\nleads from {seen}\nto {now_seen}"));
+            }
+            seen = now_seen;
+        }
+        Ok(winners)
+    }
+
+    /// A random action. One that is not a message or a holder's step is taken once in `odds` draws; otherwise most
+    /// attempts would time out, and the faults would be spent at once.
+    fn choose(&self, state: &State<N, C>, odds: usize, random: &mut fastrand::Rng) -> Option<Action> {
+        let mut actions = Vec::new();
+        self.whole.enabled(state, &mut actions);
+        loop {
+            let action = *random.choice(&actions)?;
+            let is_common = matches!(
+                action,
+                Action::Execute { .. }
+                    | Action::Deliver { .. }
+                    | Action::Read(_)
+                    | Action::Check(_)
+                    | Action::Write(_)
+            );
+            if is_common || random.usize(..odds) == 0 {
+                return Some(action);
+            }
+        }
+    }
+
+    /// The states that look like `to`, after unobservable steps and one observable step. The reduced run may be no
+    /// longer than the whole model's `run`.
+    fn advance(&self, mut known: Candidates<N, C>, from: &str, to: &str, run: &[Action]) -> Candidates<N, C> {
+        let mut open: Vec<_> = known.values().cloned().collect();
+        let mut reached = Candidates::new();
+        while let Some((state, steps)) = open.pop() {
+            if steps == run.len() {
+                continue;
+            }
+            for next in self.successors(&state, run) {
+                let fingerprint = next.fingerprint();
+                let earlier = known.get(&fingerprint).or(reached.get(&fingerprint));
+                if earlier.is_some_and(|(_, fewest)| *fewest <= steps + 1) {
+                    continue;
+                }
+                let seen = self.observe(&next.whole);
+                if seen == to {
+                    reached.insert(fingerprint, (next, steps + 1));
+                } else if seen == from {
+                    known.insert(fingerprint, (next.clone(), steps + 1));
+                    open.push((next, steps + 1));
+                }
+            }
+        }
+        reached
+    }
+
+    /// The reduced model may postpone or omit the actions of `run`, and add only the failure of an attempt.
+    fn successors(&self, state: &ReducedState<N, C>, run: &[Action]) -> Vec<ReducedState<N, C>> {
+        let mut steps = Vec::new();
+        self.reduced.enabled(state, &mut steps);
+        steps.retain(|step| match *step {
+            Step::Request { client, node, early, key_loss, .. } => {
+                run.contains(&Action::Execute { client, node, early })
+                    && key_loss.is_none_or(|fault| run.contains(&fault))
+            }
+            Step::Other(action) => matches!(action, Action::Abandon(_)) || run.contains(&action),
+        });
+        steps.retain(|step| match self.sabotage {
+            Some(Sabotage::OmitPauses) => !matches!(step, Step::Other(Action::Pause(_))),
+            Some(Sabotage::OmitPartitions) => !matches!(step, Step::Other(Action::Isolate(_))),
+            Some(Sabotage::OmitFailures) => !matches!(step, Step::Other(Action::Abandon(_))),
+            Some(Sabotage::MergeDespiteKeyLoss) => !matches!(step, Step::Request { key_loss: Some(_), .. }),
+            _ => true,
+        });
+        steps.into_iter().map(|step| self.damage(step, self.reduced.step(state, step))).collect()
+    }
+
+    /// Applies the sabotage to the state after a step.
+    fn damage(&self, step: Step<C>, mut state: ReducedState<N, C>) -> ReducedState<N, C> {
+        let Some(sabotage) = self.sabotage else { return state };
+        let whole = &mut state.whole;
+        let leftovers = state.leftovers.iter_mut().flat_map(|leftovers| &mut leftovers.0);
+        match (sabotage, step) {
+            (Sabotage::ResetNodesEarly, _)
+                if whole.clients.iter().all(|client| client.app != App::Waiting) =>
+            {
+                whole.nodes = [Node::member(self.whole.settings(), 0); N];
+            }
+            (Sabotage::ResetLateWriter, _) => {
+                for client in whole.clients.iter_mut().filter(|client| client.session.is_none()) {
+                    client.token = 0;
+                }
+            }
+            (Sabotage::ForgetLateGrants, _) => {
+                leftovers
+                    .filter(|leftover| leftover.has_grant)
+                    .for_each(|leftover| *leftover = Leftover::NONE);
+            }
+            (Sabotage::ForgetLateConfirms, _) => leftovers.for_each(|leftover| leftover.confirms.fill(0)),
+            (Sabotage::MergeDespiteShortKey, Step::Request { client, node, .. })
+                if matches!(whole.links[usize::from(client)][usize::from(node)].slot, Slot::Answered(..)) =>
+            {
+                return self.reduced.step(&state, Step::Other(Action::Deliver { client, node }));
+            }
+            _ => {}
+        }
+        state.whole.digest_with(None, dead_variables::needs_only_lease);
+        state
+    }
+
+    /// What the two models must agree on: the issued tokens, the store, the violations and each client's progress.
+    fn observe(&self, state: &State<N, C>) -> String {
+        let violations = (state.breaches.token, state.breaches.lost_update);
+        let mut text = format!("tokens {:b}, store {}, {violations:?}", state.issued, state.resource.mark);
+        for client in &state.clients {
+            let lease = client.in_validity().then_some(client.clock);
+            let Client { app, clock, before, token, outdated, .. } = client;
+            let _ = match app {
+                App::Idle => write!(text, "; idle"),
+                App::Waiting if !self.is_past_deadline(client) => {
+                    write!(text, "; waits at {clock} after token {before} with {}", votes(client))
+                }
+                App::Holding | App::Read if lease.is_some() => {
+                    write!(text, "; {app:?} {lease:?} {token} {outdated}")
+                }
+                App::Checked | App::Sent => write!(text, "; writes {lease:?} {token} {outdated}"),
+                _ => write!(text, "; over {lease:?}"),
+            };
+        }
+        text
+    }
+
+    /// A paused client can be past its deadline before its session knows.
+    fn is_past_deadline(&self, client: &Client<N>) -> bool {
+        let deadline = client.session.as_ref().and_then(|session| session.poll_timeout(&self.whole.config));
+        deadline.is_none_or(|deadline| deadline <= client.now())
+    }
+}
+
+/// The votes of an attempt. They are private to the session, so this takes them from its debug output.
+fn votes<const N: usize>(client: &Client<N>) -> String {
+    let session = format!("{:?}", client.session);
+    let (_, rest) = session.split_once("latest_votes: ").expect("an attempt has votes");
+    let (votes, _) = rest.split_once(']').expect("the votes are an array");
+    format!("{votes}]")
+}

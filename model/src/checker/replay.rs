@@ -1,0 +1,102 @@
+//! Finds a run of the whole model for what the reduced model has found. Only such a run is shown or counted.
+
+use crate::checker::Control;
+use crate::world::{self, Action, Kind, Property, Settings};
+
+/// A run to a violation or an instance of a property.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Run {
+    /// The index of each step among the enabled actions.
+    pub path: Vec<usize>,
+    /// Whether it is known that no run has fewer steps.
+    pub is_shortest: bool,
+}
+
+impl Run {
+    pub(crate) fn shortest(path: Vec<usize>) -> Self {
+        Self { path, is_shortest: true }
+    }
+}
+
+/// What is known about the states that violate an invariant, or reach a goal.
+#[derive(Clone, Debug)]
+pub(crate) enum Discovery {
+    /// This run ends in one.
+    Found(Run),
+    /// A complete search has met none.
+    Absent,
+    /// The search was stopped.
+    Unknown,
+}
+
+impl Discovery {
+    /// The result of a breadth-first search of the whole model.
+    pub(crate) fn of_search(path: Option<Vec<usize>>, is_cut: bool) -> Self {
+        match path {
+            Some(path) => Self::Found(Run::shortest(path)),
+            None if is_cut => Self::Unknown,
+            None => Self::Absent,
+        }
+    }
+
+    pub(crate) fn path(&self) -> Option<&[usize]> {
+        if let Self::Found(run) = self { Some(&run.path) } else { None }
+    }
+
+    pub(crate) fn is_shortest(&self) -> bool {
+        matches!(self, Self::Found(run) if run.is_shortest)
+    }
+}
+
+/// Searches the sequential runs, which are few, and then all runs.
+pub(crate) fn find_run(settings: &Settings, property: Property, control: &Control) -> Discovery {
+    match world::start(settings).sequential_run(property, control) {
+        Some(actions) => {
+            Discovery::Found(Run { path: replay(settings, property, &actions), is_shortest: false })
+        }
+        None => search_whole_model(settings, property, u64::MAX, control),
+    }
+}
+
+/// Replaces the run with a shortest one, if a search of a few seconds finds it.
+pub(crate) fn shorten(run: &mut Run, settings: &Settings, property: Property, control: &Control) {
+    // In a larger world, a state costs more, and a deep run is out of reach anyway.
+    let max_states = if settings.nodes * settings.clients <= 6 { 3_000_000 } else { 200_000 };
+    if !run.is_shortest
+        && let Discovery::Found(shortest) = search_whole_model(settings, property, max_states, control)
+    {
+        *run = shortest;
+    }
+}
+
+fn search_whole_model(
+    settings: &Settings,
+    property: Property,
+    max_states: u64,
+    control: &Control,
+) -> Discovery {
+    let model = world::start(settings).model(vec![property]);
+    let search = model.find_within(max_states, control, &[property.as_str()]);
+    Discovery::of_search(search.path, search.cut)
+}
+
+/// Takes the actions in the whole model, and returns their path.
+///
+/// # Panics
+/// If an action is not enabled, or the last state is no discovery.
+fn replay(settings: &Settings, property: Property, actions: &[Action]) -> Vec<usize> {
+    let mut position = world::start(settings);
+    let mut path = Vec::new();
+    for action in actions {
+        let index = position.enabled().iter().position(|enabled| enabled == action);
+        path.push(index.expect("a sequential run is a run of the whole model"));
+        position = position.after(*action);
+    }
+    assert_eq!(
+        position.satisfies(property),
+        property.kind() == Kind::Sometimes,
+        "{property:?} after {actions:?}"
+    );
+    path
+}
