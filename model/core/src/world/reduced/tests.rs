@@ -2,7 +2,7 @@
 //!
 //! Equal verdicts would not show that: a reduction can lose runs without losing the last violation.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -116,11 +116,12 @@ fn settings_and_invariants_without_an_argument_are_not_reducible() {
 }
 
 fn assert_follows<const N: usize, const C: usize>(settings: Settings, runs: u64) {
+    println!("{runs} runs of {settings:?}");
     match Simulation::<N, C>::new(settings, None).follow_runs(runs) {
         Ok(contended) => {
-            assert!(contended > runs / 20, "two clients won in {contended} runs of {settings:?}")
+            assert!(contended > runs / 20, "two clients won in only {contended} runs")
         }
-        Err(missed) => panic!("{settings:?}\n{missed}"),
+        Err(missed) => panic!("{missed}"),
     }
 }
 
@@ -153,9 +154,13 @@ struct Simulation<const N: usize, const C: usize> {
     sabotage: Option<Sabotage>,
 }
 
-/// The reduced states that agree with a state of the whole model, by their fingerprints, each with the fewest steps
-/// that lead to it.
-type Candidates<const N: usize, const C: usize> = HashMap<u64, (ReducedState<N, C>, usize)>;
+/// A run of the whole model.
+struct Run {
+    actions: Vec<Action>,
+    /// Each observation that differs from the one before, with the number of actions that lead to it.
+    observations: Vec<(String, usize)>,
+    winners: usize,
+}
 
 impl<const N: usize, const C: usize> Simulation<N, C> {
     fn new(settings: Settings, sabotage: Option<Sabotage>) -> Self {
@@ -168,41 +173,33 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
     fn follow_runs(&self, runs: u64) -> Result<u64, String> {
         let mut contended = 0;
         for seed in 0..runs {
-            let winners = self.follow_run(seed).map_err(|missed| format!("seed {seed}: {missed}"))?;
-            contended += u64::from(winners > 1);
+            let run = self.random_run(seed);
+            if let Err(missed) = self.follow(&run) {
+                let (observation, steps) = &run.observations[missed];
+                return Err(format!("seed {seed}: {:?}\nleads to {observation}", &run.actions[..*steps]));
+            }
+            contended += u64::from(run.winners > 1);
         }
         Ok(contended)
     }
 
-    /// Returns the number of clients that won.
-    fn follow_run(&self, seed: u64) -> Result<usize, String> {
+    fn random_run(&self, seed: u64) -> Run {
         let mut random = fastrand::Rng::with_seed(seed);
         let odds = random.usize(1..=12);
         let mut state = self.whole.start();
-        let mut seen = self.observe(&state);
-        let start = self.reduced.start();
-        let mut candidates = Candidates::from([(start.fingerprint(), (start, 0))]);
-        let mut run = Vec::new();
-        let mut winners = 0;
-        while run.len() < MAX_STEPS
+        let mut run = Run { actions: Vec::new(), observations: vec![(self.observe(&state), 0)], winners: 0 };
+        while run.actions.len() < MAX_STEPS
             && let Some(action) = self.choose(&state, odds, &mut random)
         {
-            run.push(action);
             let next = self.whole.step(&state, action);
             let clients = state.clients.iter().zip(&next.clients);
-            winners += clients.filter(|(old, new)| !old.holds() && new.holds()).count();
+            run.winners += clients.filter(|(old, new)| !old.holds() && new.holds()).count();
+            run.actions.push(action);
+            run.observations.push((self.observe(&next), run.actions.len()));
             state = next;
-            let now_seen = self.observe(&state);
-            if now_seen == seen {
-                continue;
-            }
-            candidates = self.advance(candidates, &seen, &now_seen, &run);
-            if candidates.is_empty() {
-                return Err(format!("{run:?}\nleads from {seen}\nto {now_seen}"));
-            }
-            seen = now_seen;
         }
-        Ok(winners)
+        run.observations.dedup_by(|(later, _), (earlier, _)| later == earlier);
+        run
     }
 
     /// A random action. One that is not a message or a holder's step is taken once in `odds` draws; otherwise most
@@ -226,31 +223,33 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
         }
     }
 
-    /// The states that look like `to`, after unobservable steps and one observable step. The reduced run may be no
-    /// longer than the whole model's `run`.
-    fn advance(&self, mut known: Candidates<N, C>, from: &str, to: &str, run: &[Action]) -> Candidates<N, C> {
-        let mut open: Vec<_> = known.values().cloned().collect();
-        let mut reached = Candidates::new();
-        while let Some((state, steps)) = open.pop() {
-            if steps == run.len() {
+    /// Searches for a run of the reduced model that makes the same observations, each after no more steps. The error
+    /// is the index of the first observation that no such run makes.
+    fn follow(&self, run: &Run) -> Result<(), usize> {
+        // For each observation, the states that make it, with their steps. The furthest are expanded first.
+        let mut pending = vec![VecDeque::from([(self.reduced.start(), 0)])];
+        let mut fewest_steps = HashMap::new();
+        while pending.len() < run.observations.len() {
+            let index = pending.iter().rposition(|states| !states.is_empty()).ok_or(pending.len())?;
+            let (state, steps) = pending[index].pop_front().expect("the queue is not empty");
+            let max_steps = run.observations[index + 1].1;
+            if steps == max_steps {
                 continue;
             }
-            for next in self.successors(&state, run) {
-                let fingerprint = next.fingerprint();
-                let earlier = known.get(&fingerprint).or(reached.get(&fingerprint));
-                if earlier.is_some_and(|(_, fewest)| *fewest <= steps + 1) {
-                    continue;
-                }
+            for next in self.successors(&state, &run.actions[..max_steps]) {
                 let seen = self.observe(&next.whole);
-                if seen == to {
-                    reached.insert(fingerprint, (next, steps + 1));
-                } else if seen == from {
-                    known.insert(fingerprint, (next.clone(), steps + 1));
-                    open.push((next, steps + 1));
+                let Some(at) = (index..=index + 1).find(|at| run.observations[*at].0 == seen) else {
+                    continue;
+                };
+                let fewest = fewest_steps.entry((at, next.fingerprint())).or_insert(usize::MAX);
+                if steps + 1 < *fewest {
+                    *fewest = steps + 1;
+                    pending.resize(pending.len().max(at + 1), VecDeque::new());
+                    pending[at].push_back((next, steps + 1));
                 }
             }
         }
-        reached
+        Ok(())
     }
 
     /// The reduced model may postpone or omit the actions of `run`, and add only the failure of an attempt.

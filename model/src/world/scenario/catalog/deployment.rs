@@ -48,7 +48,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "fact9-unequal-counters",
             "five nodes and three clients from counters 2,0,0,0,0: all three properties hold",
             with_counters(DEPLOYMENT, [2, 0, 0, 0, 0]),
-            1,
+            2_928_885,
             &safe,
         )),
         long(
