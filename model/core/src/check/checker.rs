@@ -149,6 +149,9 @@ fn finish(
     for thread in threads {
         while !thread.is_finished() {
             std::thread::sleep(Duration::from_millis(5));
+            if control.stop.load(Ordering::Relaxed) {
+                checker.model().set_draining(true);
+            }
             let frontier = states().saturating_sub(checker.model().expanded());
             control.progress.states.store(states(), Ordering::Relaxed);
             control.progress.frontier.store(frontier, Ordering::Relaxed);
@@ -156,6 +159,7 @@ fn finish(
         }
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
+    checker.model().set_draining(false);
     let outcome = SearchOutcome {
         path: None,
         states: states(),

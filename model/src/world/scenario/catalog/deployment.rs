@@ -56,7 +56,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
                 "fact9-clock-jump",
                 "five nodes and three clients with a clock jump instead of drift: two holders, but no lost update",
                 faults(drift(DEPLOYMENT, 1, 0, 0), Faults { jump: 1, ..FAULTS }),
-                1,
+                6_952_293,
                 &[violated_eventually(MutualExclusion), holds(TokenOrder), holds(NoLostUpdate), reached(FenceRefuses)],
             )
             .excluded_by("steady-clocks"),
