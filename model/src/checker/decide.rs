@@ -44,7 +44,7 @@ impl Entry {
                 reduced::decide(&scenario.settings, &scenario.expect, checker, threads, control);
             let mut outcome = Outcome::new(self.clone(), &search, &discoveries, began.elapsed());
             for (finding, discovery) in outcome.found.iter_mut().zip(&discoveries) {
-                finding.steps.take_if(|_| !discovery.is_shortest());
+                finding.steps = discovery.run().filter(|run| run.is_shortest).map(|run| run.path.len());
             }
             return outcome;
         }
@@ -147,7 +147,7 @@ impl Outcome {
                 Discovery::Absent => verdict(expect.kind, false),
                 Discovery::Unknown => Verdict::Unknown,
             };
-            Finding { verdict, steps: discovery.path().map(<[usize]>::len), ..*expect }
+            Finding { verdict, steps: discovery.run().map(|run| run.path.len()), ..*expect }
         };
         Self {
             found: entry.expect.iter().zip(discoveries).map(finding).collect(),

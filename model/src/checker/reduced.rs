@@ -25,6 +25,7 @@ pub(crate) fn decide(
     let mut discoveries = vec![Discovery::Unknown; expect.len()];
     let is_invariant = |index: &usize| expect[*index].property.kind() == Kind::Always;
     let (mut undecided, goals): (Vec<usize>, Vec<usize>) = (0..expect.len()).partition(is_invariant);
+    // Without an invariant nothing is searched, and the path keeps that from counting as a complete search.
     let mut search = SearchOutcome { path: Some(Vec::new()), states: 0, generated: 0, depth: 0, cut: false };
     while !undecided.is_empty() {
         let invariants = undecided.iter().map(|&index| expect[index].property).collect();

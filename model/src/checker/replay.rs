@@ -40,12 +40,8 @@ impl Discovery {
         }
     }
 
-    pub(crate) fn path(&self) -> Option<&[usize]> {
-        if let Self::Found(run) = self { Some(&run.path) } else { None }
-    }
-
-    pub(crate) fn is_shortest(&self) -> bool {
-        matches!(self, Self::Found(run) if run.is_shortest)
+    pub(crate) fn run(&self) -> Option<&Run> {
+        if let Self::Found(run) = self { Some(run) } else { None }
     }
 }
 
@@ -99,4 +95,31 @@ fn replay(settings: &Settings, property: Property, actions: &[Action]) -> Vec<us
         "{property:?} after {actions:?}"
     );
     path
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use super::*;
+    use crate::world::Faults;
+
+    const UNFENCED_PAUSE: Settings =
+        Settings { nodes: 1, faults: Faults { pause: 1, ..Faults::NONE }, ..Settings::CLASSIC };
+
+    #[test]
+    fn a_violation_that_is_not_replayed_before_a_stop_is_unknown() {
+        let control = Control::default();
+        assert!(matches!(find_run(&UNFENCED_PAUSE, Property::NoLostUpdate, &control), Discovery::Found(_)));
+        control.stop.store(true, Ordering::Relaxed);
+        assert!(matches!(find_run(&UNFENCED_PAUSE, Property::NoLostUpdate, &control), Discovery::Unknown));
+    }
+
+    #[test]
+    fn a_state_that_no_sequential_run_reaches_is_found_among_all_runs() {
+        let settings = Settings { nodes: 2, ..UNFENCED_PAUSE };
+        let control = Control::default();
+        assert_eq!(world::start(&settings).sequential_run(Property::SplitVote, &control), None);
+        assert!(matches!(find_run(&settings, Property::SplitVote, &control), Discovery::Found(_)));
+    }
 }

@@ -191,6 +191,6 @@ fn estimated_states(job: &Entry) -> u64 {
     job.states.unwrap_or(if job.size == Size::Quick { 0 } else { u64::MAX })
 }
 
-pub(crate) fn default_threads() -> usize {
+fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

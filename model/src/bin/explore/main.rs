@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use redfence_model::checker::Checker;
-use redfence_model::checker::{Control, registry};
+use redfence_model::checker::registry::{self, Entry, Finding, Run};
+use redfence_model::checker::{Checker, Control};
 use redfence_model::explorer::{draw, report, trace};
 use redfence_model::world;
 use redfence_model::world::scenario::{self, Size};
@@ -164,65 +164,74 @@ fn print_trace(
     svg: Option<&Path>,
     control: &Control,
 ) -> ExitCode {
-    let property = match property {
-        None if world::question::is_question(name) => match first_violated(name, control) {
-            Ok(violated) => Some(violated),
-            Err(code) => return code,
-        },
-        given => given,
+    let traced = if property.is_none() && world::question::is_question(name) {
+        first_violation(name, control)
+    } else {
+        search_trace(name, property, svg.is_some(), control)
     };
-    let (entry, target) = match find_scenario(name)
-        .and_then(|entry| select_property(&entry, property).map(|target| (entry, target)))
-    {
-        Ok(both) => both,
+    let (entry, target, run) = match traced {
+        Ok(traced) => traced,
         Err(code) => return code,
     };
-    if svg.is_some() && entry.scenario().is_none() {
+    let trace = match entry.record(&run.path) {
+        Ok(trace) => trace,
+        Err(error) => return report_error(&error),
+    };
+    if let Some(file) = svg
+        && let Err(code) = draw_into(file, &trace)
+    {
+        return code;
+    }
+    if json {
+        if !run.is_shortest {
+            eprintln!("explore: a shorter trace may exist");
+        }
+        return print_json(&trace);
+    }
+    let story = if run.is_shortest { report::story } else { report::longer_story };
+    print_line(story(&trace, target).trim_end());
+    ExitCode::SUCCESS
+}
+
+/// The run to a property. If there is none, prints that in place of a trace.
+fn search_trace(
+    name: &str,
+    property: Option<&str>,
+    needs_diagram: bool,
+    control: &Control,
+) -> Result<(Entry, Finding, Run), ExitCode> {
+    let entry = find_scenario(name)?;
+    let target = select_property(&entry, property)?;
+    if needs_diagram && entry.scenario().is_none() {
         eprintln!(
             "explore: {name} belongs to the model `{}`, which has no diagram; omit --svg",
             entry.model.name
         );
-        return ExitCode::from(USAGE_ERROR);
+        return Err(ExitCode::from(USAGE_ERROR));
     }
     match entry.run_to(target.property, control) {
-        Ok(Some(run)) => {
-            let trace = match entry.record(&run.path) {
-                Ok(trace) => trace,
-                Err(error) => return report_error(&error),
-            };
-            if let Some(file) = svg
-                && let Err(code) = draw_into(file, &trace)
-            {
-                return code;
-            }
-            if json {
-                if !run.is_shortest {
-                    eprintln!("explore: a shorter trace may exist");
-                }
-                return print_json(&trace);
-            }
-            let story = if run.is_shortest { report::story } else { report::longer_story };
-            print_line(story(&trace, target).trim_end());
+        Ok(Some(run)) => Ok((entry, target, run)),
+        Ok(None) => {
+            let looked_for = report::looked_for(target.property, target.kind);
+            print_line(&format!("{name}: no state {looked_for}: there is no trace"));
+            Err(ExitCode::SUCCESS)
         }
-        Ok(None) => print_line(&format!(
-            "{name}: no state {}: there is no trace",
-            report::looked_for(target.property, target.kind)
-        )),
-        Err(error) => return report_error(&error),
+        Err(error) => Err(report_error(&error)),
     }
-    ExitCode::SUCCESS
 }
 
-/// The first invariant that a question violates. If there is none, prints the answer in place of a trace.
-fn first_violated(name: &str, control: &Control) -> Result<&'static str, ExitCode> {
+/// The run to the first invariant that a question violates. If there is none, prints the answer in place of a trace.
+fn first_violation(name: &str, control: &Control) -> Result<(Entry, Finding, Run), ExitCode> {
     let entry = find_scenario(name)?;
     let scenario = entry.scenario().expect("a question belongs to the main model");
-    let answer = world::question::answer(scenario, Checker::Stateright, check::default_threads(), control);
-    let violated = answer.invariants().find(|(_, path)| path.is_some());
-    violated.map(|(finding, _)| finding.property).ok_or_else(|| {
-        print_line(&question::text(&answer));
-        if answer.is_decided() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-    })
+    let answer = world::question::answer(scenario, Checker::Stateright, 1, control);
+    for (finding, _) in answer.invariants() {
+        if let Some(run) = answer.run(finding) {
+            return Ok((entry, *finding, run.clone()));
+        }
+    }
+    print_line(&question::text(&answer));
+    Err(if answer.is_decided() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn draw_into(file: &Path, trace: &trace::Trace) -> Result<(), ExitCode> {

@@ -6,7 +6,7 @@ use super::warnings::{limited_faults, warnings};
 use crate::checker::decide::{Outcome, now};
 use crate::checker::entry::Entry;
 use crate::checker::finding::Finding;
-use crate::checker::replay::Discovery;
+use crate::checker::replay::{Discovery, Run};
 use crate::checker::{Checker, Control, reduced};
 use crate::world::scenario::{Expect, Scenario, Verdict};
 use crate::world::{self, Kind, Property, Settings, Time, Workload};
@@ -32,8 +32,8 @@ pub struct Answer {
     pub checker: Checker,
     /// Whether it has searched the reduced model.
     pub is_reduced: bool,
-    /// The properties whose paths are shortest ones.
-    shortest: Vec<&'static str>,
+    /// One for each of the outcome's findings.
+    discoveries: Vec<Discovery>,
 }
 
 impl Answer {
@@ -48,9 +48,15 @@ impl Answer {
         findings.filter(|(finding, _)| finding.kind == Kind::Always)
     }
 
-    /// Whether the finding has a path, and it is known that none is shorter.
+    /// The run to the finding's violation or instance, if it has one.
+    pub fn run(&self, finding: &Finding) -> Option<&Run> {
+        let index = self.outcome.found.iter().position(|found| found.property == finding.property)?;
+        self.discoveries.get(index)?.run()
+    }
+
+    /// Whether the finding has a run, and it is known that none is shorter.
     pub fn is_shortest(&self, finding: &Finding) -> bool {
-        self.shortest.contains(&finding.property)
+        self.run(finding).is_some_and(|run| run.is_shortest)
     }
 
     /// A verdict in words.
@@ -86,10 +92,9 @@ pub fn answer(question: &Scenario, checker: Checker, threads: usize, control: &C
         .collect();
     let outcome = Outcome::new(entry, &search, &discoveries, began.elapsed());
     let warnings = warnings(&question.settings, &outcome.found, control);
-    let shortest = outcome.found.iter().zip(&discoveries).filter(|(_, discovery)| discovery.is_shortest());
     Answer {
-        paths: discoveries.iter().map(|discovery| discovery.path().map(<[usize]>::to_vec)).collect(),
-        shortest: shortest.map(|(finding, _)| finding.property).collect(),
+        paths: discoveries.iter().map(|discovery| discovery.run().map(|run| run.path.clone())).collect(),
+        discoveries,
         not_applicable,
         // The deepest level was still being generated.
         checked_depth: search.cut.then(|| search.depth.saturating_sub(1)),

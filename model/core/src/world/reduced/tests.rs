@@ -2,7 +2,7 @@
 //!
 //! Equal verdicts would not show that: a reduction can lose runs without losing the last violation.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -39,11 +39,17 @@ const NO_PAUSE: Settings =
 const NO_STORE: Settings = Settings { workload: Workload::Nothing, ..LOST_KEYS };
 const CLASSIC: Settings =
     Settings { mode: Mode::Classic, hint: Hint::None, workload: Workload::Update(Guard::Open), ..LOST_KEYS };
-const ALL_SETTINGS: [Settings; 9] = [
+const BOTH_DRIFT: Settings = Settings {
+    time: Time::Timed { ttl: 5, margin: 2, fast: 1, slow: 1 },
+    release: false,
+    ..UNEQUAL_COUNTERS
+};
+const ALL_SETTINGS: [Settings; 10] = [
     DRIFT,
     ONLY_PAUSE,
     NO_PAUSE,
     UNEQUAL_COUNTERS,
+    BOTH_DRIFT,
     SMALL_MARGIN,
     LOST_KEYS,
     CLIENT_FAULTS,
@@ -92,6 +98,38 @@ fn a_reduction_that_omits_more_misses_a_run() {
     ] {
         let missed = Simulation::<3, 2>::new(settings, Some(sabotage)).follow_runs(RUNS);
         assert!(missed.is_err(), "{sabotage:?} went unnoticed");
+    }
+}
+
+/// A search expands one state per fingerprint, which omits the numbering of nodes and clients, and dead sessions.
+#[test]
+fn reduced_states_with_one_fingerprint_have_equivalent_successors() {
+    let mut random = fastrand::Rng::with_seed(0);
+    for settings in ALL_SETTINGS {
+        let settings = Settings { nodes: 5, clients: 3, symmetric: true, ..settings };
+        let reduced = Reduced::<5, 3>(Arc::new(World::new(settings)));
+        let mut first_met = HashMap::new();
+        let mut compared = 0;
+        for _ in 0..300 {
+            let mut next = Some(reduced.start());
+            while let Some(state) = next {
+                let mut steps = Vec::new();
+                reduced.enabled(&state, &mut steps);
+                let successors: BTreeSet<u64> =
+                    steps.iter().map(|step| reduced.step(&state, *step).fingerprint()).collect();
+                let (twin, expected) = first_met
+                    .entry(state.fingerprint())
+                    .or_insert_with(|| (state.clone(), successors.clone()));
+                assert_eq!(successors, *expected, "{state:#?}\nand its twin\n{twin:#?}");
+                compared += usize::from(state != *twin);
+                // Other steps than requests mostly end an attempt, so they are chosen less often.
+                if steps.iter().any(|step| matches!(step, Step::Request { .. })) && random.usize(..4) > 0 {
+                    steps.retain(|step| matches!(step, Step::Request { .. }));
+                }
+                next = random.choice(steps).map(|step| reduced.step(&state, step));
+            }
+        }
+        assert!(compared > 300, "only {compared} states had a twin in {settings:?}");
     }
 }
 
