@@ -192,6 +192,13 @@ struct Simulation<const N: usize, const C: usize> {
     sabotage: Option<Sabotage>,
 }
 
+/// An action is taken once in this many draws.
+#[derive(Clone, Copy)]
+struct Odds {
+    begin: usize,
+    other: usize,
+}
+
 /// A run of the whole model.
 struct Run {
     actions: Vec<Action>,
@@ -223,7 +230,9 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
 
     fn random_run(&self, seed: u64) -> Run {
         let mut random = fastrand::Rng::with_seed(seed);
-        let odds = random.usize(1..=12);
+        let other = random.usize(1..=12);
+        // In some runs the attempts overlap, and in others they begin after earlier keys have expired.
+        let odds = Odds { begin: other << random.usize(..=4), other };
         let mut state = self.whole.start();
         let mut run = Run { actions: Vec::new(), observations: vec![(self.observe(&state), 0)], winners: 0 };
         while run.actions.len() < MAX_STEPS
@@ -240,22 +249,20 @@ impl<const N: usize, const C: usize> Simulation<N, C> {
         run
     }
 
-    /// A random action. One that is not a message or a holder's step is taken once in `odds` draws; otherwise most
-    /// attempts would time out, and the faults would be spent at once.
-    fn choose(&self, state: &State<N, C>, odds: usize, random: &mut fastrand::Rng) -> Option<Action> {
+    /// A random action. Messages and a holder's steps are always taken when drawn. Otherwise most attempts would time
+    /// out, and the faults would be spent at once.
+    fn choose(&self, state: &State<N, C>, odds: Odds, random: &mut fastrand::Rng) -> Option<Action> {
         let mut actions = Vec::new();
         self.whole.enabled(state, &mut actions);
         loop {
             let action = *random.choice(&actions)?;
-            let is_common = matches!(
-                action,
-                Action::Execute { .. }
-                    | Action::Deliver { .. }
-                    | Action::Read(_)
-                    | Action::Check(_)
-                    | Action::Write(_)
-            );
-            if is_common || random.usize(..odds) == 0 {
+            let draws = match action {
+                Action::Execute { .. } | Action::Deliver { .. } => 1,
+                Action::Read(_) | Action::Check(_) | Action::Write(_) => 1,
+                Action::Begin { .. } => odds.begin,
+                _ => odds.other,
+            };
+            if random.usize(..draws) == 0 {
                 return Some(action);
             }
         }
