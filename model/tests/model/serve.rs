@@ -336,17 +336,17 @@ fn the_prefilled_form_asks_a_question_and_links_to_its_answer() {
 #[test]
 fn a_question_that_is_stopped_keeps_its_violations_and_states_its_depth() {
     let server = Server::start();
-    // The limit exceeds all states within 21 steps. Inside that level, the threads decide what is found first.
+    // The limit exceeds all states within 12 steps.
     server
-        .post("/run", "scenario=s3-empty-restart-repaired&pause=1&states=3500000")
+        .post("/run", "scenario=fact7-classic&empty-restart=1&pause=1&states=300000")
         .assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["ended"], "state limit reached");
     let depth = end["outcome"]["checked_depth"].as_u64().expect("a depth");
-    assert!(depth >= 21, "{end}");
+    assert!(depth >= 11, "{end}");
     server
         .get("/run")
-        .assert_contains(200, &["violated in 21 steps", &format!("unknown beyond {depth} steps")]);
+        .assert_contains(200, &["violated in 11 steps", &format!("unknown beyond {depth} steps")]);
 }
 
 #[test]
