@@ -28,6 +28,8 @@ pub(super) enum Lookup {
     Verified,
     /// For a caller that is about to contact the nodes anyway.
     Unverified,
+    /// Likewise, for a release. If a node has the lease but no quorum confirms it, the lookup fails and releases it.
+    ForRelease,
 }
 
 /// Grants and finds the leases of HTTP clients, both portable and local ones.
@@ -89,10 +91,11 @@ impl ClientLeases {
         }
         let id = LeaseId::parse(id).filter(|id| allowed(&id.payload.lock_name));
         let id = id.ok_or(ExtendError::Lost(LostReason::Released))?;
-        let portable = match (self.portable.find(id, client).await?, lookup) {
-            (FoundLease::Registered(portable) | FoundLease::Resumed(portable), Lookup::Unverified) => {
-                portable
-            }
+        let portable = match (self.portable.find(id, client, lookup == Lookup::ForRelease).await?, lookup) {
+            (
+                FoundLease::Registered(portable) | FoundLease::Resumed(portable),
+                Lookup::Unverified | Lookup::ForRelease,
+            ) => portable,
             (FoundLease::Registered(portable), Lookup::Verified) => {
                 portable.verify().await?;
                 portable

@@ -9,7 +9,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -143,10 +143,14 @@ impl Registry {
     }
 
     /// Verifies an id. One that is forged, or unknown for any other reason, reads as released.
+    ///
+    /// With `is_release`, a lease that too few nodes confirm is released on those that have it. Its keys could otherwise
+    /// block the lock for as long as a node stays down.
     pub(super) async fn find(
         self: &Arc<Self>,
         id: LeaseId,
         client: &Client,
+        is_release: bool,
     ) -> Result<FoundLease, ExtendError> {
         let registered = self.entries().held.get(&id.signature).map(|(portable, _)| Arc::clone(portable));
         if let Some(portable) = registered.filter(|known| id.is_signed_by(known.lease.owner(), &client.name))
@@ -165,8 +169,19 @@ impl Registry {
             return Err(ExtendError::Lost(LostReason::Released));
         }
         let LeasePayload { lock_name, token, ttl, hold_until } = &id.payload;
-        let is_ours = |owner| is_secret(owner) && id.is_signed_by(owner, &client.name);
+        let signer = OnceLock::new();
+        let is_ours = |owner| {
+            let is_signer = is_secret(owner) && id.is_signed_by(owner, &client.name);
+            if is_signer {
+                signer.get_or_init(|| owner);
+            }
+            is_signer
+        };
         let resumed = self.service.locks.resume(lock_name, *ttl, Some(*token), is_ours).await;
+        if is_release && let (Err(ExtendError::NoQuorum { .. }), Some(owner)) = (&resumed, signer.get()) {
+            // The caller repeats the lookup, whatever this reports. Boxed to keep every other lookup small.
+            let _ = Box::pin(self.service.locks.release_owner(lock_name, *owner)).await;
+        }
         let overdue = (*hold_until <= self.wall_clock()).then_some(LostReason::MaxHold);
         match resumed {
             Ok(lease) => Ok(FoundLease::Resumed(self.new_handle(id, lease))),

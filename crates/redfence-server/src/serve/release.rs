@@ -45,9 +45,9 @@ impl Releases {
         ReleaseOutcome::Unknown
     }
 
-    /// `None` if the lookup has failed, so that no release has begun.
+    /// `None` if the lookup has failed, and must be repeated.
     async fn try_release(&self, id: &str, client: &Client) -> Option<ReleaseOutcome> {
-        match self.leases.find(id, client, Lookup::Unverified).await {
+        match self.leases.find(id, client, Lookup::ForRelease).await {
             Ok(lease) => {
                 let outcome = lease.release().await;
                 self.leases.service.reservations.release(lease.fence()).await;

@@ -170,3 +170,15 @@ fn a_release_that_reaches_another_server_during_an_outage_is_repeated() {
     granting.heartbeat(&beyond_limit).expect(200);
     wait_until(DEADLINE, || other.post("/v1/leases", &json!({ "resource": "r" })).status < 300);
 }
+
+#[test]
+fn another_server_releases_a_lease_that_no_quorum_confirms() {
+    let mut nodes = Servers::initialized(3);
+    let (granting, other) = (server(&nodes, &[]), server(&nodes, &[]));
+    let id = granting.lease("r", 300_000);
+    wait_until(DEADLINE, || keys(&nodes) == 3);
+    nodes.query::<u64>(2, &["DEL", "r"]);
+    nodes.kill(1);
+    assert_eq!(other.release(&id), "unknown");
+    wait_until(DEADLINE, || nodes.query::<u64>(0, &["EXISTS", "r"]) == 0);
+}
