@@ -35,6 +35,24 @@ fn a_failed_extension_does_not_report_earlier_replies() {
     }
 }
 
+#[test]
+fn a_portable_release_reports_a_missing_key_as_a_loss_only_before_the_deadline() {
+    for (is_late, outcome) in [(false, ReleaseOutcome::NotHeld), (true, ReleaseOutcome::Unknown)] {
+        let mut harness = Harness::new(3, 1);
+        let client = harness.client(|builder| builder.ttl(TTL / 60).node_timeout(TTL / 15));
+        harness.warm_up(&client, TTL / 60);
+        let lease =
+            harness.call(&client, async |caller| caller.locks.lock("r").acquire_portable().await.unwrap());
+        harness.run_for(TTL / 600);
+        (0..3).for_each(|node| harness.world.evict(node, Some("r"), false));
+        (0..3).for_each(|node| harness.world.hold(client.host, Host::Node(node)));
+        let release = client.start(async move |_| lease.release().await);
+        harness.run_for(if is_late { TTL / 60 } else { TTL / 600 });
+        (0..3).for_each(|node| harness.world.repair(client.host, Host::Node(node)));
+        assert_eq!(harness.finish(&release).outcome, outcome);
+    }
+}
+
 /// The command line counts the answers of a report, so they must not show a loss that the session has not found.
 #[test]
 fn a_repeated_release_that_finds_no_key_is_not_reported_as_a_refusal() {

@@ -287,11 +287,11 @@ fn a_drain_waits_for_a_deferred_release() {
 #[test]
 fn unanswered_acquisitions_do_not_crowd_out_an_extension() {
     let mut harness = Harness::new(3, 1);
-    let client = harness.client(|builder| builder.ttl(SECOND * 30).node_timeout(SECOND * 5));
+    let client = harness.client(|builder| builder.ttl(SECOND * 30).node_timeout(SECOND * 2));
     let guard =
         harness.call(&client, async |caller| caller.locks.lock("r").auto_extend(false).await.expect("free"));
     (0..3).for_each(|node| harness.world.hold(client.host, Host::Node(node)));
-    // Each leaves in a pipeline of its own, and they exceed the limit for a silent node.
+    // Each leaves in a pipeline of its own. After half a node timeout, they exceed the limit for a silent node.
     for name in 0..300 {
         client.start(async move |caller| drop(caller.locks.try_acquire(&format!("other-{name}")).await));
         harness.world.step();

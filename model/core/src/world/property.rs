@@ -58,8 +58,8 @@ pub enum Property {
     StaysReleased,
     /// A release reports that the lock was not held only if the lease had ended before it.
     TrueLoss,
-    /// Once every extension by owner value has been made and has ended, no key of an ended lease is left.
-    MissedKeyRemoved,
+    /// Once all ticks have passed and every round by owner value has ended, no key of an ended lease is left.
+    MissedKeyEnds,
     /// One undisturbed rejoin would make all nodes vote in one epoch, without waiting.
     Recoverable,
     /// A client holds the lock.
@@ -141,7 +141,7 @@ impl Property {
             Self::Finality => "finality",
             Self::StaysReleased => "stays-released",
             Self::TrueLoss => "true-loss",
-            Self::MissedKeyRemoved => "missed-key-removed",
+            Self::MissedKeyEnds => "missed-key-ends",
             Self::Recoverable => "recoverable",
             Self::Promised => "promised",
             Self::Ended => "ended",
@@ -188,7 +188,7 @@ impl Property {
             | Self::Finality
             | Self::StaysReleased
             | Self::TrueLoss
-            | Self::MissedKeyRemoved
+            | Self::MissedKeyEnds
             | Self::Recoverable
             | Self::HoldBounded => Kind::Always,
             _ => Kind::Sometimes,
@@ -295,10 +295,9 @@ impl Property {
                 !is_done || keys(state, index) <= N / 2
             }),
             Self::TrueLoss => !state.breaches.false_loss,
-            Self::MissedKeyRemoved => {
+            Self::MissedKeyEnds => {
                 let is_acting = state.clients[clients.len()..].iter().any(|agent| agent.session.is_some());
-                let may_extend = is_acting || state.budget[Fault::Renew as usize] > 0;
-                may_extend || state.lease.stage != Stage::Ended || keys(state, 0) == 0
+                is_acting || state.ticks > 0 || state.lease.stage != Stage::Ended || keys(state, 0) == 0
             }
             Self::Recoverable => is_recoverable(settings, state.nodes),
             Self::Promised => {

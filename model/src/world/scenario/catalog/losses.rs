@@ -4,7 +4,7 @@ use super::builders::{faults, holds, reached, scenario, violated};
 use super::joins::ONE_JOINER;
 use super::leases::{A, ALL_NODES, HELD, NONE, PORTABLE, WIPE, agent, begin, caught_mutant, hand_over};
 use crate::world::Move::{Do, Serve};
-use crate::world::Property::{Ended, Finality, MissedKeyRemoved, TrueLoss};
+use crate::world::Property::{Ended, Finality, MissedKeyEnds, TrueLoss};
 use crate::world::scenario::Scenario;
 use crate::world::{Action, Faults, Reduction, Settings, Stateless};
 
@@ -46,9 +46,10 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     // The TTL is two ticks, so the keys can expire while the release is under way.
     let expiring = Settings { ticks: 3, ..faults(by_holder, Faults { loss: 1, ..NONE }) };
     let expiring_by_owner = Settings { ticks: 3, ..faults(by_owner, Faults { end: 1, loss: 1, ..NONE }) };
-    // B's release has finished without reaching node 2.
+    // B's release has finished without reaching node 2. The ticks are one TTL, so only an extension keeps that key.
     let missed = Settings {
         release_rounds: 1,
+        ticks: 2,
         prefix: const {
             &[
                 begin(A),
@@ -107,14 +108,14 @@ pub(super) fn scenarios() -> Vec<Scenario> {
             "r14-missed-key",
             "a finished release has missed a node: a heartbeat that meets its tombstone removes the key there",
             missed,
-            518,
-            &[holds(MissedKeyRemoved), reached(Ended)],
+            6_332,
+            &[holds(MissedKeyEnds), reached(Ended)],
         ),
         caught_mutant(
             "m-missed-key-stays",
-            "the heartbeat leaves that key to the finished release: it fails, but has extended the key",
+            "the heartbeat leaves that key to the finished release: it fails, but the key outlives its TTL",
             missed,
-            (MissedKeyRemoved, 17),
+            (MissedKeyEnds, 20),
         ),
         scenario(
             "r14-rejoin-during-release",
