@@ -26,7 +26,7 @@ pub(crate) enum Discovery {
     Found(Run),
     /// A complete search has met none.
     Absent,
-    /// The search was stopped.
+    /// The search was stopped, or has reached its bound.
     Unknown,
 }
 
@@ -45,25 +45,31 @@ impl Discovery {
     }
 }
 
-/// Searches the sequential runs, which are few, and then all runs.
+/// Searches the sequential runs, which are few, and then all runs. Only a violation is searched without a bound: no
+/// verdict depends on a goal, and one that cannot be reached would cost the whole model.
 pub(crate) fn find_run(settings: &Settings, property: Property, control: &Control) -> Discovery {
+    let max_states = if property.kind() == Kind::Always { u64::MAX } else { short_search(settings) };
     match world::start(settings).sequential_run(property, control) {
         Some(actions) => {
             Discovery::Found(Run { path: replay(settings, property, &actions), is_shortest: false })
         }
-        None => search_whole_model(settings, property, u64::MAX, control),
+        None => search_whole_model(settings, property, max_states, control),
     }
 }
 
 /// Replaces the run with a shortest one, if a search of a few seconds finds it.
 pub(crate) fn shorten(run: &mut Run, settings: &Settings, property: Property, control: &Control) {
-    // In a larger world, a state costs more, and a deep run is out of reach anyway.
-    let max_states = if settings.nodes * settings.clients <= 6 { 3_000_000 } else { 200_000 };
+    let max_states = short_search(settings);
     if !run.is_shortest
         && let Discovery::Found(shortest) = search_whole_model(settings, property, max_states, control)
     {
         *run = shortest;
     }
+}
+
+/// The states that a few seconds cover. In a larger world, a state costs more, and a deep run is out of reach anyway.
+fn short_search(settings: &Settings) -> u64 {
+    if settings.nodes * settings.clients <= 6 { 3_000_000 } else { 200_000 }
 }
 
 fn search_whole_model(

@@ -186,6 +186,20 @@ fn an_answer_names_its_checker_its_model_and_its_start() {
 }
 
 #[test]
+fn the_native_checker_decides_a_question_on_the_whole_model() {
+    let printed = text(&explore(&["check", "--nodes", "1", "--fault", "loss"]).stdout);
+    assert!(printed.contains("Searched by the native checker, on the whole model."), "{printed}");
+}
+
+#[test]
+fn a_goal_that_cannot_be_reached_does_not_delay_the_answer() {
+    let answer = ask("fact9-five-nodes~fence=none~partition=0~drift=0", Checker::Native);
+    assert!(answer.is_decided());
+    let refusal = answer.outcome.found.iter().find(|finding| finding.property == "fence-refuses");
+    assert_eq!(refusal.expect("an inherited goal").verdict, Verdict::Unknown);
+}
+
+#[test]
 fn the_headline_scenario_has_the_settings_of_its_question() {
     let asked = question::find("custom~nodes=5~clients=3~drift=1~pause=1~partition=1").expect("accepted");
     assert_eq!(asked.settings, question::find("fact9-five-nodes").expect("a scenario").settings);

@@ -336,17 +336,17 @@ fn the_prefilled_form_asks_a_question_and_links_to_its_answer() {
 #[test]
 fn a_question_that_is_stopped_keeps_its_violations_and_states_its_depth() {
     let server = Server::start();
-    // The limit exceeds all states within 12 steps.
+    // The limit exceeds all states within 21 steps. Inside that level, the threads decide what is found first.
     server
-        .post("/run", "scenario=fact7-classic&empty-restart=1&pause=1&states=300000")
+        .post("/run", "scenario=s3-empty-restart-repaired&pause=1&states=3500000")
         .assert_contains(303, &[]);
     let end = server.wait_for_the_run();
     assert_eq!(end["ended"], "state limit reached");
     let depth = end["outcome"]["checked_depth"].as_u64().expect("a depth");
-    assert!(depth >= 11, "{end}");
+    assert!(depth >= 21, "{end}");
     server
         .get("/run")
-        .assert_contains(200, &["violated in 11 steps", &format!("unknown beyond {depth} steps")]);
+        .assert_contains(200, &["violated in 21 steps", &format!("unknown beyond {depth} steps")]);
 }
 
 #[test]
@@ -371,6 +371,19 @@ fn every_step_of_a_question_that_holds_is_marked_as_safe() {
     }
     let unfenced = marked("/path/custom~nodes=1~pause=1~fence=none");
     assert!(unfenced.contains("no-lost-update violated in 17 steps"), "{unfenced}");
+    let without_invariants = marked("/path/l4-split-vote?steps=-");
+    assert!(!without_invariants.contains("a complete search of this question"), "{without_invariants}");
+}
+
+#[test]
+fn a_browser_that_is_cut_short_offers_the_counterexample_of_the_answer() {
+    let server = Server::start();
+    server.post("/run", "scenario=custom&nodes=5&clients=3&fence=none&pause=1").assert_contains(303, &[]);
+    let end = server.wait_for_the_run();
+    let path = format!("/path/{}", end["scenario"].as_str().expect("a name"));
+    let page =
+        wait_until(DEADLINE, || Some(server.get(&path).body).filter(|body| !body.contains("data-pending")));
+    assert!(page.contains("Start on a trace that violates no-lost-update"), "{page}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub(crate) struct Check {
     /// Threads per search. A question uses one, unless the native checker searches its whole model.
     #[arg(long, default_value_t = default_threads())]
     threads: usize,
-    /// The model checker to use. [default: stateright for a question, native for a recorded scenario]
+    /// The model checker to use. [default: stateright for a question on the reduced model, otherwise native]
     #[arg(long, value_enum)]
     checker: Option<Checker>,
     /// Abandon a scenario when resident memory exceeds this, and continue with the next (Linux only).
@@ -170,7 +170,8 @@ impl Check {
     }
 
     fn checker_for(&self, job: &Entry) -> Checker {
-        let default = if question::is_question(job.name) { Checker::Stateright } else { Checker::Native };
+        let asked = job.scenario().filter(|_| question::is_question(job.name));
+        let default = asked.map_or(Checker::Native, crate::question::default_checker);
         self.checker.unwrap_or(default)
     }
 

@@ -5,11 +5,12 @@ use std::fmt::Write;
 use redfence_model::checker::Checker;
 use redfence_model::explorer::report::group_thousands;
 use redfence_model::world::question::{self, Answer, Setting};
+use redfence_model::world::scenario::Scenario;
 use redfence_model::world::{Fault, Property};
 
 /// The advice for a question that was not decided.
-pub(crate) const SMALLER_SEARCH: &str = "The search was stopped. Fewer faults or nodes, a smaller TTL or the classic \
-    protocol make it shorter, and `cargo run --release --bin explore` makes it faster.";
+pub(crate) const SMALLER_SEARCH: &str = "The search was stopped. Fewer nodes, clients or faults, or a smaller TTL, \
+    make it shorter, and `cargo run --release --bin explore` makes it faster.";
 
 #[derive(clap::Args, Default)]
 #[command(next_help_heading = "Your own question (changes the named scenarios, or else the defaults shown)")]
@@ -17,7 +18,7 @@ pub(crate) struct Changes {
     /// Redis nodes, 1 to 5. [default: 3]
     #[arg(long, value_name = "N")]
     nodes: Option<String>,
-    /// Clients, which each add 1 to a stored value under the lock; 1 or 3 need 3 or 5 nodes. [default: 2]
+    /// Clients, which each add 1 to a stored value under the lock: 2, or with 3 or 5 nodes, 1 to 3. [default: 2]
     #[arg(long, value_name = "N")]
     clients: Option<String>,
     /// `fenced` gives each holder a token; `classic` only locks. [default: fenced]
@@ -98,6 +99,12 @@ fn fault_help() -> String {
         let _ = write!(text, "\n{}: {}", fault.name(), fault.description());
     }
     text
+}
+
+/// The checker of a question for which the user has chosen none. A search of the whole model often ends at its limits,
+/// and the native checker visits more states within them.
+pub(crate) fn default_checker(question: &Scenario) -> Checker {
+    if question.is_reduced() { Checker::Stateright } else { Checker::Native }
 }
 
 /// The checker of an answer and the model that it has searched, as a sentence.

@@ -47,7 +47,7 @@ fn untested_faults(settings: &Settings, found: &[Finding], control: &Control) ->
                 }
                 Discovery::Unknown => {
                     warnings.push(format!(
-                        "the search was stopped before a lock was granted after the fault `{name}`"
+                        "it is unknown whether a client that begins after the fault `{name}` can get the lock"
                     ));
                 }
             }

@@ -12,6 +12,9 @@
 //! | Existential abstraction | `abstraction.rs` | Refused grants, and the identity of requests that outlive their attempt |
 //! | Lipton's reduction | `transactions.rs` | The states between a request and its reply |
 //!
+//! The reduced run is no longer, because each step of the whole run is kept, merged with another or dropped. The one
+//! step that is added, an attempt's failure, replaces the delivery of the refusal that made it fail.
+//!
 //! Each file has its argument. `tests.rs` checks the simulation on random runs, and that it fails if a reduction
 //! omits more.
 

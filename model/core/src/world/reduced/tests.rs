@@ -39,12 +39,15 @@ const NO_PAUSE: Settings =
 const NO_STORE: Settings = Settings { workload: Workload::Nothing, ..LOST_KEYS };
 const CLASSIC: Settings =
     Settings { mode: Mode::Classic, hint: Hint::None, workload: Workload::Update(Guard::Open), ..LOST_KEYS };
+const FENCED_WRITES: Settings = Settings { workload: Workload::Update(Guard::Writes), ..UNEQUAL_COUNTERS };
+const LOST_KEYS_AND_BAD_CLOCKS: Settings =
+    Settings { faults: Faults { stop: 1, clock_back: 1, ..LOST_KEYS.faults }, ..SMALL_MARGIN };
 const BOTH_DRIFT: Settings = Settings {
     time: Time::Timed { ttl: 5, margin: 2, fast: 1, slow: 1 },
     release: false,
     ..UNEQUAL_COUNTERS
 };
-const ALL_SETTINGS: [Settings; 10] = [
+const ALL_SETTINGS: [Settings; 12] = [
     DRIFT,
     ONLY_PAUSE,
     NO_PAUSE,
@@ -55,6 +58,8 @@ const ALL_SETTINGS: [Settings; 10] = [
     CLIENT_FAULTS,
     NO_STORE,
     CLASSIC,
+    FENCED_WRITES,
+    LOST_KEYS_AND_BAD_CLOCKS,
 ];
 
 /// The runs on three nodes. Each sabotage is noticed within them.

@@ -10,7 +10,8 @@
 //! | The attempt ends | As a leftover; see `abstraction.rs` |
 //!
 //! A confirm without its key is refused at any later time too, so it moves in the same way. A key that can expire
-//! during the attempt, as under drift beyond the margin, keeps its request and reply apart.
+//! during the attempt, as under drift beyond the margin, keeps its request and reply apart. So does every key
+//! while a client's clock can still stop or be set back, because the attempt then has no known end.
 //!
 //! This assumes that a node's reply depends only on its key and counter, and that only its owner's requests change
 //! a node that has a key.

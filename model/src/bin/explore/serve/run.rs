@@ -91,6 +91,14 @@ impl Runs {
         found.filter(|finding| finding.verdict == Verdict::Holds).map(|finding| finding.property).collect()
     }
 
+    /// Each violated invariant with its counterexample, if the latest run has answered this question.
+    pub(super) fn counterexamples(&self, question: &str) -> Vec<(&'static str, Vec<usize>)> {
+        let state = self.state();
+        let run = state.run.as_ref().filter(|run| run.scenario == question);
+        let Some(answer) = run.and_then(|run| run.answer.as_ref()) else { return Vec::new() };
+        answer.invariants().filter_map(|(finding, path)| Some((finding.property, path?.to_vec()))).collect()
+    }
+
     /// Begins the run that a form asks for.
     pub(super) fn start(&self, form: &HashMap<String, String>) -> Result<(), PageError> {
         let Some(name) = form.get("scenario") else {
@@ -219,7 +227,8 @@ fn search(state: &Mutex<RunsState>, scenario: &Scenario, control: &Control) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checked = || {
         if question::is_question(scenario.name) {
-            let answer = question::answer(scenario, Checker::Stateright, threads, control);
+            let checker = crate::question::default_checker(scenario);
+            let answer = question::answer(scenario, checker, threads, control);
             return (answer.outcome.clone(), Some(answer));
         }
         (Entry::from(scenario.clone()).check(Checker::Native, threads, control), None)

@@ -36,6 +36,8 @@ pub(super) struct Position<'a> {
     holding: Vec<&'static str>,
     /// Whether those are all its invariants, so that no graph is needed.
     is_safe: bool,
+    /// The violations that a check of the question has found.
+    counterexamples: Vec<(&'static str, Vec<usize>)>,
     /// `None` during the search, and if the question is safe.
     graph: Option<Arc<StateGraph>>,
 }
@@ -60,9 +62,9 @@ impl<'a> Position<'a> {
         let holding = knowledge.holding_invariants(&selected.scenario);
         let mut invariants =
             replayed.model.properties().iter().filter(|property| property.kind == Kind::Always);
-        let is_safe = holding
-            .as_ref()
-            .is_some_and(|holding| invariants.all(|invariant| holding.contains(&invariant.name)));
+        let is_safe = holding.as_ref().is_some_and(|holding| {
+            !holding.is_empty() && invariants.all(|invariant| holding.contains(&invariant.name))
+        });
         let needs_graph = holding.is_some() && !is_safe;
         let graph = if needs_graph { knowledge.graphs.after(&selected.scenario, &current) } else { None };
         Self {
@@ -73,6 +75,7 @@ impl<'a> Position<'a> {
             successors,
             holding: holding.unwrap_or_default(),
             is_safe,
+            counterexamples: knowledge.runs.counterexamples(selected.scenario.name),
             graph,
         }
     }
@@ -158,10 +161,15 @@ impl<'a> Position<'a> {
         }
     }
 
-    /// What holds in a question, and a link to its answer.
+    /// What is known to be violated and to hold in a question, and a link to its answer.
     fn question_verdicts(&self) -> Markup {
         let name = self.selected.scenario.name;
         html! {
+            @for (invariant, path) in &self.counterexamples {
+                br; small { a href=(format!("/path/{name}?steps={}&at=0", format_path(path))) {
+                    "Start on a trace that violates " (invariant)
+                } }
+            }
             @if question::is_question(name) {
                 br; small {
                     @if !self.holding.is_empty() {

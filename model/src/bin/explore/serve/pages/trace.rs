@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use redfence_model::explorer::tour;
 use redfence_model::explorer::trace::{Change, Choice, Trace, choices};
-use redfence_model::world::{Hint, Kind, Property, Settings, scenario};
+use redfence_model::world::{Hint, Kind, Property, Settings, question, scenario};
 
 use super::super::error::PageError;
 use super::super::graphs::Knowledge;
@@ -78,6 +78,7 @@ fn heading(selected: &SelectedTrace) -> Markup {
                     }
                 }
             }
+            PathSource::Chosen(None) if question::is_question(name) => (question::in_words(&selected.scenario)),
             PathSource::Chosen(None) => { (name) ": step by step" },
         }
     }
