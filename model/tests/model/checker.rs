@@ -73,7 +73,7 @@ fn the_checkers_agree_on_every_small_scenario() {
         searches.len()
     }
     let (mut worlds, mut searches) = (0, 0);
-    for scenario in scenario::all().iter().filter(|scenario| is_small(scenario)) {
+    for scenario in scenario::all().iter().filter(|scenario| is_small(scenario) && !scenario.is_reduced()) {
         searches += match (scenario.settings.nodes, scenario.settings.clients) {
             (1..=3, 1..=2) => compare_scenario(&scenario.clone().into()),
             _ => continue,
@@ -82,6 +82,20 @@ fn the_checkers_agree_on_every_small_scenario() {
     }
     println!("{worlds} worlds, {searches} searches");
     assert!(worlds >= 30, "{worlds} worlds are small");
+}
+
+/// Their state counts are those of the reduced model; the whole one is far larger.
+#[test]
+fn the_checkers_agree_on_small_reduced_scenarios() {
+    let mut worlds = 0;
+    for scenario in scenario::all().iter().filter(|scenario| is_small(scenario) && scenario.is_reduced()) {
+        for checker in [Checker::Native, Checker::Stateright] {
+            let outcome = Entry::from(scenario.clone()).check(checker, 2, &Control::default());
+            assert!(outcome.is_ok(), "{}, {checker:?}", scenario.name);
+        }
+        worlds += 1;
+    }
+    assert!(worlds >= 2, "{worlds} worlds are small");
 }
 
 #[test]

@@ -47,7 +47,7 @@ const BOTH_DRIFT: Settings = Settings {
     release: false,
     ..UNEQUAL_COUNTERS
 };
-const ALL_SETTINGS: [Settings; 12] = [
+const ALL_SETTINGS: [Settings; 11] = [
     DRIFT,
     ONLY_PAUSE,
     NO_PAUSE,
@@ -59,7 +59,6 @@ const ALL_SETTINGS: [Settings; 12] = [
     NO_STORE,
     CLASSIC,
     FENCED_WRITES,
-    LOST_KEYS_AND_BAD_CLOCKS,
 ];
 
 /// The runs on three nodes. Each sabotage is noticed within them.
@@ -77,6 +76,8 @@ fn the_reduced_model_follows_runs_with_every_fault_that_it_accepts() {
     for settings in ALL_SETTINGS {
         assert_follows::<3, 2>(settings, RUNS);
     }
+    // No request is merged with its reply here, so five nodes would take a minute.
+    assert_follows::<3, 2>(LOST_KEYS_AND_BAD_CLOCKS, RUNS);
 }
 
 #[test]
