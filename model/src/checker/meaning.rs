@@ -54,6 +54,15 @@ pub fn meaning(invariant: &str) -> Option<&'static str> {
         "next-run-begins" => "a slow update ends, or begins its next run, within a bounded time",
         "all-priorities-or-none" => "an update has the priorities of all its keys, or of none",
         "cycle-ends" => "a lock holder waits for a priority no longer than its limit",
+        "update-ends" => "an update whose function returns ends within a bounded time",
+        "lock-wait-ends" => "a starved update waits at most 30 s for its locks",
+        "locks-obtained" => "a starved update obtains all its locks within 30 s",
+        "all-locks-or-none" => "an update runs with all the locks of its fallback, or with none",
+        "locks-freed-at-limit" => "an update holds the locks of its fallback no longer than a priority",
+        "locks-serve-one-attempt" => {
+            "an update releases the locks of its fallback after a conflict, and at its end"
+        }
+        "lost-locks-are-no-error" => "an update does not fail because it has lost the locks of its fallback",
         "one-vote" => "no round counts one server for two nodes",
         "no-deadlock" => "no clients wait for each other in a cycle",
         "all-or-none" => "a caller receives its leases only if all were valid after its last wait",

@@ -15,7 +15,7 @@ use crate::world::scenario::{self, similar};
 /// Every scenario of every model.
 pub fn everything() -> Vec<Entry> {
     let main = scenario::everything().into_iter().map(Entry::from).collect();
-    let models: [Vec<Entry>; 22] = [
+    let models: [Vec<Entry>; 23] = [
         main,
         smaller::queue::scenarios::entries(),
         smaller::general::scenarios::entries(),
@@ -33,6 +33,7 @@ pub fn everything() -> Vec<Entry> {
         smaller::updates::scenarios::entries(),
         smaller::update_queue::scenarios::entries(),
         smaller::priorities::scenarios::entries(),
+        smaller::fallback::scenarios::entries(),
         smaller::two_keys::scenarios::entries(),
         smaller::read_versions::scenarios::entries(),
         smaller::tasks::scenarios::entries(),

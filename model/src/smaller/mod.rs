@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `embeddings` | Servers that repair the embeddings of a value |
 //! | `failover` | One replicated Redis whose replica is promoted |
+//! | `fallback` | Starved updates that queue for the locks of their keys |
 //! | `files` | Writers that update one plain file |
 //! | `general` | Token order with arbitrary clients |
 //! | `leadership` | The candidates and an observer of a leader election |
@@ -26,6 +27,7 @@
 
 pub mod embeddings;
 pub mod failover;
+pub(crate) mod fallback;
 pub mod files;
 pub mod general;
 pub mod leadership;

@@ -100,6 +100,7 @@ fn every_model_is_listed_checked_and_traced() {
         "update-trusts-refusal",
         "queued-inherits-late",
         "priority-one-by-one",
+        "fallback-unsorted",
         "two-keys-one-fence",
         "read-version-not-advanced",
         "task-charges-by-age",

@@ -6,6 +6,8 @@
 
 pub mod claims;
 pub mod embeddings;
+#[doc(hidden)]
+pub mod fallback;
 mod fence;
 pub mod fencing;
 pub mod file;

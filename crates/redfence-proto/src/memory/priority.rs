@@ -9,6 +9,11 @@ use std::time::Duration;
 /// The longest time for which a dead caller holds a key.
 pub const MAX_PERIOD: Duration = Duration::from_secs(10);
 
+/// For how long after its reads an update holds its keys, if an `attempt` typically takes this long.
+pub fn limit(attempt: Duration) -> Duration {
+    Duration::from_millis(250) + 3 * attempt
+}
+
 /// How long a priority lasts without another renewal, if `left` remains of its limit.
 pub fn period(left: Duration) -> Duration {
     left.min(MAX_PERIOD)

@@ -202,6 +202,8 @@ pub struct Update {
     is_quick: Option<bool>,
     /// The queue, and no conflict, has asked for the lock. If the acquisition fails, the update goes on without it.
     is_lock_optional: bool,
+    /// The locks that are held are those of the [fallback](super::fallback).
+    is_fallback: bool,
 }
 
 impl Update {
@@ -226,6 +228,7 @@ impl Update {
             unreserved: false,
             is_quick: None,
             is_lock_optional: false,
+            is_fallback: false,
         }
     }
 
@@ -264,6 +267,19 @@ impl Update {
         }
     }
 
+    /// Reports that the update has obtained the locks of its [fallback](super::fallback), before it reads.
+    ///
+    /// They serve for one attempt. If their lease is refused, the update goes on without them, and uses up no attempt.
+    ///
+    /// # Panics
+    /// At another step, or under a lock.
+    #[doc(hidden)]
+    pub fn note_fallback(&mut self) {
+        assert!(self.step == Step::Read && !self.held, "a fallback precedes an attempt: {self:?}");
+        self.held = true;
+        self.is_fallback = true;
+    }
+
     /// Reports how long ago the latest computed value was first sent. A driver calls this after each
     /// step, before it passes the result to [`handle`](Self::handle).
     pub fn note_write_age(&mut self, age: Duration) {
@@ -280,6 +296,7 @@ impl Update {
         self.step = match (self.step, event) {
             (Step::Done(_), _) => return,
             (Step::Pause { reason: Retry::Lease, .. }, Event::Ready) => Step::Acquire,
+            (Step::Pause { reason: Retry::Conflict, .. }, Event::Ready) => Step::Read,
             (Step::Pause { .. }, Event::Ready) | (Step::Release, _) => self.resume,
             (Step::Acquire, Event::Acquired(token)) => self.acquired(token),
             (Step::Acquire, _) if is_lock_optional => Step::Read,
@@ -290,6 +307,8 @@ impl Update {
             (Step::Compute, Event::Computed) => Step::Write { expected: self.base_version },
             (Step::Compute, Event::Kept) => self.end(Outcome::Kept(self.base_version)),
             (Step::Read | Step::Compute, Event::LeaseEnded) => self.lease_lost(),
+            // The store may refuse only the lease, as one of another back end.
+            (Step::Read, Event::Failed) if self.is_fallback => self.lease_lost(),
             (Step::Read | Step::Write { .. }, Event::Applied(version)) => self.end(Outcome::Applied(version)),
             (Step::Read | Step::Write { .. }, Event::Fenced(seen)) => {
                 self.seen = Some(seen);
@@ -316,6 +335,7 @@ impl Update {
 
     fn assert_invariants(&self) {
         assert!(self.in_doubt || !self.expired, "only a write in doubt expires: {self:?}");
+        assert!(self.held || !self.is_fallback, "a fallback without its locks: {self:?}");
         if matches!(self.step, Step::Acquire | Step::Done(_)) {
             assert!(!self.held, "the lock was not released: {self:?}");
         }
@@ -360,6 +380,8 @@ impl Update {
             self.end(Outcome::Conflicts)
         } else if !self.held && self.bounds.lock_after == Some(self.consecutive_conflicts) {
             Step::Acquire
+        } else if self.is_fallback {
+            self.release_before(Step::Pause { reason: Retry::Conflict, count: self.consecutive_conflicts })
         } else {
             self.pause(Retry::Conflict, self.consecutive_conflicts, Step::Read)
         }
@@ -370,6 +392,10 @@ impl Update {
     }
 
     fn lease_lost(&mut self) -> Step {
+        if self.is_fallback {
+            self.seen = None;
+            return self.release_before(Step::Read);
+        }
         self.leases_lost += 1;
         // After a refused token, acquire the lock again even at the limit, to learn whether its tokens are
         // behind the store's.
@@ -402,6 +428,7 @@ impl Update {
 
     fn release_before(&mut self, next: Step) -> Step {
         self.resume = next;
+        self.is_fallback = false;
         if std::mem::take(&mut self.held) { Step::Release } else { next }
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! The client reads the keys one by one. Its function writes both, writes only the second, or fails. At any moment,
 //! other clients may write either key or both, or show a key a newer token. An unanswered write may arrive at any
-//! later time, and each key remembers only its latest operations.
+//! later time, and each key remembers only its latest operations. After any conflict, the client may have obtained the
+//! locks of its [`fallback`], and it may lose them at any moment.
 
 pub(crate) mod scenarios;
 
 use std::collections::BTreeSet;
 
 use redfence_proto::FencingToken;
+use redfence_proto::memory::fallback;
 use redfence_proto::memory::fencing::{LockToken, Refusal};
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update, joint_version};
 use redfence_proto::memory::{Edit, Guarded, Operation, Put, Read, commit};
@@ -17,6 +19,8 @@ use stateright::{Model, Property};
 const BOUNDS: Bounds = Bounds { attempts: 2, resends: 1, lock_after: None, window: 2 };
 const OWN_TOKEN: FencingToken = FencingToken::from_wire(1);
 const NEWER_TOKEN: FencingToken = FencingToken::from_wire(2);
+/// Stands for the token of another lock than the caller's, which the caller's successor does not fence.
+const UNRELATED_TOKEN: FencingToken = FencingToken::from_wire(3);
 
 /// Which of the two keys are written.
 type Keys = [bool; 2];
@@ -32,6 +36,7 @@ pub(crate) struct TwoKeysModel {
     /// Writes by other clients.
     pub(crate) writes: u8,
     pub(crate) has_lease: bool,
+    pub(crate) falls_back: bool,
     pub(crate) mutant: Option<Mutant>,
 }
 
@@ -48,6 +53,8 @@ pub(crate) enum Mutant {
     RefusingKeyOnly,
     /// Only the first key is written under the token.
     OneFence,
+    /// The lease of the fallback is sent instead of the caller's.
+    ReplacesLease,
 }
 
 /// The result of one run of the function. A failure writes neither key.
@@ -55,6 +62,8 @@ pub(crate) enum Mutant {
 pub(crate) struct Write {
     expected: [u64; 2],
     keys: Keys,
+    /// Whether the client had the locks of its fallback when the function returned.
+    has_locks: bool,
 }
 
 /// The client, the network and the keys.
@@ -65,10 +74,16 @@ pub(crate) struct State {
     first_read: Option<u64>,
     /// Whether the client is reading the keys after a conflict, to resolve its write in doubt.
     is_resolving: bool,
+    /// Whether the client has just paused after a conflict.
+    may_fall_back: bool,
+    /// Whether it believes that it has the locks of its fallback.
+    has_locks: bool,
     write: Write,
     delayed: BTreeSet<Write>,
     keys: [Guarded<()>; 2],
     other_writes: u8,
+    /// Whether a later holder has read a key.
+    has_newer_token: bool,
     /// Whether the keys never had the versions of `write` at one moment.
     is_view_mixed: bool,
     /// Every pair of versions that the keys have had.
@@ -97,6 +112,9 @@ pub(crate) enum Action {
     OtherWrite(Keys),
     /// A later holder reads this key.
     ShowToken(usize),
+    FallBack,
+    /// The function outlasts the limit, and the client releases the locks.
+    ReachLimit,
 }
 
 impl State {
@@ -113,10 +131,6 @@ impl State {
         matches!(self.update.step(), Step::Write { .. }) && self.write.keys != NEITHER && !self.is_resolving
     }
 
-    fn has_newer_token(&self) -> bool {
-        self.keys.iter().any(|key| key.seen() == Some(NEWER_TOKEN))
-    }
-
     /// The update has one operation ID. Another one stands for it once every key has forgotten it.
     fn operation_id(&self) -> Operation {
         let is_forgotten = |earlier: &&Application| {
@@ -129,8 +143,13 @@ impl State {
 }
 
 impl TwoKeysModel {
-    fn token(self) -> Option<FencingToken> {
-        self.has_lease.then_some(OWN_TOKEN)
+    fn token(self, has_locks: bool) -> Option<FencingToken> {
+        let of_caller = self.has_lease.then_some(OWN_TOKEN);
+        let of_fallback = has_locks.then_some(if self.has_lease { UNRELATED_TOKEN } else { OWN_TOKEN });
+        if self.is(Mutant::ReplacesLease) {
+            return of_fallback.or(of_caller);
+        }
+        fallback::sent_lease(of_caller, of_fallback)
     }
 
     fn is(self, mutant: Mutant) -> bool {
@@ -140,10 +159,11 @@ impl TwoKeysModel {
     fn commit(self, state: &mut State, write: Write) -> Result<(), (usize, Refusal)> {
         let before = state.versions();
         let operation_id = state.operation_id();
+        let token = self.token(write.has_locks);
         let puts = state.keys.iter_mut().enumerate().map(|(index, key)| Put {
             key,
             edit: if write.keys[index] { Edit::Set(()) } else { Edit::Check },
-            fence: self.token().filter(|_| index == 0 || !self.is(Mutant::OneFence)).map(LockToken::unnamed),
+            fence: token.filter(|_| index == 0 || !self.is(Mutant::OneFence)).map(LockToken::unnamed),
             expected: (write.keys[index] || !self.is(Mutant::UncheckedRead)).then_some(write.expected[index]),
             yields: false,
         });
@@ -154,7 +174,7 @@ impl TwoKeysModel {
         };
         let changed = [0, 1].map(|key| state.versions()[key] != before[key]);
         if changed != NEITHER {
-            let follows_newer_token = state.has_newer_token();
+            let follows_newer_token = state.has_newer_token;
             state.applied.push(Application { write, before, changed, follows_newer_token });
         }
         reply
@@ -162,7 +182,13 @@ impl TwoKeysModel {
 
     /// Sends one request. Returns `None` if the machine's step needs a further one.
     fn perform(self, state: &mut State) -> Option<Event> {
-        match state.update.step() {
+        let step = state.update.step();
+        state.may_fall_back = self.falls_back && matches!(step, Step::Pause { reason: Retry::Conflict, .. });
+        match step {
+            Step::Release => {
+                state.has_locks = false;
+                Some(Event::Ready)
+            }
             Step::Pause { reason: Retry::Lease, .. } => Some(Event::Failed),
             Step::Pause { .. } => Some(Event::Ready),
             _ if state.is_committing() => self.send(state),
@@ -185,8 +211,9 @@ impl TwoKeysModel {
     fn read(self, state: &mut State) -> Option<Event> {
         let step = state.update.step();
         let first = state.first_read.take();
+        let token = self.token(state.has_locks);
         let key = &mut state.keys[usize::from(first.is_some())];
-        if let Read::Fenced { seen } = key.read(self.token().filter(|_| step == Step::Read)) {
+        if let Read::Fenced { seen } = key.read(token.filter(|_| step == Step::Read)) {
             return Some(Event::Fenced(seen));
         }
         let Some(first) = first else {
@@ -212,14 +239,18 @@ impl Model for TwoKeysModel {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
+        let attempts = BOUNDS.attempts + u32::from(self.falls_back);
         vec![State {
-            update: Update::new(BOUNDS),
+            update: Update::new(Bounds { attempts, ..BOUNDS }),
             first_read: None,
             is_resolving: false,
+            may_fall_back: false,
+            has_locks: false,
             write: Write::default(),
             delayed: BTreeSet::new(),
             keys: Default::default(),
             other_writes: 0,
+            has_newer_token: false,
             is_view_mixed: false,
             moments: BTreeSet::from([[0, 0]]),
             applied: Vec::new(),
@@ -237,8 +268,14 @@ impl Model for TwoKeysModel {
         if state.other_writes < self.writes {
             actions.extend([FIRST, SECOND, BOTH].map(Action::OtherWrite));
         }
-        if self.has_lease && !state.has_newer_token() {
+        if (self.has_lease || state.has_locks) && !state.has_newer_token {
             actions.extend([0, 1].map(Action::ShowToken));
+        }
+        if state.may_fall_back {
+            actions.push(Action::FallBack);
+        }
+        if state.has_locks && state.update.step() == Step::Compute {
+            actions.push(Action::ReachLimit);
         }
     }
 
@@ -252,6 +289,7 @@ impl Model for TwoKeysModel {
             }
             Action::Compute(keys) => {
                 state.write.keys = keys;
+                state.write.has_locks = state.has_locks;
                 state.update.handle(Event::Computed);
             }
             Action::LoseReply => {
@@ -266,7 +304,16 @@ impl Model for TwoKeysModel {
                     key.write((), None, None, Operation(u128::MAX - u128::from(key.version())));
                 }
             }
-            Action::ShowToken(key) => _ = state.keys[key].read(Some(NEWER_TOKEN)),
+            Action::ShowToken(key) => {
+                state.has_newer_token = true;
+                state.keys[key].read(Some(NEWER_TOKEN));
+            }
+            Action::FallBack => {
+                state.may_fall_back = false;
+                state.has_locks = true;
+                state.update.note_fallback();
+            }
+            Action::ReachLimit => state.has_locks = false,
         }
         // Only the moments since the first read can match a view.
         if state.first_read.is_none() {
@@ -277,7 +324,7 @@ impl Model for TwoKeysModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
+        let mut properties = vec![
             Property::always("all-or-nothing", |_, state: &State| {
                 state.applied.iter().all(|applied| applied.changed == applied.write.keys)
             }),
@@ -294,14 +341,32 @@ impl Model for TwoKeysModel {
                 }
                 Some(_) => state.applied.is_empty(),
             }),
-            Property::always("late-holder-refused", |_, state: &State| {
-                !state.applied.iter().any(|applied| applied.follows_newer_token)
+            Property::always("late-holder-refused", |model: &Self, state: &State| {
+                let is_fenced = |write: Write| model.has_lease || write.has_locks;
+                !state.applied.iter().any(|applied| applied.follows_newer_token && is_fenced(applied.write))
             }),
             Property::sometimes("mixed-view-read", |_, state: &State| state.is_view_mixed),
             Property::sometimes("recomputed-after-doubt", |_, state: &State| {
                 state.applied.iter().any(|applied| state.delayed.iter().any(|write| *write != applied.write))
             }),
-        ]
+        ];
+        if self.falls_back {
+            properties.extend([
+                Property::always("locks-serve-one-attempt", |_, state: &State| {
+                    let step = state.update.step();
+                    let is_over = matches!(step, Step::Done(_) | Step::Pause { reason: Retry::Conflict, .. });
+                    !(is_over && state.has_locks)
+                }),
+                Property::always("lost-locks-are-no-error", |model: &Self, state: &State| {
+                    let has_failed = matches!(state.outcome(), Some(Outcome::Failed | Outcome::LeaseLost));
+                    !has_failed || model.has_lease
+                }),
+                Property::sometimes("applied-under-locks", |_, state: &State| {
+                    state.applied.iter().any(|applied| applied.write.has_locks)
+                }),
+            ]);
+        }
+        properties
     }
 }
 
@@ -320,6 +385,9 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         }
         Action::Perform if matches!(before.update.step(), Step::Pause { .. }) => {
             "the client waits".to_owned()
+        }
+        Action::Perform if before.update.step() == Step::Release => {
+            "the client releases the locks".to_owned()
         }
         Action::Perform => {
             let key = usize::from(before.first_read.is_some());
@@ -340,6 +408,8 @@ pub(crate) fn describe(before: &State, action: Action, after: &State) -> String 
         }
         Action::OtherWrite(_) => format!("another client writes {changed}"),
         Action::ShowToken(key) => format!("a later holder reads {}", names([FIRST, SECOND][key])),
+        Action::FallBack => "the client obtains the locks of its keys".to_owned(),
+        Action::ReachLimit => "the function outlasts the limit, and the client releases the locks".to_owned(),
     };
     match after.outcome().filter(|_| before.outcome().is_none()) {
         None => sentence,

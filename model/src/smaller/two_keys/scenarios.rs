@@ -13,12 +13,10 @@ const TWO_KEYS: Model = Model {
 
 pub(crate) fn entries() -> Vec<Entry> {
     let entry = |title, has_lease, mutant, violated: &[&'static str]| {
-        let model = TwoKeysModel { writes: 3, has_lease, mutant };
-        let system = adapt(model, |before, action, after| two_keys::describe(before, *action, after));
-        let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-        let lease = if has_lease { ", a lease" } else { "" };
-        let assumptions_text = format!("3 other writes, 2 attempts{lease}{}", mutant_assumption(mutant));
-        Entry::new(TWO_KEYS, title, assumptions_text, system, expect)
+        entry_of(title, TwoKeysModel { writes: 3, has_lease, falls_back: false, mutant }, violated)
+    };
+    let falling_back = |title, has_lease, mutant, violated: &[&'static str]| {
+        entry_of(title, TwoKeysModel { writes: 2, has_lease, falls_back: true, mutant }, violated)
     };
     vec![
         entry(("two-keys-update", "both keys are written once, or neither"), false, None, &[])
@@ -55,5 +53,25 @@ pub(crate) fn entries() -> Vec<Entry> {
             Some(Mutant::OneFence),
             &["late-holder-refused"],
         ),
+        falling_back(("two-keys-fallback", "the locks of a fallback change no outcome"), false, None, &[])
+            .with_states(185_640),
+        falling_back(("two-keys-leased-fallback", "the caller's lease fences a fallback"), true, None, &[])
+            .with_states(132_916),
+        falling_back(
+            ("two-keys-replaced-lease", "the lease of a fallback replaces the caller's"),
+            true,
+            Some(Mutant::ReplacesLease),
+            &["late-holder-refused"],
+        ),
     ]
+}
+
+fn entry_of(title: (&'static str, &'static str), model: TwoKeysModel, violated: &[&'static str]) -> Entry {
+    let system = adapt(model, |before, action, after| two_keys::describe(before, *action, after));
+    let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
+    let attempts = if model.falls_back { "3 attempts, a fallback after any conflict" } else { "2 attempts" };
+    let lease = if model.has_lease { ", a lease" } else { "" };
+    let mutant = mutant_assumption(model.mutant);
+    let assumptions_text = format!("{} other writes, {attempts}{lease}{mutant}", model.writes);
+    Entry::new(TWO_KEYS, title, assumptions_text, system, expect)
 }

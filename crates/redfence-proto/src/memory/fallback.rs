@@ -1,0 +1,99 @@
+//! When an update falls back on the locks of its keys. No outcome depends on this: its write checks every version.
+//!
+//! An update of several keys, or one under the caller's lease, has *starved* after two refused runs or one refused
+//! wait for its [priorities](super::priority). It then queues for the locks of its keys, in order and for at most
+//! [`MAX_LOCK_WAIT`]. It holds all of them for one attempt and at most a priority's
+//! [limit](super::priority::limit), or else none.
+
+use std::time::Duration;
+
+use super::priority::Obstacle;
+use crate::primitives::several::order;
+
+/// How long one wait for the priorities lasts.
+pub const MAX_PRIORITY_WAIT: Duration = Duration::from_secs(5);
+
+/// The longest wait for all locks together. It ends a cycle with a lock that the caller holds.
+pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(30);
+
+const MAX_REFUSED_RUNS: u8 = 2;
+
+/// How far one update is from starving.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Starvation {
+    /// Since the call began, or last asked for the locks.
+    refused_runs: u8,
+}
+
+/// How a starved update asks for its locks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct Fallback {
+    /// The time for all locks together.
+    pub wait: Duration,
+    /// Whether it [waits](super::priority::delays_lock) for a key's priority before it asks for that lock. A write
+    /// under a lease overtakes a priority, so a series of quick updates would otherwise starve a slow one.
+    pub yields: bool,
+}
+
+impl Starvation {
+    /// Records that the write of a run was refused.
+    pub fn note_refused_run(&mut self) {
+        self.refused_runs = (self.refused_runs + 1).min(MAX_REFUSED_RUNS);
+    }
+
+    /// The fallback that precedes the next run, if the update has starved.
+    ///
+    /// `refusal` is the result of its wait for the priorities. An update under a lease has no such wait.
+    /// `wait_left` is what remains of the caller's own limit.
+    pub fn fallback(&mut self, refusal: Option<Obstacle>, wait_left: Duration) -> Option<Fallback> {
+        let has_starved = match refusal {
+            Some(_) => !wait_left.is_zero(),
+            None => self.refused_runs == MAX_REFUSED_RUNS,
+        };
+        if !has_starved {
+            return None;
+        }
+        self.refused_runs = 0;
+        Some(Fallback { wait: wait_left.min(MAX_LOCK_WAIT), yields: refusal == Some(Obstacle::Update) })
+    }
+}
+
+/// The locks to ask for, in order: those of the keys, except those that the caller holds.
+pub fn locks<T: Ord>(of_keys: Vec<T>, is_held: impl Fn(&T) -> bool) -> Vec<T> {
+    let mut names = order(of_keys);
+    names.retain(|name| !is_held(name));
+    names
+}
+
+/// The one lock's lease under which the attempt reads and writes. The caller's is never replaced, because only it
+/// stops the write of a holder that has lost that lock.
+pub fn sent_lease<L>(of_caller: Option<L>, of_fallback: Option<L>) -> Option<L> {
+    of_caller.or(of_fallback)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_starves_after_every_second_refused_run() {
+        let mut starvation = Starvation::default();
+        for _ in 0..2 {
+            starvation.note_refused_run();
+            assert_eq!(starvation.fallback(None, Duration::MAX), None);
+            starvation.note_refused_run();
+            let fallback = starvation.fallback(None, Duration::MAX);
+            assert_eq!(fallback, Some(Fallback { wait: MAX_LOCK_WAIT, yields: false }));
+        }
+    }
+
+    #[test]
+    fn a_refused_wait_leads_to_the_locks_only_within_the_callers_limit() {
+        let left = Duration::from_secs(3);
+        let after = |obstacle, left| Starvation::default().fallback(Some(obstacle), left);
+        assert_eq!(after(Obstacle::Update, left), Some(Fallback { wait: left, yields: true }));
+        assert_eq!(after(Obstacle::Reservation, left), Some(Fallback { wait: left, yields: false }));
+        assert_eq!(after(Obstacle::Update, Duration::ZERO), None);
+    }
+}
