@@ -146,14 +146,28 @@ impl Priority {
     /// # Errors
     /// [`StoreError`].
     pub async fn give_up(&self, store: &dyn Store, name: &[u8]) -> Result<(), StoreError> {
-        while let Some(own) = self.holder(store).await?.filter(|holder| holder.value == name) {
-            let ended = store.commit(&[self.end(own.version)], new_operation()).await?;
+        Self::give_up_all(store, std::slice::from_ref(self), name).await
+    }
+
+    /// Ends those of the priorities that the update `name` has, in one commit.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn give_up_all(store: &dyn Store, priorities: &[Self], name: &[u8]) -> Result<(), StoreError> {
+        loop {
+            let mut ends = Vec::new();
+            for priority in priorities {
+                let own = priority.holder(store).await?.filter(|holder| holder.value == name);
+                ends.extend(own.map(|own| priority.end(own.version)));
+            }
             // A renewal that was in flight causes a conflict.
-            if !matches!(ended, Committed::Conflict { .. }) {
-                break;
+            if ends.is_empty()
+                || !matches!(store.commit(&ends, new_operation()).await?, Committed::Conflict { .. })
+            {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     /// The record of the update that has the priority. Its value is that update's name.
@@ -167,8 +181,15 @@ impl Priority {
         })
     }
 
-    /// Waits until the update that was `found` no longer has the priority, `wait` has passed, or the store fails.
-    pub(super) async fn wait_for(&self, store: &dyn Store, clock: &dyn Clock, found: &Entry, wait: Duration) {
+    /// Waits until the update that was `found` no longer has the priority, or the store fails. Returns false if `wait`
+    /// has passed first.
+    pub(super) async fn wait_for(
+        &self,
+        store: &dyn Store,
+        clock: &dyn Clock,
+        found: &Entry,
+        wait: Duration,
+    ) -> bool {
         let begun = clock.now();
         let waited = || clock.now().since(begun);
         let left = || wait.saturating_sub(waited());
@@ -177,6 +198,7 @@ impl Priority {
             clock.sleep(waited().clamp(FIRST_PAUSE, MAX_PAUSE).min(left())).await;
             current = self.holder(store).await.ok().flatten().map(|holder| holder.value);
         }
+        current.as_ref() != Some(&found.value)
     }
 
     /// Adds a key that a lock holder has reserved to [`noted_keys`](Self::noted_keys), if the store allows it.

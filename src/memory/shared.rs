@@ -14,6 +14,7 @@ mod update_all;
 mod warnings;
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,6 +23,8 @@ use super::adaptive::{AdaptiveRule, LockedKeys};
 use super::{Operation, Read, Store, StoreError};
 use crate::lock::DistributedLock;
 use crate::lock::clock::{Clock, Entropy, SystemClock, SystemEntropy};
+use crate::lock::error::ConfigError;
+use crate::proto::node::namespace::LOCK_INFIX;
 use crate::proto::wait::retry::Backoff;
 pub use edit::{Edit, Revision};
 pub use json::JsonValue;
@@ -197,6 +200,19 @@ impl SharedMemory {
     /// Whether [`Strategy::Adaptive`] currently takes the lock for this key.
     pub fn takes_lock(&self, key: &str) -> bool {
         self.locked_keys.is_locked(key)
+    }
+
+    /// The name of the lock that guards this key.
+    fn lock_of<'a>(&'a self, locks: &DistributedLock, key: &'a str) -> Cow<'a, str> {
+        if let Some(lock_name) = &self.lock_name {
+            return Cow::Borrowed(lock_name);
+        }
+        match locks.checked(key) {
+            Err(ConfigError::ReservedResource { .. } | ConfigError::NamespacedResource { .. }) => {
+                Cow::Owned(format!("memory:{}", key.replace(LOCK_INFIX, "redfence:lock/")))
+            }
+            _ => Cow::Borrowed(key),
+        }
     }
 
     /// Whether an update with this strategy would now begin by acquiring the lock.

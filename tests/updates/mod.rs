@@ -1,6 +1,7 @@
 //! Updates of shared memory with locks on embedded nodes. No strategy loses an update, alone or mixed with
 //! others.
 
+mod fallback;
 mod outcomes;
 mod several_keys;
 mod values;

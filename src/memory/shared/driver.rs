@@ -17,13 +17,12 @@ use super::lease::KeyLease;
 use super::log::UpdateLog;
 use super::queues::{Inheritance, QueueEntry};
 use super::{Edit, ResendBudget, Revision, SharedMemory, Strategy, UpdateError, Updated};
-use crate::lock::error::{AcquireError, ConfigError};
+use crate::lock::error::AcquireError;
 use crate::lock::{DistributedLock, LockGuard};
 use crate::memory::{
     Entry, Fetch, Idempotency, KeyedWrite, Operation, Priority, REMEMBERED, Read, StoreError,
 };
 use crate::proto::Timestamp;
-use crate::proto::node::namespace::LOCK_INFIX;
 use crate::spans;
 
 tokio::task_local! {
@@ -302,15 +301,7 @@ impl<'a> UpdateDriver<'a> {
             memory.locked_keys.insert(self.key);
         }
         self.conflicts_before_lock.get_or_insert(conflicts);
-        let guard = match self.lock(locks, memory.lock_name.as_deref().unwrap_or(self.key)).await {
-            Err(UpdateError::Acquire(AcquireError::Config(
-                ConfigError::ReservedResource { .. } | ConfigError::NamespacedResource { .. },
-            ))) if memory.lock_name.is_none() => {
-                self.lock(locks, &format!("memory:{}", self.key.replace(LOCK_INFIX, "redfence:lock/")))
-                    .await?
-            }
-            acquired => acquired?,
-        };
+        let guard = self.lock(locks, &memory.lock_of(locks, self.key)).await?;
         Ok(Event::Acquired(self.lease.insert(KeyLease::new(guard, &memory.store, self.key)).guard.token()))
     }
 

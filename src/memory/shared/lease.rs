@@ -26,7 +26,8 @@ pub(super) struct KeyLease {
     reservation: Option<Reservation>,
 }
 
-struct Reservation {
+/// A key that a lease reserves. Dropping it ends the reservation in the background.
+pub(super) struct Reservation {
     store: Arc<dyn Store>,
     key: String,
     fence: Fence,
@@ -36,9 +37,7 @@ struct Reservation {
 
 impl KeyLease {
     pub(super) fn new(guard: LockGuard, store: &Arc<dyn Store>, key: &str) -> Self {
-        let reservation =
-            |fence| Reservation { store: Arc::clone(store), key: key.to_owned(), fence, is_active: false };
-        Self { reservation: guard.fence().map(reservation), guard }
+        Self { reservation: guard.fence().map(|fence| Reservation::new(store, key, fence)), guard }
     }
 
     pub(super) fn fence(&self) -> Option<&Fence> {
@@ -47,13 +46,7 @@ impl KeyLease {
 
     /// Reads the key under the fence, and reserves it. `None` for a classic lock.
     pub(super) async fn read(&mut self) -> Option<Result<Read<Entry>, StoreError>> {
-        let Reservation { store, key, fence, is_active } = self.reservation.as_mut()?;
-        // Set first, because the read may be cancelled after it has taken effect.
-        let was_active = std::mem::replace(is_active, store.capabilities().transactions);
-        let read =
-            store.fetch(key, Fetch::default().under(fence).reserving(reservation_ttl(&self.guard))).await;
-        *is_active &= was_active || read.is_ok();
-        Some(read)
+        Some(self.reservation.as_mut()?.read(reservation_ttl(&self.guard)).await)
     }
 
     /// Keeps the key reserved until `computed` is cancelled. A failed renewal can only cost a conflict.
@@ -93,17 +86,50 @@ impl KeyLease {
     /// Notes that the reservation has ended, or is left to expire.
     pub(super) fn forget_reservation(&mut self) {
         if let Some(reservation) = &mut self.reservation {
-            reservation.is_active = false;
+            reservation.forget();
         }
     }
 
     /// Ends the reservation, and returns the guard. If that fails, the reservation expires.
     pub(super) async fn into_guard(mut self) -> LockGuard {
-        if let Some(Reservation { store, key, fence, is_active: true }) = &self.reservation {
-            let _ = store.fetch(key, renewing(fence, Duration::ZERO)).await;
+        if let Some(reservation) = &mut self.reservation {
+            reservation.end().await;
         }
-        self.forget_reservation();
         self.guard
+    }
+}
+
+impl Reservation {
+    pub(super) fn new(store: &Arc<dyn Store>, key: &str, fence: Fence) -> Self {
+        Self { store: Arc::clone(store), key: key.to_owned(), fence, is_active: false }
+    }
+
+    /// Reads the key under the fence, and reserves it for `ttl`.
+    pub(super) async fn read(&mut self, ttl: Duration) -> Result<Read<Entry>, StoreError> {
+        let Self { store, key, fence, is_active } = self;
+        // Set first, because the read may be cancelled after it has taken effect.
+        let was_active = std::mem::replace(is_active, store.capabilities().transactions);
+        let read = store.fetch(key, Fetch::default().under(fence).reserving(ttl)).await;
+        *is_active &= was_active || read.is_ok();
+        read
+    }
+
+    /// A failure can only cost a conflict.
+    pub(super) async fn renew(&self, ttl: Duration) {
+        let _ = self.store.fetch(&self.key, renewing(&self.fence, ttl)).await;
+    }
+
+    /// If this fails, the reservation expires.
+    pub(super) async fn end(&mut self) {
+        if self.is_active {
+            self.renew(Duration::ZERO).await;
+        }
+        self.forget();
+    }
+
+    /// Notes that it has ended, or is left to expire.
+    pub(super) fn forget(&mut self) {
+        self.is_active = false;
     }
 }
 

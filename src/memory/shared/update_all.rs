@@ -1,6 +1,7 @@
 //! One update of several keys, which writes all of them or none.
 
 mod driver;
+mod fallback;
 mod priorities;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +79,10 @@ impl<'a> UpdateAll<'a> {
     /// if no key has changed since it was read. Otherwise it runs again, so it must have no side effects. Dropping
     /// the future leaves the outcome unknown.
     ///
-    /// After a conflict, the update takes the priority of all its keys, so that other updates wait for it.
+    /// After a conflict, the update takes the priority of all its keys, so that other updates wait for it. If it
+    /// still starves and the memory [has locks](SharedMemory::with_locks), it queues for the locks of its keys, for at
+    /// most 30 s and within the [`lock_timeout`](SharedMemory::lock_timeout). It skips the lock of the fence that it runs
+    /// [`under`](Self::under), and goes on without the locks if it cannot get them.
     ///
     /// # Errors
     /// As [`SharedMemory::update`]. [`UpdateError::Store`] if there is no key, if `work` returns another key, or if

@@ -1,4 +1,6 @@
 //! Updates of two keys beside updates of one, under the sweep's faults and late commits.
+//!
+//! On odd seeds the memory has locks, and other writers overtake most runs, so that updates fall back on the locks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -8,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use redfence::memory::{
-    Action, Capabilities, Committed, Expiry, Idempotency, InProcessStore, Operation, Put, SharedMemory,
-    Store, StoreError, UpdateError,
+    Action, Capabilities, Change, Committed, Entry, Expiry, Fetch, Idempotency, InProcessStore, Operation,
+    Put, Read, SharedMemory, Store, StoreError, UpdateError,
 };
 use redfence_testing::store_wrapper;
 
@@ -35,6 +37,7 @@ struct Call {
 struct Bank {
     store: InProcessStore,
     latency: Duration,
+    has_locks: bool,
     state: Arc<Mutex<State>>,
 }
 
@@ -45,6 +48,8 @@ struct State {
     rng: fastrand::Rng,
     calls: Vec<Call>,
     conflicts: u32,
+    /// Applied commits of two keys under a lease.
+    fallbacks: u32,
     /// When keys expire, in virtual time. The store itself would use the real clock.
     deadlines: BTreeMap<String, Duration>,
 }
@@ -74,6 +79,8 @@ impl Bank {
         }
         let lasting: Vec<_> = puts.iter().map(|put| put.expiry(Expiry::Never)).collect();
         let committed = self.store.commit(&lasting, operation_id).await?;
+        let is_fallback = puts.iter().filter(|put| put.fence.is_some()).count() > 1;
+        self.state().fallbacks += u32::from(is_fallback && matches!(committed, Committed::Applied { .. }));
         for put in puts {
             if let (Committed::Applied { replayed: false, .. }, Expiry::After(ttl)) = (&committed, put.expiry)
             {
@@ -83,6 +90,13 @@ impl Bank {
         Ok(committed)
     }
 
+    /// Changes only the key's version.
+    async fn rewrite(&self, key: &str) {
+        if let Ok(Read::Value { value, .. }) = self.store.read(key, None).await {
+            self.store.write(key, Change::set(&value)).await.expect("in this process");
+        }
+    }
+
     async fn call(&self, memory: &SharedMemory, rng: &mut fastrand::Rng) {
         let mut keys = vec![KEYS[rng.usize(..3)], KEYS[rng.usize(..3)]];
         keys.dedup();
@@ -90,6 +104,9 @@ impl Bank {
         self.state().calls.push(Call { keys: keys.clone(), is_applied: None });
         let append = async |mut ledgers: Ledgers| {
             keys.iter().for_each(|&key| ledgers.entry(key.into()).or_default().push(number));
+            if self.has_locks && self.state().rng.bool() {
+                self.rewrite(keys[0]).await;
+            }
             Ok(ledgers)
         };
         let update = memory.update_all(keys.clone());
@@ -131,6 +148,12 @@ impl Store for Bank {
         self.store.capabilities()
     }
 
+    /// Reserves nothing, because the store would use the real clock.
+    async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
+        let plain = options.fence.map_or(Fetch::default(), |fence| Fetch::default().under(fence));
+        self.delayed(self.store.fetch(key, plain)).await
+    }
+
     async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
         let delay = {
             let state = &mut *self.state();
@@ -158,22 +181,25 @@ fn leaked(put: &Put<'_>) -> Put<'static> {
     };
     copy.expected = put.expected;
     copy.stamped = put.stamped;
+    copy.fence = put.fence.map(|fence| &*Box::leak(Box::new(fence.clone())));
     copy.expiry(put.expiry).receipt(put.receipt.to_vec().leak())
 }
 
-/// Returns the number of conflicts.
-fn run(seed: u64) -> u32 {
+/// Returns the numbers of conflicts and of fallbacks.
+fn run(seed: u64) -> (u32, u32) {
     let config = RunConfig::new(seed, Strategy::Fenced);
     let state = State {
         loss: 0.0,
         rng: fastrand::Rng::with_seed(seed),
         calls: Vec::new(),
         conflicts: 0,
+        fallbacks: 0,
         deadlines: BTreeMap::new(),
     };
     let bank = Arc::new(Bank {
         store: InProcessStore::default(),
         latency: config.world.tick,
+        has_locks: seed % 2 == 1,
         state: Arc::new(Mutex::new(state)),
     });
     let shared = Arc::clone(&bank);
@@ -182,7 +208,10 @@ fn run(seed: u64) -> u32 {
         let bank = Arc::clone(&shared);
         let entropy = Arc::new(SeededEntropy::new(&operation_ids, worker.rng.u64(..)));
         Box::pin(async move {
-            let memory = SharedMemory::shared(bank.clone()).clock(worker.clock.clone()).entropy(entropy);
+            let mut memory = SharedMemory::shared(bank.clone()).clock(worker.clock.clone()).entropy(entropy);
+            if bank.has_locks {
+                memory = memory.with_locks(worker.locks.clone());
+            }
             while bank.acknowledged() < CALLS {
                 bank.call(&memory, &mut worker.rng).await;
             }
@@ -193,7 +222,8 @@ fn run(seed: u64) -> u32 {
     let errors = run_under_faults(&config, &job, set_loss, || bank.acknowledged(), CALLS);
     assert!(bank.acknowledged() >= CALLS && errors.is_empty(), "{errors:?}\n{config}");
     bank.assert_true_outcomes(seed);
-    bank.state().conflicts
+    let state = bank.state();
+    (state.conflicts, state.fallbacks)
 }
 
 /// Runs one seed for every 10 of the main sweep. `REDFENCE_SIM_FROM=N REDFENCE_SIM_SEEDS=1` replays one.
@@ -201,6 +231,7 @@ fn run(seed: u64) -> u32 {
 fn a_sweep_finds_nothing_wrong_with_transfers() {
     let from = crate::env_number("REDFENCE_SIM_FROM").unwrap_or(0);
     let seeds = crate::env_number("REDFENCE_SIM_SEEDS").unwrap_or(crate::DEFAULT_SEEDS).div_ceil(10);
-    let conflicts: u32 = (from..from + seeds).map(run).sum();
-    assert!(seeds < 10 || conflicts > 0, "no update met another");
+    let totals: Vec<_> = (from..from + seeds).map(run).collect();
+    assert!(seeds < 10 || totals.iter().any(|(conflicts, _)| *conflicts > 0), "no update met another");
+    assert!(seeds < 10 || totals.iter().any(|(_, fallbacks)| *fallbacks > 0), "no update fell back");
 }

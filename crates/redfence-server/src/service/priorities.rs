@@ -1,6 +1,6 @@
 //! How one write waits for the priorities of its keys, and ends its own.
 
-use redfence::memory::{KeyedWrite, Priority, Put, Store};
+use redfence::memory::{KeyedWrite, Priority, Put, Store, StoreError};
 
 /// The priorities that a write checks within its commit.
 pub(super) struct Priorities(Vec<Checked>);
@@ -34,22 +34,31 @@ impl Priorities {
 
     /// Handles the refusal of one of [`puts`](Self::puts). Returns the index of the value that must wait, or `None`
     /// if the commit can be repeated at once.
-    pub(super) fn refused(
+    pub(super) async fn refused(
         &mut self,
+        store: &dyn Store,
         index: usize,
         refusal: &KeyedWrite,
         turn: Option<&[u8]>,
-    ) -> Option<usize> {
-        let checked = &mut self.0[index];
-        checked.own_version = None;
+    ) -> Result<Option<usize>, StoreError> {
+        let refused = &mut self.0[index];
+        refused.own_version = None;
         match refusal {
-            KeyedWrite::Conflict { version: 0, .. } => None,
+            KeyedWrite::Conflict { version: 0, .. } => {}
             KeyedWrite::Conflict { version, value: Some(name) } if Some(name.as_slice()) == turn => {
-                checked.own_version = Some(*version);
-                None
+                refused.own_version = Some(*version);
             }
-            _ => Some(checked.value),
+            _ => return Ok(Some(refused.value)),
         }
+        // An update's priorities begin and end together, and a commit reveals only one of them.
+        for (other, checked) in self.0.iter_mut().enumerate() {
+            if other != index {
+                let holder = checked.priority.holder(store).await?;
+                let own = holder.filter(|holder| Some(holder.value.as_slice()) == turn);
+                checked.own_version = own.map(|own| own.version);
+            }
+        }
+        Ok(None)
     }
 
     /// Makes the write go ahead of other updates.
@@ -59,6 +68,6 @@ impl Priorities {
 
     /// Whether an applied commit has left this value without a priority.
     pub(super) fn covers(&self, value: usize) -> bool {
-        self.0.iter().any(|checked| checked.value == value)
+        self.0.binary_search_by_key(&value, |checked| checked.value).is_ok()
     }
 }

@@ -157,11 +157,17 @@ impl Turns {
 
     /// Ends the turn of `name`, and its priority.
     pub(crate) async fn give_up(&self, key: &str, name: &[u8]) {
-        if let Some(priority) = Priority::of(&*self.store, key) {
-            // If this fails, the priority expires.
-            let _ = priority.give_up(&*self.store, name).await;
+        self.give_up_all(&[key], name).await;
+    }
+
+    /// The same for several keys, in one commit.
+    pub(super) async fn give_up_all(&self, keys: &[&str], name: &[u8]) {
+        let priorities: Vec<_> = keys.iter().filter_map(|key| Priority::of(&*self.store, key)).collect();
+        // If this fails, the priorities expire.
+        let _ = Priority::give_up_all(&*self.store, &priorities, name).await;
+        for key in keys {
+            self.end(key, name);
         }
-        self.end(key, name);
     }
 
     /// Waits briefly for the updates that are queued, which a series of lock holders would otherwise starve.

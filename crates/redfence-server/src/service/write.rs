@@ -160,10 +160,9 @@ impl<'a, T: Transaction> Write<'a, T> {
             let waited = clock.now().since(started);
             let check = index.checked_sub(puts.len() + metadata.len()).filter(|_| !priorities.is_empty());
             if let Some(check) = check {
-                let Some(blocked) = priorities.refused(check, &written, self.turn.map(|caller| caller.name))
-                else {
-                    continue;
-                };
+                let turn = self.turn.map(|caller| caller.name);
+                let store = &**self.service.memory.store();
+                let Some(blocked) = priorities.refused(store, check, &written, turn).await? else { continue };
                 if waited >= max_wait && after_wait == AfterWait::IsResent {
                     return Ok(None);
                 }
@@ -227,14 +226,16 @@ impl<'a, T: Transaction> Write<'a, T> {
 
     async fn end_turns(&self, leaves_priority: impl Fn(usize) -> bool) {
         let Some(Caller { name, .. }) = self.turn else { return };
+        let mut given_up = Vec::new();
         for (value, Part { put, .. }) in
             self.parts.iter().enumerate().filter(|(_, part)| part.put.expected.is_some())
         {
             match leaves_priority(value) {
                 true => self.service.turns.end(put.key, name),
-                false => self.service.turns.give_up(put.key, name).await,
+                false => given_up.push(put.key),
             }
         }
+        self.service.turns.give_up_all(&given_up, name).await;
     }
 
     /// Gives each value the version that the client has read.

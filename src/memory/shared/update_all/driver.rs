@@ -6,13 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use redfence_proto::memory::fallback::MAX_PRIORITY_WAIT;
 use redfence_proto::memory::update::{Bounds, Event, Outcome, Retry, Step, Update, joint_version};
 use tracing::Instrument;
 
-use super::priorities::OwnPriorities;
+use super::fallback::{Acquisition, KeyLocks};
+use super::priorities::{OwnPriorities, Wait};
+use crate::memory::entry::map_value;
 use crate::memory::error::{invalid, unsupported};
 use crate::memory::shared::{ResendBudget, Revision, SharedMemory, Strategy, UpdateError};
-use crate::memory::{Fence, Idempotency, KeyedWrite, Operation, Priority, Put, REMEMBERED, Read, StoreError};
+use crate::memory::{
+    Action, Fence, Idempotency, KeyedWrite, Operation, Priority, Put, REMEMBERED, Read, StoreError,
+};
 use crate::proto::Timestamp;
 use crate::spans;
 
@@ -33,6 +38,7 @@ pub(super) struct KeysDriver<'a> {
     /// The priorities that a write waits for. Empty under a lease, and once that wait is over.
     priorities: Vec<Priority>,
     own_priorities: OwnPriorities<'a>,
+    locks: KeyLocks<'a>,
     write: CurrentWrite,
     resend_budget: ResendBudget,
     last_error: Option<UpdateError>,
@@ -43,6 +49,13 @@ pub(super) struct KeysDriver<'a> {
 struct View {
     values: BTreeMap<String, Vec<u8>>,
     versions: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reads {
+    /// Under the attempt's fence, if it has one.
+    OfAttempt,
+    Unfenced,
 }
 
 #[derive(Default)]
@@ -87,6 +100,7 @@ impl<'a> KeysDriver<'a> {
             revisions: BTreeMap::new(),
             priorities: yielding.filter_map(|key| Priority::of(store, key)).collect(),
             own_priorities: OwnPriorities::new(memory, keys.iter().map(String::as_str).collect()),
+            locks: KeyLocks::new(memory, keys.iter().map(String::as_str).collect(), fence),
             write: CurrentWrite::default(),
             resend_budget: ResendBudget::new(store),
             last_error: None,
@@ -113,7 +127,10 @@ impl<'a> KeysDriver<'a> {
                     // After a conflict, the success is that of another call with the same idempotency key.
                     return failure.filter(|_| self.machine.conflicts() == conflicts).map_or(Ok(()), Err);
                 }
-                let computed = self.own_priorities.during(work(std::mem::take(&mut self.view.values))).await;
+                let values = std::mem::take(&mut self.view.values);
+                let limit = self.own_priorities.next_limit();
+                let working = self.own_priorities.during(async { work(values).await });
+                let computed = self.locks.during(limit, working).await;
                 self.revisions.clear();
                 self.write = CurrentWrite::default();
                 failure = computed.map_err(UpdateError::Work).and_then(|new| Ok(self.accept(new)?)).err();
@@ -143,13 +160,14 @@ impl<'a> KeysDriver<'a> {
         Box::pin(async move {
             loop {
                 let sent_at = self.memory.clock.now();
-                let result = match self.machine.step() {
+                let step = self.machine.step();
+                let result = match step {
                     Step::Done(outcome) => {
                         self.own_priorities.give_up().await;
                         return Some(outcome);
                     }
                     Step::Compute => return None,
-                    step => self.perform(step).await,
+                    _ => self.perform(step).await,
                 };
                 if result.as_ref().is_ok_and(|event| *event != Event::Ready) {
                     self.resend_budget = ResendBudget::new(&*self.memory.store);
@@ -160,6 +178,9 @@ impl<'a> KeysDriver<'a> {
                 }
                 let conflicts = self.machine.conflicts();
                 self.machine.handle(event);
+                if matches!(step, Step::Pause { reason: Retry::Conflict, .. }) && self.locks.are_held() {
+                    self.machine.note_fallback();
+                }
                 if self.machine.conflicts() > conflicts {
                     metered!(conflicted(self.memory.store.name(), STRATEGY));
                 }
@@ -178,20 +199,48 @@ impl<'a> KeysDriver<'a> {
             Step::Pause { reason, count } => {
                 let pause = self.memory.limits.backoff.delay(count - 1, self.memory.random_fraction());
                 self.memory.clock.sleep(pause).await;
-                if reason == Retry::Conflict {
-                    // The update with priority may be waiting for the caller's lock.
-                    let wait =
-                        if self.fence.is_some() { Duration::ZERO } else { self.memory.limits.lock_timeout };
-                    self.own_priorities.take(wait).await;
+                match reason {
+                    Retry::Conflict => self.wait_for_keys().await,
+                    // Classic locks give the write no lease, so it waits for reservations.
+                    Retry::Reserved => self.locks.release().await,
+                    Retry::Lease | Retry::Store => {}
                 }
                 Ok(Event::Ready)
             }
-            Step::Acquire | Step::Release | Step::Compute | Step::Done(_) => unreachable!("{step:?}"),
+            Step::Release => {
+                self.locks.release().await;
+                Ok(Event::Ready)
+            }
+            Step::Acquire | Step::Compute | Step::Done(_) => unreachable!("{step:?}"),
+        }
+    }
+
+    /// Follows a conflict. Ends with the priorities, with the locks, or at the `lock_timeout`.
+    async fn wait_for_keys(&mut self) {
+        let SharedMemory { clock, limits, locks, .. } = self.memory;
+        let mut wait = Wait::new(clock.now());
+        let asked_at = wait.asked_at;
+        let left = || limits.lock_timeout.saturating_sub(clock.now().since(asked_at));
+        self.locks.note_refused_run();
+        loop {
+            let refusal = if self.fence.is_some() {
+                // The update with priority may be waiting for the caller's lock.
+                self.own_priorities.take(&mut wait, Duration::ZERO).await;
+                None
+            } else {
+                let patience = if locks.is_some() { left().min(MAX_PRIORITY_WAIT) } else { left() };
+                self.own_priorities.take(&mut wait, patience).await
+            };
+            match self.locks.acquire_if_starved(refusal, left()).await {
+                Acquisition::NotNeeded => return,
+                Acquisition::Obtained => return self.own_priorities.give_up().await,
+                Acquisition::Missed => {}
+            }
         }
     }
 
     async fn read(&mut self) -> Result<Event, UpdateError> {
-        let view = self.read_each(self.fence).await;
+        let view = self.read_each(Reads::OfAttempt).await;
         // Look for an earlier write after the reads, so that the function never sees its own result. That write may
         // have been applied before the lease or the claim ended.
         if let Ok(_) | Err(UpdateError::Fenced { .. } | UpdateError::Store(StoreError::StaleClaim { .. })) =
@@ -205,10 +254,22 @@ impl<'a> KeysDriver<'a> {
         Ok(Event::Version(joint_version(&self.view.versions)))
     }
 
-    async fn read_each(&self, fence: Option<&Fence>) -> Result<View, UpdateError> {
+    async fn read_key(&mut self, index: usize, reads: Reads) -> Result<Read<Vec<u8>>, StoreError> {
+        let store = &self.memory.store;
+        if reads == Reads::Unfenced {
+            return store.read(self.keys[index], None).await;
+        }
+        match self.locks.read(index).await {
+            Some(reserved) => Ok(map_value(reserved?, |entry, _| entry.value)),
+            None => store.read(self.keys[index], self.fence).await,
+        }
+    }
+
+    async fn read_each(&mut self, reads: Reads) -> Result<View, UpdateError> {
         let mut view = View::default();
-        for &key in &self.keys {
-            let version = match self.memory.store.read(key, fence).await {
+        for index in 0..self.keys.len() {
+            let key = self.keys[index];
+            let version = match self.read_key(index, reads).await {
                 Ok(Read::Value { value, version }) => {
                     view.values.insert(key.to_owned(), value);
                     version
@@ -226,13 +287,13 @@ impl<'a> KeysDriver<'a> {
         Ok(view)
     }
 
-    async fn current_version(&self) -> Result<Event, UpdateError> {
-        Ok(Event::Version(joint_version(&self.read_each(None).await?.versions)))
+    async fn current_version(&mut self) -> Result<Event, UpdateError> {
+        Ok(Event::Version(joint_version(&self.read_each(Reads::Unfenced).await?.versions)))
     }
 
     /// Replaces the commit if there is nothing to write. Unchanged keys all had their values at the last read.
-    async fn validate(&self) -> Result<Event, UpdateError> {
-        let versions = self.read_each(None).await?.versions;
+    async fn validate(&mut self) -> Result<Event, UpdateError> {
+        let versions = self.read_each(Reads::Unfenced).await?.versions;
         let version = joint_version(&versions);
         Ok(if versions == self.view.versions { Event::Applied(version) } else { Event::Version(version) })
     }
@@ -240,12 +301,13 @@ impl<'a> KeysDriver<'a> {
     async fn commit(&mut self) -> Result<Event, UpdateError> {
         self.write.first_sent_at.get_or_insert_with(|| self.memory.clock.now());
         let store = &*self.memory.store;
+        let fence = self.locks.fence();
         let mut puts = Vec::new();
         for (&key, &version) in self.keys.iter().zip(&self.view.versions) {
             let put = self.revisions.get(key).map_or(Put::check(key), |new| new.put(key)).expecting(version);
-            puts.push(self.fence.map_or(put.yielding(), |fence| put.under(fence)));
+            puts.push(fence.as_ref().map_or(put.yielding(), |fence| put.under(fence)));
         }
-        if !self.own_priorities.are_held() {
+        if !self.own_priorities.are_held() && !self.locks.are_held() {
             puts.extend(self.priorities.iter().map(Priority::check));
         }
         let (index, written) = match self.idempotency {
@@ -255,6 +317,13 @@ impl<'a> KeysDriver<'a> {
                 (committed.refusing_put(puts.len()).saturating_sub(1), KeyedWrite::of(committed))
             }
         };
+        if let KeyedWrite::Applied { .. } = written {
+            for (index, put) in puts.iter().enumerate() {
+                if put.action != Action::Check {
+                    self.locks.note_written(index);
+                }
+            }
+        }
         if index < self.keys.len() {
             return self.on_write_reply(index, written).await;
         }
@@ -295,6 +364,11 @@ impl<'a> KeysDriver<'a> {
             UpdateError::Store(error) if error.is_retryable() => Event::Unavailable,
             _ => Event::Failed,
         };
+        let is_stale_claim = matches!(error, UpdateError::Store(StoreError::StaleClaim { .. }));
+        let is_refused_read = event == Event::Failed && self.machine.step() == Step::Read && !is_stale_claim;
+        if is_refused_read || matches!(event, Event::Fenced(_)) {
+            self.locks.note_refusal(&error);
+        }
         // A rejected token stays the cause of the failure, whatever happens to the reads that follow it.
         if self.machine.step() != Step::Verify {
             self.last_error = Some(error);

@@ -6,15 +6,24 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redfence_proto::memory::priority::{self as rules, MAX_PERIOD, Request};
+use redfence_proto::memory::priority::{self as rules, MAX_PERIOD, Obstacle, Request};
 
 use crate::memory::shared::SharedMemory;
 use crate::memory::{Priority, Store};
 use crate::proto::Timestamp;
 
-/// The priorities last for at most this many typical attempts, plus the margin.
-const ATTEMPTS: u32 = 3;
-const MARGIN: Duration = Duration::from_millis(250);
+/// The wait for the priorities of one run. A fallback can interrupt it.
+pub(super) struct Wait {
+    pub(super) asked_at: Timestamp,
+    renewed_at: Timestamp,
+    request: Request,
+}
+
+impl Wait {
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self { asked_at: now, renewed_at: now, request: Request::new(true) }
+    }
+}
 
 /// Dropping them ends them in the background.
 pub(super) struct OwnPriorities<'a> {
@@ -50,35 +59,41 @@ impl<'a> OwnPriorities<'a> {
         self.name.as_ref().is_some_and(|own| own.as_bytes() == name)
     }
 
-    /// Takes or extends them before a further attempt. Waits for at most `wait`.
-    pub(super) async fn take(&mut self, wait: Duration) {
+    /// For how long the next attempt may hold its keys. Zero before the first has ended.
+    pub(super) fn next_limit(&self) -> Duration {
+        // The median ignores a run that has waited for another update.
+        let median = self.attempts.get(self.attempts.len().saturating_sub(1) / 2);
+        median.copied().map_or(Duration::ZERO, rules::limit)
+    }
+
+    /// Takes or extends them before a further attempt. Returns what still refuses them after `patience`.
+    pub(super) async fn take(&mut self, wait: &mut Wait, patience: Duration) -> Option<Obstacle> {
         let SharedMemory { base_store: store, clock, limits, .. } = self.memory;
+        let limit = self.next_limit();
         let name =
             self.name.get_or_insert_with(|| format!("{:032x}", self.memory.new_operation().0)).as_bytes();
-        // The median ignores a run that has waited for another update.
-        let limit = MARGIN + ATTEMPTS * self.attempts[(self.attempts.len() - 1) / 2];
-        let asked_at = clock.now();
-        let mut request = Request::new(true);
-        let mut renewed_at = asked_at;
-        for refusals in 0.. {
+        let called_at = clock.now();
+        let mut refusals = 0;
+        loop {
             self.begun = clock.now();
             let taken = Priority::take_all(&**store, &self.keys, name, rules::period(limit)).await;
             self.limit = if matches!(taken, Ok(Ok(()))) { limit } else { Duration::ZERO };
-            let Ok(Err(obstacle)) = taken else { return };
-            if clock.now().since(asked_at) >= wait {
-                return;
+            let obstacle = taken.ok()?.err()?;
+            if clock.now().since(called_at) >= patience {
+                return Some(obstacle);
             }
-            if request.takes_early(obstacle) {
+            if wait.request.takes_early(obstacle) {
                 let _ = Priority::take_early(&**store, &self.keys, name, rules::period(limit)).await;
             }
             // What it holds while it waits is renewed up to the limit.
-            let left = limit.saturating_sub(clock.now().since(asked_at));
-            if !left.is_zero() && clock.now().since(renewed_at) >= MAX_PERIOD / 3 {
-                renewed_at = clock.now();
+            let left = limit.saturating_sub(clock.now().since(wait.asked_at));
+            if !left.is_zero() && clock.now().since(wait.renewed_at) >= MAX_PERIOD / 3 {
+                wait.renewed_at = clock.now();
                 let _ =
                     Priority::renew_all(&**store, &self.keys, name, rules::period(left), Duration::MAX).await;
             }
             clock.sleep(limits.backoff.delay(refusals, self.memory.random_fraction())).await;
+            refusals = refusals.saturating_add(1);
         }
     }
 
@@ -94,11 +109,14 @@ impl<'a> OwnPriorities<'a> {
         result
     }
 
+    /// Any further attempt begins now, without them.
     pub(super) async fn give_up(&mut self) {
         if let Some(name) = &self.name {
             give_up(&*self.memory.base_store, &self.keys, name).await;
         }
         self.name = None;
+        self.limit = Duration::ZERO;
+        self.begun = self.memory.clock.now();
     }
 
     async fn renew(&self) -> Infallible {
@@ -128,13 +146,8 @@ impl Drop for OwnPriorities<'_> {
     }
 }
 
-/// After a failure, the rest is left to expire.
+/// After a failure, they are left to expire.
 async fn give_up(store: &dyn Store, keys: &[impl AsRef<str> + Sync], name: &str) {
-    for key in keys {
-        if let Some(priority) = Priority::of(store, key.as_ref())
-            && priority.give_up(store, name.as_bytes()).await.is_err()
-        {
-            return;
-        }
-    }
+    let priorities: Vec<_> = keys.iter().filter_map(|key| Priority::of(store, key.as_ref())).collect();
+    let _ = Priority::give_up_all(store, &priorities, name.as_bytes()).await;
 }
