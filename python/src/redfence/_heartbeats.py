@@ -76,10 +76,10 @@ class Heartbeats:
         self._in_flight = 0
 
     def watch(self, tenure: Tenure) -> None:
-        """Extends a lease until it ends. Call this again after enabling its renewal."""
+        """Extends a lease until it ends. Call this again after enabling its renewal, or limiting its hold."""
         self._used = True
         self.tenures.add(tenure)
-        if tenure.due < self._next_scan:
+        if min(tenure.due, tenure.hold_until) < self._next_scan:
             self._wake()
 
     def renew(self, held: HeldKeys, until: float) -> None:
@@ -97,7 +97,7 @@ class Heartbeats:
         self._updates.discard(held)
 
     def give_up(self, paths: list[str], headers: Mapping[str, str]) -> None:
-        """Tries once to free an update's keys in the background, one after another."""
+        """Tries once to free an update's keys or locks in the background, one after another."""
 
         def go_on(previous: Exchange) -> None:
             with suppress(RedfenceError):

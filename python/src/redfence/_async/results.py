@@ -24,7 +24,7 @@ class AsyncResultsUpdate(AsyncUpdate[Any]):
         values: AsyncValues[Any],
         updates: Mapping[str, Callable[[Any], Any]],
         lease: Leases | None,
-        send: Callable[[list[Result], TurnHeaders | None], Awaitable[None]],
+        send: Callable[[list[Result], Leases | None, TurnHeaders | None], Awaitable[None]],
     ) -> None:
         super().__init__(values, updates, None, lease)
         self._updates = updates
@@ -38,8 +38,8 @@ class AsyncResultsUpdate(AsyncUpdate[Any]):
             warn_if_erased(key, items[key].value, value)
             self._results.append({**_result(key, value), "expected_version": items[key].version})
 
-    async def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
-        await self._send(self._results, in_turn)
+    async def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
+        await self._send(self._results, leases, in_turn)
         return True
 
 

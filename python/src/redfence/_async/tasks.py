@@ -29,6 +29,7 @@ from .._tenure import VOLUNTARY
 from ..errors import (
     Conflict,
     LeaseLost,
+    NoQuorum,
     RedfenceError,
     Rejected,
     StaleClaim,
@@ -362,7 +363,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             self._tasks._memory,
             updates,
             lease,
-            lambda computed, in_turn: self._send_results(given + computed, None, lease, in_turn),
+            lambda computed, leases, in_turn: self._send_results(given + computed, None, leases, in_turn),
         ).run()
 
     async def _send_results(
@@ -539,7 +540,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         with self._writing():
             try:
                 await self._say(what, key, lease, in_turn, **more)
-            except (Rejected, Conflict, LeaseLost) as refusal:
+            except (Rejected, Conflict, LeaseLost, NoQuorum) as refusal:
                 if not isinstance(refusal, StaleClaim):
                     self._decided = was_decided
                 raise

@@ -6,7 +6,6 @@ import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
-from urllib.parse import urlencode
 
 from .. import _outcomes
 from .._blocks import current_worker
@@ -14,13 +13,13 @@ from .._deadline import now
 from .._entries import Embedding, warn_if_erased
 from .._memory import reservations
 from .._memory.fencing import Leases, each, has_lock, lock_name
-from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
-from .leases import AsyncLease, AsyncLock
+from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
+from .key_locks import AsyncPriorityWait, update_lock
+from .leases import AsyncLease
 from .settled import settled
 from .transport import TurnHeaders, path
-from .updating import FIRST_PAUSE, AsyncUpdate
+from .updating import AsyncUpdate
 from .values import AsyncValues, VersionedValue
-from .waiting import sleep
 
 T = TypeVar("T")
 
@@ -29,9 +28,6 @@ _UNREACHABLE = 2**63 - 1
 
 # How long the server repeats its refusal of a request with an idempotency key, in seconds.
 REFUSAL_TTL = 600.0
-
-# The longest pause of a locked update that waits for a priority, in seconds.
-MAX_PRIORITY_PAUSE = 0.25
 
 # Names the lock whose lease makes a refused request a new attempt. No application waits for that lock.
 RETRY_LOCK_SUFFIX = "/redfence-retry"
@@ -93,12 +89,12 @@ class AsyncValueUpdate(AsyncUpdate[T]):
             self._request = self.values._request(self.key, value, embedding, self.ttl)
             self._value = value
 
-    async def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+    async def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
         expected = versions[self.key]
         if expected == self._barred and now() - self._barred_at <= REFUSAL_TTL:
             return await self._write_barred(expected, in_turn)
         try:
-            return await self._send(expected, self.lease, in_turn)
+            return await self._send(expected, leases, in_turn)
         except Conflict as conflict:
             if self.idempotency_key is not None and super().is_reserved(conflict, expected):
                 self._barred = expected
@@ -113,20 +109,10 @@ class AsyncValueUpdate(AsyncUpdate[T]):
     async def _run_after_priority(self) -> None:
         """Waits for the update that has the key's priority, and then for the lock, each for up to `wait`."""
         self._refuse_own_lock()
-        query = {"after_priority": self.key}
         until = math.inf if self.wait is None else now() + self.wait
-        pause = FIRST_PAUSE
         yields = not self.only_if_missing and not self._may_be_awaited()
-        while yields and now() < until:
-            try:
-                return await self._run_locked(f"?{urlencode(query)}")
-            except Busy as busy:
-                if busy.problem.get("reason") != "priority":
-                    raise
-                query["priority_holder"] = busy.problem["holder"]
-            await sleep(max(0.0, min(pause, until - now())))
-            pause = min(2 * pause, MAX_PRIORITY_PAUSE)
-        return await self._run_locked()
+        if not (yields and await AsyncPriorityWait().then(self._run_locked, self.key, lambda: until - now())):
+            await self._run_locked()
 
     def _may_be_awaited(self) -> bool:
         """Whether the caller holds a lock or a priority, which the update with priority may be waiting for."""
@@ -137,7 +123,7 @@ class AsyncValueUpdate(AsyncUpdate[T]):
     async def _run_locked(self, query: str = "") -> None:
         is_applied = False
         try:
-            async with self._lock(lock_name(self.key), self.wait, query) as lease:
+            async with update_lock(self.values._client, lock_name(self.key), self.wait, self.lease, query) as lease:
                 self._limit.apply_to(lease)
                 self.lease = (lease, *each(self.lease))
                 await self.run()
@@ -165,7 +151,8 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         obstacle: RedfenceError = self.busy(self.key)
         lease: AsyncLease | None = None
         try:
-            lease = await self._lock(name + RETRY_LOCK_SUFFIX, 0).acquire(expire_if_dropped=True)
+            retry_lock = update_lock(self.values._client, name + RETRY_LOCK_SUFFIX, 0, self.lease)
+            lease = await retry_lock.acquire(expire_if_dropped=True)
             # A write under a lease would not wait for the holder.
             if not await self.values._client.locked(name):
                 return await self._send(expected, (lease, *each(self.lease)), in_turn)
@@ -179,11 +166,6 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         if self.patience.left <= 0:
             raise obstacle
         return False
-
-    def _lock(self, name: str, wait: float | None, query: str = "") -> AsyncLock:
-        client = self.values._client
-        leases = each(self.lease)
-        return AsyncLock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=leases, query=query)
 
     def _refuse_own_lock(self) -> None:
         name = lock_name(self.key)

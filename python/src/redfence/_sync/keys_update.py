@@ -89,16 +89,16 @@ class KeysUpdate(Update[T]):
         self._blobs = {key: to_blob(self.values._dump(value)) for key, value in written.items()}
         self._result = {**old, **new}
 
-    def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+    def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
         if self._blobs is None:
             return False
         # A refusal holds for good, but only for its attempt.
         body = {"expected": versions, "set": self._blobs, "attempt": jitter.getrandbits(53)}
         mutation = _outcomes.write(self._idempotency_key, None)
-        with under(self.lease, writing=True) as headers:
-            written = self._send(json=body, mutation=mutation, headers=headers, in_turn=in_turn)
+        with under(leases, writing=True) as headers:
+            written = self._send(leases, json=body, mutation=mutation, headers=headers, in_turn=in_turn)
         for key, version in (written or {}).items():
-            read_versions(self.lease).note_write(key, version)
+            read_versions(leases).note_write(key, version)
         return written is not None
 
     def _current(self) -> dict[str, VersionedValue[T]]:
@@ -109,16 +109,16 @@ class KeysUpdate(Update[T]):
         body = {"expected": dict.fromkeys(self._order, _UNREACHABLE)}
         headers = {"idempotency-key": idempotency_key, "redfence-wait-ms": "0"}
         try:
-            self._send(json=body, headers=headers, read_only=True)
+            self._send(self.lease, json=body, headers=headers, read_only=True)
         except Conflict:
             return False
         return True
 
-    def _send(self, **request: Any) -> dict[str, int] | None:
+    def _send(self, leases: Leases | None, **request: Any) -> dict[str, int] | None:
         """The new versions, or `None` if another write has used the idempotency key."""
         transport = self.values._transport
         try:
-            answer = transport.call_again("POST", path("transactions"), leases=self.lease, **request)
+            answer = transport.call_again("POST", path("transactions"), leases=leases, **request)
         except Rejected as error:
             if error.problem.get("code") == "no_such_call":
                 message = "an update of several keys needs a server of version 0.7.0 or later, and was not applied"

@@ -25,7 +25,7 @@ class ResultsUpdate(Update[Any]):
         values: Values[Any],
         updates: Mapping[str, Callable[[Any], Any]],
         lease: Leases | None,
-        send: Callable[[list[Result], TurnHeaders | None], None],
+        send: Callable[[list[Result], Leases | None, TurnHeaders | None], None],
     ) -> None:
         super().__init__(values, updates, None, lease)
         self._updates = updates
@@ -39,8 +39,8 @@ class ResultsUpdate(Update[Any]):
             warn_if_erased(key, items[key].value, value)
             self._results.append({**_result(key, value), "expected_version": items[key].version})
 
-    def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
-        self._send(self._results, in_turn)
+    def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
+        self._send(self._results, leases, in_turn)
         return True
 
 

@@ -31,6 +31,7 @@ from .._tenure import VOLUNTARY
 from ..errors import (
     Conflict,
     LeaseLost,
+    NoQuorum,
     RedfenceError,
     Rejected,
     StaleClaim,
@@ -360,7 +361,7 @@ class Claim(ClaimGrant, Waitable):
             self._tasks._memory,
             updates,
             lease,
-            lambda computed, in_turn: self._send_results(given + computed, None, lease, in_turn),
+            lambda computed, leases, in_turn: self._send_results(given + computed, None, leases, in_turn),
         ).run()
 
     def _send_results(
@@ -537,7 +538,7 @@ class Claim(ClaimGrant, Waitable):
         with self._writing():
             try:
                 self._say(what, key, lease, in_turn, **more)
-            except (Rejected, Conflict, LeaseLost) as refusal:
+            except (Rejected, Conflict, LeaseLost, NoQuorum) as refusal:
                 if not isinstance(refusal, StaleClaim):
                     self._decided = was_decided
                 raise

@@ -8,6 +8,7 @@ import math
 import os
 import random
 import statistics
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
@@ -30,6 +31,9 @@ SHORT_TURN = 0.25
 # The server waits no longer than this for a turn or a reserved key.
 SERVER_WAIT = 5.0
 
+# How many of the latest reads and writes are timed.
+TIMED_REQUESTS = 1000
+
 # The longest pause before a read that got no turn is repeated.
 MAX_PAUSE = 0.1
 
@@ -48,7 +52,7 @@ class Turn:
         self._patience = patience
         self._identity = {"redfence-turn": os.urandom(12).hex(), "redfence-renews": "true"}
         self._runs: list[float] = []
-        self._round_trip = math.inf
+        self._requests: deque[float] = deque(maxlen=TIMED_REQUESTS)
         self._held = HeldKeys(self._identity, is_overdue)
         self._may_take_early = False
 
@@ -62,18 +66,29 @@ class Turn:
         self._runs.append(seconds)
         self._may_take_early = True
 
+    def note_request(self, seconds: float) -> None:
+        """Records how long a read or a write took."""
+        self._requests.append(seconds)
+
+    def limit(self) -> float:
+        """For how many seconds after its reads an attempt may hold its keys, once the function has run."""
+        # The medians ignore a run or a request that has waited for another update.
+        reads = statistics.median_low(self._requests) * max(1, len(self._held.paths))
+        return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + reads)
+
     def read(self, key: str, send: Callable[[dict[str, str]], T]) -> T:
         """Calls `send` with the headers that wait for the key's turn, or without them once the wait is over."""
         self._add(key)
         try:
-            return self._wait(key, send)
+            return self._wait(key, send, math.inf)
         except Busy:
             return send({})
 
     def take_all(self, keys: Sequence[str], leases: Leases | None) -> bool:
-        """Waits for the priorities of several keys together. Returns false if each read must take its own turn."""
-        if len(keys) < 2 or not self._runs:
-            return False
+        """Waits for the priorities of several keys together. Returns false if each read must take its own turn.
+
+        Raises `Busy` after one wait of the server.
+        """
 
         def send(headers: dict[str, str]) -> None:
             body = {"keys": list(self._held.paths)}
@@ -82,8 +97,7 @@ class Turn:
             )
 
         try:
-            with suppress(Busy):
-                self._wait(keys[0], send)
+            self._wait(keys[0], send, now() + SERVER_WAIT)
         except Rejected:
             return False
         return True
@@ -99,7 +113,7 @@ class Turn:
     def writing(self) -> Iterator[TurnHeaders]:
         """Surrounds the write that ends the turns."""
         until = now() + self._patience.left
-        with self._requesting(), self._patience.waiting():
+        with self._patience.waiting():
             yield lambda: self._headers(max(0.0, until - now()))
 
     def note_written(self, sent: float) -> None:
@@ -132,15 +146,15 @@ class Turn:
         name = key.decode(errors="replace") if isinstance(key, bytes) else key
         self._held.paths[name] = path("turns", name)
 
-    def _wait(self, key: str, send: Callable[[dict[str, str]], T]) -> T:
-        """Repeats `send` until it gets its turn. Raises `Busy` once the wait is over."""
+    def _wait(self, key: str, send: Callable[[dict[str, str]], T], until: float) -> T:
+        """Repeats `send` until it gets its turn. Raises `Busy` at that time, or once the caller's wait is over."""
         # Waiting updates have their own connections, so that they displace no request for a lock.
         pool = (self._transport.endpoint, "turns")
         while True:
             if self._may_take_early and self._held.until <= now():
                 self._restart_limit()
             try:
-                with self._requesting(), self._patience.waiting():
+                with self._patience.waiting():
                     with turn(pool, key, None if math.isinf(self._patience.left) else self._patience.left):
                         admission, may_wait = acquire_slot(pool, key)
                         with admission:
@@ -150,34 +164,22 @@ class Turn:
             except Busy as busy:
                 if busy.problem.get("reason") == "reserved":
                     self._may_take_early = False
-                if self._patience.left <= 0:
+                if self._patience.left <= 0 or now() >= until:
                     raise
             with self._patience.waiting():
                 sleep(min(jitter.uniform(0, MAX_PAUSE), self._patience.left))
 
-    def _limit(self) -> float:
-        reads = self._round_trip * max(1, len(self._held.paths))
-        # The median ignores a run that has waited for another update's turn.
-        return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + reads)
-
     def _restart_limit(self) -> None:
-        if self._runs and self._limit() > PERIOD:
-            self._transport.heartbeats.get().renew(self._held, now() + self._limit())
+        limit = self.limit() if self._runs else 0.0
+        if limit > PERIOD:
+            self._transport.heartbeats.get().renew(self._held, now() + limit)
         else:
             self._held.until = -math.inf
-
-    @contextmanager
-    def _requesting(self) -> Iterator[None]:
-        begun = now()
-        try:
-            yield
-        finally:
-            self._round_trip = min(self._round_trip, now() - begun)
 
     def _read_headers(self, may_wait: bool) -> dict[str, str]:
         headers = self._headers(self._patience.left if may_wait else 0)
         if self._runs:
-            headers["redfence-priority-ms"] = str(math.ceil(self._limit() * 1000))
+            headers["redfence-priority-ms"] = str(math.ceil(self.limit() * 1000))
         if self._may_take_early:
             headers["redfence-priority-early"] = "true"
         return headers

@@ -12,9 +12,10 @@ from typing import Generic, TypeVar
 
 from .._deadline import now
 from .._memory import reservations
-from .._memory.fencing import Leases, has_lock, under, update_limit
+from .._memory.fencing import Leases, each, has_lock, under, update_limit
 from .._patience import Patience
-from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, _is_transient
+from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown, _is_transient
+from .fallback import Fallback
 from .transport import TurnHeaders
 from .turn import Turn, jitter
 from .values import Values, VersionedValue
@@ -28,9 +29,6 @@ MAX_PAUSE = 0.1
 
 # An update logs one warning when it has been overtaken this often.
 WARN_AFTER = 5
-
-_ONE_LOCK = "let all pass the lease of one and the same lock, and not lock=True"
-_LOCK_OF_KEY = "let all use update(..., lock=True), or pass the lease of one lock"
 
 log = logging.getLogger("redfence")
 
@@ -50,6 +48,10 @@ class Update(ABC, Generic[T]):
         self._keys = sorted(keys)
         self._limit = update_limit(lease)
         self._turn = Turn(values._transport, self.patience, self._limit.is_overdue)
+        self._fallback = Fallback(values._client, self._keys, self.patience, self._limit)
+        # The reservations under a lease of the fallback, which end with that lease.
+        self._reserved: Turn | None = None
+        self._computed_from: Mapping[str, int] | None = None
 
     def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
         """Whether the call ends without a write."""
@@ -60,7 +62,7 @@ class Update(ABC, Generic[T]):
         """Calls the caller's functions, and keeps their results."""
 
     @abstractmethod
-    def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+    def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
         """Whether the results were applied. Raises `Conflict` if they may be computed again."""
 
     def run(self) -> None:
@@ -71,11 +73,14 @@ class Update(ABC, Generic[T]):
             # A coroutine that is being closed cannot wait, and a server that does not answer would delay the error.
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
                 self._turn.give_up()
+                self._end_fallback()
             raise
         else:
             self._turn.give_up()
+            self._end_fallback()
         finally:
             self._turn.abandon()
+            self._abandon_fallback()
 
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
@@ -99,65 +104,136 @@ class Update(ABC, Generic[T]):
 
     def _attempts(self) -> None:
         pause = FIRST_PAUSE
-        computed_from = None
-        while True:
-            has_turns = not has_lock(self.lease) and self._turn.take_all(self._keys, self.lease)
-            items = {key: self._read(key, has_turns) for key in self._keys}
-            if self.is_done(items):
-                return
-            versions = {key: item.version for key, item in items.items()}
-            if versions != computed_from:
-                self._compute(items)
-                computed_from = versions
-            sent = now()
-            if self._write(versions):
-                self._turn.note_written(sent)
-                return
+        while not self._attempt():
+            self._end_fallback()
             with self.patience.waiting():
                 sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
 
-    def _read(self, key: str, has_turn: bool) -> VersionedValue[T]:
-        with under(self.lease) as headers:
-            if not has_lock(self.lease) and not has_turn:
-                return self._turn.read(key, lambda more: self.values._read(key, headers | more, self.lease))
-            if has_lock(self.lease) and self.reserves:
-                return self.values._read(key, self._turn.reserving(key, headers), self.lease)
-            return self.values._read(key, headers, self.lease)
+    def _attempt(self) -> bool:
+        """Returns whether the call has ended."""
+        has_turns = self._turn.runs > 0 and self._wait_for_keys()
+        leases = self._leases()
+        try:
+            items = {key: self._read(key, leases, has_turns) for key in self._keys}
+        except RedfenceError as error:
+            return self._go_on_after(error, leases)
+        if self.is_done(items):
+            return True
+        versions = {key: item.version for key, item in items.items()}
+        if versions != self._computed_from:
+            self._compute(items)
+            self._computed_from = versions
+        leases = self._leases()
+        try:
+            return self._write(versions, leases)
+        except RedfenceError as error:
+            return self._go_on_after(error, leases)
+
+    def _wait_for_keys(self) -> bool:
+        """Precedes each attempt after the first. Returns false if each read must take its own turn."""
+        if len(self._keys) < 2 and not has_lock(self.lease):
+            return False
+        while True:
+            refusal = None
+            try:
+                has_turns = has_lock(self.lease) or self._turn.take_all(self._keys, self.lease)
+            except Busy as busy:
+                has_turns = True
+                refusal = busy
+            if not self._fallback.has_starved(self._turn.runs, refusal):
+                return has_turns
+            if refusal is not None:
+                self._refuse_own_reservation(self._keys)
+            if self._fallback.acquire(self._turn.runs, refusal, self.lease):
+                return True
+
+    def _leases(self) -> Leases | None:
+        """Those of the next requests. The caller's lock is never replaced: only it fences a holder that has lost it."""
+        of_fallback = self._fallback.lease()
+        if of_fallback is None or has_lock(self.lease):
+            return self.lease
+        return (of_fallback, *each(self.lease))
+
+    def _go_on_after(self, error: RedfenceError, leases: Leases | None) -> bool:
+        """Raises the error of a request, unless nothing was written and the fallback's lease may be the cause."""
+        if leases is self.lease or isinstance(error, (Unknown, StaleClaim)):
+            raise error
+        self._fallback.give_up(error)
+        return False
+
+    def _end_fallback(self) -> None:
+        if self._reserved is not None and not self._fallback.has_ended():
+            self._reserved.give_up()
+        self._fallback.release()
+        self._abandon_fallback()
+
+    def _abandon_fallback(self) -> None:
+        if self._reserved is not None:
+            self._reserved.abandon()
+            self._reserved = None
+        self._fallback.abandon()
+
+    def _read(self, key: str, leases: Leases | None, has_turn: bool) -> VersionedValue[T]:
+        begun = now()
+        with under(leases) as headers:
+            if has_lock(leases) and self.reserves:
+                item = self.values._read(key, self._reserver(leases).reserving(key, headers), leases)
+            elif has_lock(leases) or has_turn:
+                item = self.values._read(key, headers, leases)
+            else:
+                item = self._turn.read(key, lambda more: self.values._read(key, headers | more, leases))
+        self._turn.note_request(now() - begun)
+        return item
+
+    def _reserver(self, leases: Leases | None) -> Turn:
+        if leases is self.lease:
+            return self._turn
+        if self._reserved is None:
+            self._reserved = Turn(self.values._transport, self.patience, self._fallback.has_ended)
+        return self._reserved
 
     def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._turn.runs == WARN_AFTER:
             log.warning(
                 "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
-                "each other, %s",
+                "each other, let all use update(..., lock=True), or pass the lease of one lock",
                 ", ".join(map(repr, self._keys)),
                 WARN_AFTER,
-                _ONE_LOCK if has_lock(self.lease) or len(self._keys) > 1 else _LOCK_OF_KEY,
             )
         is_reserved = self.reserves and has_lock(self.lease)
         begun = now()
         with (
             reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext(),
             reservations.awaited() if has_lock(self.lease) or self._turn.runs else nullcontext(),
+            nullcontext() if self._fallback.has_ended() else self._fallback.limited(self._turn.limit()),
         ):
             self.compute(items)
         self._turn.note_run(now() - begun)
 
-    def _write(self, versions: Mapping[str, int]) -> bool:
+    def _write(self, versions: Mapping[str, int], leases: Leases | None) -> bool:
+        sent = now()
         try:
-            if has_lock(self.lease):
-                return self.write(versions, None)
-            with self._turn.writing() as in_turn:
-                return self.write(versions, in_turn)
+            with nullcontext() if has_lock(self.lease) else self._turn.writing() as in_turn:
+                is_applied = self.write(versions, leases, in_turn)
         except Conflict as conflict:
+            self._turn.note_request(now() - sent)
             key = conflict.problem.get("key", self._keys[0])
             if self.is_reserved(conflict, versions.get(key)):
-                if reservations.is_own(self.values._transport, key):
-                    detail = f"the caller is within a locked update of {key!r} and would wait for itself"
-                    raise Rejected(detail) from None
+                self._refuse_own_reservation([key])
                 if self.patience.left <= 0:
                     raise self.busy(key) from conflict
-        return False
+            return False
+        if is_applied:
+            self._turn.note_written(sent)
+            if self._reserved is not None:
+                self._reserved.note_written(sent)
+        return is_applied
+
+    def _refuse_own_reservation(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            if reservations.is_own(self.values._transport, key):
+                raise Rejected(f"the caller is within a locked update of {key!r} and would wait for itself") from None
 
     def is_reserved(self, conflict: Conflict, expected: int | None) -> bool:
         """Whether the write was refused because a lock holder has not written yet."""

@@ -8,7 +8,6 @@ import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
-from urllib.parse import urlencode
 
 from .. import _outcomes
 from .._blocks import current_worker
@@ -16,12 +15,12 @@ from .._deadline import now
 from .._entries import Embedding, warn_if_erased
 from .._memory import reservations
 from .._memory.fencing import Leases, each, has_lock, lock_name
-from ..errors import Busy, Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
-from .leases import Lease, Lock
+from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
+from .key_locks import PriorityWait, update_lock
+from .leases import Lease
 from .transport import TurnHeaders, path
-from .updating import FIRST_PAUSE, Update
+from .updating import Update
 from .values import Values, VersionedValue
-from .waiting import sleep
 
 T = TypeVar("T")
 
@@ -30,9 +29,6 @@ _UNREACHABLE = 2**63 - 1
 
 # How long the server repeats its refusal of a request with an idempotency key, in seconds.
 REFUSAL_TTL = 600.0
-
-# The longest pause of a locked update that waits for a priority, in seconds.
-MAX_PRIORITY_PAUSE = 0.25
 
 # Names the lock whose lease makes a refused request a new attempt. No application waits for that lock.
 RETRY_LOCK_SUFFIX = "/redfence-retry"
@@ -94,12 +90,12 @@ class ValueUpdate(Update[T]):
             self._request = self.values._request(self.key, value, embedding, self.ttl)
             self._value = value
 
-    def write(self, versions: Mapping[str, int], in_turn: TurnHeaders | None) -> bool:
+    def write(self, versions: Mapping[str, int], leases: Leases | None, in_turn: TurnHeaders | None) -> bool:
         expected = versions[self.key]
         if expected == self._barred and now() - self._barred_at <= REFUSAL_TTL:
             return self._write_barred(expected, in_turn)
         try:
-            return self._send(expected, self.lease, in_turn)
+            return self._send(expected, leases, in_turn)
         except Conflict as conflict:
             if self.idempotency_key is not None and super().is_reserved(conflict, expected):
                 self._barred = expected
@@ -114,20 +110,10 @@ class ValueUpdate(Update[T]):
     def _run_after_priority(self) -> None:
         """Waits for the update that has the key's priority, and then for the lock, each for up to `wait`."""
         self._refuse_own_lock()
-        query = {"after_priority": self.key}
         until = math.inf if self.wait is None else now() + self.wait
-        pause = FIRST_PAUSE
         yields = not self.only_if_missing and not self._may_be_awaited()
-        while yields and now() < until:
-            try:
-                return self._run_locked(f"?{urlencode(query)}")
-            except Busy as busy:
-                if busy.problem.get("reason") != "priority":
-                    raise
-                query["priority_holder"] = busy.problem["holder"]
-            sleep(max(0.0, min(pause, until - now())))
-            pause = min(2 * pause, MAX_PRIORITY_PAUSE)
-        return self._run_locked()
+        if not (yields and PriorityWait().then(self._run_locked, self.key, lambda: until - now())):
+            self._run_locked()
 
     def _may_be_awaited(self) -> bool:
         """Whether the caller holds a lock or a priority, which the update with priority may be waiting for."""
@@ -138,7 +124,7 @@ class ValueUpdate(Update[T]):
     def _run_locked(self, query: str = "") -> None:
         is_applied = False
         try:
-            with self._lock(lock_name(self.key), self.wait, query) as lease:
+            with update_lock(self.values._client, lock_name(self.key), self.wait, self.lease, query) as lease:
                 self._limit.apply_to(lease)
                 self.lease = (lease, *each(self.lease))
                 self.run()
@@ -166,7 +152,8 @@ class ValueUpdate(Update[T]):
         obstacle: RedfenceError = self.busy(self.key)
         lease: Lease | None = None
         try:
-            lease = self._lock(name + RETRY_LOCK_SUFFIX, 0).acquire(expire_if_dropped=True)
+            retry_lock = update_lock(self.values._client, name + RETRY_LOCK_SUFFIX, 0, self.lease)
+            lease = retry_lock.acquire(expire_if_dropped=True)
             # A write under a lease would not wait for the holder.
             if not self.values._client.locked(name):
                 return self._send(expected, (lease, *each(self.lease)), in_turn)
@@ -180,11 +167,6 @@ class ValueUpdate(Update[T]):
         if self.patience.left <= 0:
             raise obstacle
         return False
-
-    def _lock(self, name: str, wait: float | None, query: str = "") -> Lock:
-        client = self.values._client
-        leases = each(self.lease)
-        return Lock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=leases, query=query)
 
     def _refuse_own_lock(self) -> None:
         name = lock_name(self.key)
