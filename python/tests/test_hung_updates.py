@@ -12,7 +12,7 @@ from support import LIMIT, eventually, renewed
 from test_held_keys import is_free
 
 import redfence
-from redfence._sync import value_update
+from redfence._sync import key_locks
 from redfence.langgraph import exclusive
 
 MAX_HOLD = 2
@@ -40,8 +40,8 @@ def hang():
 
 @pytest.fixture(autouse=True)
 def short_ttl(monkeypatch):
-    lock = value_update.Lock
-    monkeypatch.setattr(value_update, "Lock", lambda *names, **terms: lock(*names, **{**terms, "ttl": 3}))
+    lock = key_locks.Lock
+    monkeypatch.setattr(key_locks, "Lock", lambda *names, **terms: lock(*names, **{**terms, "ttl": 3}))
 
 
 def in_helper(call):
