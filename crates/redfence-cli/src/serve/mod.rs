@@ -70,6 +70,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: ServeArgs) -> Result<Exit, Fa
         note!("the shared memory is in this process only and is lost on exit; --store persists it");
     }
     let mut options = Options::default();
+    // The other stores work on a thread of their own, or in another process.
+    options.store_may_block = store_url == StoreUrl::InProcess;
     options.max_leases = args.max_leases;
     options.max_ttl = args.max_ttl;
     options.max_hold = args.max_hold.unwrap_or(options.max_hold);

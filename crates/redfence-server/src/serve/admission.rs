@@ -83,11 +83,13 @@ pub(super) async fn admit(
     let waiter = matches!(class, RequestClass::Stream).then(|| capacity.waiter_permit()).transpose()?;
     let busy = connection.as_ref().map(Connection::busy);
     buffers.check_overdraft()?;
-    let format = if route.as_str() == "/v1/memory/{key}" { Format::Raw } else { Format::Json };
+    let is_raw_value = route.as_str() == "/v1/memory/{key}";
+    let format = if is_raw_value { Format::Raw } else { Format::Json };
     let (mut request, received) = buffers.receive(request, server.limits.body, format).await?;
     if route.as_str() == "/v1/leases" && request.uri().query().is_some() {
         Box::pin(yield_to_priority(&server, &mut request)).await?;
     }
+    let is_small = request.body().size_hint().lower() <= MAX_UNCOUNTED_BYTES as u64;
     let response = match class {
         RequestClass::Read(permits) => {
             // A read that waits for its turn must not hold one of the few permits.
@@ -95,13 +97,18 @@ pub(super) async fn admit(
             let mut limited = ConcurrencyLimit::with_semaphore(next, Arc::clone(permits));
             let ready = tokio::time::timeout(QUEUE_TIMEOUT, ServiceExt::<Request>::ready(&mut limited)).await;
             let Ok(ready) = ready.map_err(|_| Problem::overloaded("queued reads"))?;
-            let Ok(response) = server.workers.run(ready.call(request)).await.ok_or_else(Problem::aborted)?;
+            let reading = ready.call(request);
+            let read = if is_raw_value {
+                server.run_light(reading).await
+            } else {
+                server.workers.run(reading).await
+            };
+            let Ok(response) = read.ok_or_else(Problem::aborted)?;
             response
         }
-        RequestClass::Stream | RequestClass::Inline
-            if request.body().size_hint().lower() <= MAX_UNCOUNTED_BYTES as u64 =>
-        {
-            next.run(request).await
+        RequestClass::Stream | RequestClass::Inline if is_small => next.run(request).await,
+        _ if is_raw_value && is_small => {
+            server.run_light(next.run(request)).await.ok_or_else(Problem::aborted)?
         }
         _ => server.workers.run(next.run(request)).await.ok_or_else(Problem::aborted)?,
     };

@@ -111,6 +111,9 @@ pub struct Options {
     /// The check behind `/readyz` and the availability metrics. By default, it checks the server's lock
     /// service and store.
     pub health: Option<HealthCheck>,
+    /// Whether the store's reads and commits can occupy the calling thread. Default: true.
+    #[doc(hidden)]
+    pub store_may_block: bool,
 }
 
 impl Default for Options {
@@ -132,6 +135,7 @@ impl Default for Options {
             embedder: None,
             store_in_overview: true,
             health: None,
+            store_may_block: true,
         }
     }
 }
@@ -235,6 +239,7 @@ impl Server {
                 term: if options.unlimited_terms { UNLIMITED_HOLD } else { options.max_hold },
                 body: options.max_body,
             },
+            store_may_block: options.store_may_block,
             access: self.access,
             metrics: options.metrics,
             hosts: options.hosts.into(),

@@ -1,11 +1,13 @@
 //! The state that all handlers share, and the lookup of the leases that a request names.
 
 use std::ops::Deref;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::HeaderMap;
+use futures_util::FutureExt;
 use metrics_exporter_prometheus::PrometheusHandle;
 use redfence::health::HealthCheck;
 use redfence::memory::{Fence, SharedMemory};
@@ -46,6 +48,7 @@ pub(super) struct ServerState {
     pub(super) parked: Arc<ParkedAcquisitions>,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
+    pub(super) store_may_block: bool,
     #[cfg(feature = "mcp")]
     pub(super) max_sessions: usize,
     #[cfg(feature = "mcp")]
@@ -64,6 +67,19 @@ pub(super) struct ServerState {
 pub(super) type StateExtractor = State<Arc<ServerState>>;
 
 impl ServerState {
+    /// Runs a request for one small value, which only waits unless the store blocks. `None` if it panics.
+    ///
+    /// Each hand-over to the store's threads and back would cost more than the request itself.
+    pub(super) async fn run_light<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        if self.store_may_block {
+            return self.workers.run(work).await;
+        }
+        AssertUnwindSafe(work).catch_unwind().await.ok()
+    }
+
     /// The lease with this ID, if it is this client's and still held.
     pub(super) async fn lease(&self, id: &str, client: &Client) -> Result<ClientLease, Problem> {
         self.client_leases.find(id, client, Lookup::Verified).await

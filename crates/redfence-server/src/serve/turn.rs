@@ -109,7 +109,7 @@ pub(super) async fn yield_to_priority(
         return Ok(());
     }
     let shared = Arc::clone(server);
-    let lookup = server.workers.run(async move { shared.turns.priority_holder(&key).await });
+    let lookup = server.run_light(async move { shared.turns.priority_holder(&key).await });
     let Ok(Some(Some(name))) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
     let current = hex_digest(&String::from_utf8_lossy(&name));
     let found = update.priority_holder.as_ref().unwrap_or(&current);

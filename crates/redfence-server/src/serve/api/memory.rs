@@ -16,6 +16,7 @@ use super::conditions::{self, etag};
 use super::schemas::RawValue;
 use super::writes::{IDEMPOTENCY_KEY, Submitted, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
+use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
 use crate::serve::headers::{number_header, requested_wait, single_header};
 use crate::serve::lease::ClientLease;
 use crate::serve::problem::{Problem, ProblemDocument};
@@ -247,20 +248,31 @@ async fn outcome_response(
             return ([(header::ETAG, etag(version))], Json(Stored { version })).into_response();
         }
         WriteOutcome::Conflict { value, version, reserved, .. } => {
-            let detail = match reserved {
-                true => {
-                    "a lock holder is updating this value: read it again, and write with a new Idempotency-Key"
-                }
-                false => "the value was changed by another write: recompute it from the current value",
-            };
-            Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", detail).with(|document| {
-                (document.version, document.value) = (Some(version), value.map(Blob::from));
-                document.reason = reserved.then(|| "reserved".to_owned());
-            })
+            if value.as_ref().is_none_or(|value| value.len() <= MAX_UNCOUNTED_BYTES) {
+                return conflict(version, value, reserved);
+            }
+            // A small write may be running beside the heartbeats, which the encoding would delay.
+            match server.workers.run(async move { conflict(version, value, reserved) }).await {
+                Some(response) => return response,
+                None => Problem::aborted(),
+            }
         }
         WriteOutcome::Fenced { seen, .. } => fenced(server, client, headers, seen).await,
         WriteOutcome::Reused => update_problem(&UpdateError::KeyReused),
     };
+    problem.into_response()
+}
+
+fn conflict(version: u64, value: Option<Vec<u8>>, reserved: bool) -> Response {
+    let detail = match reserved {
+        true => "a lock holder is updating this value: read it again, and write with a new Idempotency-Key",
+        false => "the value was changed by another write: recompute it from the current value",
+    };
+    let problem = Problem::new(StatusCode::PRECONDITION_FAILED, "conflict", detail).with(|document| {
+        document.version = Some(version);
+        document.value = value.map(Blob::from);
+        document.reason = reserved.then(|| "reserved".to_owned());
+    });
     problem.into_response()
 }
 
