@@ -72,7 +72,8 @@ async def check(store):
         print(runs)
         assert max(runs.values()) <= 5
         others = {"plan": 800, "notes": 11_100, "todo": 1100}
-        assert {key: await clients[0].memory.get(key) for key in KEYS} == {key: others[key] + added[key] for key in KEYS}
+        for key in KEYS:
+            assert await clients[0].memory.get(key) == others[key] + added[key], key
 
 
 @pytest.mark.parametrize("count", [150, pytest.param(1000, marks=pytest.mark.long)])

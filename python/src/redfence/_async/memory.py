@@ -119,7 +119,8 @@ class AsyncMemory(AsyncValues[T]):
         Without `lock`, the updates of a key take turns, and one that has met a conflict gets priority. It waits
         without a limit, unless you pass `wait`. After that many seconds it goes ahead of other such updates, and
         raises `Busy` if a locked update is in its way. With `lock`, it first waits up to `wait` for an update that has
-        priority, and then up to `wait` for the lock.
+        priority, and then up to `wait` for the lock. Under the `lease` of another lock, with or without `lock`, it
+        takes the key's lock only after it has been overtaken twice, and goes on without it if it cannot get it.
 
         After `Unknown` the update may have been applied. After any other `RedfenceError` this call did not apply it.
 
@@ -145,7 +146,8 @@ class AsyncMemory(AsyncValues[T]):
 
         `change` gets a dict of the values, and returns a dict of those to write. The keys are read one by one, so its
         result or exception counts only if none has changed since. Otherwise it is called again, so it must have no
-        other effect. The values keep their embeddings and expiry.
+        other effect. The values keep their embeddings and expiry. If the update starves, it queues for the locks of its
+        keys, for at most 30 s and within `wait`. It goes on without them if it cannot get them.
 
         `lease` fences every key. `idempotency_key` applies to this set of keys, and a repetition returns their current
         values, read one by one. See `update` for these options, `wait` and the errors. Raises `Unsupported` if the

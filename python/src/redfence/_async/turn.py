@@ -123,6 +123,8 @@ class AsyncTurn:
 
     async def give_up(self) -> None:
         """Frees the keys that no write has freed."""
+        if not self._held.paths:
+            return
         self._transport.heartbeats.get().forget(self._held)
         try:
             for key, target in list(self._held.paths.items()):
@@ -134,6 +136,8 @@ class AsyncTurn:
 
     def abandon(self) -> None:
         """Leaves the keys that are still held to the heartbeat thread."""
+        if not self._held.paths:
+            return
         heartbeats = self._transport.heartbeats.get()
         heartbeats.forget(self._held)
         # No thread starts while the interpreter shuts down, or without file descriptors.

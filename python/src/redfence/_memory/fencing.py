@@ -16,7 +16,9 @@ Leases = Grant | tuple[Grant, ...]
 
 def each(leases: Leases | None) -> tuple[Grant, ...]:
     """The argument `lease` as a tuple."""
-    given = () if leases is None else leases if isinstance(leases, tuple) else (leases,)
+    if leases is None:
+        return ()
+    given = leases if isinstance(leases, tuple) else (leases,)
     for lease in given:
         if not hasattr(lease, "_header"):
             raise TypeError(

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from json import JSONEncoder
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -32,6 +32,7 @@ TurnHeaders = Callable[[], Mapping[str, str]]
 _to_json = JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
 
+@lru_cache(maxsize=256)
 def path(*parts: str) -> str:
     """A path with these names, which may contain any character."""
     if "" in parts:

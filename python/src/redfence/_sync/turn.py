@@ -125,6 +125,8 @@ class Turn:
 
     def give_up(self) -> None:
         """Frees the keys that no write has freed."""
+        if not self._held.paths:
+            return
         self._transport.heartbeats.get().forget(self._held)
         try:
             for key, target in list(self._held.paths.items()):
@@ -136,6 +138,8 @@ class Turn:
 
     def abandon(self) -> None:
         """Leaves the keys that are still held to the heartbeat thread."""
+        if not self._held.paths:
+            return
         heartbeats = self._transport.heartbeats.get()
         heartbeats.forget(self._held)
         # No thread starts while the interpreter shuts down, or without file descriptors.

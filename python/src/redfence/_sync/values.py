@@ -7,7 +7,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Generic, TypeVar
 
 from .. import _outcomes
@@ -44,10 +43,13 @@ class Values(Generic[T]):
     ) -> VersionedValue[T]:
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
         sent_under = leases if "redfence-lease" in headers else None
-        seen = read_versions(sent_under)
+
+        def unanswered() -> None:
+            read_versions(sent_under).lock.note_unanswered(key)
+
         try:
             answer = self._transport.call_again(
-                "GET", target, headers=headers, leases=leases, unanswered=partial(seen.lock.note_unanswered, key)
+                "GET", target, headers=headers, leases=leases, unanswered=unanswered
             )
         except Rejected as error:
             if error.problem.get("code") != "missing":
@@ -66,6 +68,8 @@ class Values(Generic[T]):
         return VersionedValue(self._decode(key, content), version)
 
     def _note_read(self, key: str, version: int, leases: Leases | None) -> None:
+        if leases is None:
+            return
         read_versions(leases).note_read(key, version)
         for claim in claims(leases)[:1]:
             claim._drafts.note_read(self._transport.endpoint.label, key)
