@@ -12,7 +12,6 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::StreamExt;
 use hyper::body::{Frame, SizeHint};
@@ -43,13 +42,16 @@ struct BodyReceived(Arc<AtomicBool>);
 /// Adds `Connection: close` to the response if the request's body was not read to its end. Otherwise hyper
 /// may close the connection without notice, and a client that has already sent its next request cannot tell
 /// whether that request was applied.
-pub(super) async fn close_if_unread(mut request: Request, next: Next) -> Response {
+pub(super) async fn close_if_unread<F: Future<Output = Response>>(
+    mut request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
     if request.body().is_end_stream() {
-        return next.run(request).await;
+        return respond(request).await;
     }
     let received = BodyReceived::default();
     request.extensions_mut().insert(received.clone());
-    let mut response = next.run(request).await;
+    let mut response = respond(request).await;
     if !received.0.load(Ordering::Relaxed) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

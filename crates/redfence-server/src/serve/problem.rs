@@ -3,9 +3,7 @@
 use std::fmt::Display;
 
 use axum::body::to_bytes;
-use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use redfence::lock::report::Report;
 use redfence::text::abridged;
@@ -251,8 +249,7 @@ impl IntoResponse for Problem {
 }
 
 /// Turns the plain text with which the web framework rejects a request into a problem.
-pub(super) async fn rejections_as_problems(request: Request, next: Next) -> Response {
-    let response = next.run(request).await;
+pub(super) async fn rejection_as_problem(response: Response) -> Response {
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE);
     let is_text = kind.is_none_or(|kind| kind.as_bytes().starts_with(b"text/plain"));

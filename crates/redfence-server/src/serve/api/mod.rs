@@ -34,8 +34,8 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
-use axum::response::Response;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi};
@@ -46,7 +46,7 @@ use super::access::{authenticate, check_host};
 use super::admission::admit;
 use super::buffers::close_if_unread;
 use super::observe::observe;
-use super::problem::{Problem, rejections_as_problems};
+use super::problem::{Problem, rejection_as_problem};
 use super::state::{ServerState, StateExtractor};
 
 /// The time limit of a request, including its upload. It covers the maximum wait and the nodes' replies.
@@ -145,17 +145,15 @@ pub(super) fn app(server: &Arc<ServerState>) -> Router {
         .merge(probes.route_layer(from_fn_with_state(state(), admit)))
         // `admit` limits bodies.
         .layer(DefaultBodyLimit::disable())
-        .layer(from_fn(enforce_timeout))
-        .layer(from_fn(rejections_as_problems))
-        .layer(from_fn(close_if_unread))
-        .layer(from_fn_with_state(state(), add_server_header))
+        .layer(from_fn_with_state(state(), respond))
         .layer(from_fn_with_state(server.telemetry.clone(), observe))
         .with_state(state())
 }
 
-/// Tells a load balancer which leases to route to this server.
-async fn add_server_header(State(server): StateExtractor, request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
+/// What applies to every request. It is one layer, because each layer copies all those below it for each request.
+async fn respond(State(server): StateExtractor, request: Request, next: Next) -> Response {
+    let mut response = close_if_unread(request, |request| within_timeout(request, next)).await;
+    // This tells a load balancer which leases to route to this server.
     if let Ok(server_id) = HeaderValue::from_str(&server.leases.server_id) {
         response.headers_mut().insert("redfence-server", server_id);
     }
@@ -163,13 +161,10 @@ async fn add_server_header(State(server): StateExtractor, request: Request, next
 }
 
 /// Enforces [`REQUEST_TIMEOUT`].
-async fn enforce_timeout(request: Request, next: Next) -> Result<Response, Problem> {
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await;
-    response.map_err(|_| {
-        Problem::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "too_slow",
-            "the request took too long; it may have been applied",
-        )
-    })
+async fn within_timeout(request: Request, next: Next) -> Response {
+    let Ok(response) = tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await else {
+        let detail = "the request took too long; it may have been applied";
+        return Problem::new(StatusCode::REQUEST_TIMEOUT, "too_slow", detail).into_response();
+    };
+    rejection_as_problem(response).await
 }
