@@ -1,6 +1,7 @@
 """A starved update falls back on the locks of its keys, and no failure of those locks fails it."""
 
 import asyncio
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -151,6 +152,25 @@ def test_it_waits_for_the_priority_that_it_finds_and_for_no_later_one(rf, flaky,
     assert flaky.memory.update_all(keys, change) == dict.fromkeys(keys, 1)
 
 
+def test_it_waits_for_the_reservation_of_another_lock_and_for_no_later_one(rf, flaky, proxy, key, keys, short_waits):
+    refusals = []
+
+    def write_after_some_refusals(forward):
+        answer = forward()
+        if b'"contended"' in answer:
+            refusals.append(answer)
+            if len(refusals) == 20:
+                rf.memory.write(keys[0], 5, lease=term)
+                reserve(term, keys[0])
+        return answer
+
+    with rf.election(f"{key}/leader").campaign("me") as term:
+        proxy.otherwise = write_after_some_refusals
+        change = Runs(lambda: (overtake(rf, keys[1])(), reserve(term, keys[0])))
+        assert flaky.memory.update_all(keys, change) == {keys[0]: 6, keys[1]: 1}
+    assert change.count == 2
+
+
 @pytest.mark.parametrize("lock", [False, True])
 def test_a_leader_takes_the_lock_and_is_still_fenced_by_its_term(rf, flaky, key, lock, setting):
     with flaky.election(f"{key}/leader").campaign("me") as term:
@@ -189,8 +209,9 @@ def test_after_a_miss_it_holds_no_lock_warns_once_and_asks_again(rf, flaky, keys
     assert change.count == 7 and len(warnings(caplog)) == 1
 
 
-def test_a_client_that_may_not_lock_goes_on(rf, flaky, proxy, keys, update_all, caplog):
-    proxy.once("POST /v1/leases", refusal(403, "forbidden"))
+@pytest.mark.parametrize(("status", "code"), [(403, "forbidden"), (503, "no_quorum")])
+def test_a_client_that_cannot_lock_goes_on_at_once(rf, flaky, proxy, keys, update_all, caplog, status, code):
+    proxy.once("POST /v1/leases", refusal(status, code))
     change = Runs(overtake(rf, keys[0]), overtake(rf, keys[0]), expect_locks(rf, keys, [False, False]))
     assert update_all(flaky, keys, change) == dict.fromkeys(keys, 1)
     assert len(warnings(caplog)) == 1
@@ -233,6 +254,40 @@ def test_a_lost_reply_under_the_locks_is_applied_once(rf, flaky, proxy, keys, up
     change = Runs(overtake(rf, keys[0]), overtake(rf, keys[0]), lose_reply)
     assert update_all(flaky, keys, change) == dict.fromkeys(keys, 1)
     assert change.count == 3
+
+
+def test_the_loss_of_the_locks_does_not_end_the_resends_of_a_write(flaky, rf, proxy, keys, update_all):
+    def end_leases():
+        for lease in leases(flaky):
+            lease._tenure.end("expired")
+
+    def lose_replies():
+        for _ in range(3):
+            proxy.lose_response("POST /v1/transactions", meanwhile=end_leases)
+
+    change = Runs(overtake(rf, keys[0]), overtake(rf, keys[0]), lose_replies)
+    assert update_all(flaky, keys, change) == dict.fromkeys(keys, 1)
+
+
+def test_a_write_after_the_limit_does_not_meet_its_own_reservations(flaky, rf, proxy, keys, update_all):
+    written = threading.Event()
+
+    def reach_limit():
+        for request in ("DELETE /v1/turns", "DELETE /v1/leases"):
+            proxy.once(request, hold_back)
+        leases(flaky)[0]._tenure.end("max_hold")
+        eventually(lambda: len(proxy.rules) == 1)
+
+    def hold_back(forward):
+        assert written.wait(LIMIT)
+        return forward()
+
+    change = Runs(overtake(rf, keys[0]), overtake(rf, keys[0]), reach_limit)
+    try:
+        assert update_all(flaky, keys, change, wait=0) == dict.fromkeys(keys, 1)
+    finally:
+        written.set()
+    eventually(lambda: locked(rf, keys) == [False, False])
 
 
 def test_an_error_of_the_function_is_raised_and_frees_the_keys(rf, flaky, keys, update_all, caplog):

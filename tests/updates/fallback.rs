@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use redfence::memory::{
     BackendId, Capabilities, Change, Committed, Fence, Fetch, InProcessStore, Operation, Priority, Put,
-    SharedMemory, Store, StoreError, UpdateError,
+    SharedMemory, Store, StoreError, UpdateError, new_operation,
 };
 use redfence::{DistributedLock, FencingToken};
 use redfence_testing::{DEADLINE, log, store_wrapper};
@@ -52,7 +52,7 @@ async fn is_locked(other: &DistributedLock, name: &str) -> bool {
 }
 
 async fn is_reserved(store: &dyn Store, key: &str) -> bool {
-    let checked = store.commit(&[Put::check(key).yielding()], Operation(fastrand::u128(..))).await;
+    let checked = store.commit(&[Put::check(key).yielding()], new_operation()).await;
     matches!(checked.expect("in this process"), Committed::Reserved { .. })
 }
 
@@ -191,6 +191,27 @@ async fn it_does_not_overtake_the_priority_that_it_has_found() {
     let step = async |run| assert_eq!(has_passed_on.load(Relaxed), run - 1);
     let (runs, ()) = tokio::join!(add_one(&memory, None, 1, step), pass_priority_on);
     assert_eq!((runs.unwrap(), lines.of(WARNING)), (2, 0));
+}
+
+#[tokio::test]
+async fn it_waits_for_the_reservation_of_another_lock_that_it_has_found_and_for_no_later_one() {
+    let cluster = cluster().await;
+    let store = InProcessStore::default();
+    let other = locks(&cluster);
+    let memory = SharedMemory::new(store.clone()).with_locks(locks(&cluster));
+    let term = Fence::new(other.backend_id(), FencingToken::from_wire(1)).for_lock("leader");
+    store.fetch("b", Fetch::default().under(&term).reserving(DEADLINE * 2)).await.unwrap();
+    let has_written = AtomicU32::new(0);
+    let write_and_reserve_again = async {
+        // Time for one refused wait, and for a wrong second run.
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        has_written.store(1, Relaxed);
+        store.write("b", Change::set(b"0").under(&term)).await.unwrap();
+        store.fetch("b", Fetch::default().under(&term).reserving(DEADLINE * 2)).await.unwrap();
+    };
+    let step = async |run| assert_eq!(has_written.load(Relaxed), run - 1);
+    let (runs, ()) = tokio::join!(add_one(&memory, None, 1, step), write_and_reserve_again);
+    assert_eq!(runs.unwrap(), 2);
 }
 
 #[derive(Debug)]

@@ -124,6 +124,9 @@ class Grant:
     _locks = True
     """False for a claim, which excludes only other claims of its task."""
 
+    _ends_retries = True
+    """False for the lease of an update's fallback, whose request must go on to learn its outcome."""
+
     _loss_seen = False
     """For a claim, whether its work has been told of a loss."""
 

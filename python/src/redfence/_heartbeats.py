@@ -27,7 +27,7 @@ from ._http.exchange import TIMEOUT, Exchange
 from ._http.polling import ready
 from ._leases.held_keys import HeldKeys
 from ._tenure import Tenure, lease_path
-from .errors import LeaseLost, RedfenceError
+from .errors import LeaseLost, RedfenceError, _is_transient
 
 MAX_CONCURRENT_HEARTBEATS = 32
 
@@ -100,9 +100,12 @@ class Heartbeats:
         """Tries once to free an update's keys or locks in the background, one after another."""
 
         def go_on(previous: Exchange) -> None:
-            with suppress(RedfenceError):
+            try:
                 previous.result()
-                self.give_up(paths[1:], headers)
+            except RedfenceError as error:
+                if _is_transient(error):
+                    return
+            self.give_up(paths[1:], headers)
 
         if paths and not self._endpoint.closed:
             self._submit(_Job(Exchange(self._endpoint, self._endpoint.encode("DELETE", paths[0], headers)), go_on))

@@ -59,6 +59,15 @@ impl Starvation {
     }
 }
 
+/// Whether a refused wait does not yet count, because of a reservation under another lock than the key's own.
+///
+/// Its holder is in no wait list, and a write under a lease would overtake it. So the update first waits until that
+/// key is written or freed, but only for the version that it `found` at its first refusal. `reserved` is the key's
+/// version, if it is still reserved.
+pub fn awaits_reservation(found: u64, reserved: Option<u64>) -> bool {
+    reserved == Some(found)
+}
+
 /// The locks to ask for, in order: those of the keys, except those that the caller holds.
 pub fn locks<T: Ord>(of_keys: Vec<T>, is_held: impl Fn(&T) -> bool) -> Vec<T> {
     let mut names = order(of_keys);

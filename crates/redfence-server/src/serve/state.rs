@@ -67,9 +67,8 @@ pub(super) struct ServerState {
 pub(super) type StateExtractor = State<Arc<ServerState>>;
 
 impl ServerState {
-    /// Runs a request for one small value, which only waits unless the store blocks. `None` if it panics.
-    ///
-    /// Each hand-over to the store's threads and back would cost more than the request itself.
+    /// Runs a read or a small write of one raw value, which needs no encoding, and only waits unless the store blocks.
+    /// `None` if it panics. Each hand-over to the store's threads and back would cost more than the request itself.
     pub(super) async fn run_light<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,

@@ -2,7 +2,9 @@
 
 use super::describe;
 use super::steps::{FallbackModel, Mutant};
-use super::workloads::Workload::{self, Cycle, Leader, Overtaken, OwnLock, Pair, Priorities, Quick};
+use super::workloads::Workload::{
+    self, Cycle, Leader, OtherLock, Overtaken, OwnLock, Pair, Priorities, Quick,
+};
 use crate::checker::described::adapt;
 use crate::checker::entry::{Entry, Model, mutant_assumption};
 use crate::checker::finding::expect_violations;
@@ -18,11 +20,13 @@ pub(crate) fn entries() -> Vec<Entry> {
     let wrong = |title, workload, mutant, violated| entry(title, workload, Some(mutant), &[violated]);
     vec![
         shipped("fallback-quick", "a quick update ends beside slow locked updates", Quick)
-            .with_states(137_176),
+            .with_states(142_297),
         shipped("fallback-leader", "a leader's slow update ends within five runs", Leader).with_states(8_220),
         shipped("fallback-priorities", "quick updates and slow plain ones all end", Priorities)
             .with_states(35_673),
-        shipped("fallback-pair", "two starved updates both obtain their locks", Pair).with_states(174_530),
+        shipped("fallback-other-lock", "quick updates and a leader of 0.7.0 all end", OtherLock)
+            .with_states(10_717),
+        shipped("fallback-pair", "two starved updates both obtain their locks", Pair).with_states(189_970),
         shipped("fallback-own-lock", "an update skips the lock that its caller holds", OwnLock)
             .with_states(356),
         shipped("fallback-cycle", "a cycle with the caller's lock ends after 30 s", Cycle).with_states(672),
@@ -51,6 +55,12 @@ pub(crate) fn entries() -> Vec<Entry> {
             Priorities,
             Mutant::ForgetsPriority,
             "update-ends",
+        ),
+        wrong(
+            ("fallback-ignores-reservation", "quick updates lock at once beside a leader's reservation"),
+            OtherLock,
+            Mutant::IgnoresReservation,
+            "five-runs",
         ),
         wrong(
             ("fallback-no-lease", "an update has the locks, but writes without a lease"),

@@ -42,6 +42,8 @@ pub(super) struct Call {
     pub(super) is_overtaken: bool,
     pub(super) starvation: Starvation,
     pub(super) found: [Option<Found>; KEYS],
+    /// Since its first refused wait: the keys with a reservation that it waits for.
+    pub(super) awaited: Option<[bool; KEYS]>,
     /// The ticks since its fallback obtained all locks.
     pub(super) locked_for: Option<u8>,
 }
@@ -49,7 +51,15 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn new(phase: Phase) -> Self {
         let starvation = Starvation::default();
-        Self { phase, runs: 0, is_overtaken: false, starvation, found: [None; KEYS], locked_for: None }
+        Self {
+            phase,
+            runs: 0,
+            is_overtaken: false,
+            starvation,
+            found: [None; KEYS],
+            awaited: None,
+            locked_for: None,
+        }
     }
 }
 

@@ -28,6 +28,8 @@ pub(crate) enum Mutant {
     IgnoresPriority,
     /// Each fallback of a call waits for priorities anew.
     ForgetsPriority,
+    /// A reservation under another lock is not waited for.
+    IgnoresReservation,
     /// The write has no lease of the fallback.
     NoLease,
     /// The locks are asked for in the caller's order.
@@ -70,7 +72,7 @@ impl FallbackModel {
     }
 
     pub(super) fn has_lease(&self, state: &State, who: usize) -> bool {
-        let of_caller = matches!(self.clients[who].kind, Kind::Locked | Kind::Leased);
+        let of_caller = matches!(self.clients[who].kind, Kind::Locked | Kind::Leased | Kind::OldLeased);
         let of_fallback = state.calls[who].locked_for.is_some() && !self.is(Mutant::NoLease);
         fallback::sent_lease(of_caller.then_some(()), of_fallback.then_some(())).is_some()
     }
@@ -97,7 +99,7 @@ impl FallbackModel {
                 state.calls[who].runs = 1;
                 state.calls[who].phase = Phase::Waiting { is_refused: false, has_waited: false };
             }
-            Kind::Plain | Kind::Leased => self.begin_run(state, who),
+            Kind::Plain | Kind::Leased | Kind::OldLeased => self.begin_run(state, who),
             Kind::Unconditional => self.overtake_others(state, who),
         }
     }
@@ -116,9 +118,23 @@ impl FallbackModel {
         }
     }
 
+    /// The model has no versions. Instead, a write removes its keys from those that others wait for.
+    fn awaits_reservation(&self, state: &mut State, who: usize) -> bool {
+        let is_reserved = state.keys.each_ref().map(|key| key.reservation.is_some());
+        let is_unlocked = state.keys.each_ref().map(|key| key.queue.is_empty());
+        let awaited = state.calls[who].awaited.get_or_insert(is_unlocked);
+        for (awaited, is_reserved) in awaited.iter_mut().zip(is_reserved) {
+            *awaited &= fallback::awaits_reservation(0, is_reserved.then_some(0));
+        }
+        awaited.contains(&true) && !self.is(Mutant::IgnoresReservation)
+    }
+
     /// Returns whether the update has starved, and now asks for its locks.
     fn falls_back(&self, state: &mut State, who: usize, refusal: Option<Obstacle>) -> bool {
         if !self.clients[who].may_fall_back() || self.is(Mutant::Never) {
+            return false;
+        }
+        if refusal.is_some() && self.awaits_reservation(state, who) {
             return false;
         }
         let call = &mut state.calls[who];
@@ -216,6 +232,11 @@ impl FallbackModel {
     fn overtake_others(&self, state: &mut State, who: usize) {
         for (client, call) in self.clients.iter().zip(&mut state.calls) {
             let shares_key = client.keys.iter().any(|key| self.clients[who].keys.contains(key));
+            for key in self.clients[who].keys {
+                if let Some(awaited) = &mut call.awaited {
+                    awaited[*key] = false;
+                }
+            }
             call.is_overtaken |= shares_key && matches!(call.phase, Phase::Running { .. });
         }
     }

@@ -11,6 +11,8 @@ pub(super) enum Kind {
     Locked,
     /// Under its caller's lease, which never ends.
     Leased,
+    /// The same in release 0.7.0, which never falls back.
+    OldLeased,
     /// Without a condition, at any moment.
     Unconditional,
 }
@@ -41,6 +43,7 @@ pub(crate) enum Workload {
     Quick,
     Leader,
     Priorities,
+    OtherLock,
     Pair,
     OwnLock,
     Cycle,
@@ -61,6 +64,7 @@ impl Workload {
             Self::Quick => vec![QUICK, LOCKED[0], LOCKED[0], LOCKED[1], LOCKED[1]],
             Self::Leader => vec![LEADER, LOCKED[0], LOCKED[0], LOCKED[1], LOCKED[1]],
             Self::Priorities => vec![QUICK, client(Kind::Plain, &[0], 8), client(Kind::Plain, &[1], 3)],
+            Self::OtherLock => vec![QUICK, QUICK, client(Kind::OldLeased, &[0], 3)],
             Self::Pair => vec![QUICK, Client { keys: &[1, 0], ..QUICK }, LOCKED[0], LOCKED[1]],
             Self::OwnLock => vec![Client { holds: Some(0), ..LEADER }, LOCKED[1], LOCKED[1]],
             Self::Cycle => vec![LEADER, LOCKED[0], Client { needs_callers_lock: true, ..LOCKED[1] }],
@@ -74,6 +78,7 @@ impl Workload {
         match self {
             Self::Quick | Self::Leader | Self::OwnLock => Some(8),
             Self::Pair => Some(10),
+            Self::OtherLock => Some(24),
             Self::Priorities => Some(48),
             Self::Cycle | Self::Overtaken => None,
         }
@@ -91,6 +96,7 @@ impl Workload {
                 "a leased update of 2 keys, of 5 s; for each, 2 clients with locked updates of 5 s"
             }
             Self::Priorities => "a quick update of 2 keys; plain updates of 40 s and of 15 s",
+            Self::OtherLock => "2 quick updates of 2 keys; leased updates of 15 s by a client of 0.7.0",
             Self::Pair => "2 quick updates of the same 2 keys; for each, 1 client with locked updates of 5 s",
             Self::OwnLock => {
                 "a leased update that holds the lock of 1 of its 2 keys; 2 clients lock the other"

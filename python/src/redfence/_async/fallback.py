@@ -6,9 +6,10 @@ The rule is that of `memory::fallback` in the protocol crate.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from typing import Any
 
 from .._blocks import current_worker
 from .._deadline import now
@@ -17,9 +18,10 @@ from .._leases.runs import UpdateLimit
 from .._memory.fencing import Leases, each, lock_name
 from .._patience import Patience
 from ..errors import Busy, RedfenceError
-from .client_like import AsyncClientLike
-from .key_locks import AsyncPriorityWait, update_lock
+from .key_locks import AsyncPriorityWait, AsyncReservationWait, update_lock
 from .leases import AsyncLease
+from .turn import AsyncTurn
+from .values import AsyncValues
 
 # The longest wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
 MAX_LOCK_WAIT = 30.0
@@ -32,66 +34,73 @@ log = logging.getLogger("redfence")
 class AsyncFallback:
     """One call's fallback. It has all its locks, for one attempt, or none."""
 
-    def __init__(self, client: AsyncClientLike, keys: Sequence[str], patience: Patience, limit: UpdateLimit) -> None:
-        self._client = client
+    def __init__(self, values: AsyncValues[Any], keys: Sequence[str], patience: Patience, limit: UpdateLimit) -> None:
+        self._client = values._client
         self._keys = keys
         self._patience = patience
         self._limit = limit
         self._priorities = AsyncPriorityWait()
+        self._reservations = AsyncReservationWait(values, keys)
         self._earlier_runs = 0
         self._has_warned = False
         self._group: LeaseGroup[AsyncLease] | None = None
+        self.turn: AsyncTurn | None = None
+        """While it has locks: the reservations under their lease."""
 
     def has_starved(self, runs: int, refusal: Busy | None) -> bool:
         """Whether to ask for the locks before the next run. `refusal` has ended the wait for the priorities."""
-        if refusal is not None:
-            return self._patience.left > 0
-        return runs - self._earlier_runs >= MAX_REFUSED_RUNS
+        if refusal is None:
+            return runs - self._earlier_runs >= MAX_REFUSED_RUNS
+        return self._patience.left > 0
 
     async def acquire(self, runs: int, refusal: Busy | None, leases: Leases | None) -> bool:
         """Returns whether it has obtained locks."""
+        if refusal is not None:
+            with self._patience.waiting():
+                if await self._reservations.goes_on():
+                    return False
         self._earlier_runs = runs
         names = self._names(leases)
         if not names:
             return False
         yields = refusal is not None and refusal.problem.get("reason") != "reserved"
-        self._group = LeaseGroup(self._client.transport.heartbeats.get())
+        self.turn = AsyncTurn(self._client.transport, self._patience, lambda: False)
+        self._group = LeaseGroup(self._client.transport.heartbeats.get(), self.turn.held)
         try:
             with self._patience.waiting():
                 await self._acquire_all(self._group, names, yields, leases)
+        except Busy as busy:
+            await self.give_up(f"its time to wait for them is over, and {busy}")
         except RedfenceError as error:
             await self.give_up(error)
-        return self.lease() is not None
+        return await self.lease() is not None
 
-    def lease(self) -> AsyncLease | None:
+    async def lease(self) -> AsyncLease | None:
         """One lease of the locks, if all are held."""
         if self._group is None:
             return None
         lease = self._group.first()
         if lease is None:
             is_overdue = self._group.end_reason == "max_hold"
-            self._warn("its function ran for much longer than before" if is_overdue else "one of them was lost")
-            self.abandon()
+            await self.give_up("its function ran for much longer than before" if is_overdue else "one of them was lost")
         return lease
 
-    def has_ended(self) -> bool:
-        """Whether it is known to have no locks. Any thread may ask."""
-        group = self._group
-        return group is None or group.has_ended()
+    def limited(self, limit: Callable[[], float]) -> AbstractContextManager[None]:
+        """Surrounds the update's function. The locks are released if it runs for longer than `limit`."""
+        return nullcontext() if self._group is None else self._group.limited(limit())
 
-    def limited(self, seconds: float) -> AbstractContextManager[None]:
-        """Surrounds the update's function. The locks are released if it runs for longer."""
-        assert self._group is not None
-        return self._group.limited(seconds)
-
-    async def give_up(self, error: RedfenceError) -> None:
-        """Releases the locks, because one was missed or their lease was refused."""
-        self._warn(error)
+    async def give_up(self, cause: object) -> None:
+        """Releases the locks, because one was missed or lost, or their lease was refused."""
+        self._warn(cause)
         await self.release()
 
     async def release(self) -> None:
-        """After a release that fails, the others go on in the background."""
-        while self._group is not None and (lease := self._group.take_next()) is not None:
+        """After a request that fails, the others go on in the background."""
+        if self._group is None or self.turn is None:
+            return
+        # The heartbeat thread may be at it too. The update's next write must not meet its own reservations.
+        await self.turn.give_up()
+        while (lease := self._group.take_next()) is not None:
             if await lease.release() == "unknown":
                 break
         self.abandon()
@@ -101,6 +110,7 @@ class AsyncFallback:
         if self._group is not None:
             self._group.abandon()
             self._group = None
+            self.turn = None
 
     def _names(self, leases: Leases | None) -> dict[str, str]:
         """The locks to ask for, in order, each with its key."""
@@ -120,7 +130,14 @@ class AsyncFallback:
             return max(0.0, until - now())
 
         async def lock(name: str, query: str) -> None:
-            lease = await update_lock(self._client, name, left(), leases, query).acquire(expire_if_dropped=True)
+            # Only a holder is waited for, and not a lock service that fails.
+            try:
+                lease = await update_lock(self._client, name, 0, leases, query).acquire(expire_if_dropped=True)
+            except Busy as busy:
+                if busy.problem.get("reason") == "priority":
+                    raise
+                lease = await update_lock(self._client, name, left(), leases).acquire(expire_if_dropped=True)
+            lease._ends_retries = False
             group.add(lease)
             self._limit.apply_to(lease)
 
@@ -128,7 +145,7 @@ class AsyncFallback:
             if group.has_ended():
                 return
             if wait > 0 and left() == 0:
-                raise Busy(f"the wait ended before the lock on {name!r}")
+                raise Busy(f"it has yet to ask for {name!r}")
             if not yields:
                 await lock(name, "")
             elif not await self._priorities.then(partial(lock, name), key, left):

@@ -1,14 +1,17 @@
-"""How an update takes the locks of its keys."""
+"""How an update takes the locks of its keys, and whom it lets finish first."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
 from urllib.parse import urlencode
 
-from .._memory.fencing import Leases, each
-from ..errors import Busy
+from .._memory.fencing import Leases, each, lock_name
+from ..errors import Busy, Conflict, RedfenceError
 from .client_like import AsyncClientLike
 from .leases import AsyncLock
+from .transport import path
+from .values import AsyncValues
 from .waiting import sleep
 
 # The bounds of the pause while an update waits for a priority, in seconds.
@@ -45,4 +48,44 @@ class AsyncPriorityWait:
                 self._found.setdefault(key, busy.problem["holder"])
             await sleep(max(0.0, min(pause, left())))
             pause = min(2 * pause, MAX_PAUSE)
+        return False
+
+
+class AsyncReservationWait:
+    """A holder of another lock than its key's is in no wait list, and a write under a lease would overtake it.
+
+    A call waits only for the reservations that it finds first, each until its key is written or freed.
+    """
+
+    def __init__(self, values: AsyncValues[Any], keys: Sequence[str]) -> None:
+        self._values = values
+        self._keys = keys
+        self._found: dict[str, int] | None = None
+
+    async def goes_on(self) -> bool:
+        """Whether one of them remains. False after a failure, which the next request will meet too."""
+        try:
+            found = await self._unlocked_keys() if self._found is None else self._found
+            self._found = {key: version for key, version in found.items() if await self._is_reserved(key, version)}
+        except RedfenceError:
+            return False
+        return bool(self._found)
+
+    async def _unlocked_keys(self) -> dict[str, int]:
+        versions = {}
+        for key in self._keys:
+            lock = await self._values._transport.call("GET", path("locks", lock_name(key)))
+            if lock.json()["state"] == "free":
+                item = await self._values._read(key, {}, None)
+                versions[key] = item.version
+        return versions
+
+    async def _is_reserved(self, key: str, version: int) -> bool:
+        """Whether the key is reserved, and still has that version."""
+        body = {"expected": {key: version}}
+        headers = {"redfence-wait-ms": "0"}
+        try:
+            await self._values._transport.call("POST", path("transactions"), json=body, headers=headers)
+        except Conflict as conflict:
+            return conflict.problem.get("reason") == "reserved"
         return False

@@ -51,7 +51,7 @@ class AsyncTurn:
         self._identity = {"redfence-turn": os.urandom(12).hex(), "redfence-renews": "true"}
         self._runs: list[float] = []
         self._requests: deque[float] = deque(maxlen=TIMED_REQUESTS)
-        self._held = HeldKeys(self._identity, is_overdue)
+        self.held = HeldKeys(self._identity, is_overdue)
         self._may_take_early = False
 
     @property
@@ -71,7 +71,7 @@ class AsyncTurn:
     def limit(self) -> float:
         """For how many seconds after its reads an attempt may hold its keys, once the function has run."""
         # The medians ignore a run or a request that has waited for another update.
-        reads = statistics.median_low(self._requests) * max(1, len(self._held.paths))
+        reads = statistics.median_low(self._requests) * max(1, len(self.held.paths))
         return SHORT_TURN + PRIORITY_FACTOR * (statistics.median_low(self._runs) + reads)
 
     async def read(self, key: str, send: Callable[[dict[str, str]], Awaitable[T]]) -> T:
@@ -89,7 +89,7 @@ class AsyncTurn:
         """
 
         async def send(headers: dict[str, str]) -> None:
-            body = {"keys": list(self._held.paths)}
+            body = {"keys": list(self.held.paths)}
             await self._transport.call_again(
                 "POST", path("turns"), json=body, headers=headers, leases=leases, read_only=True, waits=True
             )
@@ -103,8 +103,8 @@ class AsyncTurn:
     def reserving(self, key: str, lease_headers: dict[str, str]) -> dict[str, str]:
         """The headers of a read that reserves the key for the rest of the call."""
         self._add(key)
-        self._held.headers = self._identity | lease_headers
-        self._transport.heartbeats.get().renew(self._held, math.inf)
+        self.held.headers = self._identity | lease_headers
+        self._transport.heartbeats.get().renew(self.held, math.inf)
         return {**lease_headers, "redfence-reserve": "true", "redfence-renews": "true"}
 
     @contextmanager
@@ -116,44 +116,44 @@ class AsyncTurn:
 
     def note_written(self, sent: float) -> None:
         """Records that a write, first sent at that time, has freed the keys."""
-        self._transport.heartbeats.get().forget(self._held)
+        self._transport.heartbeats.get().forget(self.held)
         # A renewal that overlapped the write may have arrived after it.
-        if self._held.answered_at < sent:
-            self._held.paths.clear()
+        if self.held.answered_at < sent:
+            self.held.paths.clear()
 
     async def give_up(self) -> None:
         """Frees the keys that no write has freed."""
-        if not self._held.paths:
+        if not self.held.paths:
             return
-        self._transport.heartbeats.get().forget(self._held)
+        self._transport.heartbeats.get().forget(self.held)
         try:
-            for key, target in list(self._held.paths.items()):
-                await self._transport.call("DELETE", target, headers=self._held.headers, timeout=GIVE_UP_TIMEOUT)
-                del self._held.paths[key]
+            for key, target in list(self.held.paths.items()):
+                await self._transport.call("DELETE", target, headers=self.held.headers, timeout=GIVE_UP_TIMEOUT)
+                del self.held.paths[key]
         except (RedfenceError, RuntimeError) as error:
             if isinstance(error, RedfenceError) and not _is_transient(error):
-                self._held.paths.clear()
+                self.held.paths.clear()
 
     def abandon(self) -> None:
         """Leaves the keys that are still held to the heartbeat thread."""
-        if not self._held.paths:
+        if not self.held.paths:
             return
         heartbeats = self._transport.heartbeats.get()
-        heartbeats.forget(self._held)
+        heartbeats.forget(self.held)
         # No thread starts while the interpreter shuts down, or without file descriptors.
         with suppress(RuntimeError, OSError):
-            heartbeats.give_up(list(self._held.paths.values()), self._held.headers)
+            heartbeats.give_up(list(self.held.paths.values()), self.held.headers)
 
     def _add(self, key: str | bytes) -> None:
         name = key.decode(errors="replace") if isinstance(key, bytes) else key
-        self._held.paths[name] = path("turns", name)
+        self.held.paths[name] = path("turns", name)
 
     async def _wait(self, key: str, send: Callable[[dict[str, str]], Awaitable[T]], until: float) -> T:
         """Repeats `send` until it gets its turn. Raises `Busy` at that time, or once the caller's wait is over."""
         # Waiting updates have their own connections, so that they displace no request for a lock.
         pool = (self._transport.endpoint, "turns")
         while True:
-            if self._may_take_early and self._held.until <= now():
+            if self._may_take_early and self.held.until <= now():
                 self._restart_limit()
             try:
                 with self._patience.waiting():
@@ -174,9 +174,9 @@ class AsyncTurn:
     def _restart_limit(self) -> None:
         limit = self.limit() if self._runs else 0.0
         if limit > PERIOD:
-            self._transport.heartbeats.get().renew(self._held, now() + limit)
+            self._transport.heartbeats.get().renew(self.held, now() + limit)
         else:
-            self._held.until = -math.inf
+            self.held.until = -math.inf
 
     def _read_headers(self, may_wait: bool) -> dict[str, str]:
         headers = self._headers(self._patience.left if may_wait else 0)

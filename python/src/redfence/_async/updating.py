@@ -46,9 +46,7 @@ class AsyncUpdate(ABC, Generic[T]):
         self._keys = sorted(keys)
         self._limit = update_limit(lease)
         self._turn = AsyncTurn(values._transport, self.patience, self._limit.is_overdue)
-        self._fallback = AsyncFallback(values._client, self._keys, self.patience, self._limit)
-        # The reservations under a lease of the fallback, which end with that lease.
-        self._reserved: AsyncTurn | None = None
+        self._fallback = AsyncFallback(values, self._keys, self.patience, self._limit)
         self._computed_from: Mapping[str, int] | None = None
 
     async def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
@@ -71,14 +69,14 @@ class AsyncUpdate(ABC, Generic[T]):
             # A coroutine that is being closed cannot wait, and a server that does not answer would delay the error.
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
                 await self._turn.give_up()
-                await self._end_fallback()
+                await self._fallback.release()
             raise
         else:
             await self._turn.give_up()
-            await self._end_fallback()
+            await self._fallback.release()
         finally:
             self._turn.abandon()
-            self._abandon_fallback()
+            self._fallback.abandon()
 
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
@@ -103,7 +101,7 @@ class AsyncUpdate(ABC, Generic[T]):
     async def _attempts(self) -> None:
         pause = FIRST_PAUSE
         while not await self._attempt():
-            await self._end_fallback()
+            await self._fallback.release()
             with self.patience.waiting():
                 await sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
@@ -111,7 +109,7 @@ class AsyncUpdate(ABC, Generic[T]):
     async def _attempt(self) -> bool:
         """Returns whether the call has ended."""
         has_turns = self._turn.runs > 0 and await self._wait_for_keys()
-        leases = self._leases()
+        leases = await self._leases()
         try:
             items = {key: await self._read(key, leases, has_turns) for key in self._keys}
         except RedfenceError as error:
@@ -122,7 +120,7 @@ class AsyncUpdate(ABC, Generic[T]):
         if versions != self._computed_from:
             await self._compute(items)
             self._computed_from = versions
-        leases = self._leases()
+        leases = await self._leases()
         try:
             return await self._write(versions, leases)
         except RedfenceError as error:
@@ -146,9 +144,9 @@ class AsyncUpdate(ABC, Generic[T]):
             if await self._fallback.acquire(self._turn.runs, refusal, self.lease):
                 return True
 
-    def _leases(self) -> Leases | None:
+    async def _leases(self) -> Leases | None:
         """Those of the next requests. The caller's lock is never replaced: only it fences a holder that has lost it."""
-        of_fallback = self._fallback.lease()
+        of_fallback = await self._fallback.lease()
         if of_fallback is None or has_lock(self.lease):
             return self.lease
         return (of_fallback, *each(self.lease))
@@ -159,18 +157,6 @@ class AsyncUpdate(ABC, Generic[T]):
             raise error
         await self._fallback.give_up(error)
         return False
-
-    async def _end_fallback(self) -> None:
-        if self._reserved is not None and not self._fallback.has_ended():
-            await self._reserved.give_up()
-        await self._fallback.release()
-        self._abandon_fallback()
-
-    def _abandon_fallback(self) -> None:
-        if self._reserved is not None:
-            self._reserved.abandon()
-            self._reserved = None
-        self._fallback.abandon()
 
     async def _read(self, key: str, leases: Leases | None, has_turn: bool) -> VersionedValue[T]:
         begun = now()
@@ -187,15 +173,14 @@ class AsyncUpdate(ABC, Generic[T]):
     def _reserver(self, leases: Leases | None) -> AsyncTurn:
         if leases is self.lease:
             return self._turn
-        if self._reserved is None:
-            self._reserved = AsyncTurn(self.values._transport, self.patience, self._fallback.has_ended)
-        return self._reserved
+        assert self._fallback.turn is not None
+        return self._fallback.turn
 
     async def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._turn.runs == WARN_AFTER:
             log.warning(
-                "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
-                "each other, let all use update(..., lock=True), or pass the lease of one lock",
+                "the update of %s was overtaken %d times, and runs its function again; to make the other writers wait, "
+                "let them use update(..., lock=True), or let all pass the lease of one lock",
                 ", ".join(map(repr, self._keys)),
                 WARN_AFTER,
             )
@@ -204,7 +189,7 @@ class AsyncUpdate(ABC, Generic[T]):
         with (
             reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext(),
             reservations.awaited() if has_lock(self.lease) or self._turn.runs else nullcontext(),
-            nullcontext() if self._fallback.has_ended() else self._fallback.limited(self._turn.limit()),
+            self._fallback.limited(self._turn.limit),
         ):
             await self.compute(items)
         self._turn.note_run(now() - begun)
@@ -224,8 +209,8 @@ class AsyncUpdate(ABC, Generic[T]):
             return False
         if is_applied:
             self._turn.note_written(sent)
-            if self._reserved is not None:
-                self._reserved.note_written(sent)
+            if self._fallback.turn is not None:
+                self._fallback.turn.note_written(sent)
         return is_applied
 
     def _refuse_own_reservation(self, keys: Iterable[str]) -> None:

@@ -11,15 +11,17 @@ from typing import Generic, TypeVar
 from .._deadline import now
 from .._grant import Grant
 from .._heartbeats import Heartbeats
+from .held_keys import HeldKeys
 
 L = TypeVar("L", bound=Grant)
 
 
 class LeaseGroup(Generic[L]):
-    """When one of its leases ends, the heartbeat thread releases the others."""
+    """When one of its leases ends, the heartbeat thread ends their reservations, and releases the others."""
 
-    def __init__(self, heartbeats: Heartbeats) -> None:
+    def __init__(self, heartbeats: Heartbeats, reservations: HeldKeys) -> None:
         self._heartbeats = heartbeats
+        self._reservations = reservations
         self._leases: deque[L] = deque()
         self.end_reason: str | None = None
         """Why the first of them has ended."""
@@ -67,13 +69,15 @@ class LeaseGroup(Generic[L]):
 
     def abandon(self) -> None:
         """Releases the leases in the background, one after another."""
-        paths = []
+        self._heartbeats.forget(self._reservations)
+        # Only a valid lease can end its reservations.
+        paths = list(self._reservations.paths.values())
         while (lease := self.take_next()) is not None:
             lease._end("released")
             paths.append(lease._tenure.path)
         # No thread starts while the interpreter shuts down, or without file descriptors.
         with suppress(RuntimeError, OSError):
-            self._heartbeats.give_up(paths, {})
+            self._heartbeats.give_up(paths, self._reservations.headers)
 
     def _end(self, reason: str | None) -> None:
         if not self.has_ended():

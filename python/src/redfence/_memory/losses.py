@@ -38,7 +38,7 @@ def first_loss(leases: Leases | None) -> LeaseLost | None:
     """The loss that ends the retries of a request under these leases."""
     for lease in each(leases):
         # A forked child may use a claim, but cannot know whether its parent still renews it.
-        if not lease._inherited:
+        if lease._ends_retries and not lease._inherited:
             try:
                 lease._check_unseen()
             except LeaseLost as loss:

@@ -8,9 +8,10 @@ The rule is that of `memory::fallback` in the protocol crate.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from typing import Any
 
 from .._blocks import current_worker
 from .._deadline import now
@@ -19,9 +20,10 @@ from .._leases.runs import UpdateLimit
 from .._memory.fencing import Leases, each, lock_name
 from .._patience import Patience
 from ..errors import Busy, RedfenceError
-from .client_like import ClientLike
-from .key_locks import PriorityWait, update_lock
+from .key_locks import PriorityWait, ReservationWait, update_lock
 from .leases import Lease
+from .turn import Turn
+from .values import Values
 
 # The longest wait for all locks together, in seconds. It ends a cycle with a lock that the caller holds.
 MAX_LOCK_WAIT = 30.0
@@ -34,33 +36,43 @@ log = logging.getLogger("redfence")
 class Fallback:
     """One call's fallback. It has all its locks, for one attempt, or none."""
 
-    def __init__(self, client: ClientLike, keys: Sequence[str], patience: Patience, limit: UpdateLimit) -> None:
-        self._client = client
+    def __init__(self, values: Values[Any], keys: Sequence[str], patience: Patience, limit: UpdateLimit) -> None:
+        self._client = values._client
         self._keys = keys
         self._patience = patience
         self._limit = limit
         self._priorities = PriorityWait()
+        self._reservations = ReservationWait(values, keys)
         self._earlier_runs = 0
         self._has_warned = False
         self._group: LeaseGroup[Lease] | None = None
+        self.turn: Turn | None = None
+        """While it has locks: the reservations under their lease."""
 
     def has_starved(self, runs: int, refusal: Busy | None) -> bool:
         """Whether to ask for the locks before the next run. `refusal` has ended the wait for the priorities."""
-        if refusal is not None:
-            return self._patience.left > 0
-        return runs - self._earlier_runs >= MAX_REFUSED_RUNS
+        if refusal is None:
+            return runs - self._earlier_runs >= MAX_REFUSED_RUNS
+        return self._patience.left > 0
 
     def acquire(self, runs: int, refusal: Busy | None, leases: Leases | None) -> bool:
         """Returns whether it has obtained locks."""
+        if refusal is not None:
+            with self._patience.waiting():
+                if self._reservations.goes_on():
+                    return False
         self._earlier_runs = runs
         names = self._names(leases)
         if not names:
             return False
         yields = refusal is not None and refusal.problem.get("reason") != "reserved"
-        self._group = LeaseGroup(self._client.transport.heartbeats.get())
+        self.turn = Turn(self._client.transport, self._patience, lambda: False)
+        self._group = LeaseGroup(self._client.transport.heartbeats.get(), self.turn.held)
         try:
             with self._patience.waiting():
                 self._acquire_all(self._group, names, yields, leases)
+        except Busy as busy:
+            self.give_up(f"its time to wait for them is over, and {busy}")
         except RedfenceError as error:
             self.give_up(error)
         return self.lease() is not None
@@ -72,28 +84,25 @@ class Fallback:
         lease = self._group.first()
         if lease is None:
             is_overdue = self._group.end_reason == "max_hold"
-            self._warn("its function ran for much longer than before" if is_overdue else "one of them was lost")
-            self.abandon()
+            self.give_up("its function ran for much longer than before" if is_overdue else "one of them was lost")
         return lease
 
-    def has_ended(self) -> bool:
-        """Whether it is known to have no locks. Any thread may ask."""
-        group = self._group
-        return group is None or group.has_ended()
+    def limited(self, limit: Callable[[], float]) -> AbstractContextManager[None]:
+        """Surrounds the update's function. The locks are released if it runs for longer than `limit`."""
+        return nullcontext() if self._group is None else self._group.limited(limit())
 
-    def limited(self, seconds: float) -> AbstractContextManager[None]:
-        """Surrounds the update's function. The locks are released if it runs for longer."""
-        assert self._group is not None
-        return self._group.limited(seconds)
-
-    def give_up(self, error: RedfenceError) -> None:
-        """Releases the locks, because one was missed or their lease was refused."""
-        self._warn(error)
+    def give_up(self, cause: object) -> None:
+        """Releases the locks, because one was missed or lost, or their lease was refused."""
+        self._warn(cause)
         self.release()
 
     def release(self) -> None:
-        """After a release that fails, the others go on in the background."""
-        while self._group is not None and (lease := self._group.take_next()) is not None:
+        """After a request that fails, the others go on in the background."""
+        if self._group is None or self.turn is None:
+            return
+        # The heartbeat thread may be at it too. The update's next write must not meet its own reservations.
+        self.turn.give_up()
+        while (lease := self._group.take_next()) is not None:
             if lease.release() == "unknown":
                 break
         self.abandon()
@@ -103,6 +112,7 @@ class Fallback:
         if self._group is not None:
             self._group.abandon()
             self._group = None
+            self.turn = None
 
     def _names(self, leases: Leases | None) -> dict[str, str]:
         """The locks to ask for, in order, each with its key."""
@@ -122,7 +132,14 @@ class Fallback:
             return max(0.0, until - now())
 
         def lock(name: str, query: str) -> None:
-            lease = update_lock(self._client, name, left(), leases, query).acquire(expire_if_dropped=True)
+            # Only a holder is waited for, and not a lock service that fails.
+            try:
+                lease = update_lock(self._client, name, 0, leases, query).acquire(expire_if_dropped=True)
+            except Busy as busy:
+                if busy.problem.get("reason") == "priority":
+                    raise
+                lease = update_lock(self._client, name, left(), leases).acquire(expire_if_dropped=True)
+            lease._ends_retries = False
             group.add(lease)
             self._limit.apply_to(lease)
 
@@ -130,7 +147,7 @@ class Fallback:
             if group.has_ended():
                 return
             if wait > 0 and left() == 0:
-                raise Busy(f"the wait ended before the lock on {name!r}")
+                raise Busy(f"it has yet to ask for {name!r}")
             if not yields:
                 lock(name, "")
             elif not self._priorities.then(partial(lock, name), key, left):

@@ -1,16 +1,19 @@
-"""How an update takes the locks of its keys."""
+"""How an update takes the locks of its keys, and whom it lets finish first."""
 
 # Written by make_sync.py from _async: change that.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Any
 from urllib.parse import urlencode
 
-from .._memory.fencing import Leases, each
-from ..errors import Busy
+from .._memory.fencing import Leases, each, lock_name
+from ..errors import Busy, Conflict, RedfenceError
 from .client_like import ClientLike
 from .leases import Lock
+from .transport import path
+from .values import Values
 from .waiting import sleep
 
 # The bounds of the pause while an update waits for a priority, in seconds.
@@ -47,4 +50,44 @@ class PriorityWait:
                 self._found.setdefault(key, busy.problem["holder"])
             sleep(max(0.0, min(pause, left())))
             pause = min(2 * pause, MAX_PAUSE)
+        return False
+
+
+class ReservationWait:
+    """A holder of another lock than its key's is in no wait list, and a write under a lease would overtake it.
+
+    A call waits only for the reservations that it finds first, each until its key is written or freed.
+    """
+
+    def __init__(self, values: Values[Any], keys: Sequence[str]) -> None:
+        self._values = values
+        self._keys = keys
+        self._found: dict[str, int] | None = None
+
+    def goes_on(self) -> bool:
+        """Whether one of them remains. False after a failure, which the next request will meet too."""
+        try:
+            found = self._unlocked_keys() if self._found is None else self._found
+            self._found = {key: version for key, version in found.items() if self._is_reserved(key, version)}
+        except RedfenceError:
+            return False
+        return bool(self._found)
+
+    def _unlocked_keys(self) -> dict[str, int]:
+        versions = {}
+        for key in self._keys:
+            lock = self._values._transport.call("GET", path("locks", lock_name(key)))
+            if lock.json()["state"] == "free":
+                item = self._values._read(key, {}, None)
+                versions[key] = item.version
+        return versions
+
+    def _is_reserved(self, key: str, version: int) -> bool:
+        """Whether the key is reserved, and still has that version."""
+        body = {"expected": {key: version}}
+        headers = {"redfence-wait-ms": "0"}
+        try:
+            self._values._transport.call("POST", path("transactions"), json=body, headers=headers)
+        except Conflict as conflict:
+            return conflict.problem.get("reason") == "reserved"
         return False

@@ -48,9 +48,7 @@ class Update(ABC, Generic[T]):
         self._keys = sorted(keys)
         self._limit = update_limit(lease)
         self._turn = Turn(values._transport, self.patience, self._limit.is_overdue)
-        self._fallback = Fallback(values._client, self._keys, self.patience, self._limit)
-        # The reservations under a lease of the fallback, which end with that lease.
-        self._reserved: Turn | None = None
+        self._fallback = Fallback(values, self._keys, self.patience, self._limit)
         self._computed_from: Mapping[str, int] | None = None
 
     def is_done(self, items: Mapping[str, VersionedValue[T]]) -> bool:
@@ -73,14 +71,14 @@ class Update(ABC, Generic[T]):
             # A coroutine that is being closed cannot wait, and a server that does not answer would delay the error.
             if not (isinstance(error, GeneratorExit) or (isinstance(error, RedfenceError) and _is_transient(error))):
                 self._turn.give_up()
-                self._end_fallback()
+                self._fallback.release()
             raise
         else:
             self._turn.give_up()
-            self._end_fallback()
+            self._fallback.release()
         finally:
             self._turn.abandon()
-            self._abandon_fallback()
+            self._fallback.abandon()
 
     def busy(self, key: str) -> Busy:
         """The error at the end of an explicit `wait`."""
@@ -105,7 +103,7 @@ class Update(ABC, Generic[T]):
     def _attempts(self) -> None:
         pause = FIRST_PAUSE
         while not self._attempt():
-            self._end_fallback()
+            self._fallback.release()
             with self.patience.waiting():
                 sleep(jitter.uniform(0, pause))
             pause = min(2 * pause, MAX_PAUSE)
@@ -162,18 +160,6 @@ class Update(ABC, Generic[T]):
         self._fallback.give_up(error)
         return False
 
-    def _end_fallback(self) -> None:
-        if self._reserved is not None and not self._fallback.has_ended():
-            self._reserved.give_up()
-        self._fallback.release()
-        self._abandon_fallback()
-
-    def _abandon_fallback(self) -> None:
-        if self._reserved is not None:
-            self._reserved.abandon()
-            self._reserved = None
-        self._fallback.abandon()
-
     def _read(self, key: str, leases: Leases | None, has_turn: bool) -> VersionedValue[T]:
         begun = now()
         with under(leases) as headers:
@@ -189,15 +175,14 @@ class Update(ABC, Generic[T]):
     def _reserver(self, leases: Leases | None) -> Turn:
         if leases is self.lease:
             return self._turn
-        if self._reserved is None:
-            self._reserved = Turn(self.values._transport, self.patience, self._fallback.has_ended)
-        return self._reserved
+        assert self._fallback.turn is not None
+        return self._fallback.turn
 
     def _compute(self, items: Mapping[str, VersionedValue[T]]) -> None:
         if self._turn.runs == WARN_AFTER:
             log.warning(
-                "the update of %s was overtaken %d times, and runs its function again; to make the writers wait for "
-                "each other, let all use update(..., lock=True), or pass the lease of one lock",
+                "the update of %s was overtaken %d times, and runs its function again; to make the other writers wait, "
+                "let them use update(..., lock=True), or let all pass the lease of one lock",
                 ", ".join(map(repr, self._keys)),
                 WARN_AFTER,
             )
@@ -206,7 +191,7 @@ class Update(ABC, Generic[T]):
         with (
             reservations.holding(self.values._transport, self._keys) if is_reserved else nullcontext(),
             reservations.awaited() if has_lock(self.lease) or self._turn.runs else nullcontext(),
-            nullcontext() if self._fallback.has_ended() else self._fallback.limited(self._turn.limit()),
+            self._fallback.limited(self._turn.limit),
         ):
             self.compute(items)
         self._turn.note_run(now() - begun)
@@ -226,8 +211,8 @@ class Update(ABC, Generic[T]):
             return False
         if is_applied:
             self._turn.note_written(sent)
-            if self._reserved is not None:
-                self._reserved.note_written(sent)
+            if self._fallback.turn is not None:
+                self._fallback.turn.note_written(sent)
         return is_applied
 
     def _refuse_own_reservation(self, keys: Iterable[str]) -> None:

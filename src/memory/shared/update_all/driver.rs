@@ -234,7 +234,7 @@ impl<'a> KeysDriver<'a> {
             match self.locks.acquire_if_starved(refusal, left()).await {
                 Acquisition::NotNeeded => return,
                 Acquisition::Obtained => return self.own_priorities.give_up().await,
-                Acquisition::Missed => {}
+                Acquisition::Postponed => {}
             }
         }
     }

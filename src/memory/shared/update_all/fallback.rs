@@ -13,11 +13,12 @@ use redfence_proto::memory::priority::{MAX_PERIOD, Obstacle};
 use tokio_util::sync::CancellationToken;
 
 use crate::lock::clock::Clock;
-use crate::lock::{DistributedLock, LockGuard};
+use crate::lock::error::AcquireError;
+use crate::lock::{DistributedLock, LockGuard, LockState, Overview};
 use crate::memory::fault::with_causes;
 use crate::memory::shared::SharedMemory;
 use crate::memory::shared::lease::Reservation;
-use crate::memory::{Entry, Fence, Priority, Read, StoreError};
+use crate::memory::{Committed, Entry, Fence, Priority, Put, Read, StoreError};
 
 const LOCK_LOST: &str = "one of them was lost";
 
@@ -26,7 +27,8 @@ const LOCK_LOST: &str = "one of them was lost";
 pub(super) enum Acquisition {
     NotNeeded,
     Obtained,
-    Missed,
+    /// It has missed a lock, or must first wait for a reservation.
+    Postponed,
 }
 
 /// Dropping it releases the locks in the background.
@@ -37,6 +39,8 @@ pub(super) struct KeyLocks<'a> {
     starvation: Starvation,
     /// For each key, the only update whose priority this call waits for.
     found: BTreeMap<&'a str, Entry>,
+    /// Since its first refused wait: the reserved keys that it waits for, with their versions.
+    awaited: Option<Vec<(&'a str, u64)>>,
     held: Option<Held>,
     has_warned: bool,
 }
@@ -60,6 +64,7 @@ impl<'a> KeyLocks<'a> {
             callers_fence,
             starvation: Starvation::default(),
             found: BTreeMap::new(),
+            awaited: None,
             held: None,
             has_warned: false,
         }
@@ -87,6 +92,9 @@ impl<'a> KeyLocks<'a> {
         wait_left: Duration,
     ) -> Acquisition {
         let Some(locks) = &self.memory.locks else { return Acquisition::NotNeeded };
+        if refusal.is_some() && !wait_left.is_zero() && self.awaits_reservation(locks).await {
+            return Acquisition::Postponed;
+        }
         let Some(fallback) = self.starvation.fallback(refusal, wait_left) else {
             return Acquisition::NotNeeded;
         };
@@ -94,7 +102,7 @@ impl<'a> KeyLocks<'a> {
         if let Err(cause) = self.acquire(locks, fallback, &mut guards).await {
             join_all(guards.into_iter().map(LockGuard::release)).await;
             self.warn(cause);
-            return Acquisition::Missed;
+            return Acquisition::Postponed;
         }
         if guards.is_empty() {
             return Acquisition::NotNeeded;
@@ -106,6 +114,40 @@ impl<'a> KeyLocks<'a> {
         }
         self.held = Some(Held { reservations, guards });
         Acquisition::Obtained
+    }
+
+    async fn awaits_reservation(&mut self, locks: &DistributedLock) -> bool {
+        let found = match self.awaited.take() {
+            Some(awaited) => awaited,
+            None => self.unlocked_keys(locks).await,
+        };
+        let mut awaited = Vec::new();
+        for (key, version) in found {
+            let check = Put::check(key).expecting(version).yielding();
+            let checked = self.memory.base_store.commit(&[check], self.memory.new_operation()).await;
+            let reserved = matches!(checked, Ok(Committed::Reserved { .. })).then_some(version);
+            if rules::awaits_reservation(version, reserved) {
+                awaited.push((key, version));
+            }
+        }
+        !self.awaited.insert(awaited).is_empty()
+    }
+
+    /// The keys whose locks are free, with their versions.
+    async fn unlocked_keys(&self, locks: &DistributedLock) -> Vec<(&'a str, u64)> {
+        let mut unlocked = Vec::new();
+        for &key in &self.keys {
+            let Ok(nodes) = locks.inspect(&self.memory.lock_of(locks, key)).await else { continue };
+            if Overview::of(&nodes, locks.quorum()).state != LockState::Free {
+                continue;
+            }
+            if let Ok(Read::Value { version, .. } | Read::Missing { version }) =
+                self.memory.base_store.read(key, None).await
+            {
+                unlocked.push((key, version));
+            }
+        }
+        unlocked
     }
 
     async fn acquire(
@@ -131,7 +173,12 @@ impl<'a> KeyLocks<'a> {
                     return Err(format!("another update still has the priority of {key:?}"));
                 }
             }
-            let acquired = locks.lock(name.as_ref()).auto_extend(true).timeout(left()).acquire().await;
+            let lock = || locks.lock(name.as_ref()).auto_extend(true);
+            // Only a holder is waited for, and not a lock service that fails.
+            let mut acquired = lock().try_acquire().await;
+            if let Err(AcquireError::Contended { .. }) = acquired {
+                acquired = lock().timeout(left()).acquire().await;
+            }
             guards.push(acquired.map_err(|error| with_causes(&error))?);
         }
         if guards.iter().all(|guard| guard.is_held()) { Ok(()) } else { Err(LOCK_LOST.to_owned()) }
