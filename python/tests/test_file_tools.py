@@ -182,6 +182,18 @@ def test_a_part_of_a_file_does_not_replace_the_whole(one, project):
     assert one.call("file_write", **write)["outcome"] == "written"
 
 
+@pytest.mark.parametrize(
+    ("reads", "longer_by", "is_written"),
+    [([(0, 256)], 0, True), ([(0, 64), (0, 256)], 9, True), ([(0, 256)], -1, False), ([(0, 256), (300, 4)], 9, False)],
+)
+def test_a_short_read_for_the_digest_allows_a_file_that_is_no_shorter(one, project, reads, longer_by, is_written):
+    (project / "report").write_text("x" * 5000)
+    parts = [one.call("file_read", path="report", offset=offset, max_bytes=length) for offset, length in reads]
+    answer = one.call("file_write", path="report", content="y" * (5000 + longer_by), expected_digest=parts[0]["digest"])
+    assert answer.get("code") == (None if is_written else "rejected")
+    assert (project / "report").read_text().startswith("y") == is_written
+
+
 @pytest.mark.parametrize("read", ["memory_read", "memory_search"])
 def test_a_part_of_a_value_does_not_replace_the_whole(options, read):
     with agent(*options, "--tools=tasks") as one:

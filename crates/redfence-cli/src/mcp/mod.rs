@@ -2,6 +2,7 @@
 
 mod args;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -81,9 +82,35 @@ pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Fail
 
 fn project(args: &McpArgs) -> Result<Option<Project>, Failure> {
     let Some(directory) = &args.project else { return Ok(None) };
+    for path in &args.allow_path {
+        if let Some(cause) = why_unreachable(directory, path) {
+            note!("warning: --allow-path {path:?} reaches no file: {cause}");
+        }
+    }
     let project =
         args.allow_path.iter().try_fold(Project::new(directory), |project, path| project.allow_path(path));
     project.map(Some).map_err(|error| {
         Failure::new(Exit::Usage, error).next("give --allow-path a file or directory inside --project")
     })
+}
+
+/// `None` also for a missing file that the tools can create.
+fn why_unreachable(project: &Path, allowed: &str) -> Option<&'static str> {
+    let path = project.join(allowed);
+    if path.exists() {
+        return None;
+    }
+    if allowed.contains(['*', '?', '[', '{']) {
+        return Some("it is taken as one name, and not as a pattern; name each file, or their directory");
+    }
+    if allowed.contains(',') {
+        return Some("it is taken as one name, and not as a list; repeat --allow-path for each path");
+    }
+    if allowed.starts_with("~/") {
+        return Some("~ is not expanded; give a path inside --project");
+    }
+    if allowed.ends_with('/') || path.parent().is_some_and(|directory| !directory.is_dir()) {
+        return Some("the directory does not exist, and the tools create none");
+    }
+    None
 }

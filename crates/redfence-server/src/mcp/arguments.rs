@@ -28,12 +28,40 @@ const FENCING_ARGUMENTS: [(&str, &[&str]); 2] =
 const NEVER_EMPTY: [&str; 7] =
     ["after", "append", "claim_id", "expected_digest", "idempotency_key", "lock_id", "old"];
 
+/// A larger float may have been rounded.
+const MAX_EXACT_FLOAT: f64 = (1_u64 << 53) as f64;
+
 /// Removes the optional arguments that are null or empty, which some models send for all that they do not need.
 pub(super) fn remove_empty(tool: &Tool, arguments: &mut JsonObject) {
     arguments.retain(|name, value| {
         let is_empty = value.is_null() || (*value == "" && NEVER_EMPTY.contains(&name.as_str()));
         !is_empty || properties(tool).get(name).is_none() || required(tool).any(|required| required == name)
     });
+}
+
+/// Converts the floats that JSON Schema counts as integers. Some hosts send every number as a float.
+pub(super) fn convert_whole_floats(tool: &Tool, arguments: &mut JsonObject) {
+    for (name, value) in arguments {
+        convert_if_integer(value, &properties(tool)[name]);
+    }
+}
+
+fn convert_if_integer(value: &mut Value, schema: &Value) {
+    match value {
+        Value::Number(number) if number.is_f64() && types(schema).any(|kind| kind == "integer") => {
+            let float = number.as_f64().expect("a float");
+            if float.fract() == 0.0 && float.abs() <= MAX_EXACT_FLOAT {
+                *value = (float as i64).into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| convert_if_integer(item, &schema["items"])),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                convert_if_integer(field, &schema["properties"][name]);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// The names of the arguments that the tool will ignore, or a refusal if it must not ignore them.

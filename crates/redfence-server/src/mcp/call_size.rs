@@ -9,8 +9,7 @@ use super::result::Refusal;
 /// The most text in the arguments of one call.
 const MAX_CALL_BYTES: usize = MAX_VALUE_BYTES;
 
-/// The longest message that is read. rmcp discards a longer one without naming a limit, and without any answer if
-/// its ID comes last. This is therefore well above [`MAX_CALL_BYTES`].
+/// The longest message that is read. It leaves room for escapes in a call of [`MAX_CALL_BYTES`].
 pub(super) const MAX_MESSAGE_BYTES: usize = 4 * MAX_CALL_BYTES;
 
 pub(super) fn check(arguments: &JsonObject) -> Result<(), Refusal> {

@@ -74,8 +74,8 @@ impl Drop for Call<'_> {
 
 #[tool_router(router = edit_tools, vis = "pub(super)")]
 impl Session {
-    /// Append to a shared text or list, or replace one passage. It needs no read, version or lock, and keeps
-    /// the changes of other agents.
+    /// Append to a shared text or list, or replace one passage. It needs no read or lock, and keeps the changes
+    /// of others. Its texts have no escapes, though memory_read shows them in a JSON string.
     #[tool(annotations(read_only_hint = false))]
     async fn memory_edit(&self, Parameters(edit): Parameters<Edit>) -> CallToolResult {
         let edited = Box::pin(self.edit(&edit)).await;

@@ -101,7 +101,10 @@ fn append_item(text: &str, item: &str, is_json_item: bool) -> Result<String, Str
 
 fn conflict(exists: bool, has_digest: bool) -> Refusal {
     let hint = match (exists, has_digest) {
-        (true, true) => "The file has changed since you read it. Call file_read, and redo your change.",
+        (true, true) => {
+            "The file has changed since you read it. Call file_read, and redo your change. If that keeps happening, \
+             use file_edit, or first call lock_acquire with the file's path."
+        }
         (true, false) => "The file exists. Call file_read, and pass its digest as expected_digest.",
         (false, _) => "The file does not exist. To create it, omit expected_digest.",
     };

@@ -184,7 +184,7 @@ impl Session {
         let apply = |old: Option<String>| {
             let new = change.apply(old.as_deref(), format).and_then(|new| match change {
                 FileChange::Write { expected_digest: Some(digest), .. } => {
-                    self.partial_reads().check_file(digest).map(|()| new)
+                    self.partial_reads().check_file(digest, &new).map(|()| new)
                 }
                 _ => Ok(new),
             });

@@ -31,7 +31,7 @@ const BUSY_HINT: &str = "Somebody else works on this. Do something else first an
 /// The lock to acquire.
 #[derive(Debug, Deserialize, JsonSchema)]
 struct Acquire {
-    /// The lock name, such as "reports/2026". All agents must use the same name for the same resource.
+    /// The lock name, such as a value's key or a file's path. All agents must use the same one.
     resource: String,
     /// What you will do, in a few words. Others see it while they wait.
     purpose: String,
@@ -69,8 +69,8 @@ struct List {
 
 #[tool_router(router = lock_tools, vis = "pub(super)")]
 impl Session {
-    /// Acquire an exclusive lock before long-running or irreversible work. A quick change to a shared value
-    /// needs no lock: use memory_update. Release the lock when you are done.
+    /// Acquire an exclusive lock before long or irreversible work, and release it afterwards. A quick change to a
+    /// shared value needs none: use memory_edit.
     #[tool(annotations(read_only_hint = false, destructive_hint = false))]
     async fn lock_acquire(
         &self,

@@ -12,9 +12,10 @@ use super::claims::{claim_id, parse_claim_id};
 use super::excerpts::{Part, fit_page};
 use super::partial_reads::Text;
 use super::reads::{ClaimReads, Reader};
+use super::replaced_json::NewText;
 use super::result::Refusal;
 use super::session::Session;
-use super::text::{encode_value, malformed_json_hint, text_of};
+use super::text::{encode_value, text_of};
 use crate::EmbedderError;
 use crate::service::client::Right;
 use crate::service::content::{Condition, Content};
@@ -33,8 +34,7 @@ struct ReadValue {
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
     lock_id: Option<String>,
-    /// The `claim_id`, if you work on a task. Its results then expect the version that you read, and the call
-    /// fails once the task is no longer yours.
+    /// The `claim_id`, if you work on a task. Its results then expect the version that you read.
     #[serde(default)]
     claim_id: Option<String>,
     /// With `lock_id`: makes writers without the lock wait until you update the value or release.
@@ -51,12 +51,10 @@ struct Update {
     key: String,
     /// The whole new value, as text.
     value: String,
-    /// Set this if programs read the value: they expect JSON. Text that is not valid JSON is then stored
-    /// as a JSON string.
+    /// Set this if programs read the value: they expect JSON. Plain text is then stored as a JSON string.
     #[serde(default)]
     json: bool,
-    /// The version that memory_read returned, even if the value was null; 0 for a key that was never
-    /// written.
+    /// The version that memory_read returned, even if the value was null; 0 for a new key.
     expected_version: u64,
     /// The `lock_id`, if you hold the lock that protects this value.
     #[serde(default)]
@@ -67,7 +65,7 @@ struct Update {
     /// Seconds until the value expires; 0 for never. Omit it to keep the current expiry.
     #[serde(default)]
     ttl_s: Option<u32>,
-    /// The value's embedding, if a program computed one. Otherwise omit it.
+    /// The value's embedding, only if a program computed one.
     #[serde(default)]
     embedding: Option<Vec<f32>>,
     /// Usually omitted. A new label under 32 bytes that no other agent would choose; do not invent a UUID.
@@ -86,7 +84,7 @@ struct Find {
     /// Only keys that begin with this.
     #[serde(default)]
     prefix: String,
-    /// A question or topic. Returns the values closest in meaning first.
+    /// A question, to search by meaning. Only servers with an embeddings service can.
     #[serde(default)]
     query: Option<String>,
     /// An embedding to use instead of `query`.
@@ -247,6 +245,8 @@ impl Session {
         let failed = |error| write_failed(error, &idempotency_key);
         let mut write = writer.write(&scoped, leases.as_bytes(), condition, content).map_err(failed)?;
         self.refuse_budget(&update.key).await?;
+        let new = NewText { key: &update.key, text: &update.value, json: update.json };
+        let hint = self.check_replaced(new, Some(update.expected_version)).await?;
         let computed = match update.embedding {
             Some(_) => Ok(None),
             None => self
@@ -282,7 +282,7 @@ impl Session {
                 if let Some(bytes) = write.computed.and_then(|computed| computed.partial) {
                     applied["embedded_bytes"] = bytes.into();
                 }
-                if let Some(hint) = malformed_json_hint(&update.key, &update.value, update.json) {
+                if let Some(hint) = hint {
                     applied["hint"] = hint.into();
                 }
                 return Ok(applied);
@@ -308,7 +308,8 @@ impl Session {
         };
         let hint = format!(
             "Somebody else has changed this meanwhile, so this write was refused. {next} \
-             call memory_update again with expected_version {version}."
+             call memory_update again with expected_version {version}. If that keeps happening, call lock_acquire \
+             with this key, and then memory_read with its lock_id and reserve."
         );
         let current = json!({ "value": value, "version": version });
         self.partial_reads().note(Text::Value { key: &update.key, version }, &current, "value");

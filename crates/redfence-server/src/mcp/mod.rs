@@ -30,12 +30,14 @@ mod project;
 mod queues;
 mod reads;
 mod recipes;
+mod replaced_json;
 mod result;
 mod results;
 #[cfg_attr(not(feature = "serve"), allow(dead_code, reason = "only HTTP sessions keep results"))]
 pub(crate) mod retention;
 mod session;
 mod settings;
+mod stdio;
 mod tasks;
 mod text;
 mod writes;
@@ -47,8 +49,6 @@ use redfence::DistributedLock;
 use redfence::lock::clock::SystemClock;
 use redfence::memory::Store;
 use rmcp::ServiceExt;
-use rmcp::transport::async_rw::AsyncRwTransport;
-use rmcp::transport::stdio;
 
 use crate::service::Service;
 use crate::service::client::Client;
@@ -111,11 +111,8 @@ pub async fn serve_stdio_for(
     if tools.contains(&Tools::Files) {
         session.add_file_tools();
     }
-    let (input, output) = stdio();
-    let transport =
-        AsyncRwTransport::new_server(input, output).with_max_line_length(call_size::MAX_MESSAGE_BYTES);
     let serving = async {
-        let service = session.clone().serve(transport).await?;
+        let service = session.clone().serve(stdio::Stdio::new()).await?;
         service.waiting().await?;
         Ok(())
     };

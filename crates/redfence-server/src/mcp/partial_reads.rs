@@ -15,6 +15,10 @@ const MAX_TEXTS: usize = 100_000;
 /// How much of the end of a part identifies a copy of it.
 const CUT_BYTES: usize = 32;
 
+/// The most that a caller reads of a file if it wants only the digest.
+#[cfg(unix)]
+const MAX_BYTES_FOR_DIGEST: usize = 256;
+
 /// One content of a file, or one version of a value.
 #[derive(Clone, Copy, Hash)]
 pub(super) enum Text<'a> {
@@ -39,6 +43,18 @@ struct Given {
 }
 
 impl Given {
+    /// How many different bytes were given.
+    #[cfg(unix)]
+    fn given_bytes(&self) -> usize {
+        let mut count = 0;
+        let mut end = 0;
+        for part in &self.parts {
+            count += part.end.saturating_sub(part.start.max(end));
+            end = end.max(part.end);
+        }
+        count
+    }
+
     /// The first byte that was not given.
     fn first_missing(&self) -> Option<usize> {
         let end =
@@ -72,13 +88,15 @@ impl PartialReads {
         }
     }
 
-    /// Refuses to replace a file's content of which only parts were given.
+    /// Refuses to replace a file's content of which only parts were given. A program that has read a few bytes to
+    /// learn the digest may write a content that is no shorter.
     #[cfg(unix)]
-    pub(super) fn check_file(&self, digest: &str) -> Result<(), Refusal> {
-        match self.partial(Text::File { digest }) {
-            Some((_, offset)) => Err(refusal("file", "file", offset)),
-            None => Ok(()),
+    pub(super) fn check_file(&self, digest: &str, new: &str) -> Result<(), Refusal> {
+        let Some((given, offset)) = self.partial(Text::File { digest }) else { return Ok(()) };
+        if given.given_bytes() <= MAX_BYTES_FOR_DIGEST && new.len() >= given.bytes {
+            return Ok(());
         }
+        Err(refusal("file", "file", offset))
     }
 
     /// Refuses a shorter value that has the end of a part. Any other is accepted, since programs read a part only

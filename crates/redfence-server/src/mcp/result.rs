@@ -48,6 +48,11 @@ impl Refusal {
         &self.details
     }
 
+    pub(super) fn adding(mut self, sentence: &str) -> Self {
+        self.hint = format!("{} {sentence}", self.hint);
+        self
+    }
+
     pub(super) fn retry_after(mut self, seconds: u64) -> Self {
         self.retry_after_s = Some(seconds);
         self

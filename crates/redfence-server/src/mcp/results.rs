@@ -17,6 +17,8 @@ pub(super) struct CompleteCall<'a> {
     pub(super) results: Vec<TaskResult>,
     pub(super) lock_id: Option<&'a str>,
     pub(super) is_keyed: bool,
+    /// The answer, unless an earlier call with the idempotency key has completed the task.
+    pub(super) malformed: Option<Refusal>,
 }
 
 impl Session {
@@ -26,7 +28,7 @@ impl Session {
         queue: &TaskQueue,
         (claim, claim_id): (&Claim, &str),
         claim_reads: &ClaimReads<'_>,
-        CompleteCall { mut results, lock_id, is_keyed }: CompleteCall<'_>,
+        CompleteCall { mut results, lock_id, is_keyed, malformed }: CompleteCall<'_>,
     ) -> Result<Result<(), Refusal>, TaskError> {
         let agent = self.reads().claimant(&self.caller.agent, claim_id);
         let writer = Reader { agent: &agent, lock_id };
@@ -54,7 +56,12 @@ impl Session {
             lock_id.unwrap_or_default().as_bytes(),
             is_keyed,
         )?;
-        Ok(match self.submit(&write, lock_id, is_keyed).await? {
+        let outcome = match malformed {
+            None => self.submit(&write, lock_id, is_keyed).await?,
+            Some(refusal) if is_keyed => write.recall().await?.ok_or(refusal),
+            Some(refusal) => Err(refusal),
+        };
+        Ok(match outcome {
             Ok(WriteOutcome::Applied { .. }) => {
                 self.note_own_results(writer, &results).await;
                 Ok(())

@@ -257,6 +257,7 @@ impl ServerHandler for Session {
         let mut mismatch = None;
         if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &mut request.arguments) {
             arguments::remove_empty(&route.attr, given);
+            arguments::convert_whole_floats(&route.attr, given);
             match arguments::check_unknown(&route.attr, given) {
                 Ok(ignored) => session.caller.ignored = ignored,
                 Err(refusal) => return Ok(session.respond(Err(refusal)).into()),

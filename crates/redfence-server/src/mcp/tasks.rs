@@ -17,11 +17,15 @@ use super::claims::{MAX_RENEWED, RenewedClaim, claim_id, parse_claim_id};
 use super::progress::{capped_wait, with_progress};
 use super::reads::ClaimReads;
 use super::recipes::{key_reused, update_refusal};
+use super::replaced_json::NewText;
 use super::result::Refusal;
 use super::results::CompleteCall;
 use super::session::Session;
-use super::text::{encode_value, malformed_json_hint, text_of};
+use super::text::{encode_value, text_of};
 use crate::service::results::TaskResult;
+
+/// How many of a task's results get a hint.
+const MAX_HINTS: usize = 5;
 
 /// The queue to claim a task from.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -153,11 +157,11 @@ impl Session {
         context: RequestContext<RoleServer>,
     ) -> CallToolResult {
         let claimed = with_progress(&context, &take.queue, self.claim(&take, &context)).await;
-        self.respond(
-            claimed.map(|claim| {
-                claim.unwrap_or_else(|| json!({ "task": null, "hint": "No task is free now." }))
-            }),
-        )
+        self.respond(match claimed {
+            Ok(Some(claim)) => Ok(claim),
+            Ok(None) => Ok(self.no_task(&take.queue).await),
+            Err(refusal) => Err(refusal),
+        })
     }
 
     /// Keep a claimed task for longer. Call this before `renewed_for_s` has passed, if you are still working.
@@ -177,21 +181,10 @@ impl Session {
         &self,
         Parameters(Complete { done, results, lock_id }): Parameters<Complete>,
     ) -> CallToolResult {
-        let hint = results.iter().find_map(|new| malformed_json_hint(&new.key, &new.value, new.json));
-        let allowed = |new: NewResult| {
-            TaskResult::new(&self.client, new.key, encode_value(&new.value, new.json), new.expected_version)
-        };
-        let completed = match results.into_iter().map(allowed).collect() {
-            Ok(results) => {
-                let is_keyed = done.idempotency_key.is_some();
-                let call = CompleteCall { results, lock_id: lock_id.as_deref(), is_keyed };
-                self.end_claim(&done, ClaimEnd::Complete(call)).await
-            }
-            Err(forbidden) => Err(forbidden.into()),
-        };
-        self.respond(completed.map(|()| match hint {
-            Some(hint) => json!({ "completed": true, "hint": hint }),
-            None => json!({ "completed": true }),
+        let completed = self.complete_task(&done, &results, lock_id.as_deref()).await;
+        self.respond(completed.map(|hints| match hints.is_empty() {
+            true => json!({ "completed": true }),
+            false => json!({ "completed": true, "hint": hints.join(" ") }),
         }))
     }
 
@@ -251,6 +244,50 @@ impl Session {
             claimed["hint"] = REPEATED_CALL_WARNING.into();
         }
         Ok(Some(claimed))
+    }
+
+    /// Returns the hints on its results.
+    async fn complete_task(
+        &self,
+        done: &Done,
+        given: &[NewResult],
+        lock_id: Option<&str>,
+    ) -> Result<Vec<String>, Refusal> {
+        let mut results = Vec::new();
+        for NewResult { key, value, json, expected_version } in given {
+            results.push(TaskResult::new(
+                &self.client,
+                key.clone(),
+                encode_value(value, *json),
+                *expected_version,
+            )?);
+        }
+        let mut hints = Vec::new();
+        let mut malformed = None;
+        for NewResult { key, value, json, expected_version } in given {
+            match self.check_replaced(NewText { key, text: value, json: *json }, *expected_version).await {
+                Ok(Some(hint)) if hints.len() < MAX_HINTS => hints.push(hint),
+                Ok(_) => {}
+                Err(refusal) => {
+                    malformed = Some(refusal.adding("The task is not completed."));
+                    break;
+                }
+            }
+        }
+        let call = CompleteCall { results, lock_id, is_keyed: done.idempotency_key.is_some(), malformed };
+        self.end_claim(done, ClaimEnd::Complete(call)).await?;
+        Ok(hints)
+    }
+
+    /// Says why a claim has found no task.
+    async fn no_task(&self, queue: &str) -> Value {
+        let is_empty = match self.queue_for_call(queue, None) {
+            Ok(queue) => queue.open_tasks().await.is_ok_and(|open| open == 0),
+            Err(_) => false,
+        };
+        let advice =
+            if is_empty { " The queue has no open task; if you expected one, check its name." } else { "" };
+        json!({ "task": null, "hint": format!("No task is free now.{advice}") })
     }
 
     async fn extend_claim(&self, claimed: &Claimed) -> Result<Duration, Refusal> {

@@ -7,7 +7,11 @@ use serde_json::json;
 const ESCAPE_BYTES: usize = 6;
 
 pub(super) fn is_json(text: &str) -> bool {
-    serde_json::from_str::<IgnoredAny>(text).is_ok()
+    json_error(text).is_none()
+}
+
+pub(super) fn json_error(text: &str) -> Option<serde_json::Error> {
+    serde_json::from_str::<IgnoredAny>(text).err()
 }
 
 /// With `json`, text that is not JSON becomes a JSON string.
@@ -20,7 +24,7 @@ pub(super) fn encode_value(text: &str, json: bool) -> Vec<u8> {
 
 /// A hint if [`encode_value`] makes a string of what was probably meant as an object or a list.
 pub(super) fn malformed_json_hint(key: &str, text: &str, json: bool) -> Option<String> {
-    let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+    let error = json_error(text)?;
     (json && text.trim_start().starts_with(['{', '['])).then(|| {
         format!(
             "The value of {key:?} is not valid JSON ({error}), so it was stored as one JSON string. If you meant an \

@@ -1,0 +1,73 @@
+//! Keeps a model's slip from replacing a JSON value that programs read.
+
+use redfence::memory::{Read, StoreError};
+
+use super::memory::refusal_without_effect;
+use super::result::Refusal;
+use super::session::Session;
+use super::text::{is_json, json_error, malformed_json_hint};
+use crate::service::keys::checked_client_key;
+
+/// How a model begins a list, an object, or a block of code around one.
+const MEANT_AS_JSON: [&str; 4] = ["[", "{", "```", "~~~"];
+
+/// A model's new value for a key.
+#[derive(Clone, Copy)]
+pub(super) struct NewText<'a> {
+    pub(super) key: &'a str,
+    pub(super) text: &'a str,
+    /// Whether a text that is no JSON is stored as a JSON string.
+    pub(super) json: bool,
+}
+
+impl Session {
+    /// Refuses a malformed list or object in place of a valid one. Otherwise returns a hint for after the write.
+    pub(super) async fn check_replaced(
+        &self,
+        new: NewText<'_>,
+        expected: Option<u64>,
+    ) -> Result<Option<String>, Refusal> {
+        let Some(error) = json_error(new.text) else { return Ok(None) };
+        let key = checked_client_key(new.key).map_err(refusal_without_effect)?;
+        let old = match self.service.memory.store().read(key, None).await {
+            // At another version, the write meets a conflict or has been applied.
+            Ok(Read::Value { value, version }) if expected.is_none_or(|expected| expected == version) => {
+                value
+            }
+            Ok(_) | Err(StoreError::KeyLost { .. }) => Vec::new(),
+            Err(error) => return Err(refusal_without_effect(error)),
+        };
+        judge(str::from_utf8(&old).unwrap_or_default(), new, &error)
+    }
+}
+
+fn judge(
+    old: &str,
+    NewText { key, text, json }: NewText<'_>,
+    error: &serde_json::Error,
+) -> Result<Option<String>, Refusal> {
+    let kind = match old.trim_start().chars().next() {
+        _ if !is_json(old) => return Ok(malformed_json_hint(key, text, json)),
+        Some('[') => "list",
+        Some('{') => "object",
+        _ if json => return Ok(malformed_json_hint(key, text, json)),
+        _ => {
+            return Ok(Some(format!(
+                "Programs expect JSON at {key:?}, and cannot read this plain text. Write it again with \"json\": true."
+            )));
+        }
+    };
+    let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
+    if MEANT_AS_JSON.iter().any(|mark| start.starts_with(mark)) {
+        let hint = format!(
+            "The new value is not valid JSON ({error}), and programs expect a JSON {kind} at this key. Nothing was \
+             written. Correct it, without a code fence, and call again. To store it as a text anyway, pass it as a \
+             quoted JSON string."
+        );
+        return Err(Refusal::new("rejected", hint).with(serde_json::json!({ "key": key })));
+    }
+    Ok(Some(format!(
+        "This text has replaced a JSON {kind} at {key:?}, and programs expect JSON there. Unless you meant that, call \
+         memory_update with the whole {kind} as JSON. To keep a text, write it with \"json\": true."
+    )))
+}
