@@ -1,5 +1,6 @@
 """The guide's compaction of a value and of a file, run from its own text."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import SimpleNamespace
@@ -13,21 +14,29 @@ import redfence
 FILES = {"file": b"one\ntwo\n", "windows-file": "one\r\ntwo\r\n".encode("utf-16")}
 
 
+def recipe(rf, name):
+    return guides.function("docs/guides/memory.md", name, rf=rf, os=os)
+
+
 @pytest.fixture(params=["value", *FILES])
 def memory(request, rf, server, key, tmp_path):
     """Two lines. `change` is the update of another client, which must end before its caller goes on."""
     with redfence.Client(server.url) as other, ThreadPoolExecutor() as pool:
         if request.param == "value":
             rf.memory.write(key, "one\ntwo\n")
-            compact = partial(guides.function("docs/guides/memory.md", "compact", rf=rf), key)
+            compact = partial(recipe(rf, "compact"), key)
+            restore = partial(recipe(rf, "restore"), key)
             # This fails if it meets a holder of the lock.
             update = partial(other.memory.update, key, lock=True, wait=0)
         else:
             path = tmp_path / "MEMORY.md"
             path.write_bytes(FILES[request.param])
-            compact = partial(guides.function("docs/guides/memory.md", "compact_file", rf=rf), path)
+            compact = partial(recipe(rf, "compact_file"), path)
+            restore = partial(recipe(rf, "restore_file"), path)
             update = partial(other.update_file, path, wait=0)
-        yield SimpleNamespace(compact=compact, change=lambda change: pool.submit(update, change).result(LIMIT))
+        yield SimpleNamespace(
+            compact=compact, restore=restore, change=lambda change: pool.submit(update, change).result(LIMIT)
+        )
 
 
 def test_appends_end_during_the_one_run_of_the_model_and_are_kept(memory):
@@ -45,37 +54,63 @@ def test_appends_end_during_the_one_run_of_the_model_and_are_kept(memory):
     assert memory.change(str) == "summary\nthree\nfour\n"
 
 
-def test_it_starts_again_if_the_old_part_has_changed(memory):
+@pytest.mark.parametrize("replacement", ["ten", "twofold"])
+def test_it_writes_nothing_if_the_old_part_has_changed(memory, replacement):
     inputs = []
 
     def model(text):
         inputs.append(text)
-        assert len(inputs) <= 2
-        memory.change(lambda text: text.replace("two", "ten"))
-        return text.upper()
+        memory.change(lambda text: text.replace("two", replacement))
+        return "summary"
 
-    memory.compact(model)
-    assert inputs == ["one\ntwo\n", "one\nten\n"]
-    assert memory.change(str) == "ONE\nTEN\n"
+    assert memory.compact(model) is None
+    assert len(inputs) == 1
+    assert memory.change(str) == f"one\n{replacement}\n"
 
 
-def test_a_longer_last_line_is_a_change_and_no_append(memory):
+def test_other_agents_return_without_a_call_of_the_model(memory):
     inputs = []
 
     def model(text):
         inputs.append(text)
-        if len(inputs) == 1:
-            memory.change(lambda text: text.replace("two", "twofold"))
-        else:
-            memory.change(lambda text: text + "three\n")
-        return " ".join(text.split())
+        assert len(inputs) == 1
+        with ThreadPoolExecutor(5) as pool:
+            assert list(pool.map(memory.compact, [model] * 5, timeout=LIMIT)) == [None] * 5
+        return "sum"
 
-    memory.compact(model)
-    assert memory.change(str) == "one twofold\nthree\n"
+    assert memory.compact(model, longer_than=5) == "sum\n"
+    assert memory.compact(model, longer_than=5) is None
+
+
+@pytest.mark.parametrize("summary", [None, "", " \n", []])
+def test_an_empty_summary_is_refused(memory, summary):
+    with pytest.raises(ValueError, match="no summary"):
+        memory.compact(lambda _: summary)
+    assert memory.change(str) == "one\ntwo\n"
+
+
+def test_a_dropped_fact_can_be_restored(memory):
+    memory.compact(lambda _: "only one")
+    memory.change(lambda text: text + "three\n")
+    memory.restore()
+    assert memory.change(str) == "one\ntwo\nonly one\nthree\n"
+
+
+def test_a_model_may_change_the_list_that_it_is_given(rf, key):
+    def chat(messages):
+        messages[0]["seen"] = True
+        messages.append({"content": "Summarize the above."})
+        return [{"content": "A summary."}]
+
+    rf.memory.write(key, [{"content": "Hello."}])
+    with pytest.raises(ValueError, match="no summary"):
+        recipe(rf, "compact")(key, lambda _: [""])
+    assert recipe(rf, "compact")(key, chat) == [{"content": "A summary."}]
+    assert recipe(rf, "restore")(key) == [{"content": "Hello."}, {"content": "A summary."}]
 
 
 def test_a_summary_without_a_line_break_does_not_join_the_next_line(rf, tmp_path):
-    compact_file = guides.function("docs/guides/memory.md", "compact_file", rf=rf)
+    compact_file = recipe(rf, "compact_file")
     path = tmp_path / "MEMORY.md"
 
     def model(text):

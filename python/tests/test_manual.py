@@ -238,3 +238,15 @@ def test_the_examples_of_files_add_to_one_file(tmp_path):
     notes = "The client prefers tea.\n" * 2 + "The deadline is Friday.\n"
     assert (tmp_path / "MEMORY.md").read_text() == "# Memory\n" + notes
     assert json.loads((tmp_path / "todo.json").read_text()) == ["write tests", "review"]
+
+
+def test_the_shells_update_counts_again_after_an_expiry():
+    require("jq")
+    update = example("docs/guides/memory.md", "sh", "--if-absent")
+    with redfence.shared("my-app") as rf:
+        shell(update * 2)
+        assert rf.memory.get("visits") == 2
+        rf.memory.write("visits", 7, ttl=0.01)
+        eventually(lambda: rf.memory.get("visits") is None)
+        shell(update)
+        assert rf.memory.get("visits") == 1

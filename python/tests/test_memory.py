@@ -186,3 +186,10 @@ def test_the_conversation_of_the_guide_keeps_the_messages_of_several_writers(rf:
     messages = guide["Conversation"](rf.memory, key).messages()
     assert [[number for name, number in messages if name == own] for own in "abcd"] == [list(range(40))] * 4
     assert list(rf.memory.keys(f"{key}/"))[-1].endswith("0159")
+
+    user = guide["Conversation"](rf.memory, f"{key}-failed")
+    with pytest.raises(TypeError):
+        user.append(object())
+    user.append("question")
+    guide["Conversation"](rf.memory, f"{key}-failed").append("answer")
+    assert user.messages() == ["question", "answer"]

@@ -80,6 +80,15 @@ impl<E> FileError<E> {
         })
     }
 
+    /// Returns the function's own error, or converts any other to its type. This lets `?` follow an update whose
+    /// function fails with `anyhow::Error` or a boxed error, as in `.map_err(FileError::flatten)?`.
+    pub fn flatten(self) -> E
+    where
+        E: From<FileError>,
+    {
+        self.split().unwrap_or_else(E::from)
+    }
+
     pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io { path: path.to_owned(), action, source }
     }

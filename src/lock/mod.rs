@@ -127,6 +127,7 @@ impl DistributedLock {
     /// Waits for the lock without a time limit, and runs `work` under it.
     ///
     /// The lock is extended while the work runs, and released when it ends. `work` receives the [`Lease`].
+    /// The work is stopped at the [maximum hold](crate::LockBuilder::max_hold), by default after **one hour**.
     ///
     /// If the lock is lost, the work's future is dropped at its next `.await`. That does not stop blocking
     /// code or spawned tasks: pass them the lease's cancellation token, and pass the fencing token to every

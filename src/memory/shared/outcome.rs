@@ -143,6 +143,15 @@ impl<E> UpdateError<E> {
         self.split_as()
     }
 
+    /// Returns the work's own error, or converts any other to its type. This lets `?` follow an update whose work
+    /// fails with `anyhow::Error` or a boxed error, as in `.map_err(UpdateError::flatten)?`.
+    pub fn flatten(self) -> E
+    where
+        E: From<UpdateError>,
+    {
+        self.split().unwrap_or_else(E::from)
+    }
+
     /// Like [`split`](Self::split), for any error type of the work.
     pub(super) fn split_as<O>(self) -> Result<E, UpdateError<O>> {
         Err(match self {

@@ -190,6 +190,9 @@ pub(super) struct PutArgs {
     /// Write only if the key has this version; 0 if it was never written.
     #[arg(long, value_name = "N")]
     pub(super) if_version: Option<u64>,
+    /// Write only if the key has no value: it is new, removed or expired.
+    #[arg(long, conflicts_with = "if_version")]
+    pub(super) if_absent: bool,
     /// An embedding, as a JSON array of numbers. May be repeated.
     #[arg(long, value_parser = vector, value_name = "JSON")]
     pub(super) embedding: Vec<Vector>,

@@ -163,7 +163,23 @@ async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<()
     let (key, expiry) = (&args.key, args.ttl.map_or(Expiry::Never, Expiry::After));
     let mut put = Put::set(key, &value).embeddings(&args.embedding).expiry(expiry);
     put.expected = args.if_version;
-    match commit(global, store, put).await? {
+    let committed = loop {
+        if args.if_absent {
+            let Read::Missing { version } = store.read(key, None).await? else {
+                return Err(Failure::new(
+                    Exit::Mismatch,
+                    format!("{key:?} has a value; nothing was written"),
+                ));
+            };
+            put.expected = Some(version);
+        }
+        match commit(global, store, put).await? {
+            // The other writer may have removed the value again.
+            Committed::Conflict { .. } if args.if_absent => {}
+            committed => break committed,
+        }
+    };
+    match committed {
         Committed::Applied { versions, .. } => {
             let version = versions[0];
             print::result(

@@ -47,6 +47,8 @@ fn values_are_written_read_listed_searched_and_repaired() {
     folder.write("bytes", b"\xff\0");
     folder.run("put raw --file bytes --if-version 0").expect(0);
     folder.run("put raw again --if-version 0").expect(1).expect_stderr("has version 1");
+    folder.run("put raw again --if-absent").expect(1).expect_stderr("has a value");
+    folder.run("put raw again --if-absent --if-version 1").expect(2);
     assert_eq!(folder.run("get n/north").expect(0).stdout, r#"{"year":2}"#);
     assert_eq!(folder.run("get raw --json").json()["base64"], "/wA=");
     assert_eq!(folder.run("list").stdout, "n/east\nn/north\nraw\n");
