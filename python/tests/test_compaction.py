@@ -90,6 +90,8 @@ def test_an_empty_summary_is_refused(memory, summary):
 
 
 def test_a_dropped_fact_can_be_restored(memory):
+    with pytest.raises(LookupError, match="not been compacted"):
+        memory.restore()
     memory.compact(lambda _: "only one")
     memory.change(lambda text: text + "three\n")
     memory.restore()

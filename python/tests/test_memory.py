@@ -187,6 +187,7 @@ def test_the_conversation_of_the_guide_keeps_the_messages_of_several_writers(rf:
     assert [[number for name, number in messages if name == own] for own in "abcd"] == [list(range(40))] * 4
     assert list(rf.memory.keys(f"{key}/"))[-1].endswith("0159")
 
+    guide["Conversation"](rf.memory, f"{key}-failed/nested").append("another conversation")
     user = guide["Conversation"](rf.memory, f"{key}-failed")
     with pytest.raises(TypeError):
         user.append(object())

@@ -58,8 +58,9 @@ def test_a_malformed_list_or_object_does_not_replace_a_valid_one(rf, replace, ol
             refusal = replace(text, json=as_json)
             assert refusal["code"] == "rejected" and " at line " in refusal["hint"], refusal
             assert rf.memory.get("k") == old
-    assert "hint" not in replace('["a"]')
-    assert rf.memory.get("k") == ["a"]
+    new = old * 2 if isinstance(old, list) else {"y": 2}
+    assert "hint" not in replace(json.dumps(new))
+    assert rf.memory.get("k") == new
 
 
 def test_other_text_is_stored_and_the_model_is_told_what_programs_expect(rf, replace):
@@ -73,8 +74,22 @@ def test_other_text_is_stored_and_the_model_is_told_what_programs_expect(rf, rep
     ]:
         rf.memory.raw.write("k", old)
         hint = replace(text, json=as_json).get("hint", "")
-        assert ("expect JSON" in hint and '"json": true' in hint) == is_told, (old, text, hint)
+        assert ("expect JSON" in hint) == is_told, (old, text, hint)
+        assert ('"json": true' in hint) == (is_told and not as_json), (old, text, hint)
         assert rf.memory.raw.get("k").decode() == (json.dumps(text) if as_json else text)
+
+
+@pytest.mark.parametrize("text", ['{"a": 1}', "42", json.dumps('["x", "y"]')])
+def test_other_json_in_place_of_a_list_is_stored_and_the_model_is_told(rf, replace, text):
+    rf.memory.write("k", ["x"])
+    assert "replaced a JSON list" in replace(text)["hint"]
+    assert rf.memory.get("k") == json.loads(text)
+
+
+def test_an_edit_of_a_list_explains_its_items_and_escapes(rf, model):
+    rf.memory.write("k", ['say "hi"'])
+    assert "escapes" in model.call("memory_edit", key="k", old='say "hi"', new="x")["hint"]
+    assert "added as a text" in model.call("memory_edit", key="k", append="```\n{}\n```", json=True)["hint"]
 
 
 def test_a_repeated_result_is_confirmed_although_its_key_has_become_a_list(rf, model):

@@ -8,6 +8,8 @@ use super::arguments::rejected;
 use super::result::Refusal;
 use super::text::{encode_value, is_json, text_of};
 
+const JSON_ESCAPES: &str = "Within a JSON list or object, write quotes and line breaks with JSON's escapes.";
+
 /// The arguments that `memory_edit` and `file_edit` share.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct EditArguments {
@@ -90,10 +92,11 @@ impl Change<'_> {
     /// Leaves the rest of the document as it is, including the order of its fields and the digits of its numbers.
     pub(super) fn apply_to_json(self, document: &str, json: bool) -> Result<String, String> {
         let Self::Append(item) = self else {
-            let edited = self.apply_to_text(document)?;
+            let edited =
+                self.apply_to_text(document).map_err(|problem| format!("{problem} {JSON_ESCAPES}"))?;
             return is_json(&edited)
                 .then_some(edited)
-                .ok_or_else(|| "The value would no longer be valid JSON.".into());
+                .ok_or_else(|| format!("The value would no longer be valid JSON. {JSON_ESCAPES}"));
         };
         let Some(items) = document.trim_end().strip_suffix(']').map(str::trim_end) else {
             return Err(

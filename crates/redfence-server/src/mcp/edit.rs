@@ -17,7 +17,7 @@ use super::memory::{refusal_without_effect, write_failed};
 use super::recipes::key_reused;
 use super::result::Refusal;
 use super::session::Session;
-use super::text::malformed_json_hint;
+use super::text::{is_meant_as_json, json_error};
 use crate::service::Service;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::{checked_client_key, new_idempotency_key};
@@ -108,7 +108,12 @@ impl Session {
             is_in_turn: false,
         };
         let mut applied = json!({ "version": self.repeat(&mut call).await? });
-        if let Some(hint) = append.as_ref().and_then(|item| malformed_json_hint(&edit.key, item, *json)) {
+        let item = append.as_deref().filter(|item| *json && is_meant_as_json(item));
+        if let Some(error) = item.and_then(json_error) {
+            let hint = format!(
+                "The item is not valid JSON ({error}), so it was added as a text. If you meant an object or a list, \
+                 remove that text before you append it again."
+            );
             applied["hint"] = hint.into();
         }
         Ok(applied)

@@ -5,11 +5,8 @@ use redfence::memory::{Read, StoreError};
 use super::memory::refusal_without_effect;
 use super::result::Refusal;
 use super::session::Session;
-use super::text::{is_json, json_error, malformed_json_hint};
+use super::text::{is_json, is_meant_as_json, json_error, malformed_json_hint};
 use crate::service::keys::checked_client_key;
-
-/// How a model begins a list, an object, or a block of code around one.
-const MEANT_AS_JSON: [&str; 4] = ["[", "{", "```", "~~~"];
 
 /// A model's new value for a key.
 #[derive(Clone, Copy)]
@@ -27,7 +24,6 @@ impl Session {
         new: NewText<'_>,
         expected: Option<u64>,
     ) -> Result<Option<String>, Refusal> {
-        let Some(error) = json_error(new.text) else { return Ok(None) };
         let key = checked_client_key(new.key).map_err(refusal_without_effect)?;
         let old = match self.service.memory.store().read(key, None).await {
             // At another version, the write meets a conflict or has been applied.
@@ -37,8 +33,33 @@ impl Session {
             Ok(_) | Err(StoreError::KeyLost { .. }) => Vec::new(),
             Err(error) => return Err(refusal_without_effect(error)),
         };
-        judge(str::from_utf8(&old).unwrap_or_default(), new, &error)
+        let old = str::from_utf8(&old).unwrap_or_default();
+        match json_error(new.text) {
+            Some(error) => judge(old, new, &error),
+            None => Ok(changed_kind_hint(old, new)),
+        }
     }
+}
+
+/// What a JSON document is, if it is a list or an object.
+fn container(document: &str) -> Option<&'static str> {
+    match document.trim_start().chars().next()? {
+        '[' => Some("list"),
+        '{' => Some("object"),
+        _ => None,
+    }
+}
+
+fn changed_kind_hint(old: &str, new: NewText<'_>) -> Option<String> {
+    let kind = container(old)?;
+    (container(new.text) != Some(kind) && is_json(old)).then(|| replaced_hint(new.key, kind))
+}
+
+fn replaced_hint(key: &str, kind: &str) -> String {
+    format!(
+        "This has replaced a JSON {kind} at {key:?}, and programs expect JSON of that kind there. Unless you meant that, \
+         call memory_update with the whole {kind} as JSON, and nothing around it."
+    )
 }
 
 fn judge(
@@ -46,19 +67,17 @@ fn judge(
     NewText { key, text, json }: NewText<'_>,
     error: &serde_json::Error,
 ) -> Result<Option<String>, Refusal> {
-    let kind = match old.trim_start().chars().next() {
+    let kind = match container(old) {
         _ if !is_json(old) => return Ok(malformed_json_hint(key, text, json)),
-        Some('[') => "list",
-        Some('{') => "object",
-        _ if json => return Ok(malformed_json_hint(key, text, json)),
-        _ => {
+        Some(kind) => kind,
+        None if json => return Ok(malformed_json_hint(key, text, json)),
+        None => {
             return Ok(Some(format!(
                 "Programs expect JSON at {key:?}, and cannot read this plain text. Write it again with \"json\": true."
             )));
         }
     };
-    let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
-    if MEANT_AS_JSON.iter().any(|mark| start.starts_with(mark)) {
+    if is_meant_as_json(text) {
         let hint = format!(
             "The new value is not valid JSON ({error}), and programs expect a JSON {kind} at this key. Nothing was \
              written. Correct it, without a code fence, and call again. To store it as a text anyway, pass it as a \
@@ -66,8 +85,6 @@ fn judge(
         );
         return Err(Refusal::new("rejected", hint).with(serde_json::json!({ "key": key })));
     }
-    Ok(Some(format!(
-        "This text has replaced a JSON {kind} at {key:?}, and programs expect JSON there. Unless you meant that, call \
-         memory_update with the whole {kind} as JSON. To keep a text, write it with \"json\": true."
-    )))
+    let advice = if json { "" } else { " To keep a text, write it with \"json\": true." };
+    Ok(Some(replaced_hint(key, kind) + advice))
 }

@@ -14,6 +14,12 @@ pub(super) fn json_error(text: &str) -> Option<serde_json::Error> {
     serde_json::from_str::<IgnoredAny>(text).err()
 }
 
+/// Whether it begins as a list, an object, or a block of code around one.
+pub(super) fn is_meant_as_json(text: &str) -> bool {
+    let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
+    ["[", "{", "```", "~~~"].iter().any(|mark| start.starts_with(mark))
+}
+
 /// With `json`, text that is not JSON becomes a JSON string.
 pub(super) fn encode_value(text: &str, json: bool) -> Vec<u8> {
     match json && !is_json(text) {

@@ -28,6 +28,8 @@ fn calls(page: &str) -> Vec<Vec<&str>> {
     });
     code.filter(|code| !code.starts_with("cargo ") && !code.starts_with("-p "))
         .filter_map(|code| Some(code.split_once("redfence ")?.1))
+        // A command substitution ends a call.
+        .map(|rest| rest.split_once("); ").map_or(rest, |(call, _)| call))
         .map(|rest| {
             rest.split_whitespace().take_while(|word| !["--", "#", "&", "|"].contains(word)).collect()
         })
