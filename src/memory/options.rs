@@ -21,6 +21,7 @@ pub struct StoreOptions {
     pub(super) pool_size: Option<usize>,
     pub(super) credentials: Option<Arc<dyn CredentialsProvider>>,
     pub(super) existing_only: bool,
+    requires_upgrade: bool,
     pub(super) tls: Tls,
 }
 
@@ -78,6 +79,23 @@ impl StoreOptions {
     /// migrating the store.
     pub fn existing_only(self) -> Self {
         Self { existing_only: true, ..self }
+    }
+
+    /// Fails if a part of an upgrade is due and cannot be done, although the store would work without it.
+    #[doc(hidden)]
+    pub fn require_upgrade(self) -> Self {
+        Self { requires_upgrade: true, ..self }
+    }
+
+    /// Returns the error of such a part for a warning, unless the upgrade is required.
+    pub(super) fn tolerate(
+        &self,
+        upgraded: Result<(), StoreError>,
+    ) -> Result<Option<StoreError>, StoreError> {
+        match upgraded {
+            Err(error) if self.requires_upgrade => Err(error),
+            upgraded => Ok(upgraded.err()),
+        }
     }
 
     /// Fails if these options forbid creating the store (`schema_version` 0) or migrating its older schema.

@@ -9,7 +9,7 @@
 //! A remembered operation needs no new schema, so 0.3.0 can share the store. It outlasts later writes
 //! to the key, is dropped by `forget`, and is not exported.
 
-use super::{Operation, StoreError};
+use super::{Operation, StoreError, StoreOptions};
 
 /// An old task was added, claimed and completed in at least this many writes.
 pub(super) const COMPLETED_VERSION: u64 = 3;
@@ -35,20 +35,26 @@ pub(super) fn log_migration(store: &str, from: i64, to: i64) {
 
 /// Logs how many removed keys were recorded. A failure leaves the store usable, for example by a
 /// read-only user: queues then treat every removed key as a completed task, as in 0.3.0.
-pub(super) fn log_removed_keys(store: &str, recorded: Result<u64, StoreError>) {
-    match recorded {
-        Ok(0) => {}
-        Ok(keys) => tracing::warn!(
+pub(super) fn report_removed_keys(
+    store: &str,
+    options: &StoreOptions,
+    recorded: Result<u64, StoreError>,
+) -> Result<(), StoreError> {
+    if let Ok(keys @ 1..) = recorded {
+        tracing::warn!(
             store,
             keys,
             "recorded the removed keys that may be completed tasks of 0.2.0; the schema is unchanged, and \
              clients of 0.3.0 can still use the store"
-        ),
-        Err(error) => tracing::warn!(
+        );
+    }
+    if let Some(error) = options.tolerate(recorded.map(drop))? {
+        tracing::warn!(
             store,
             error = error.with_causes(),
             "cannot record the completed tasks of 0.2.0, so a deleted value at QUEUE/TASK can be mistaken \
              for one; run redfence memory upgrade with the right to write"
-        ),
+        );
     }
+    Ok(())
 }

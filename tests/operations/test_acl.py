@@ -59,3 +59,18 @@ def test_the_documented_user_runs_a_server_with_a_store_in_a_namespace_through_s
     http.post(f"{api}/leases/{lease}/heartbeat").raise_for_status()
     assert http.delete(f"{api}/leases/{lease}").json()["outcome"] == "released"
     assert '"key":"a"' in host.redfence("memory", f"--store={url}", "--namespace=app:", "export").stdout
+
+
+def test_the_documented_user_counts_removed_keys_and_doctor_says_if_it_cannot(host):
+    [lock] = [line for line in rules("backends.md") if line[0] == "on"]
+    store = [word for line in rules("backends.md") if {"+hget", "+dbsize"} & set(line) for word in line]
+    node = host.node("appendonly yes")
+    set_user(node, *lock, *store, "+config|get")
+    with redis.Redis("127.0.0.1", node.port, protocol=2) as client:
+        client.eval("for n = 1, 50000 do redis.call('SET', 'cache:' .. n, 'x') end", 0)
+    url = f"redis://locks:PASSWORD@127.0.0.1:{node.port}"
+    host.redfence("memory", "put", "a", "1", f"--store={url}")
+    doctor = ["doctor", f"--nodes={url}", f"--store={url}", "--watch=0s"]
+    assert "cannot be counted" not in host.redfence(*doctor).stdout
+    set_user(node, "-dbsize")
+    assert "removed keys cannot be counted" in host.redfence(*doctor).stdout

@@ -15,6 +15,9 @@ use crate::output::note;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// The default of [`Store::request_timeout`].
+const TIMEOUT_BEFORE_OPENING: Duration = Duration::from_secs(5);
+
 const UNKNOWN_NAME: &str = "the store";
 
 /// Requests wait for the first attempt to open the store. If it fails, they fail until another succeeds.
@@ -120,6 +123,10 @@ impl Store for DeferredStore {
         self.store.get().map_or(expected, |store| store.capabilities())
     }
 
+    fn request_timeout(&self) -> Duration {
+        self.store.get().map_or(TIMEOUT_BEFORE_OPENING, |store| store.request_timeout())
+    }
+
     async fn read(&self, key: &str, fence: Option<&Fence>) -> Result<Read<Vec<u8>>, StoreError> {
         self.opened().await?.read(key, fence).await
     }
@@ -210,5 +217,20 @@ impl Store for DeferredStore {
 
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         self.opened().await?.check().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn it_has_the_timeout_of_its_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:{}", folder.path().join("memory.db").display()).parse().unwrap();
+        let timeout = Duration::from_secs(42);
+        let store = DeferredStore::new(None, url, String::new(), StoreOptions::default().timeout(timeout));
+        store.open().await.unwrap();
+        assert_eq!(store.request_timeout(), timeout);
     }
 }

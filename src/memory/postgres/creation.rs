@@ -1,7 +1,8 @@
 //! Checks whether a store can be created in a database.
 
+use super::definitions::MIGRATIONS;
 use super::fault::{SideEffect, convert_error};
-use super::schema::{MIGRATIONS, drop_leftovers};
+use super::schema::drop_leftovers;
 use super::transport::Transport;
 use crate::memory::fault::ErrorClass;
 use crate::memory::{StoreError, StoreOptions};

@@ -53,10 +53,8 @@ pub(super) fn error(store: &str, schema: &str, cause: &str) -> StoreError {
     ErrorClass::Permanent.into_store_error(store, problem)
 }
 
-/// A statement that drops the other functions of a discarded store. They are those that `definitions` creates.
-pub(super) fn drop_functions(definitions: &str) -> String {
-    let names = definitions.split("FUNCTION ").filter_map(|rest| Some(rest.split_once('(')?.0));
-    let names: Vec<_> = names.filter(|name| name.starts_with("redfence_") && !name.contains(' ')).collect();
+/// A statement that drops the other functions of a discarded store.
+pub(super) fn drop_functions(names: &[&str]) -> String {
     format!(
         "DO $drop$ DECLARE leftover regprocedure; BEGIN
            FOR leftover IN SELECT p.oid FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace

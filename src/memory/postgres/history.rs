@@ -7,7 +7,7 @@ use tokio_postgres::types::Type;
 
 use super::columns::get;
 use super::fault::SideEffect;
-use super::schema::MIGRATION_TIMEOUT;
+use super::schema;
 use super::transport::{Params, Transport};
 use crate::memory::StoreError;
 
@@ -18,13 +18,11 @@ const CHUNK_SIZE: i64 = 2000;
 pub(super) async fn enable(transport: &Transport) -> Result<(), StoreError> {
     let enabled =
         "SELECT 1 FROM pg_attribute WHERE attrelid = 'redfence_operation'::regclass AND attname = 'recorded'";
-    if transport.query(enabled, &[]).await?.is_empty() {
-        let statement = include_str!("history.sql")
-            .replace("{lock_timeout_ms}", &transport.lock_timeout_ms)
-            .replace("{seconds}", &REMEMBERED_FOR.as_secs().to_string());
-        transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await?;
+    if !transport.query(enabled, &[]).await?.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let statements = include_str!("history.sql").replace("{seconds}", &REMEMBERED_FOR.as_secs().to_string());
+    schema::install(transport, &format!("IF NOT EXISTS ({enabled}) THEN\n{statements}END IF;")).await
 }
 
 /// Drops all expired operations, and returns their number.

@@ -64,16 +64,3 @@ BEGIN
     DELETE FROM redfence_mark m WHERE m.value_id = gone;
   END IF;
 END $$;
-
--- The roles that use the store must be able to use the new table, and its owner to replace the function.
-DO $grant$ DECLARE
-  store_owner regrole := (SELECT relowner FROM pg_class WHERE oid = 'redfence_value'::regclass);
-  granted record;
-BEGIN
-  FOR granted IN SELECT a.grantee, a.privilege_type FROM pg_class c, aclexplode(c.relacl) a WHERE c.oid = 'redfence_value'::regclass LOOP
-    EXECUTE format('GRANT %s ON redfence_mark TO %s', granted.privilege_type,
-      CASE WHEN granted.grantee = 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END);
-  END LOOP;
-  EXECUTE format('ALTER TABLE redfence_mark OWNER TO %s', store_owner);
-  EXECUTE format('ALTER FUNCTION redfence_load_mark OWNER TO %s', store_owner);
-END $grant$;

@@ -13,11 +13,13 @@ mod columns;
 mod commit;
 pub(super) mod creation;
 mod damage;
+mod definitions;
 mod encoding;
 mod fault;
 mod functions;
 mod history;
 mod hnsw;
+mod privileges;
 mod removed;
 mod schema;
 mod search;
@@ -128,8 +130,12 @@ impl PostgresStore {
                 .and_then(|row| KeyEncoding::of(row).ok());
             transport.key_encoding = keys.ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             if !options.existing_only {
-                super::upgrade::log_removed_keys(transport.store(), removed::record(&transport).await);
-                if let Err(error) = functions::upgrade(&transport).await {
+                super::upgrade::report_removed_keys(
+                    transport.store(),
+                    options,
+                    removed::record(&transport).await,
+                )?;
+                if let Some(error) = options.tolerate(functions::upgrade(&transport).await)? {
                     let error = error.with_causes();
                     tracing::warn!(
                         store = transport.store(),
@@ -137,7 +143,7 @@ impl PostgresStore {
                         "the store's functions were not upgraded"
                     );
                 }
-                if let Err(error) = history::enable(&transport).await {
+                if let Some(error) = options.tolerate(history::enable(&transport).await)? {
                     tracing::warn!(
                         store = transport.store(),
                         error = error.with_causes(),
@@ -145,7 +151,7 @@ impl PostgresStore {
                     );
                 }
             }
-            transport.has_sources = functions::is_current(&transport).await?;
+            transport.has_sources = functions::has_sources(&transport).await?;
             let pgvector_schema = schema::enable_vectors(&transport, options).await?;
             let store = Self { pgvector_schema, transport: Arc::new(transport), index: Arc::default() };
             log_warnings(store.name(), &store.findings().await?);
@@ -244,6 +250,7 @@ impl PostgresStore {
             findings.push(Finding::warning("store-replicas", message));
         }
         findings.extend(functions::finding(&self.transport).await?);
+        findings.extend(privileges::findings(&self.transport).await);
         findings
             .extend(self.pgvector_schema.as_ref().err().map(|why| Finding::info("store-no-vectors", why)));
         Ok(findings)

@@ -37,8 +37,11 @@ pub(super) async fn record(transport: &Transport) -> Result<u64, StoreError> {
         (&NEVER_PRUNED, Type::INT8),
         (&COMPLETED_VERSION.cast_signed(), Type::INT8),
     ];
-    if transport.query(NEEDS_RECORDING, &params[..2]).await?.is_empty() {
-        return Ok(0);
+    match transport.query(NEEDS_RECORDING, &params[..2]).await {
+        Ok(rows) if !rows.is_empty() => {}
+        // A role that cannot read these tables cannot tell that anything is due.
+        Ok(_) | Err(StoreError::Denied { .. }) => return Ok(0),
+        Err(error) => return Err(error),
     }
     let rows = transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, RECORD_REMOVED_KEYS, params).await?;
     let count = rows.first().and_then(|row| row.try_get(0).ok());

@@ -6,34 +6,21 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::columns::{document, words};
-use super::damage;
+use super::definitions::{MIGRATIONS, function_names};
 use super::encoding::KeyEncoding;
 use super::fault::{SideEffect, convert_error};
 use super::transport::{Params, Transport};
+use super::{damage, privileges};
 use crate::memory::fault::ErrorClass;
 use crate::memory::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions, upgrade};
-
-/// Element `n` migrates the schema from version `n` to `n + 1`. Version 0 is an empty database.
-pub(super) const MIGRATIONS: [&str; 2] = [
-    include_str!("schema_1.sql"),
-    concat!(
-        include_str!("schema_2.sql"),
-        include_str!("sources.sql"),
-        // A store that was discarded by the advice of 0.6.0 may have left this table behind.
-        "DROP TABLE IF EXISTS redfence_mark;",
-        include_str!("marks.sql"),
-        include_str!("functions.sql"),
-        include_str!("expire.sql")
-    ),
-];
 
 const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
 pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-pub(super) const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
+const MIGRATION_LOCK: &str = "pg_advisory_xact_lock(8242550271131771238)";
 const VERSION: &str = "SELECT schema_version FROM redfence_store";
 const STORE_SCHEMAS: &str =
     "SELECT schemaname::text, schemaname = current_schema(), quote_ident(schemaname) FROM pg_tables
@@ -51,7 +38,10 @@ pub(super) async fn prepare(transport: &Transport, options: &StoreOptions) -> Re
         }
         Some(row) => {
             transport.found_schema.get_or_init(|| row.try_get(2).unwrap_or_default());
-            let version = transport.store_row(VERSION).await?.try_get(0).ok();
+            let version = match transport.store_row(VERSION).await {
+                Ok(row) => row.try_get(0).ok(),
+                Err(error) => return Err(privileges::explain(transport, error).await),
+            };
             let version = version.ok_or_else(|| transport.unexpected_reply(SideEffect::None))?;
             // Clients of schema 1 used a store from any schema in `search_path`. Keep using it, but warn,
             // because the user may have meant a separate store.
@@ -113,7 +103,28 @@ async fn reject_dropped_store(transport: &Transport) -> Result<(), StoreError> {
 
 /// A statement that clears the current schema for a new store.
 pub(super) fn drop_leftovers() -> String {
-    damage::drop_functions(&[MIGRATIONS[0], MIGRATIONS[1], include_str!("history.sql")].concat())
+    damage::drop_functions(&function_names())
+}
+
+/// Runs PL/pgSQL statements that change the schema of a store in use, in one transaction.
+pub(super) async fn install(transport: &Transport, statements: &str) -> Result<(), StoreError> {
+    // The lock timeout is short because writers queue behind a waiting ALTER TABLE, for example during a backup.
+    let statement = format!(
+        "DO $install$ BEGIN
+           PERFORM set_config('lock_timeout', '{}', true), {MIGRATION_LOCK};
+           PERFORM redfence_begin('1s');
+           PERFORM set_config('search_path', relnamespace::regnamespace::text, true)
+             FROM pg_class WHERE oid = 'redfence_store'::regclass;
+           PERFORM set_config('enable_seqscan', 'on', true);
+           {}
+         EXCEPTION WHEN lock_not_available THEN
+           RAISE lock_not_available USING MESSAGE = 'a long transaction holds a lock on the tables of the store; '
+             'when it has ended, run redfence memory upgrade';
+         END $install$",
+        transport.lock_timeout_ms,
+        privileges::preserving(statements)
+    );
+    transport.run(SideEffect::Change, &[], MIGRATION_TIMEOUT, &statement, &[]).await.map(drop)
 }
 
 /// Migrates in one transaction, and returns the previous version. Concurrent clients wait for it and then
@@ -129,11 +140,16 @@ async fn migrate(client: &Client, begin: &str) -> Result<i64, Error> {
         client.batch_execute(&drop_leftovers()).await?;
     }
     for (version, step) in (1..).zip(MIGRATIONS) {
-        if version > found {
-            client
-                .batch_execute(&format!("{step}; UPDATE redfence_store SET schema_version = {version}"))
-                .await?;
+        if version <= found {
+            continue;
         }
+        let step = match found {
+            0 => step.to_owned(),
+            _ => format!("DO $migrate$ {} $migrate$", privileges::preserving(step)),
+        };
+        client
+            .batch_execute(&format!("{step}; UPDATE redfence_store SET schema_version = {version}"))
+            .await?;
     }
     if found == 1 {
         let keys = KeyEncoding::of(&client.query_typed_one(KeyEncoding::QUERY, &[]).await?)?;

@@ -129,7 +129,7 @@ impl Layout {
             layout.rebuild_index().await?;
         }
         if (upgrading || unrecorded) && !options.existing_only {
-            upgrade::log_removed_keys(store, layout.record_removed().await);
+            upgrade::report_removed_keys(store, options, layout.record_removed().await)?;
         }
         Ok(layout)
     }

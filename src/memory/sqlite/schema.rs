@@ -37,10 +37,8 @@ pub(super) fn open(path: &Path, store: &str, options: &StoreOptions) -> Result<C
         prepared => prepared?,
     };
     if !options.existing_only {
-        upgrade::log_removed_keys(
-            store,
-            removed::record(&mut connection).map_err(|fault| fault.into_store_error(store)),
-        );
+        let recorded = removed::record(&mut connection).map_err(|fault| fault.into_store_error(store));
+        upgrade::report_removed_keys(store, options, recorded)?;
     }
     Ok(connection)
 }

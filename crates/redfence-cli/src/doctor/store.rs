@@ -41,15 +41,19 @@ pub(super) async fn check(
     Ok(inspect(&url, &crate::store::redis_prefix(global, prefix)?, options, requirement).await)
 }
 
-/// Checks the store that `serve` uses by default with a PostgreSQL back end. Returns only problems, because
-/// the back end's check already warns about the server's settings.
+/// Checks the store that `serve` uses by default with a PostgreSQL back end. Omits the warnings about the
+/// server's settings, because the back end's check has them.
 pub(super) async fn check_default(global: &GlobalArgs) -> Result<(Option<Summary>, Vec<Finding>), Failure> {
     let Some((url, options)) = crate::store::of_backend(global)? else { return Ok((None, Vec::new())) };
     let (summary, mut findings) = inspect(&url, "", options, StoreRequirement::Optional).await;
-    findings.retain(|finding| finding.severity == Severity::Problem || finding.check == READ_ONLY);
-    for finding in
-        findings.iter_mut().filter(|finding| ![UNFINISHED_IMPORT, READ_ONLY].contains(&finding.check))
-    {
+    findings.retain(|finding| {
+        finding.severity == Severity::Problem
+            || finding.check == READ_ONLY
+            || consequence(finding.check).is_some()
+    });
+    let is_unusable =
+        |finding: &Finding| finding.severity == Severity::Problem && finding.check != UNFINISHED_IMPORT;
+    for finding in findings.iter_mut().filter(|finding| is_unusable(finding)) {
         finding.why = "this database is the default store of serve and mcp, which need it to start; if you use \
                        only locks, pass --store in-process";
         if finding.next == CHECK_STORE {
@@ -71,7 +75,10 @@ pub(super) async fn note_on_shared(global: &GlobalArgs, prefix: &str) -> Option<
 }
 
 async fn removed_keys_note(store: &dyn memory::Store) -> Option<String> {
-    let count = store.count_removed().await.ok()?.filter(|count| *count > 0)?;
+    let count = match store.count_removed().await {
+        Ok(count) => count.filter(|count| *count > 0)?,
+        Err(error) => return Some(format!("removed keys cannot be counted: {}", error.with_causes())),
+    };
     Some(format!(
         "removed or expired keys that still take space: about {count}; if their names are never used again, see \
          redfence memory forget-removed --help"
@@ -128,6 +135,11 @@ async fn inspect(
         Err(error) => return (Some(summary), vec![unusable(&error)]),
     };
     for found in checked {
+        if let (Some(why), Some((what, next))) = (consequence(found.code), found.message.split_once("; ")) {
+            let nodes = vec![summary.name.clone()];
+            findings.push(Finding { nodes, ..finding(Severity::Warning, found.code, what, why, next) });
+            continue;
+        }
         match found.severity {
             _ if found.code == "store-vector-index" => findings.push(Finding {
                 severity: Severity::Warning,
@@ -149,6 +161,22 @@ async fn inspect(
         }
     }
     (Some(summary), findings)
+}
+
+/// Why a finding about the tables and functions of a PostgreSQL store matters.
+fn consequence(check: &str) -> Option<&'static str> {
+    match check {
+        "store-functions" => Some("an acknowledged update can be lost"),
+        "store-upgrade" => Some(
+            "a claim's write is refused if the value that it read has expired, and a key slows down with every \
+             lock that has used it",
+        ),
+        "store-privileges" => Some(
+            "that role's calls fail; one that needs redfence_mark fails only once a key has had many locks",
+        ),
+        "store-marks" => Some("a mark that is deleted or hidden lets an old fencing token pass"),
+        _ => None,
+    }
 }
 
 fn read_only() -> Finding {
@@ -194,5 +222,10 @@ fn unusable(error: &StoreError) -> Finding {
         _ => ("store-unusable", CHECK_STORE),
     };
     let why = "values, budgets and tasks need a writable store";
-    finding(Severity::Problem, check, error.with_causes(), why, next)
+    let what = error.with_causes();
+    // A denial can end with the SQL that grants the privileges.
+    match what.split_once("; ").filter(|(_, advice)| advice.contains("run: GRANT")) {
+        Some((what, next)) => finding(Severity::Problem, check, what, why, next),
+        None => finding(Severity::Problem, check, what, why, next),
+    }
 }

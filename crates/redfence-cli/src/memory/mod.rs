@@ -126,8 +126,11 @@ async fn open(
     options: &StoreOptions,
     action: &Action,
 ) -> Result<Arc<dyn Store>, Failure> {
-    if server.is_some() || matches!(action, Action::Upgrade) {
+    if server.is_some() {
         return Ok(store::open(server, url, prefix, options).await?);
+    }
+    if matches!(action, Action::Upgrade) {
+        return Ok(url.open_with(prefix, &options.clone().require_upgrade()).await?);
     }
     let (store, missing) = match url.open_with(prefix, &options.clone().existing_only()).await {
         Err(StoreError::NotCreated { store }) => (store, true),

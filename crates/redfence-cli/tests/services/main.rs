@@ -22,6 +22,7 @@ mod migrations;
 mod min_hold;
 mod operations;
 mod postgres;
+mod privileges;
 mod rolling;
 mod secrets;
 #[cfg(feature = "serve")]
