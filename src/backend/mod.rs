@@ -273,10 +273,10 @@ impl Backend {
         redlock.cluster.possibly_held(locks).await
     }
 
-    /// The locks that each node knows of.
-    pub(crate) fn list(&self, source: crate::lease::ListFrom) -> BoxFuture<'_, Report<NodeLocks>> {
+    /// The locks that each node knows of, and the number of nodes that may have left some out.
+    pub(crate) fn list(&self, source: crate::lease::ListFrom) -> BoxFuture<'_, (Report<NodeLocks>, usize)> {
         Box::pin(async move {
-            dispatch!(self, redlock => redlock.cluster.list(source).await, queue => queue.list().await)
+            dispatch!(self, redlock => redlock.cluster.list(source).await, queue => (queue.list().await, 0))
         })
     }
 

@@ -122,6 +122,6 @@ impl Inspection {
 pub(crate) enum ListFrom {
     /// A scan of the server.
     AllKeys,
-    /// The index of leases, unless the node's is incomplete.
+    /// The index of leases and a short scan, unless the node's index is incomplete.
     Index,
 }

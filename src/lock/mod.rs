@@ -215,8 +215,8 @@ impl DistributedLock {
         self.list_from(ListFrom::AllKeys).await
     }
 
-    /// Like [`list`](Self::list), at a cost that follows the number of locks. A client in fenced mode does not see
-    /// the locks that clients in classic mode hold.
+    /// Like [`list`](Self::list), at a cost that follows the number of locks. Beside many other keys, a client in
+    /// fenced mode [may omit](Listing::may_omit_classic) the locks that clients in classic mode hold.
     #[doc(hidden)]
     pub async fn list_indexed(&self) -> Listing {
         self.list_from(ListFrom::Index).await
@@ -224,9 +224,9 @@ impl DistributedLock {
 
     async fn list_from(&self, source: ListFrom) -> Listing {
         let backend = &self.inner.backend;
-        let (survey, node_locks) =
+        let (survey, (node_locks, unfinished)) =
             futures_util::future::join(backend.survey_votes(), backend.list(source)).await;
-        Listing::of(node_locks, survey.as_ref(), self.quorum())
+        Listing::of(node_locks, unfinished, survey.as_ref(), self.quorum())
     }
 
     /// Releases a lock by its owner value: for scripts, and after a crash. Prefer

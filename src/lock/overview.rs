@@ -138,11 +138,15 @@ pub struct Listing {
     pub locks: BTreeMap<String, Overview>,
     /// The nodes that could not be listed, with their errors.
     pub failed: Report<NodeError>,
+    /// Whether a lock of classic mode can be held and yet be missing. Never true of [`list`](super::DistributedLock::list).
+    #[doc(hidden)]
+    pub may_omit_classic: bool,
 }
 
 impl Listing {
     pub(super) fn of(
         node_locks: Report<Result<Vec<(String, Inspection)>, NodeError>>,
+        unfinished: usize,
         survey: Option<&Survey>,
         quorum: Quorum,
     ) -> Self {
@@ -177,7 +181,10 @@ impl Listing {
             let line = |(node, answer)| NodeReport { node, address: String::new(), answer };
             (lock_name, Overview::of(&known.chain(silent).map(line).collect(), quorum))
         };
-        Self { locks: seen.into_iter().map(combine).collect(), failed: failed.into_iter().collect() }
+        // A held lock is on a quorum, which includes a finished node unless the others are a quorum too.
+        let may_omit_classic = unfinished > 0 && quorum.is_reached_by(unfinished + failed.len());
+        let locks = seen.into_iter().map(combine).collect();
+        Self { locks, failed: failed.into_iter().collect(), may_omit_classic }
     }
 }
 
@@ -292,7 +299,7 @@ mod tests {
         let node_locks = [Ok(lock("a")), Err(NodeError::Denied(String::new())), Ok(Vec::new())];
         let line = |(i, answer)| NodeReport { node: NodeId::new(i), address: i.to_string(), answer };
         let listing =
-            Listing::of(node_locks.into_iter().enumerate().map(line).collect(), None, Quorum::of(3));
+            Listing::of(node_locks.into_iter().enumerate().map(line).collect(), 0, None, Quorum::of(3));
         assert_eq!(listing.locks["jobs/1"].state, LockState::Unknown);
         assert_eq!(listing.failed.len(), 1);
     }

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use redfence::DistributedLock;
 use redfence::lock::error::ExtendError;
-use redfence::lock::{Inspection, Label, LockState, LostReason, Overview};
+use redfence::lock::{Inspection, Label, LockState, LostReason, Mode, Overview};
 use redfence_proto::node::lua::{INDEX, UNLISTED};
 
 use crate::live::checker::nodes_holding;
@@ -124,9 +124,11 @@ async fn all_locks_are_listed_among_other_data() {
     nodes.iter().for_each(|node| {
         node.ask::<String>(&["CONFIG", "RESETSTAT"]);
     });
-    assert_eq!(prefixed.list_indexed().await.locks.keys().collect::<Vec<_>>(), ["a", "b/ä", "c"]);
+    let indexed = prefixed.list_indexed().await;
+    assert_eq!(indexed.locks.keys().collect::<Vec<_>>(), ["a", "b/ä", "c"]);
+    assert!(indexed.may_omit_classic && !listing.may_omit_classic);
     let stats: String = nodes[0].ask(&["INFO", "commandstats"]);
-    assert!(!stats.contains("cmdstat_scan:"), "the index needs no scan: {stats}");
+    assert!(stats.contains("cmdstat_scan:calls=8,"), "a short scan follows the index: {stats}");
     let (listing, elapsed) = timed(unprefixed.list()).await;
     assert_eq!(listing.locks.len(), 4, "{:?}", listing.locks.keys());
     let stats: String = nodes[0].ask(&["INFO", "commandstats"]);
@@ -145,12 +147,39 @@ async fn a_listing_scans_the_keys_if_the_index_may_lack_a_lease() {
     let _guard = hold_everywhere(&locks, &nodes, NAME).await;
     for node in nodes.iter() {
         node.ask::<i64>(&["DEL", INDEX]);
+        node.ask::<()>(&["EVAL", FILL_CACHE, "0"]);
     }
-    assert!(locks.list_indexed().await.locks.is_empty());
+    assert!(locks.list_indexed().await.may_omit_classic);
     for node in nodes.iter() {
         node.ask::<String>(&["SET", UNLISTED, "1"]);
     }
-    assert_eq!(locks.list_indexed().await.locks.keys().collect::<Vec<_>>(), [NAME]);
+    let listing = locks.list_indexed().await;
+    assert_eq!(listing.locks.keys().collect::<Vec<_>>(), [NAME]);
+    assert!(!listing.may_omit_classic);
+}
+
+/// More keys than the short scan of a listing reads.
+const FILL_CACHE: &str = "for n = 1, 10000 do redis.call('SET', 'cache:' .. n, 'x') end";
+
+#[live(multi_thread)]
+async fn a_listing_has_the_locks_of_classic_mode_or_says_that_it_may_not() {
+    let nodes = Cluster::start(3);
+    let locks = locks(&nodes);
+    let _guard = hold_everywhere(&locks, &nodes, NAME).await;
+    let classic = builder(nodes.urls()).mode(Mode::Classic).build().expect("a lock");
+    let _classic_guard = hold_everywhere(&classic, &nodes, "nightly").await;
+    // One node that finishes its scan is too few to know all locks, but the others are asked about those that it finds.
+    for (crowded, node) in nodes.iter().enumerate() {
+        let listing = locks.list_indexed().await;
+        assert_eq!((listing.locks["nightly"].held_on, listing.may_omit_classic), (3, crowded == 2));
+        node.ask::<()>(&["EVAL", FILL_CACHE, "0"]);
+    }
+    for node in nodes.iter() {
+        node.ask::<()>(&["ACL", "SETUSER", "default", "-scan"]);
+    }
+    let listing = locks.list_indexed().await;
+    assert_eq!(listing.locks.keys().collect::<Vec<_>>(), [NAME]);
+    assert!(listing.may_omit_classic && listing.failed.is_empty());
 }
 
 #[live(multi_thread)]

@@ -22,6 +22,9 @@ pub(super) fn overview(overview: &Overview) {
         ]
     };
     table(["lock", "agent", "purpose", "held", "left", "waiters"], locks.iter().map(row), totals.locks);
+    if overview.may_omit_classic_locks {
+        output::line("\nlocks of classic mode may be omitted; redfence list shows them all");
+    }
     let terms = leaders
         .iter()
         .map(row)

@@ -245,7 +245,13 @@ impl Session {
         });
         let page: Vec<_> = page.collect();
         let next = matching.next().and(page.last()).map(|last| &last["resource"]);
-        Ok(json!({ "locks": page, "next": next }))
+        let mut listed = json!({ "locks": page, "next": next });
+        if listing.may_omit_classic {
+            let hint =
+                "Locks of clients in classic mode may be omitted. lock_status shows any lock by its name.";
+            listed["hint"] = hint.into();
+        }
+        Ok(listed)
     }
 
     pub(super) async fn not_acquired(lock: &LockTarget<'_>, error: NotAcquired, busy_hint: &str) -> Refusal {

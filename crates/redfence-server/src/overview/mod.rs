@@ -101,6 +101,7 @@ impl Collector {
         let (health, listing) = tokio::join!(self.lock_health(), self.listing.get(scan));
         overview.health = health;
         let (listing, mut shown) = (listing?, Vec::new());
+        overview.may_omit_classic_locks = listing.may_omit_classic;
         for (name, lock) in &listing.locks {
             let label = lock.label.as_ref().map_or("", |label| &label.text);
             let matches = name.contains(&selection.filter) || label.contains(&selection.filter);

@@ -70,7 +70,7 @@ function showTasks(queues) {
  * @param {Record<string, any[]> & {totals: Record<string, number>, matching_held_keys: number}} overview
  *   The schema Overview of /openapi.json.
  */
-function show({ health, locks, leaders, queues, budgets, held_keys, matching_held_keys, totals, errors }) {
+function show({ health, locks, leaders, queues, budgets, held_keys, matching_held_keys, totals, errors, ...rest }) {
   element("health").replaceChildren(...health.map(({ name, problem }) => Object.assign(document.createElement("li"), {
     textContent: problem ? `${name}: ${problem}` : name,
     className: problem ? "bad" : "",
@@ -81,6 +81,7 @@ function show({ health, locks, leaders, queues, budgets, held_keys, matching_hel
   /** @type {(lock: any) => string} */
   const purpose = lock => lock.purpose === lock.agent ? "" : lock.purpose;
   fill("locks", locks.map(lock => [lock.name, lock.agent, purpose(lock), ...details(lock)]), totals.locks);
+  element("omitted").hidden = !rest.may_omit_classic_locks;
   fill("leaders", leaders.map(term => [term.name, term.purpose, ...details(term)]), totals.leaders);
   fill("queues", queues.map(it => [it.name, it.open, it.claimed, it.completed, it.dead]), totals.queues);
   fill("budgets", budgets.map(it => [it.name, it.limit, it.spent, it.reserved, it.available]), totals.budgets);

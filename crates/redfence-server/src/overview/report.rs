@@ -11,6 +11,8 @@ pub struct Overview {
     pub health: Vec<Health>,
     /// The locks that are held, or whose state is unknown.
     pub locks: Vec<HeldLock>,
+    /// Whether locks of classic mode may be omitted, because the nodes have too many keys for a short scan.
+    pub may_omit_classic_locks: bool,
     /// The leaders of elections on Redis. On other back ends they are among `locks`.
     pub leaders: Vec<HeldLock>,
     /// The task queues.

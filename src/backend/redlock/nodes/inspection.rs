@@ -17,14 +17,22 @@ use crate::lease::report::{NodeError, NodeReport, Report};
 use crate::lease::{Inspection, ListFrom};
 
 impl Cluster {
-    /// Asks every node for all its locks.
+    /// Asks every node for all its locks. Also returns the number of nodes that may have left some out.
     pub(crate) async fn list(
         &self,
         source: ListFrom,
-    ) -> Report<Result<Vec<(String, Inspection)>, NodeError>> {
+    ) -> (Report<Result<Vec<(String, Inspection)>, NodeError>>, usize) {
         self.connect().await;
-        let locks = self.nodes.iter().map(|node| listing::locks(node, &self.settings.prefix, source));
-        self.report(join_all(locks).await)
+        let prefix = &self.settings.prefix;
+        let listings = join_all(self.nodes.iter().map(|node| listing::locks(node, prefix, source))).await;
+        let unfinished = listings.iter().flatten().filter(|listing| !listing.is_complete).count();
+        let names = &listings.iter().flatten().flat_map(|listing| listing.found.keys().cloned()).collect();
+        let locks = self
+            .nodes
+            .iter()
+            .zip(listings)
+            .map(|(node, listing)| async move { listing::complete(node, prefix, names, listing?).await });
+        (self.report(join_all(locks).await), unfinished)
     }
 
     /// Asks every node what it knows of a lock.

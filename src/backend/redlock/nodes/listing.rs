@@ -1,9 +1,10 @@
 //! Lists the locks of a node, from its index or by scanning its keys.
 //!
 //! The index lacks the locks of classic mode and of releases before 0.4.0. A scan finds those too, but costs a command
-//! for every key on the server. Keys are read in small steps, so that the node's other clients are not blocked.
+//! for every key on the server, so only a short one follows the index. Keys are read in small steps, so that the node's
+//! other clients are not blocked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ use crate::proto::node::lua::{INDEX, Script, UNLISTED};
 /// Keys per step, which takes a node at most about half a millisecond.
 const SCAN_COUNT: usize = 250;
 
+/// The steps of the scan that follows the index.
+const STEPS_BESIDE_INDEX: u64 = 8;
+
 type Found = BTreeMap<String, Inspection>;
 
 /// The key, its value, and its remaining TTL in milliseconds.
@@ -33,19 +37,46 @@ pub(super) const LOCKS: &str = include_str!("locks.lua");
 
 const READ_INDEX: &str = include_str!("index.lua");
 
+/// What one node has listed.
+pub(super) struct NodeListing {
+    pub(super) found: Found,
+    /// Otherwise the node may have more locks outside its index.
+    pub(super) is_complete: bool,
+}
+
 /// The locks with this prefix, by name.
-pub(crate) async fn locks(
+pub(super) async fn locks(
     node: &Arc<Node>,
     prefix: &str,
     source: ListFrom,
-) -> Result<Vec<(String, Inspection)>, NodeError> {
+) -> Result<NodeListing, NodeError> {
     if source == ListFrom::Index
         && node.context.layout.is_fenced
-        && let Some(found) = indexed_locks(node, prefix).await?
+        && let Some(mut found) = indexed_locks(node, prefix).await?
     {
-        return Ok(found.into_iter().collect());
+        // The index stands alone if the scan fails, as it does for a user who may not scan.
+        let is_complete = scan_locks(node, prefix, STEPS_BESIDE_INDEX, &mut found).await.unwrap_or(false);
+        return Ok(NodeListing { found, is_complete });
     }
-    scanned_locks(node, prefix).await
+    let mut found = Found::new();
+    let is_complete = scan_locks(node, prefix, u64::MAX, &mut found).await?;
+    Ok(NodeListing { found, is_complete })
+}
+
+/// Reads those of these locks that the node's unfinished scan may have missed, so that it does not report them as free.
+pub(super) async fn complete(
+    node: &Node,
+    prefix: &str,
+    names: &BTreeSet<String>,
+    mut listing: NodeListing,
+) -> Result<Vec<(String, Inspection)>, NodeError> {
+    let missed = names.iter().filter(|name| !listing.is_complete && !listing.found.contains_key(*name));
+    let keys: Vec<_> =
+        missed.map(|name| node.context.layout.namespace.lock(format!("{prefix}{name}"))).collect();
+    for keys in keys.chunks(SCAN_COUNT) {
+        read_locks(node, prefix, keys, &mut listing.found).await?;
+    }
+    Ok(listing.found.into_iter().collect())
 }
 
 /// `None` if the node's index is incomplete.
@@ -71,16 +102,21 @@ async fn indexed_locks(node: &Arc<Node>, prefix: &str) -> Result<Option<Found>, 
     Ok(Some(found))
 }
 
-async fn scanned_locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, Inspection)>, NodeError> {
-    // SCAN can return a key twice.
-    let (mut found, mut cursor) = (Found::new(), 0_u64);
+/// Returns whether the scan has finished within `max_steps`.
+async fn scan_locks(
+    node: &Arc<Node>,
+    prefix: &str,
+    max_steps: u64,
+    found: &mut Found,
+) -> Result<bool, NodeError> {
+    let mut cursor = 0_u64;
     let layout = &node.context.layout;
     if layout.is_clustered {
         // Read a key first, to check that this server still has the hash slot. `SCAN` names no key, so even a
         // server that is losing or has lost the slot would answer it.
         node.query::<Value>(("PTTL", layout.placeholder_keys().lock)).await?;
     }
-    loop {
+    for _ in 0..max_steps {
         let scanning = |connection, _| async move {
             // A server that fails the handshake can still be listed.
             let check = async { if cursor == 0 { node.check_server(&connection).await } else { Ok(()) } };
@@ -92,13 +128,14 @@ async fn scanned_locks(node: &Arc<Node>, prefix: &str) -> Result<Vec<(String, In
         let (next, keys) = node.link.repeatable(None, scanning).await?;
         // COUNT is only a hint, and the embedded node returns all keys at once.
         for keys in keys.chunks(2 * SCAN_COUNT) {
-            read_locks(node, prefix, keys, &mut found).await?;
+            read_locks(node, prefix, keys, found).await?;
         }
         if next == 0 {
-            return Ok(found.into_iter().collect());
+            return Ok(true);
         }
         cursor = next;
     }
+    Ok(false)
 }
 
 /// Runs one `SCAN` step. Returns the next cursor, and the keys with this prefix that may be locks.
