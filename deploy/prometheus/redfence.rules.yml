@@ -116,11 +116,17 @@ groups:
         expr: |
           sum by (instance, store) (increase(redfence_fence_rejections_total[5m])) > 0
             or sum by (instance, store) (redfence_fence_rejections_total unless redfence_fence_rejections_total offset 5m) > 0
+            or sum by (instance) (increase(redfence_client_writes_total{outcome="lost"}[5m])) > 0
+            or sum by (instance) (redfence_client_writes_total{outcome="lost"} unless redfence_client_writes_total offset 5m) > 0
         labels:
           severity: warning
         annotations:
-          summary: A store rejected a late write of {{ $labels.instance }}
-          description: 'Store: {{ $labels.store }}. The data is intact, but a holder kept working after its lock had passed to another.'
+          summary: >-
+            {{ if $labels.store }}A store rejected a late write of {{ $labels.instance }}
+            {{- else }}{{ $labels.instance }} rejected a late write of a client{{ end }}
+          description: >-
+            {{ if $labels.store }}Store: {{ $labels.store }}. The data is intact, but a holder kept working after its lock had passed to another.
+            {{- else }}The data is intact, but a client kept working after its lease or claim had ended.{{ end }}
           runbook_url: docs/operations.md#redfencefencerejection
 
       - alert: RedfenceDeadlockSuspected

@@ -10,6 +10,7 @@ use super::session::{Session, not_held};
 use crate::service::keys::checked_client_key;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
+use crate::service::write_count;
 
 impl Session {
     /// A model that could write a budget as a value could raise its own limit.
@@ -41,12 +42,13 @@ impl Session {
         is_keyed: bool,
     ) -> Result<Result<Option<WriteOutcome<'a>>, Refusal>, T::Error> {
         self.verify(lock_id).await;
-        Ok(match self.fence(lock_id) {
+        let submitted = match self.fence(lock_id) {
             Ok(fence) => Ok(write.commit_without_overtaking(fence.as_ref()).await?),
             // An earlier call with this idempotency key may have been applied while the lock was held.
             Err(lost) if is_keyed => write.cancel().await?.map(Some).ok_or(lost),
             Err(lost) => Err(lost),
-        })
+        };
+        Ok(submitted.inspect_err(|_| write_count::count(write_count::LOST)))
     }
 
     /// Explains why the store rejected the token of this lock.

@@ -209,6 +209,7 @@ impl Server {
         // The background tasks must also end if this future is dropped.
         let _stop_on_drop = stop.clone().drop_guard();
         observe::describe();
+        crate::service::write_count::describe();
         let max_connections = options.max_connections.clamp(8, tokio::sync::Semaphore::MAX_PERMITS);
         let connections = Connections::new(max_connections, Arc::clone(&service.clock));
         let client_leases = lease::ClientLeases::new(Arc::clone(&service));

@@ -26,6 +26,7 @@ pub(crate) mod versions;
 pub(crate) mod virtual_clock;
 mod workers;
 pub(crate) mod write;
+pub(crate) mod write_count;
 pub(crate) mod writer;
 
 use std::sync::Arc;

@@ -98,4 +98,8 @@ impl Transaction for Completion<'_> {
         let TaskError::Memory(error) = error else { return None };
         if let UpdateError::Store(error) = &**error { Some(error) } else { None }
     }
+
+    fn is_lost(error: &TaskError) -> bool {
+        matches!(error, TaskError::Stale { .. })
+    }
 }

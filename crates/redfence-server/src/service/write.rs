@@ -16,6 +16,7 @@ use super::embeddings::{Computed, WRITE_TIMEOUT};
 use super::priorities::Priorities;
 use super::turns::Caller;
 use super::versions::{has_changed, has_only_expired};
+use super::write_count;
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
 pub(crate) const MAX_RESERVATION_WAIT: Duration = Duration::from_secs(5);
@@ -44,6 +45,11 @@ pub(crate) trait Transaction: Sync {
 
     /// The store's error within `error`, if nothing was written.
     fn store_error(error: &Self::Error) -> Option<&StoreError>;
+
+    /// Whether `error` says that the write's claim has ended.
+    fn is_lost(error: &Self::Error) -> bool {
+        matches!(Self::store_error(error), Some(StoreError::StaleClaim { .. }))
+    }
 }
 
 /// One value of a write, whose key the client may write.
@@ -155,6 +161,10 @@ impl<'a, T: Transaction> Write<'a, T> {
                     metadata.clear();
                     continue;
                 }
+                Err(error) if T::is_lost(&error) && !self.parts.is_empty() => {
+                    write_count::count(write_count::LOST);
+                    return Err(error);
+                }
                 other => other?,
             };
             let waited = clock.now().since(started);
@@ -216,7 +226,14 @@ impl<'a, T: Transaction> Write<'a, T> {
             matches!(written, KeyedWrite::Conflict { .. } | KeyedWrite::Reserved | KeyedWrite::Cancelled);
         let keeps_priority = self.turn.is_some_and(|caller| outlasts_write(caller.renews, runs_again));
         self.end_turns(|value| keeps_priority || (is_applied && priorities.covers(value))).await;
-        self.outcome(index, written).await.map(Some)
+        let outcome = self.outcome(index, written).await?;
+        match outcome {
+            WriteOutcome::Applied { .. } => write_count::count(write_count::APPLIED),
+            WriteOutcome::Conflict { .. } => write_count::count(write_count::CONFLICT),
+            WriteOutcome::Fenced { .. } => write_count::count(write_count::FENCED),
+            WriteOutcome::Reused => {}
+        }
+        Ok(Some(outcome))
     }
 
     async fn is_outdated(&self, put: &Put<'_>) -> bool {

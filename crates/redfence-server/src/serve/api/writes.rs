@@ -12,6 +12,7 @@ use crate::serve::state::{LeaseHeader, ServerState};
 use crate::service::client::Client;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
+use crate::service::write_count;
 
 /// The header that identifies a write, so that a resent one is applied once.
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -46,7 +47,7 @@ pub(super) async fn submit<'a, T: Transaction>(
     write: &Write<'a, T>,
 ) -> Result<Submitted<'a>, T::Error> {
     let is_keyed = headers.contains_key(IDEMPOTENCY_KEY);
-    Ok(match server.fence(client, headers).await {
+    let submitted = match server.fence(client, headers).await {
         Ok(fence) => match write.commit_in_turn(fence.as_ref()).await? {
             Some(outcome) => Submitted::Answered(outcome),
             None => {
@@ -64,7 +65,12 @@ pub(super) async fn submit<'a, T: Transaction>(
             write.recall().await.ok().flatten().map_or(Submitted::Inconclusive(refusal), Submitted::Answered)
         }
         Err(refusal) => Submitted::Inconclusive(refusal),
-    })
+    };
+    if matches!(&submitted, Submitted::Lost(refusal) | Submitted::Inconclusive(refusal) if refusal.is_lost())
+    {
+        write_count::count(write_count::LOST);
+    }
+    Ok(submitted)
 }
 
 /// Marks a response that holds for every copy of its request.
