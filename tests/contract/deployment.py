@@ -19,7 +19,7 @@ TOKEN = "the-token-of-the-witness"
 
 
 @asynccontextmanager
-async def deploy(backend, route=None, store=None):
+async def deploy(backend, route=None, store=None, **settings):
     """Without `store`, PostgreSQL is its own store, and the other back ends have one on Redis."""
     program = require_backend(backend)
     if store == "postgres":
@@ -28,7 +28,7 @@ async def deploy(backend, route=None, store=None):
         require("haproxy")
         require("openssl")
     async with AsyncExitStack() as stack:
-        deployment = Deployment(backend, stack)
+        deployment = Deployment(backend, stack, **settings)
         try:
             await asyncio.wait_for(deployment.start(program, route, store), 3 * LIMIT)
             yield deployment
@@ -39,8 +39,11 @@ async def deploy(backend, route=None, store=None):
 class Deployment:
     """The clients under test use `api`. Their rivals and the checks use `witness`, a server that never restarts."""
 
-    def __init__(self, backend, stack):
-        self.backend, self.stack, self.rig = backend, stack, Rig(BINARY, True, stack)
+    def __init__(self, backend, stack, binary=BINARY, node_timeout="10s", behind_haproxy=3):
+        self.backend, self.stack, self.rig = backend, stack, Rig(binary, True, stack)
+        self.binary = binary
+        self.node_timeout = node_timeout
+        self.behind_haproxy = behind_haproxy
         self.environment = {"HOME": str(self.rig.folder)}
         self.tls, self.servers, self.in_outage = None, {}, False
 
@@ -53,7 +56,8 @@ class Deployment:
         _, self.store = await self.store_host.call("connect")
         if store == "sqlite":
             self.store = f"sqlite:{self.rig.folder / 'memory.sqlite'}"
-        self.options = [f"--{'nodes' if self.backend == 'redis' else 'backend'}={locks}", "--node-timeout=10s"]
+        self.options = [f"--{'nodes' if self.backend == 'redis' else 'backend'}={locks}"]
+        self.options.append(f"--node-timeout={self.node_timeout}")
         if self.backend == "redis":
             await self.command("init")
         rights = ["lock", "read", "write", "admin"]
@@ -66,17 +70,18 @@ class Deployment:
         await {None: self._direct, "relay": self._relay, "haproxy": self._haproxy}[route]()
 
     async def command(self, verb):
-        process = self.rig.spawn(BINARY, verb, *self.options, **self.environment)
+        process = self.rig.spawn(self.binary, verb, *self.options, **self.environment)
         assert await asyncio.to_thread(process.wait) == 0, verb
 
     async def memory(self, *arguments, store=None):
         """The exit code of `redfence memory`, and its output or else its error."""
-        command = [BINARY, "memory", f"--store={store or self.store}", "--json", *arguments]
+        command = [self.binary, "memory", f"--store={store or self.store}", "--json", *arguments]
         process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE, env=self.environment)
         output, error = await process.communicate()
         return process.returncode, error if process.returncode else output
 
-    async def serve(self, api, *options, binary=BINARY):
+    async def serve(self, api, *options, binary=None):
+        binary = binary or self.binary
         command = [binary, "serve", f"--listen=127.0.0.1:{api.port}", f"--store={self.store}", "--tools=tasks"]
         command += ["--tls-certificate=server.pem", "--tls-key=server.key"] if api.tls else []
         self.servers[api.port] = await self.rig.listening(
@@ -114,9 +119,11 @@ class Deployment:
         rig, issue = self.rig, "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=redfence"
         await rig.run(f"{issue} -addext subjectAltName=DNS:redfence,IP:127.0.0.1 -keyout server.key -out server.pem")
         self.tls = ssl.create_default_context(cafile=rig.folder / "server.pem")
-        await self._start_servers(3)
+        await self._start_servers(self.behind_haproxy)
         self.api = Api(rig.port(), self.tls)
-        await rig.haproxy(self.api.port, self.ports, "server.pem")
+        # The configuration names three servers.
+        absent = [rig.port() for _ in range(3 - self.behind_haproxy)]
+        await rig.haproxy(self.api.port, self.ports + absent, "server.pem")
         await _ready(self.api)
 
     # The faults.
