@@ -1,0 +1,34 @@
+"""The guides' programs together, through two servers behind HAProxy. The folder soak has the parts."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+from harness.programs import BINARY, CHECKOUT, require
+from released import binary, history
+from soak import judge
+from soak.plan import draw
+from soak.run import run
+
+
+def test_a_short_seed_without_faults_keeps_the_promises():
+    check(1, draw(1, seconds=6, has_faults=False), BINARY, CHECKOUT)
+
+
+@pytest.mark.long
+def test_a_seed_keeps_the_promises(soak_seed, pytestconfig, tmp_path):
+    plan = draw(soak_seed, pytestconfig.option.seconds)
+    if not pytestconfig.option.release:
+        return check(soak_seed, plan, BINARY, CHECKOUT)
+    release = history.release(CHECKOUT, pytestconfig.option.release)
+    history.extract(CHECKOUT, release, tmp_path)
+    check(soak_seed, plan, binary.build(CHECKOUT, release), tmp_path)
+
+
+def check(seed, plan, program, checkout):
+    require("setsid")
+    print(f"seed {seed} on {plan.store}")
+    recorded = asyncio.run(run(plan, program, checkout))
+    print(dict(Counter(call.kind for call in recorded.calls.values())))
+    if lines := judge.report(recorded):
+        pytest.fail("\n".join([f"seed {seed} on {plan.store}:", *lines]), pytrace=False)
