@@ -46,3 +46,28 @@ def test_requests_are_served_when_all_servers_fail_their_checks():
             assert (await request).status == 200
 
     asyncio.run(run())
+
+
+def test_a_waiter_whose_connection_closes_leaves_the_queue():
+    async def run():
+        async with deploy("redis", "haproxy") as deployment:
+            wanted = {"resource": "report", "ttl_ms": 280_000}
+            holder = (await deployment.witness.call("POST /v1/leases", wanted)).ok()
+
+            async def has_waiter():
+                return bool((await deployment.witness.call("GET /v1/locks/report")).ok().get("waiters"))
+
+            connections = []
+            request = deployment.api.call("POST /v1/leases", wanted | {"wait_ms": 60_000}, sent=connections.append)
+            waiter = asyncio.create_task(request)
+            async with asyncio.timeout(20):
+                while not await has_waiter():
+                    await asyncio.sleep(0.05)
+                connections[0].transport.abort()
+                await asyncio.gather(waiter, return_exceptions=True)
+                while await has_waiter():
+                    await asyncio.sleep(0.05)
+            (await deployment.witness.call(f"DELETE /v1/leases/{holder['lease_id']}")).ok()
+            (await deployment.api.call("POST /v1/leases", wanted | {"wait_ms": 20_000})).ok()
+
+    asyncio.run(run())
