@@ -59,6 +59,8 @@ CASES = {
     "late loss": (judge.losses_are_true, [LOSS, replace(PAUSE, client="other")], {}, [PAUSE]),
     "held": (judge.released_locks_are_free, [HOLD, fault("cut_nodes", 10, 13)], {"held_locks": {"jobs/1"}}, [KILL]),
     "hung": (judge.calls_end, [replace(UNKNOWN, end=inf)], {}, [replace(KILL, name="kill_client", client="agent")]),
+    "busy": (judge.calls_end, [replace(UPDATE, end=180, outcome="refused", error="Busy")], {}, None),
+    "stall": (judge.free_locks_are_granted, [replace(HOLD, granted=125, left=126, end=126)], {}, None),
     "overtaken": (judge.calls_end, [replace(UPDATE, end=160), *LATER], {}, None),
     "only errors": (judge.unserved, [replace(LOOP, outcome="refused")], {}, None),
     "crash": (judge.clients_do_not_crash, [Call(kind="crash", client="agent", begin=15)], {}, None),

@@ -3,13 +3,16 @@
 from collections import Counter, defaultdict
 from math import inf
 
-from soak.plan import FAIL_ONCE, MAX_HOLD, OF_CLIENTS, PERMITS, RESERVE
+from soak.plan import FAIL_ONCE, MAX_HOLD, OF_CLIENTS, PERMITS, RESERVE, SHARED_KEYS
 
 MAX_RUNS = 5
 # Later calls with a slow function that may end before a call, on one of its keys or its lock.
 MAX_OVERTAKEN = 30
-# Seconds for a call after the faults, which is less than its default wait, and for a worker to find a task.
-DEADLINE = 55
+# Seconds for a call after the faults. An update that falls back can wait for its locks for 30 s at a time.
+DEADLINE = 90
+# A call that gives up as `Busy` after this long has used most of its default wait.
+LONG_WAIT = 50
+# Seconds for a worker to find a task, and for a waiter to get a free lock.
 IDLE = 10
 # For this long after a fault, a client or server can still be repeating a request.
 RETRIES = 15
@@ -68,14 +71,25 @@ def released_locks_are_free(history):
             yield "a released lock is still held", [hold]
 
 
+def free_locks_are_granted(history):
+    """Updates take the locks of the shared keys too, and the history does not show when."""
+    holds = [hold for hold in history.of("hold") if hold.name not in SHARED_KEYS and hold.left < inf]
+    for same_lock in _grouped(holds, "name").values():
+        free = history.calm
+        for hold in sorted(same_lock, key=lambda each: each.granted):
+            if (wait := hold.granted - max(free, hold.begin)) > IDLE:
+                yield f"a lock had a waiter and no holder for {wait:.0f} s", [hold]
+            free = max(free, hold.left)
+
+
 def calls_end(history):
     calls = _owed(history)
     slow = [call for call in history.of("update", "hold") if call.seconds >= 0.5 and call.outcome == "ok"]
     for call in calls:
         begin = max(call.begin, history.healed)
         end = min(call.end, call.granted, history.stopped)
-        if end - begin > DEADLINE:
-            yield f"a call had not ended {end - begin:.0f} s after the faults, or its start", [call]
+        if end - begin > (LONG_WAIT if call.error.startswith("Busy") else DEADLINE):
+            yield f"a call was not served within {end - begin:.0f} s without faults", [call]
         elif end - begin > IDLE:
             later = [each for each in slow if max(begin, history.calm) < each.begin and each.end < end]
             counts = Counter(name for each in later if each.kind == call.kind for name in each.keys or [each.name])
@@ -133,7 +147,7 @@ def update_runs_are_bounded(history):
         # The bound needs the keys' locks, and the client warns if it goes on without them.
         if call.begin < history.calm or call.runs <= MAX_RUNS or call.missed_locks:
             continue
-        # "A write under a lock's lease does not wait", so each can cause a run, except where the update takes that lock.
+        # "A write under a lock's lease does not wait", so each can cause a run, unless the update takes that lock.
         own_locks = call.keys if call.lease or call.name == "locked" or len(call.keys) > 1 else []
         others = [each for each in leased if each is not call and each.lease not in own_locks]
         overtaking = [each for each in others if each.keys[0] in call.keys and each.overlaps(call.begin, call.end)]
@@ -184,7 +198,8 @@ def charges_match_costs(history):
 PROGRESS = [calls_end, clients_do_not_crash, workers_are_not_idle, update_runs_are_bounded, task_runs_are_bounded]
 CHECKS = [
     *(updates_are_applied_once, tasks_have_one_result, leases_exclude_each_other, losses_are_true),
-    *(released_locks_are_free, unserved, signals_use_no_attempt, charges_match_costs, *PROGRESS),
+    *(released_locks_are_free, free_locks_are_granted, unserved, signals_use_no_attempt, charges_match_costs),
+    *PROGRESS,
 ]
 
 
