@@ -34,8 +34,10 @@ def updates_are_applied_once(history):
 
 def tasks_have_one_result(history):
     results = Counter(call.name for call in history.of("update") if call.mark in history.values.get("results", []))
+    # After another failure, the run does not wait for the remaining tasks.
+    expected = (0, 1) if any(progress(history)) else (1,)
     for add in _healthy(history):
-        if results[add.name] != 1:
+        if results[add.name] not in expected:
             yield f"a healthy task has {results[add.name]} results", [add, *_runs(history, add.name)]
 
 
@@ -56,7 +58,8 @@ def losses_are_true(history):
         is_late = history.faults(hold.left, hold.end, "pause_client", client=hold.client) and hold.deadline < hold.end
         # "Undisturbed releases": no node rejoins, and no heartbeat is on its way.
         meets_rejoin = history.faults(hold.left, hold.end, "restart_node")
-        meets_heartbeat = "(not_held)" in hold.error and hold.first_heartbeat < hold.end
+        # The release, after which none is sent, begins a moment after the recorded time.
+        meets_heartbeat = "(not_held)" in hold.error and hold.first_heartbeat < hold.left + 0.1
         if not (is_late or meets_rejoin or meets_heartbeat):
             yield "a block that ended with a valid lease reported its loss", [hold]
 
