@@ -43,6 +43,7 @@ class Call:
     left: float = inf
     deadline: float = 0
     first_heartbeat: float = inf
+    ttl: float = 0
 
     attempt: int = 0
     cost: int = 0

@@ -60,7 +60,8 @@ def losses_are_true(history):
         meets_rejoin = history.faults(hold.left, hold.end, "restart_node")
         # The release, after which none is sent, begins a moment after the recorded time.
         meets_heartbeat = "(not_held)" in hold.error and hold.first_heartbeat < hold.left + 0.1
-        if not (is_late or meets_rejoin or meets_heartbeat):
+        # Even then, "a not_held that arrives after the deadline becomes unknown".
+        if not (is_late or ((meets_rejoin or meets_heartbeat) and hold.end < hold.left + hold.ttl)):
             yield "a block that ended with a valid lease reported its loss", [hold]
 
 

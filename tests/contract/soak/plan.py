@@ -77,6 +77,9 @@ def _loop(rng, program, number, slow):
         loop.update(keys=["threads"], pause=0.2)
     if program in ("permit", "job"):
         loop.update(seconds=rng.choice([0.1, 0.5, slow]))
+    if program == "job":
+        # Longer than a seed, so that no expiry frees a lock that was released.
+        loop.update(ttl=280)
     return loop
 
 

@@ -18,9 +18,6 @@ import redfence
 from soak.history import Mistake
 from soak.plan import FAIL_ONCE, FILE, MAX_HOLD, PERMITS, RESERVE
 
-# Longer than a seed, so that no expiry frees a lock that was released.
-JOB_TTL = 280
-
 # Records fields of the update that this thread or task is making.
 current_update = ContextVar("current_update")
 
@@ -96,7 +93,7 @@ class Agent(Program):
 
     @asynccontextmanager
     async def holding(self, name, scope):
-        with self.recorder.call("hold", name, seconds=self.loop.seconds) as note:
+        with self.recorder.call("hold", name, ttl=self.loop.ttl, seconds=self.loop.seconds) as note:
             async with scope as lease:
                 granted = time.monotonic()
                 deadline = granted + lease.remaining
@@ -149,7 +146,7 @@ class Agent(Program):
 
     async def job(self):
         name = f"jobs/{uuid.uuid4().hex[:10]}"
-        async with self.holding(name, self.rf.lock(name, ttl=JOB_TTL, wait=5)):
+        async with self.holding(name, self.rf.lock(name, ttl=self.loop.ttl, wait=5)):
             await self.code()
 
 
