@@ -82,7 +82,8 @@ def rejecting(history):
 
 
 def test_a_correct_history_passes():
-    assert judge.report(history_with(HOLD)) == []
+    expired = replace(LOSS, begin=1, granted=1, left=15, deadline=15)
+    assert judge.report(history_with(HOLD, expired)) == []
 
 
 def test_every_check_has_a_wrong_history():

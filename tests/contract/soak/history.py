@@ -38,7 +38,7 @@ class Call:
     hangs: bool = False
     missed_locks: bool = False
 
-    # The start and the end of a block, and the lease's deadline at the end.
+    # The start and the end of a block, and the lease's deadline. That equals `left` if the lease had expired.
     granted: float = inf
     left: float = inf
     deadline: float = 0

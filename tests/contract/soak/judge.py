@@ -45,7 +45,7 @@ def leases_exclude_each_other(history):
     for name, holds in _grouped(history.of("hold"), "name").items():
         valid = []
         for hold in sorted((each for each in holds if each.granted < each.deadline), key=lambda each: each.granted):
-            valid = [other for other in valid if hold.granted < other.left <= other.deadline] + [hold]
+            valid = [other for other in valid if hold.granted < other.left < other.deadline] + [hold]
             if len(valid) > (PERMITS if name == "permits" else 1):
                 yield "too many leases were valid at once", valid
 
