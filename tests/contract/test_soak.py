@@ -30,6 +30,8 @@ def check(seed, plan, program, checkout):
     require("setsid")
     print(f"seed {seed} on {plan.store}")
     recorded = asyncio.run(run(plan, program, checkout))
+    print("programs:", *sorted(loop["name"] for client in plan.clients.values() for loop in client.get("loops", [])))
+    print("most runs of an update:", max((call.runs for call in recorded.of("update")), default=0))
     print(dict(Counter(call.kind for call in recorded.calls.values())))
     if lines := judge.report(recorded):
-        pytest.fail("\n".join([f"seed {seed} on {plan.store}:", *lines]), pytrace=False)
+        pytest.fail("\n".join([f"--seeds={seed}, on {plan.store}:", *lines]), pytrace=False)

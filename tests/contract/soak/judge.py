@@ -195,7 +195,8 @@ def charges_match_costs(history):
         most += RESERVE if run.is_unpriced or _hangs(run) or is_disturbed else run.cost
     if not least <= history.charged <= most:
         unpriced = [run for run in history.of("run") if run.is_unpriced]
-        yield f"the budget was charged {history.charged}, and not {least} to {most}", unpriced
+        causes = f"runs stated {sum(run.cost for run in history.of('run'))}, and a reservation is {RESERVE}"
+        yield f"the budget was charged {history.charged}, and not {least} to {most}; {causes}", unpriced
 
 
 # These need nothing that the witness finds at the end.
