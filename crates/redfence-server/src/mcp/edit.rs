@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::change::{Change, EditArguments};
-use super::memory::{refusal_without_effect, write_failed};
+use super::memory::write_failed;
 use super::recipes::key_reused;
-use super::result::Refusal;
+use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{is_meant_as_json, json_error};
 use crate::service::Service;

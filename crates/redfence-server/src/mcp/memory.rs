@@ -13,7 +13,7 @@ use super::excerpts::{Part, fit_page};
 use super::partial_reads::Text;
 use super::reads::{ClaimReads, Reader};
 use super::replaced_json::NewText;
-use super::result::Refusal;
+use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{encode_value, text_of};
 use crate::EmbedderError;
@@ -364,20 +364,6 @@ pub(super) fn write_failed(error: StoreError, idempotency_key: &str) -> Refusal 
     Refusal::new("unknown", hint)
         .retry_after(1)
         .with(json!({ "idempotency_key": idempotency_key, "cause": describe_and_log(&error) }))
-}
-
-/// The failure of a call that cannot have changed a value.
-pub(super) fn refusal_without_effect(error: StoreError) -> Refusal {
-    let cause = json!({ "cause": describe_and_log(&error) });
-    Refusal::from(without_effect(error)).with(cause)
-}
-
-/// Reports a missing reply as an outage, for a request that cannot have changed a value.
-pub(super) fn without_effect(error: StoreError) -> StoreError {
-    match error {
-        StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
-        error => error,
-    }
 }
 
 fn entry_json(entry: &Entry) -> Value {

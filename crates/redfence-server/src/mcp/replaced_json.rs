@@ -2,8 +2,7 @@
 
 use redfence::memory::{Read, StoreError};
 
-use super::memory::refusal_without_effect;
-use super::result::Refusal;
+use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{is_json, is_meant_as_json, json_error, malformed_json_hint};
 use crate::service::keys::checked_client_key;

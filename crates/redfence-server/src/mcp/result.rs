@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::service::client::Forbidden;
+use crate::service::memory::describe_and_log;
 
 /// A tool's error, with advice for the model.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -122,5 +123,19 @@ pub(super) fn tool_result(
     match failed {
         true => CallToolResult::structured_error(document),
         false => CallToolResult::structured(document),
+    }
+}
+
+/// The failure of a call that cannot have changed a value.
+pub(super) fn refusal_without_effect(error: StoreError) -> Refusal {
+    let cause = json!({ "cause": describe_and_log(&error) });
+    Refusal::from(without_effect(error)).with(cause)
+}
+
+/// Reports a missing reply as an outage, for a request that cannot have changed a value.
+pub(super) fn without_effect(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Unknown { store, source } => StoreError::Unavailable { store, source },
+        error => error,
     }
 }

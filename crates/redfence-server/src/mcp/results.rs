@@ -4,10 +4,9 @@ use redfence::memory::Read;
 use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
 use serde_json::json;
 
-use super::memory::without_effect;
 use super::reads::{ClaimReads, Reader};
 use super::recipes::key_reused;
-use super::result::Refusal;
+use super::result::{Refusal, without_effect};
 use super::session::Session;
 use crate::service::results::TaskResult;
 use crate::service::write::WriteOutcome;

@@ -4,8 +4,7 @@ use redfence::FencingToken;
 use redfence::memory::recipes::is_budget;
 use serde_json::json;
 
-use super::memory::refusal_without_effect;
-use super::result::Refusal;
+use super::result::{Refusal, refusal_without_effect};
 use super::session::{Session, not_held};
 use crate::service::keys::checked_client_key;
 use crate::service::memory::FenceCause;
