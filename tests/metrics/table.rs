@@ -39,6 +39,9 @@ fn the_documentation_lists_every_metric_and_no_other() {
     assert_eq!(documented, expected, "REDFENCE_UPDATE=1 writes the table");
 }
 
+/// The source that names the counters which the server adds to those of the library.
+const SERVER_COUNTERS: &str = include_str!("../../crates/redfence-server/src/service/write_count.rs");
+
 #[test]
 fn no_document_names_a_metric_that_does_not_exist() {
     let mut found = 0;
@@ -50,7 +53,12 @@ fn no_document_names_a_metric_that_does_not_exist() {
             word.starts_with("redfence_") && suffixes.iter().any(|suffix| word.ends_with(suffix))
         }) {
             let name = word.strip_suffix("_bucket").unwrap_or(word);
-            assert!(ALL.iter().any(|metric| metric.name == name), "{}: {word}", path.display());
+            let is_of_server = SERVER_COUNTERS.contains(&format!("\"{name}\""));
+            assert!(
+                is_of_server || ALL.iter().any(|metric| metric.name == name),
+                "{}: {word}",
+                path.display()
+            );
             found += 1;
         }
     }
