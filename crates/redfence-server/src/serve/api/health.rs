@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::IntoResponse;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -30,10 +31,12 @@ pub(super) struct Ready {
 }
 
 /// Liveness probe. Succeeds while the process is running, even without a quorum.
-#[utoipa::path(get, path = "/healthz", tag = "server", security(()),
-    responses((status = 200, description = "The process is running", body = String, content_type = "text/plain")))]
-pub(super) async fn alive() -> &'static str {
-    "ok\n"
+#[utoipa::path(get, path = "/healthz", tag = "server", security(()), responses((
+    status = 200, description = "The process is running", body = String, content_type = "text/plain",
+    headers(("Redfence-Version" = String, description = "The server's release. Clients refuse a server without it as too old.")),
+)))]
+pub(super) async fn alive() -> impl IntoResponse {
+    ([("redfence-version", env!("CARGO_PKG_VERSION"))], "ok\n")
 }
 
 /// Readiness probe. Succeeds if a quorum of nodes votes and the store accepts writes.
