@@ -27,7 +27,7 @@ jobs:
       # With 1 GiB free in /dev/shm, the test servers keep their data there, and never wait for the disk.
       options: --privileged --init --shm-size=2g
     steps:
-      # The compatibility checks build earlier releases from the history.
+      # The upgrade tests take the last release from the history.
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v3

@@ -63,7 +63,8 @@ class Deployment:
         rights = ["lock", "read", "write", "admin"]
         self.rig.write("tokens", json.dumps([{"name": "witness", "token": TOKEN, "rights": rights}]))
         self.witness = Api(self.rig.port(), headers={"authorization": f"Bearer {TOKEN}"})
-        await self.serve(self.witness, "--tokens=tokens")
+        # The checks use this build's client, which needs a server of this build.
+        await self.serve(self.witness, "--tokens=tokens", binary=BINARY)
         self.rust = await self.stack.enter_async_context(Program.start(program, "client", locks, self.store))
         # The answer shows that it has opened the store.
         await self.rust.call("finish", holder=0)

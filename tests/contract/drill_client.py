@@ -63,6 +63,20 @@ def writer():
         under(rf.write_lock, increment, number)
 
 
+def updater():
+    """Keeps pace with the writers, so that both counts span the restarts."""
+    for number in range(int(updates)):
+        while rf.memory.get("counter")["count"] < 2 * number:
+            time.sleep(0.01)
+        rf.memory.update("updates", lambda count: count + 1)
+
+
+def holder():
+    with rf.lock("held", ttl=TTL) as lease, recorded(lease):
+        while running() and lease.held:
+            time.sleep(0.1)
+
+
 def reader():
     while running():
         report["torn"] += under(rf.read_lock, is_torn)
@@ -84,5 +98,5 @@ def leader():
     rf.election("leader", ttl=2 * TTL).lead(work, name)
 
 
-{"writer": writer, "reader": reader, "control": control, "leader": leader}[role]()
+{each.__name__: each for each in (writer, updater, holder, reader, control, leader)}[role]()
 Path(f"{name}.json").write_text(json.dumps(report))

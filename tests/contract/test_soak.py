@@ -4,8 +4,8 @@ import asyncio
 from collections import Counter
 
 import pytest
+from harness import releases
 from harness.programs import BINARY, CHECKOUT, require
-from released import binary, history
 from soak import judge
 from soak.plan import draw
 from soak.run import run
@@ -21,9 +21,9 @@ def test_a_seed_keeps_the_promises(soak_seed, pytestconfig, tmp_path):
     plan = draw(soak_seed, pytestconfig.option.seconds)
     if not pytestconfig.option.release:
         return check(soak_seed, plan, BINARY, CHECKOUT)
-    release = history.release(CHECKOUT, pytestconfig.option.release)
-    history.extract(CHECKOUT, release, tmp_path)
-    check(soak_seed, plan, binary.build(CHECKOUT, release), tmp_path)
+    release = releases.named(pytestconfig.option.release)
+    releases.extract(release, tmp_path)
+    check(soak_seed, plan, releases.binary(release), tmp_path)
 
 
 def check(seed, plan, program, checkout):

@@ -1,4 +1,4 @@
-"""A rolling update from 0.4.0, a rolling restart of the nodes and an outage, with the manifests' own commands."""
+"""A rolling update from the last release, a restart of each node and an outage, with the manifests' own commands."""
 
 import shutil
 import threading
@@ -6,10 +6,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness.programs import BINARY, CHECKOUT, require
+from harness import releases
+from harness.programs import BINARY, require
 from host import until
 from pods import Cluster
-from released import binary, history
 
 LEASES, TTL, SCRAPE_INTERVAL = 50, 10, 5
 
@@ -69,7 +69,8 @@ def restart_nodes(cluster, nodes, keep_data):
 @pytest.mark.long
 def test_a_rollout_loses_nothing_and_only_an_outage_fires_an_alert(host):
     require("promtool")
-    cluster, old = Cluster(host), binary.build(CHECKOUT, history.release(CHECKOUT, "0.4.0"))
+    old = releases.binary(releases.last())
+    cluster = Cluster(host)
     nodes = [pod.await_ready() for pod in [cluster.node(index, old) for index in range(3)]]
     servers = [cluster.start("Deployment", "redfence", old).await_ready() for _ in range(2)]
     leaders = [cluster.start("Deployment", "scheduler", old).await_ready() for _ in range(2)]

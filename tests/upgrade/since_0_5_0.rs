@@ -87,7 +87,7 @@ impl Clock for StoppedWallClock {
 }
 
 /// The store returns each digest, and the value and embeddings that it covers, as the release exported them.
-/// Only a server interprets the digests; `compat/tests/test_store.py` tests that. Later releases store a source
+/// Only a server interprets the digests; `tests/upgrade/test_store.py` tests that. Later releases store a source
 /// instead.
 pub(crate) async fn check_digests(fixture: Fixture, store: &dyn Store) -> Result {
     let exported = InProcessStore::default();

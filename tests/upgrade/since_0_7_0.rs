@@ -26,7 +26,7 @@ pub(crate) const KEYS: [&str; 7] = [
 ];
 
 /// The keys of a server's transaction. Only a server computes the digest in its receipt;
-/// `compat/tests/test_transactions.py` tests that.
+/// `tests/upgrade/test_transactions.py` tests that.
 pub(crate) const TRANSACTION: [&str; 2] = ["accounts/a", "accounts/b"];
 
 /// The text that a server has embedded in pieces. Only the stores with vector search have it.

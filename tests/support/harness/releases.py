@@ -40,6 +40,13 @@ def named(version: str) -> Release:
     pytest.fail(f"the table of releases in {TABLE} has no row for {version}", pytrace=False)
 
 
+def since(version: str) -> pytest.MarkDecorator:
+    """Runs a test with this release and each later one as `release`."""
+    known = table()
+    chosen = known[known.index(named(version)) :]
+    return pytest.mark.parametrize("release", chosen, ids=[release.version for release in chosen])
+
+
 def extract(release: Release, folder: Path) -> None:
     """Replaces `folder` with the files of the release."""
     archive = subprocess.run(["git", "archive", f"{release.commit}^{{commit}}"], cwd=CHECKOUT, capture_output=True)

@@ -4,12 +4,7 @@ import subprocess
 import pytest
 from harness.programs import BINARY, CHECKOUT, require
 from harness.servers import Backend, Node
-from interfaces.program import Program
-
-
-@pytest.fixture(scope="session")
-def checkout():
-    return CHECKOUT
+from program import Program
 
 
 @pytest.fixture(scope="module")

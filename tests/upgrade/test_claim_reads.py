@@ -1,8 +1,8 @@
 """A result expects the version that an agent has read under its claim, in an MCP session of a release."""
 
-from interfaces.mcp_client import McpClient
-from interfaces.program import PATIENT
-from released.marks import since
+from harness.releases import since
+from mcp_client import McpClient
+from program import PATIENT
 
 CLAIM_ID = "1:6:agents/summary"
 

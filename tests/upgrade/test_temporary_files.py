@@ -3,8 +3,8 @@
 import shutil
 
 import pytest
-from interfaces.program import PATIENT, next_document
-from released.marks import since
+from harness.releases import since
+from program import PATIENT, next_document
 
 import redfence
 

@@ -12,8 +12,8 @@ from dataclasses import replace
 import httpx
 import pytest
 from harness.programs import CHECKOUT, require
-from interfaces.program import PATIENT, TIMEOUT, next_document
-from released.marks import since
+from harness.releases import since
+from program import PATIENT, TIMEOUT, next_document
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="setting the server's clock needs LD_PRELOAD")
 
@@ -59,6 +59,18 @@ def test_a_held_lease_continues(serve, lease):
         http.put("/v1/memory/key", content="value", headers={"redfence-lease": lease["lease_id"]}).raise_for_status()
         http.delete(path).raise_for_status()
         assert http.post(f"{path}/heartbeat").status_code == 410
+        assert acquire(http, "held").raise_for_status().json()["token"] > lease["token"]
+
+
+@since("0.3.0")
+def test_a_held_lease_outlasts_crashes_of_the_new_server(serve, lease):
+    path = f"/v1/leases/{lease['lease_id']}"
+    for seconds in (60, 600):
+        with serve(seconds) as http:
+            assert acquire(http, "held").status_code == 409
+            http.post(f"{path}/heartbeat").raise_for_status()
+    with serve(1200) as http:
+        assert http.delete(path).raise_for_status().json()["outcome"] == "released"
         assert acquire(http, "held").raise_for_status().json()["token"] > lease["token"]
 
 

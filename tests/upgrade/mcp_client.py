@@ -1,19 +1,18 @@
-"""A client of `redfence mcp` on stdio, which keeps the result of each call."""
+"""A client of `redfence mcp` on stdio."""
 
 import itertools
 import json
 import subprocess
 from typing import Any
 
-from .program import next_document
+from program import next_document
 
 
 class McpClient:
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
         self.ids = itertools.count()
-        self.results: dict[str, Any] = {}
-        identity = {"name": "compat", "version": "1"}
+        identity = {"name": "agent", "version": "1"}
         self.request("initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo=identity)
         self._send(method="notifications/initialized")
 
@@ -26,11 +25,8 @@ class McpClient:
             raise RuntimeError(f"{method} {params} failed: {reply['error']}")
         return reply["result"]
 
-    def call(self, tool: str, variant: str = "", /, **arguments: Any) -> Any:
-        result = self.request("tools/call", name=tool, arguments=arguments)
-        content = result["structuredContent"]
-        self.results[f"{tool}{variant} {'error' if result.get('isError') else 'result'}"] = content
-        return content
+    def call(self, tool: str, /, **arguments: Any) -> Any:
+        return self.request("tools/call", name=tool, arguments=arguments)["structuredContent"]
 
     def _send(self, **message: Any) -> None:
         print(json.dumps({"jsonrpc": "2.0", **message}), file=self.process.stdin, flush=True)

@@ -2,8 +2,8 @@
 
 import httpx
 import pytest
-from interfaces.program import PATIENT, TIMEOUT, next_document
-from released.marks import since
+from harness.releases import since
+from program import PATIENT, TIMEOUT, next_document
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from urllib.parse import quote
 
 import httpx
 import pytest
-from interfaces.program import PATIENT, TIMEOUT, next_document
-from released.marks import since
-from tests.embeddings_service import embeddings_service
+from embeddings_service import embeddings_service
+from harness.releases import since
+from program import PATIENT, TIMEOUT, next_document
 
 
 @pytest.fixture

@@ -1,1 +1,0 @@
-"""Describes each public interface of redfence as a set of facts. See ../README.md."""
