@@ -84,10 +84,10 @@ def test_behind_a_tls_proxy_a_server_needs_tokens_but_no_certificate(host):
         assert http.get(f"http://127.0.0.1:{port}/v1/locks", headers=headers).status_code == code
 
 
-def test_the_metrics_port_keeps_its_released_paths(host):
+def test_the_metrics_port_has_a_health_check_and_the_metrics_at_its_root(host):
     address = f"127.0.0.1:{host.port()}"
     host.serve("--embedded=3", f"--metrics={address}")
-    assert http.get(f"http://{address}/health").text == "OK"
+    assert http.get(f"http://{address}/healthz").text == "ok\n"
     assert "redfence_build_info" in http.get(f"http://{address}/").text
 
 
