@@ -1,14 +1,15 @@
 //! Every `redfence` command line in the manual names a command and options that exist.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use crate::redfence;
 
-/// The pages that describe the current release.
+/// The pages of this checkout, or of the folder that `REDFENCE_MANUAL` names.
 fn pages() -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = env::var_os("REDFENCE_MANUAL").map_or(checkout, PathBuf::from);
     let docs = redfence_testing::manual::pages_below(&root.join("docs")).into_iter();
     let readmes = ["README.md", "crates/redfence-cli/README.md", "python/README.md"];
     docs.filter(|path| !path.ends_with("upgrading.md"))
@@ -42,15 +43,23 @@ fn documented_commands_and_options_exist() {
     let pages = pages();
     let calls: BTreeSet<_> = pages.iter().flat_map(|page| calls(page)).collect();
     assert!(calls.len() > 40, "{calls:?}");
-    for call in calls {
-        let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
-        let mut help: Vec<_> = call.iter().copied().filter(is_name).collect();
-        help.truncate(if matches!(help.first(), Some(&("memory" | "agents"))) { 2 } else { 1 });
-        help.push("--help");
-        let help = redfence(&help).expect(0).stdout;
-        let known: BTreeSet<_> = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').collect();
-        for option in call.iter().filter(|word| word.starts_with("--")) {
-            assert!(known.contains(option), "redfence {}: there is no {option}", call.join(" "));
-        }
+    let unknown: BTreeSet<_> = calls.iter().flat_map(|call| unknown_parts(call)).collect();
+    // tests/upgrade/test_last_manual.py reads these lines.
+    let report: Vec<_> = unknown.iter().map(|part| format!("unknown: redfence {part}")).collect();
+    assert!(unknown.is_empty(), "{}", report.join("\n"));
+}
+
+/// The call's command if it does not exist. Otherwise each option that it lacks, after the command's name.
+fn unknown_parts(call: &[&str]) -> Vec<String> {
+    let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
+    let mut command: Vec<_> = call.iter().copied().filter(is_name).collect();
+    command.truncate(if matches!(command.first(), Some(&("memory" | "agents"))) { 2 } else { 1 });
+    let followed_by = |option| [&command[..], &[option]].concat();
+    let help = redfence(&followed_by("--help"));
+    if help.code != 0 {
+        return vec![command.join(" ")];
     }
+    let known: BTreeSet<_> = help.stdout.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').collect();
+    let options = call.iter().copied().filter(|word| word.starts_with("--"));
+    options.filter(|option| !known.contains(option)).map(|option| followed_by(option).join(" ")).collect()
 }
