@@ -224,7 +224,7 @@ def test_upgrading_moves_old_tasks_to_the_queue_with_the_longest_name():
     old_task = json.dumps({"payload": [112], "claims": 0, "holder": None})
     for key in "mail/a", "mail/failed/b":
         shell(f"redfence memory put {key} '{old_task}' --store sqlite:agents.db")
-    shell(example("compat/early-releases.md", "sh", "migrate-queue"))
+    shell(example("docs/upgrading.md", "sh", "migrate-queue"))
     assert "mail/" not in shell("redfence memory list --prefix mail/ --store sqlite:agents.db")
     with redfence.shared(store=f"sqlite:{Path('agents.db').resolve()}") as rf:
         assert [rf.tasks(queue).open_tasks() for queue in ("mail", "mail/failed")] == [1, 1]

@@ -119,7 +119,7 @@ fn documents() -> Vec<PathBuf> {
     found.extend(pages_below(&root.join("tests")));
     let crates =
         fs::read_dir(root.join("crates")).expect("crates/").map(|entry| entry.expect("a crate").path());
-    let folders = ["", "compat", "examples/node", "model", "proof", "python", "python/tests"];
+    let folders = ["", "examples/node", "model", "proof", "python", "python/tests"];
     let folders = folders.map(|folder| root.join(folder));
     for folder in folders.into_iter().chain(crates) {
         for entry in fs::read_dir(&folder).expect("a folder") {
