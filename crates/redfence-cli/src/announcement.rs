@@ -4,17 +4,17 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// The first release whose server the commands of this build can use.
-const OLDEST_USABLE_SERVER: &str = "0.4.0";
+/// The first release whose server has every call that this build makes.
+pub(crate) const OLDEST_SERVER: &str = "0.8.0";
 
-/// What a ready server writes to its lock file. A server of 0.3.0 writes its URL instead.
-#[derive(Debug, Serialize, Deserialize)]
+/// What a ready server writes to its lock file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Announcement {
     pub(crate) version: String,
     pub(crate) prefix: String,
     pub(crate) namespace: String,
-    /// Whether it listens on the store socket, which release 0.4.0 does not.
-    #[serde(default)]
+    /// Always written as true. Otherwise, a command of 0.8.0 would open SQLite itself whenever it cannot connect.
+    #[serde(skip_deserializing)]
     pub(crate) offers_store: bool,
 }
 
@@ -29,11 +29,12 @@ impl Announcement {
         self.precedes(env!("CARGO_PKG_VERSION"))
     }
 
-    pub(crate) fn is_usable(&self) -> bool {
-        !self.precedes(OLDEST_USABLE_SERVER)
+    /// Whether this build must refuse the server.
+    pub(crate) fn is_too_old(&self) -> bool {
+        self.precedes(OLDEST_SERVER)
     }
 
-    pub(crate) fn precedes(&self, version: &str) -> bool {
+    fn precedes(&self, version: &str) -> bool {
         numbers(&self.version).lt(numbers(version))
     }
 }

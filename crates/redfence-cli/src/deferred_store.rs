@@ -211,10 +211,6 @@ impl Store for DeferredStore {
         self.opened().await?.is_read_only().await
     }
 
-    fn has_older_server(&self) -> bool {
-        self.store.get().is_some_and(|store| store.has_older_server())
-    }
-
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         self.opened().await?.check().await
     }

@@ -29,10 +29,7 @@ pub(crate) async fn open(
 ) -> Result<Arc<dyn Store>, StoreError> {
     match server {
         #[cfg(all(unix, feature = "serve"))]
-        Some(server) => {
-            let address = (url.clone(), redis_prefix.to_owned(), options.clone());
-            Ok(Arc::new(crate::remote_store::RemoteStore::connect(server.clone(), address).await?))
-        }
+        Some(server) => Ok(Arc::new(crate::remote_store::RemoteStore::connect(server.clone()).await?)),
         _ => url.open_with(redis_prefix, options).await,
     }
 }

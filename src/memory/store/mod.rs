@@ -271,12 +271,6 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Whether a server of 0.4.0 or 0.5.0 is known to use this store.
-    #[doc(hidden)]
-    fn has_older_server(&self) -> bool {
-        false
-    }
-
     /// Reports settings that can lose acknowledged writes, and missing features.
     ///
     /// # Errors

@@ -210,7 +210,7 @@ async fn commit(global: &GlobalArgs, store: &dyn Store, put: Put<'_>) -> Result<
     {
         let (embedded, other) = computed.add_to(put, store);
         match store.commit(&Vec::from_iter([embedded].into_iter().chain(other)), new_operation()).await {
-            // Only a server of 0.5.0 gives computed embeddings a dimension.
+            // Only a store that keeps no sources gives computed embeddings a dimension.
             Err(StoreError::Dimension { .. } | StoreError::Embedding { .. }) => {}
             result => return result,
         }

@@ -8,7 +8,7 @@ use redfence::memory::{
     Store, StoreError, Written, checked_embedding, new_operation,
 };
 
-use super::pool::{ConnectionPool, OpenArgs};
+use super::pool::ConnectionPool;
 use super::wire::{self, Description, Request};
 use crate::global::StoreServer;
 
@@ -19,9 +19,9 @@ pub(crate) struct RemoteStore {
 }
 
 impl RemoteStore {
-    pub(crate) async fn connect(server: StoreServer, open_args: OpenArgs) -> Result<Self, StoreError> {
+    pub(crate) async fn connect(server: StoreServer) -> Result<Self, StoreError> {
         let timeout = server.timeout;
-        let pool = ConnectionPool::new(server, open_args, timeout);
+        let pool = ConnectionPool::new(server, timeout);
         Ok(Self { description: pool.call(Request::Describe).await?, pool })
     }
 
@@ -87,30 +87,15 @@ impl Store for RemoteStore {
 
     async fn scan_removed(&self, prefix: &str, cursor: Option<&str>) -> Result<RemovedKeys, StoreError> {
         let request = Request::ScanRemoved { prefix: prefix.to_owned(), cursor: cursor.map(str::to_owned) };
-        self.pool.call(request).await.map_err(|error| match error {
-            StoreError::Refused { store, source } if source.to_string().contains("ScanRemoved") => {
-                let what = "its server is of 0.6.0 or earlier, and cannot list removed keys; upgrade the clients that \
-                            keep it running";
-                StoreError::Unsupported { store, what: what.to_owned() }
-            }
-            error => error,
-        })
+        self.pool.call(request).await
     }
 
     async fn count_removed(&self) -> Result<Option<u64>, StoreError> {
-        match self.pool.call(Request::CountRemoved).await {
-            // A server of 0.6.0 or earlier cannot tell.
-            Err(StoreError::Refused { .. }) => Ok(None),
-            answer => answer,
-        }
+        self.pool.call(Request::CountRemoved).await
     }
 
     async fn is_expiry(&self, key: &str, version: u64) -> Result<bool, StoreError> {
-        match self.pool.call(Request::IsExpiry { key: key.to_owned(), version }).await {
-            // A server of 0.6.0 or earlier cannot tell.
-            Err(StoreError::Refused { .. }) => Ok(false),
-            answer => answer,
-        }
+        self.pool.call(Request::IsExpiry { key: key.to_owned(), version }).await
     }
 
     async fn backend(&self) -> Result<Option<BackendId>, StoreError> {
@@ -132,11 +117,7 @@ impl Store for RemoteStore {
     }
 
     async fn count_unranked(&self, query: &Query) -> Result<u64, StoreError> {
-        match self.pool.call(Request::CountUnranked(query.clone())).await {
-            // A client of 0.5.0 may have restarted the server with its own release.
-            Err(StoreError::Refused { .. }) => self.count_unembedded(&query.prefix).await,
-            counted => counted,
-        }
+        self.pool.call(Request::CountUnranked(query.clone())).await
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
@@ -157,9 +138,5 @@ impl Store for RemoteStore {
 
     async fn ready(&self) -> Result<(), StoreError> {
         self.pool.call(Request::Ready).await
-    }
-
-    fn has_older_server(&self) -> bool {
-        self.pool.announcement().is_some_and(|server| server.precedes("0.6.0"))
     }
 }

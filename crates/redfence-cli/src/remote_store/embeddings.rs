@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redfence::memory::{StoreOptions, StoreUrl};
 use redfence_server::{Delegate, EmbedFuture, Embedder, EmbedderError};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
@@ -19,13 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(55);
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Embedding requests never access the store, so its URL is a placeholder.
 fn pool(server: &StoreServer) -> ConnectionPool {
-    ConnectionPool::new(
-        server.clone(),
-        (StoreUrl::InProcess, String::new(), StoreOptions::default()),
-        TIMEOUT,
-    )
+    ConnectionPool::new(server.clone(), TIMEOUT)
 }
 
 /// An embedder that uses the service that some client has registered with the server.

@@ -1,18 +1,15 @@
 //! A client's pool of connections to the store socket of a shared server.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
-use redfence::lock::{ByteStream, Connector};
-use redfence::memory::{Store, StoreError, StoreOptions, StoreUrl};
+use redfence::memory::StoreError;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::OnceCell;
 
 use super::error::{SERVER_NAME, WireError};
-use super::service::StoreService;
 use super::wire::Request;
 use crate::announcement::Announcement;
 use crate::global::StoreServer;
@@ -25,24 +22,17 @@ const MAX_IDLE: usize = 8;
 /// A request gets an additional second for this many bytes.
 const BYTES_PER_SECOND: usize = 64 << 10;
 
-type Connection = BufReader<Box<dyn ByteStream>>;
-
-/// The arguments of `StoreUrl::open_with`.
-pub(super) type OpenArgs = (StoreUrl, String, StoreOptions);
+type Connection = BufReader<UnixStream>;
 
 pub(super) struct ConnectionPool {
     server: StoreServer,
     pub(super) timeout: Duration,
     idle: Mutex<Vec<Connection>>,
-    /// A server of 0.4.0 does not offer its store, and replacing it would end leases. While one runs, this
-    /// process opens the store and answers its own requests.
-    open_args: OpenArgs,
-    own_store: OnceCell<Arc<dyn Store>>,
 }
 
 impl ConnectionPool {
-    pub(super) fn new(server: StoreServer, open_args: OpenArgs, timeout: Duration) -> Self {
-        Self { server, timeout, idle: Mutex::default(), open_args, own_store: OnceCell::new() }
+    pub(super) fn new(server: StoreServer, timeout: Duration) -> Self {
+        Self { server, timeout, idle: Mutex::default() }
     }
 
     /// Sends a request, and retries while the server restarts. A commit that was sent is never repeated.
@@ -81,13 +71,9 @@ impl ConnectionPool {
 
     async fn exchange(&self, request: &[u8], on_sent: impl FnOnce()) -> io::Result<Vec<u8>> {
         let idle = self.idle().pop();
-        let (mut connection, is_reusable) = match idle {
-            Some(connection) => (connection, true),
-            None => match UnixStream::connect(&self.server.socket).await {
-                Ok(stream) => (Connection::new(Box::new(stream)), true),
-                Err(_) if self.server_is_older() => (self.connect_to_own_store().await?, false),
-                Err(error) => return Err(error),
-            },
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => self.connect().await?,
         };
         connection.write_all(request).await?;
         on_sent();
@@ -97,29 +83,25 @@ impl ConnectionPool {
             return Err(io::Error::other("it stopped during the request"));
         }
         let mut idle = self.idle();
-        if is_reusable && idle.len() < MAX_IDLE {
+        if idle.len() < MAX_IDLE {
             idle.push(connection);
         }
         Ok(response)
     }
 
-    fn server_is_older(&self) -> bool {
-        self.announcement().is_some_and(|server| !server.offers_store)
-    }
-
-    /// What the running server says about itself.
-    pub(super) fn announcement(&self) -> Option<Announcement> {
-        Announcement::read(&self.server.announcement)
-    }
-
-    async fn connect_to_own_store(&self) -> io::Result<Connection> {
-        let (url, prefix, options) = &self.open_args;
-        let store = self
-            .own_store
-            .get_or_try_init(|| url.open_with(prefix, options))
-            .await
-            .map_err(io::Error::other)?;
-        StoreService::new(Arc::downgrade(store)).connect("").await.map(Connection::new)
+    /// After a crash, any client can restart the server with its own release, so each connection is checked.
+    async fn connect(&self) -> io::Result<Connection> {
+        let stream = UnixStream::connect(&self.server.socket).await?;
+        let Some(announced) = Announcement::read(&self.server.announcement) else {
+            return Err(io::Error::other("it is not ready"));
+        };
+        if announced.is_too_old() {
+            return Err(io::Error::other(format!(
+                "it is too old ({}); end the clients of that release",
+                announced.version
+            )));
+        }
+        Ok(Connection::new(stream))
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {

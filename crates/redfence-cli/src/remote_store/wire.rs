@@ -59,7 +59,7 @@ pub(super) enum Request {
         checks_prefixes: bool,
     },
     Register(EmbeddingsService),
-    /// As `Register`. A server of 0.5.0 would ignore the prefixes, and so must refuse this.
+    /// As `Register`, for a service with prefixes.
     RegisterWithPrefixes(EmbeddingsService),
 }
 
@@ -73,7 +73,6 @@ impl Request {
 pub(super) struct Description {
     pub(super) name: String,
     pub(super) vector_search: bool,
-    #[serde(default)]
     pub(super) computed_embeddings: bool,
 }
 
@@ -85,7 +84,6 @@ pub(crate) struct EmbeddingsService {
     pub(crate) key: Option<String>,
     #[serde(default)]
     pub(crate) prefixes: Vec<String>,
-    /// A server of 0.6.0 or earlier ignores this.
     #[serde(default)]
     pub(crate) piece_bytes: Option<u32>,
 }

@@ -57,6 +57,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: AttachArgs) -> Result<Exit, F
     let warnings = paths.warnings(&settings);
     let handle = ServerHandle::take(paths, settings, args.held.as_deref()).await?;
     let server = launch::ensure_running(&handle).await?;
+    upgrade::accept(&handle.paths, &server)?;
     if !server.is_new && upgrade::is_replaceable(&handle.settings, &server) {
         let mut waiter = launch::detached(&handle.program);
         configure(&mut waiter, &handle).arg("--upgrade").stderr(Stdio::null());
@@ -101,8 +102,12 @@ pub(super) async fn find_or_start(handle: &ServerHandle) -> Result<RunningServer
         if let Some(server) = found {
             return Ok(server);
         }
-        run_in_child(handle).await?;
+        let attached = run_in_child(handle).await;
         found = handle.find().await?;
+        // The child also fails for a server that is too old, which the caller reports.
+        if found.is_none() {
+            attached?;
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Output};
 use std::{fmt, io};
 
+use crate::announcement::OLDEST_SERVER;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -13,7 +14,8 @@ pub(super) enum Error {
     Files(PathBuf, io::Error),
     Deleted(PathBuf),
     OtherSettings(PathBuf),
-    Outdated(PathBuf),
+    /// The directory, and the version that its server announces.
+    TooOld(PathBuf, Option<String>),
     /// The directory, and the end of the server's log.
     NotStarted(PathBuf, String),
     /// How often the server was started, how the last one has ended, and the end of its log.
@@ -59,11 +61,12 @@ impl fmt::Display for Error {
                  same settings (REDFENCE_NODES, REDFENCE_STORE, REDFENCE_NAMESPACE), or use another name",
                 directory.display()
             ),
-            Self::Outdated(directory) => write!(
+            Self::TooOld(directory, version) => write!(
                 f,
-                "the server in {} is older than 0.4.0, and this process may not replace it; omit \
-                 --no-upgrade-nodes, or run this command as the server's user and in its container",
-                directory.display()
+                "the shared server in {} is too old ({}): this client needs {OLDEST_SERVER} or later, and cannot replace \
+                 it now; end all its clients, and the next one starts the current release",
+                directory.display(),
+                version.as_deref().unwrap_or("no version announced")
             ),
             Self::NotStarted(directory, log) if log.is_empty() => write!(
                 f,

@@ -20,7 +20,6 @@ use crate::announcement::Announcement;
 /// How long to wait for a server to notice that its last client has left.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Shorter than the interval of 0.3.0, whose clients would otherwise restart their own release first.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The server runs for as long as this value, or a copy of its files, exists.
@@ -38,18 +37,12 @@ pub(super) struct ServerHandle {
 /// A server that accepts connections.
 pub(super) struct RunningServer {
     pub(super) socket: PathBuf,
-    /// `None` for a server of 0.3.0.
+    /// `None` if its lock file holds something else, as that of 0.3.0 does.
     pub(super) announcement: Option<Announcement>,
     /// Whether this process has started it.
     pub(super) is_new: bool,
     /// `None` if it is in another PID namespace.
     pub(super) pid: Option<Pid>,
-}
-
-impl RunningServer {
-    pub(super) fn is_outdated(&self) -> bool {
-        self.announcement.as_ref().is_none_or(Announcement::is_outdated)
-    }
 }
 
 impl ServerHandle {
@@ -115,16 +108,17 @@ fn is_fifo_of(paths: &ServerPaths, fifo: &str) -> bool {
 
 /// The server, if it is ready. It binds first, and writes to its lock file when the store is open.
 pub(super) async fn probe(paths: &ServerPaths) -> Result<Option<RunningServer>, Error> {
-    for socket in [Some(paths.socket(files::HTTP_SOCKET)?), paths.old_socket()].into_iter().flatten() {
-        if socket.is_symlink() {
-            continue;
-        }
-        let Ok(stream) = UnixStream::connect(&socket).await else { continue };
-        let text = paths.read(files::LOCK);
-        // The file with the PID can be stale, or come from another container.
-        let pid = stream.peer_cred().ok().and_then(|peer| Pid::from_raw(peer.pid()?));
-        let announcement = serde_json::from_str(&text).ok();
-        return Ok((!text.is_empty()).then_some(RunningServer { socket, announcement, is_new: false, pid }));
+    let socket = paths.socket(files::HTTP_SOCKET)?;
+    if socket.is_symlink() {
+        return Ok(None);
     }
-    Ok(None)
+    let Ok(stream) = UnixStream::connect(&socket).await else { return Ok(None) };
+    let text = paths.read(files::LOCK);
+    if text.is_empty() {
+        return Ok(None);
+    }
+    // The file with the PID can be stale, or come from another container.
+    let pid = stream.peer_cred().ok().and_then(|peer| Pid::from_raw(peer.pid()?));
+    let announcement = serde_json::from_str(&text).ok();
+    Ok(Some(RunningServer { socket, announcement, is_new: false, pid }))
 }

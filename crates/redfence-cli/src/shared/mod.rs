@@ -11,7 +11,7 @@
 //! - The server and its clients hold a shared flock on a guard file outside the directory. It names their
 //!   FIFO, so a directory that was deleted and created again cannot grant their locks a second time.
 //!
-//! Python clients of 0.3.0 implement the same protocol, so file names and the digest of the settings are
+//! Clients and servers of different releases meet here, so file names and the digest of the settings are
 //! fixed. Python uses the server's HTTP socket. Commands use the sockets of its lock node and its store.
 
 pub(crate) mod attach;
@@ -78,6 +78,7 @@ pub(crate) async fn enter(global: &mut GlobalArgs, name: &str, usage: SharedUsag
             // The server does not get this command's other options for the nodes, and may fail without them.
             match start(global, paths, settings).await {
                 Ok((handle, _)) => drop(tokio::spawn(keep_running(handle))),
+                Err(error @ Error::TooOld(..)) => return Err(error.into()),
                 Err(error) => note!("warning: opening the store in this process: {error}"),
             }
         }
@@ -104,10 +105,8 @@ async fn start(
 ) -> Result<(ServerHandle, crate::announcement::Announcement), Error> {
     let handle = ServerHandle::take(paths, settings, None).await?;
     let running = attach::find_or_start(&handle).await?;
+    let server = upgrade::accept(&handle.paths, &running)?.clone();
     global.outdated_server = upgrade::advice(&handle, &running);
-    let Some(server) = running.announcement else {
-        return Err(Error::Outdated(handle.paths.directory));
-    };
     if global.store_url.as_deref() != Some("in-process") {
         let (socket, announcement) =
             (handle.paths.socket(files::STORE_SOCKET)?, handle.paths.file(files::LOCK));

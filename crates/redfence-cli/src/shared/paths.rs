@@ -115,13 +115,6 @@ impl ServerPaths {
         }
     }
 
-    /// Where 0.3.0 expects the HTTP socket of a directory with a long path.
-    pub(super) fn old_socket(&self) -> Option<PathBuf> {
-        (!fits_socket_path(&self.file(files::HTTP_SOCKET)))
-            .then(|| runtime_file(&self.directory, "").ok())
-            .flatten()
-    }
-
     /// The path of the guard file; `None` where /tmp is unusable, as in a read-only container.
     pub(super) fn guard(&self) -> Option<PathBuf> {
         runtime_file(&self.requested, ".guard").ok()

@@ -88,9 +88,6 @@ impl SharedServer {
             self.relay(socket, 0o600, node).map_err(|error| self.paths.file_error(error))?;
         }
         let http: Arc<dyn Connector> = Arc::new(Socket(self.paths.socket(files::HTTP_SOCKET)?));
-        if let Some(socket) = self.paths.old_socket() {
-            self.relay(socket, 0o600, Arc::clone(&http)).map_err(|error| self.paths.file_error(error))?;
-        }
         if let Some(workers) = self.paths.workers_directory() {
             let opened = fs::create_dir_all(&workers)
                 .and_then(|()| fs::set_permissions(&workers, Permissions::from_mode(0o711)))

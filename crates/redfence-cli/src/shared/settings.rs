@@ -91,7 +91,8 @@ impl Settings {
         ]
     }
 
-    /// The digest that 0.3.0 computes from the `repr` of a Python tuple.
+    /// The digest of the `repr` of a Python tuple. With another digest, a running server of the last release would
+    /// seem to have other settings.
     pub(super) fn identity(&self) -> String {
         let separates = |char: char| char == ',' || char.is_whitespace();
         let mut nodes: Vec<_> = self.nodes.split(separates).filter(|url| !url.is_empty()).collect();
@@ -167,7 +168,7 @@ fn python_repr(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// The expected digests come from the Python client of 0.3.0.
+    /// The expected digests are those of every release.
     #[test]
     fn the_identity_is_that_of_release_0_3_0() {
         for (nodes, store, namespace, expected) in [

@@ -1,4 +1,4 @@
-//! Decides when the server of an older release is replaced.
+//! Decides when the server of an older release is replaced, and refuses one that is too old.
 //!
 //! It is replaced as soon as that ends no lease. Read and write locks end with their server, and other leases
 //! continue. A server does not report which kind it holds, so once it may have granted a read or write lock, it
@@ -35,12 +35,10 @@ pub(super) enum Replacement {
 }
 
 pub(super) async fn decide(settings: &Settings, server: &RunningServer) -> Replacement {
+    let Some(announced) = &server.announcement else { return Replacement::Never };
     if !is_replaceable(settings, server) {
         return Replacement::Never;
     }
-    let Some(announced) = server.announcement.as_ref().filter(|announced| announced.is_usable()) else {
-        return Replacement::Now;
-    };
     // A successor with other lock names would grant the locks that are held.
     if settings.lock_names != Some((announced.prefix.clone(), announced.namespace.clone())) {
         return Replacement::Never;
@@ -60,24 +58,34 @@ pub(super) async fn decide(settings: &Settings, server: &RunningServer) -> Repla
 
 /// Whether this server is older, and this process may replace it once its leases allow that.
 pub(super) fn is_replaceable(settings: &Settings, server: &RunningServer) -> bool {
-    let is_usable = server.announcement.as_ref().is_some_and(Announcement::is_usable);
-    server.is_outdated()
+    server.announcement.as_ref().is_some_and(Announcement::is_outdated)
         && settings.may_upgrade()
-        && !(is_usable && settings.has_transient_store())
+        && !settings.has_transient_store()
         && server.pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+}
+
+/// What the server says about itself. Fails if it is too old for this build.
+pub(super) fn accept<'a>(paths: &ServerPaths, server: &'a RunningServer) -> Result<&'a Announcement, Error> {
+    match &server.announcement {
+        Some(announced) if !announced.is_too_old() => Ok(announced),
+        Some(announced) => Err(Error::TooOld(paths.directory.clone(), Some(announced.version.clone()))),
+        None => Err(Error::TooOld(paths.directory.clone(), None)),
+    }
 }
 
 /// What a user can do about this server, if it is older.
 pub(super) fn advice(handle: &ServerHandle, server: &RunningServer) -> Option<String> {
-    let version = server.announcement.as_ref().map_or("0.3.0", |announcement| &announcement.version);
-    let directory = handle.paths.directory.display();
-    let remedy = match is_replaceable(&handle.settings, server) {
-        true => {
-            "it is replaced when its clients have released their locks, or else when all of them have ended"
-        }
-        false => "end all its clients, and the next one starts the current release",
+    let announced = server.announcement.as_ref()?;
+    if !announced.is_outdated() {
+        return None;
+    }
+    let remedy = if is_replaceable(&handle.settings, server) {
+        "it is replaced when its clients have released their locks, or else when all of them have ended"
+    } else {
+        "end all its clients, and the next one starts the current release"
     };
-    server.is_outdated().then(|| format!("the shared server in {directory} has version {version}; {remedy}"))
+    let directory = handle.paths.directory.display();
+    Some(format!("the shared server in {directory} has version {}; {remedy}", announced.version))
 }
 
 /// Waits until the server can be replaced, without keeping it running. Returns false if that is no longer

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::record::ClaimAction;
 use super::request::{Outcome, Request};
 use super::{Claim, TaskError, TaskQueue};
-use crate::memory::store::error::unsupported;
 use crate::proto::memory::claims;
 
 impl TaskQueue {
@@ -62,13 +61,6 @@ impl TaskQueue {
     /// # Errors
     /// [`TaskError::Memory`] if the store fails.
     pub async fn cancel(&self, task: &str) -> Result<bool, TaskError> {
-        let store = self.memory.store();
-        // That server would repeat the claim numbers if the name was added again.
-        if store.has_older_server() {
-            let what = "cancelling a task needs a shared server of version 0.6.0 or later; \
-                        redfence doctor tells when this one is replaced";
-            return Err(unsupported(store.name(), what).into());
-        }
         Ok(self.call(Request::Cancel { task }, &[]).await?.0 == Outcome::Done)
     }
 

@@ -196,10 +196,6 @@ impl Store for ClaimFencedStore {
         self.store.is_read_only().await
     }
 
-    fn has_older_server(&self) -> bool {
-        self.store.has_older_server()
-    }
-
     async fn check(&self) -> Result<Vec<Finding>, StoreError> {
         self.store.check().await
     }
