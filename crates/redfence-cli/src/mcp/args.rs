@@ -27,11 +27,8 @@ pub(crate) struct McpArgs {
     pub(super) project: Option<PathBuf>,
     /// Let the model read and change this text file of the --project, or those in this directory except
     /// for .git, without losing the changes of other writers. Repeat it for more paths.
-    #[arg(long, requires = "project", conflicts_with = "files", value_name = "PATH")]
+    #[arg(long, requires = "project", value_name = "PATH")]
     pub(super) allow_path: Vec<String>,
-    /// Like --allow-path, for every file of the --project, including .git and its hooks.
-    #[arg(long, requires = "project", hide_short_help = true)]
-    pub(super) files: bool,
     /// How long a lock or a renewed claim is held unless the model extends it.
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION", hide_short_help = true)]
     pub(super) max_hold: Duration,

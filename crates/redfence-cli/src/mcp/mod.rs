@@ -23,15 +23,9 @@ use crate::telemetry::probes::{self, State};
 use crate::{nodes, signals, telemetry};
 
 pub(crate) async fn run(global: &GlobalArgs, args: McpArgs) -> Result<Exit, Failure> {
-    let has_file_tools = args.files || !args.allow_path.is_empty();
+    let has_file_tools = !args.allow_path.is_empty();
     if has_file_tools && cfg!(not(unix)) {
-        return Err(Failure::needs_unix(if args.files { "--files" } else { "--allow-path" }));
-    }
-    if args.files {
-        note!(
-            "warning: with --files the model can change Git's hooks and read secrets such as .env; name what it \
-             needs instead, as in --allow-path MEMORY.md"
-        );
+        return Err(Failure::needs_unix("--allow-path"));
     }
     let project = project(&args)?;
     probes::set(State::NotReady);

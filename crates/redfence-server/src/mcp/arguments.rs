@@ -6,24 +6,6 @@ use serde_json::{Value, json};
 
 use super::result::Refusal;
 
-/// The tools of 0.3.0. They accept unknown arguments, which their clients may send.
-const LENIENT_TOOLS: [&str; 10] = [
-    "budget_reserve",
-    "budget_settle",
-    "lock_acquire",
-    "lock_release",
-    "lock_status",
-    "memory_read",
-    "memory_search",
-    "memory_update",
-    "task_claim",
-    "task_complete",
-];
-
-/// The arguments that fence a write, each with the names that it is mistaken for.
-const FENCING_ARGUMENTS: [(&str, &[&str]); 2] =
-    [("claim_id", &["claim", "claimnumber"]), ("lock_id", &["lock", "lease", "leaseid"])];
-
 /// The optional arguments for which an empty string has no meaning.
 const NEVER_EMPTY: [&str; 7] =
     ["after", "append", "claim_id", "expected_digest", "idempotency_key", "lock_id", "old"];
@@ -64,42 +46,18 @@ fn convert_if_integer(value: &mut Value, schema: &Value) {
     }
 }
 
-/// The names of the arguments that the tool will ignore, or a refusal if it must not ignore them.
-pub(super) fn check_unknown(tool: &Tool, arguments: &JsonObject) -> Result<Vec<String>, Refusal> {
-    let known = properties(tool);
-    let unknown: Vec<_> = arguments.keys().filter(|name| known.get(*name).is_none()).cloned().collect();
+/// Refuses an argument that the tool does not know. Ignoring a misspelt one could drop a result or a fence.
+pub(super) fn check_unknown(tool: &Tool, arguments: &JsonObject) -> Result<(), Refusal> {
     if tool.name == "memory_update" && arguments.get("append").is_some_and(|append| *append == true) {
         return Err(rejected(
             "append",
             "is unknown, and memory_update would replace the value; call memory_edit",
         ));
     }
-    // Reject unknown arguments of `task_complete`, because a misspelt `results` would silently be lost. A
-    // call with `number` may come from a client of 0.4.0, which always sends it, so reject that call only if
-    // an unknown argument looks like a list of results.
-    let is_like_results = |name: &String| arguments[name][0].get("key").is_some();
-    let may_lose_results = tool.name == "task_complete"
-        && (!arguments.contains_key("number") || unknown.iter().any(is_like_results));
-    if let Some(name) = unknown.first().filter(|_| may_lose_results || !LENIENT_TOOLS.contains(&&*tool.name))
-    {
-        let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-        return Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))));
-    }
-    let has_results =
-        tool.name == "task_complete" && arguments.get("results").is_some_and(|all| all.get(0).is_some());
-    for (fence, synonyms) in FENCING_ARGUMENTS {
-        let is_fenced_by = tool.name == "memory_update" || (has_results && fence == "lock_id");
-        let is_unfenced = is_fenced_by && arguments.get(fence).is_none_or(Value::is_null);
-        let is_misspelt = |name: &&String| {
-            let name = normalize(name);
-            synonyms.contains(&name.as_str())
-                || is_within_one_edit(name.as_bytes(), normalize(fence).as_bytes())
-        };
-        if let Some(name) = unknown.iter().find(is_misspelt).filter(|_| is_unfenced) {
-            return Err(rejected(name, &format!("is unknown; pass {fence} to protect this write")));
-        }
-    }
-    Ok(unknown)
+    let known = properties(tool);
+    let Some(name) = arguments.keys().find(|name| known.get(*name).is_none()) else { return Ok(()) };
+    let names: Vec<_> = known.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    Err(rejected(name, &format!("is unknown; {} takes {}", tool.name, names.join(", "))))
 }
 
 /// The first argument that is missing or has the wrong type. This only explains a failure: the tool's
@@ -180,20 +138,5 @@ fn describe_type(schema: &Value) -> String {
             )
         }
         kind => format!("a JSON {kind}"),
-    }
-}
-
-fn normalize(name: &str) -> String {
-    name.to_lowercase().replace(['_', '-', ' '], "")
-}
-
-/// Whether two names differ by at most one letter, or one swap of neighbours.
-fn is_within_one_edit(one: &[u8], other: &[u8]) -> bool {
-    match (one, other) {
-        ([a, one @ ..], [b, other @ ..]) | ([one @ .., a], [other @ .., b]) if a == b => {
-            is_within_one_edit(one, other)
-        }
-        ([a, b], [c, d]) => (a, b) == (d, c),
-        _ => one.len() <= 1 && other.len() <= 1,
     }
 }

@@ -31,8 +31,6 @@ pub(super) struct Caller {
     /// Empty if the call gave no name.
     pub(super) agent: String,
     pub(super) lock_id: Option<String>,
-    /// The arguments that the tool does not know.
-    pub(super) ignored: Vec<String>,
 }
 
 impl Caller {
@@ -55,7 +53,7 @@ impl Caller {
             }
         };
         let lock_id = arguments.get("lock_id").and_then(Value::as_str).map(str::to_owned);
-        Ok(Self { agent, lock_id, ignored: Vec::new() })
+        Ok(Self { agent, lock_id })
     }
 }
 

@@ -125,8 +125,8 @@ impl Session {
         let Some(project) = &self.project else { return };
         let mut tools = Self::file_tools();
         let description = tools.map.get_mut("file_read").and_then(|route| route.attr.description.as_mut());
-        if let Some((description, limits)) = description.zip(project.limits()) {
-            *description = format!("{description} {limits}").into();
+        if let Some(description) = description {
+            *description = format!("{description} {}", project.limits()).into();
         }
         self.add_tools(tools);
     }
@@ -206,10 +206,8 @@ impl Session {
 
     fn project_file(&self, path: &str) -> Result<ProjectFile, Refusal> {
         let project = self.project.as_deref().expect("the file tools have a project");
-        let forbidden = || {
-            let why = project.limits().unwrap_or_else(|| "The path leads outside the project.".to_owned());
-            Refusal::new("forbidden", format!("{why} Trying again does not help."))
-        };
+        let forbidden =
+            || Refusal::new("forbidden", format!("{} Trying again does not help.", project.limits()));
         // These come first, so that no error tells what exists elsewhere.
         let relative = project.relative(path).ok_or_else(forbidden)?;
         let joined = Some(project.directory.join(&relative))

@@ -10,7 +10,7 @@ use super::paths;
 #[derive(Clone, Debug)]
 pub struct Project {
     pub(super) directory: PathBuf,
-    /// Resolved, and relative to the directory. Without any, the file tools reach every file.
+    /// Resolved, and relative to the directory.
     allowed_paths: Vec<String>,
 }
 
@@ -20,8 +20,8 @@ impl Project {
         Self { directory: directory.into(), allowed_paths: Vec::new() }
     }
 
-    /// Limits the file tools to this file or directory, and to the others that are allowed in this way. Below a
-    /// directory, they reach no `.git`. The path need not exist, and its links are resolved now.
+    /// Lets the file tools reach this file or directory, but no `.git` below it.
+    /// The path need not exist, and its links are resolved now.
     ///
     /// `lock_acquire` of a file then also takes the lock that programs take to update it.
     ///
@@ -50,17 +50,13 @@ impl Project {
         let is_below = |allowed: &String| {
             path.strip_prefix(self.directory.join(allowed)).is_ok_and(|rest| !rest.iter().any(is_git))
         };
-        match self.allowed_paths.is_empty() {
-            true => path.starts_with(&self.directory),
-            false => self.allowed_paths.iter().any(is_below),
-        }
+        self.allowed_paths.iter().any(is_below)
     }
 
-    /// Tells a model what it may reach, unless that is every file.
+    /// Tells a model what it may reach.
     #[cfg(unix)]
-    pub(super) fn limits(&self) -> Option<String> {
-        let paths = &self.allowed_paths;
-        (!paths.is_empty()).then(|| format!("The file tools reach only {paths:?}, and no .git below them."))
+    pub(super) fn limits(&self) -> String {
+        format!("The file tools reach only {:?}, and no .git below them.", self.allowed_paths)
     }
 
     /// The lock that programs take to update the file with this lock name, if `lock_acquire` takes it too.

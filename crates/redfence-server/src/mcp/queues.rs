@@ -82,8 +82,7 @@ impl Session {
     async fn task_add(&self, Parameters(add): Parameters<Add>) -> CallToolResult {
         let added = async {
             let mut queue = self.queue_for_call(&add.queue, add.idempotency_key.as_deref())?;
-            // Only this tool rejects an empty name. The library and the HTTP route accept it, for
-            // compatibility with earlier releases.
+            // Only this tool rejects an empty name. The library and the HTTP route accept it.
             if add.task.is_empty() {
                 return Err(rejected("task", "must not be empty"));
             }

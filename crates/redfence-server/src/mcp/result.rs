@@ -104,7 +104,6 @@ pub(super) fn tool_result(
     result: Result<Value, Refusal>,
     locks: Value,
     lost_claims: Vec<Value>,
-    ignored: &[String],
 ) -> CallToolResult {
     let (mut document, failed) = match result {
         Ok(document) => (document, false),
@@ -114,10 +113,6 @@ pub(super) fn tool_result(
         document.insert("locks_held".to_owned(), locks);
         if !lost_claims.is_empty() {
             document.insert("claims_lost".to_owned(), lost_claims.into());
-        }
-        if !ignored.is_empty() {
-            document
-                .insert("ignored_arguments".to_owned(), ignored.iter().map(|name| abridged(name)).collect());
         }
     }
     match failed {

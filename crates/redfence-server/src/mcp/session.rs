@@ -157,8 +157,8 @@ impl Session {
         let locks = self.held().list(&caller);
         let lost_claims = self.claims().take_losses(&caller.agent);
         match &self.retention {
-            Some(retention) => tool_result(retention.admit(result), locks, lost_claims, &caller.ignored),
-            None => tool_result(result, locks, lost_claims, &caller.ignored),
+            Some(retention) => tool_result(retention.admit(result), locks, lost_claims),
+            None => tool_result(result, locks, lost_claims),
         }
     }
 
@@ -239,7 +239,7 @@ impl ServerHandler for Session {
         mut request: CallToolRequestParams,
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
-        let mut session = match Caller::take(&mut request) {
+        let session = match Caller::take(&mut request) {
             Ok(caller) => Self { caller, ..self.clone() },
             Err(refusal) => return Ok(self.respond(Err(refusal)).into()),
         };
@@ -258,9 +258,8 @@ impl ServerHandler for Session {
         if let (Some(route), Some(given)) = (self.tools.map.get(&*request.name), &mut request.arguments) {
             arguments::remove_empty(&route.attr, given);
             arguments::convert_whole_floats(&route.attr, given);
-            match arguments::check_unknown(&route.attr, given) {
-                Ok(ignored) => session.caller.ignored = ignored,
-                Err(refusal) => return Ok(session.respond(Err(refusal)).into()),
+            if let Err(refusal) = arguments::check_unknown(&route.attr, given) {
+                return Ok(session.respond(Err(refusal)).into());
             }
             mismatch = arguments::mismatch(&route.attr, given);
         }

@@ -130,8 +130,7 @@ impl Named {
         self.claim(Some(0)).map(|(queue, claim)| (queue, claim.task))
     }
 
-    /// The queue and the claim. If `queue`, `task` and `number` are all given, `claim_id` is ignored, as in
-    /// release 0.4.0.
+    /// The queue and the claim. If `queue`, `task` and `number` are all given, `claim_id` is ignored.
     fn claim(&self, number: Option<u32>) -> Result<(&str, Claim), Refusal> {
         let missing = match (&self.queue, &self.task, number, &self.claim_id) {
             (Some(queue), Some(task), Some(number), _) => {

@@ -188,7 +188,9 @@ fn a_repeated_update_returns_its_first_result_even_after_its_lock_is_gone() {
     assert_eq!(session.tool("memory_read", &json!({ "key": "q/k" }))["ttl_s"], 600);
     let misspelt =
         json!({ "key": "q/k", "value": "x", "expected_version": 1, "embedding": [1, 0.5], "ttl": 1 });
-    assert_eq!(session.tool("memory_update", &misspelt)["ignored_arguments"], json!(["ttl"]));
+    let refused = session.tool("memory_update", &misspelt);
+    assert_eq!((&refused["code"], &refused["argument"]), (&json!("rejected"), &json!("ttl")));
+    assert_eq!(session.tool("memory_read", &json!({ "key": "q/k" }))["value"], "one");
 }
 
 /// Starts an embeddings service that knows a few words, and returns its base URL.
