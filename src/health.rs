@@ -30,10 +30,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A store or a disk that takes longer is unavailable. Lock requests have limits of their own.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A further test, which may block. Its error is the reason for the outage.
-#[doc(hidden)]
-pub type Condition = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
-
 /// Checks a lock service, and optionally a store. It takes no lock and changes no value.
 ///
 /// With the feature `metrics`, each check sets the availability gauges. The start and the end of an outage are
@@ -43,8 +39,6 @@ pub struct HealthCheck {
     locks: DistributedLock,
     #[cfg(feature = "memory")]
     store: Option<std::sync::Weak<dyn Store>>,
-    /// The further tests of the locks and of the store.
-    conditions: [Option<Condition>; 2],
     latest: Arc<Mutex<Option<Shared<BoxFuture<'static, Health>>>>>,
 }
 
@@ -107,7 +101,6 @@ impl HealthCheck {
             locks,
             #[cfg(feature = "memory")]
             store: None,
-            conditions: [None, None],
             latest: Arc::default(),
         }
     }
@@ -117,13 +110,6 @@ impl HealthCheck {
     #[must_use]
     pub fn with_store(self, store: &Arc<dyn Store>) -> Self {
         Self { store: Some(Arc::downgrade(store)), latest: Arc::default(), ..self }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "the embedded node and the SQLite store check their own disks")]
-    #[must_use]
-    pub fn with_conditions(self, locks: Option<Condition>, store: Option<Condition>) -> Self {
-        Self { conditions: [locks, store], latest: Arc::default(), ..self }
     }
 
     /// Runs a check, or waits for the one in progress. It continues if this future is dropped.
@@ -159,7 +145,7 @@ impl HealthCheck {
     async fn check_locks(&self) -> Health {
         let report = self.locks.admin().own_readiness().await;
         let result = if report.is_ready() {
-            in_time(test(self.conditions[0].clone())).await
+            Ok(())
         } else {
             let errors = report
                 .iter()
@@ -186,7 +172,7 @@ impl HealthCheck {
                 store.ready().await.map_err(|error| error.with_causes())?;
                 imports = unfinished_imports(&*store).await.ok().map(|imports| imports.len());
                 store_is_read_only = store.is_read_only().await.unwrap_or(false);
-                test(self.conditions[1].clone()).await
+                Ok(())
             };
             let result = in_time(checking).await;
             metered!(store_checked(result.is_ok(), imports));
@@ -212,11 +198,6 @@ fn problem_of(answer: &Result<Inspection, NodeError>) -> Option<String> {
 
 async fn in_time(check: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     tokio::time::timeout(TIMEOUT, check).await.map_err(|_| format!("timed out after {TIMEOUT:?}"))?
-}
-
-async fn test(condition: Option<Condition>) -> Result<(), String> {
-    let Some(condition) = condition else { return Ok(()) };
-    tokio::task::spawn_blocking(move || condition()).await.map_err(|error| error.to_string())?
 }
 
 impl fmt::Debug for HealthCheck {

@@ -113,7 +113,6 @@ macro_rules! metered {
 mod backend;
 #[cfg(feature = "redis")]
 pub mod credentials;
-mod deprecated;
 #[cfg(any(feature = "embedded", feature = "sqlite"))]
 mod disk;
 #[cfg(all(unix, feature = "files"))]
@@ -142,7 +141,6 @@ mod sync;
 #[doc(hidden)]
 pub mod text;
 
-pub use deprecated::root::*;
 #[cfg(feature = "redis")]
 pub use lock::error::{AcquireError, ConfigError, ExtendError};
 #[cfg(feature = "redis")]
@@ -154,9 +152,7 @@ pub use lock::{
 };
 pub use redfence_proto::{Drift, FencingToken, NodeId, Owner, Quorum, Timestamp};
 
-/// The protocol crate, re-exported for compatibility with release 0.1.0.
-#[doc(hidden)]
-pub use redfence_proto as proto;
+use redfence_proto as proto;
 
 /// Asserts that the public types and futures can be sent between threads.
 #[cfg(feature = "redis")]

@@ -63,22 +63,15 @@ fn a_token_is_parsed_and_serialized_as_its_number() {
 }
 
 #[tokio::test]
-#[deny(deprecated)]
-async fn the_operators_methods_work_behind_admin_and_under_their_old_names() {
+async fn the_operators_methods_work_behind_admin() {
     let cluster = EmbeddedCluster::start(3).await.expect("nodes");
     let locks = DistributedLock::builder().nodes(cluster.urls()).build().expect("a client");
     locks.admin().init(FirstStart { floor: 1_000, trust_restarts: false }).await.expect("Redis nodes");
     assert!(locks.admin().readiness().await.is_ready());
-    for old_name in [false, true] {
-        let guard = locks.lock("a").await.expect("free");
-        let broken = match old_name {
-            false => locks.admin().break_lock("a", "stuck").await,
-            true => locks.break_lock("a", "stuck").await,
-        };
-        let broken = broken.expect("a valid name");
-        assert_eq!(broken.former.state, LockState::Held);
-        assert!(broken.token > guard.token() && guard.token() > Some(FencingToken::from_wire(1_000)));
-    }
+    let guard = locks.lock("a").await.expect("free");
+    let broken = locks.admin().break_lock("a", "stuck").await.expect("a valid name");
+    assert_eq!(broken.former.state, LockState::Held);
+    assert!(broken.token > guard.token() && guard.token() > Some(FencingToken::from_wire(1_000)));
 }
 
 #[test]

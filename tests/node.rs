@@ -458,8 +458,8 @@ async fn without_auto_join_nodes_vote_only_after_init() {
     let non_voting = error.report().unwrap().count(|answer| *answer == NodeAnswer::Empty);
     assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum { .. })) && non_voting >= 2, "{error}");
     let first = |floor| FirstStart { floor, trust_restarts: false };
-    assert!(matches!(locks.init(first(MAX_NUMBER)).await, Err(ConfigError::Floor { .. })));
-    let started = within_deadline(locks.init(first(500))).await.unwrap();
+    assert!(matches!(locks.admin().init(first(MAX_NUMBER)).await, Err(ConfigError::Floor { .. })));
+    let started = within_deadline(locks.admin().init(first(500))).await.unwrap();
     assert_eq!(started.outcome, JoinOutcome::Started { floor: 501 });
     let guard = within_deadline(locks.try_acquire("job")).await.unwrap();
     assert_eq!(guard.token(), Some(FencingToken::from_wire(502)));

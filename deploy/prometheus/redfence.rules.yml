@@ -6,7 +6,7 @@
 groups:
   - name: redfence
     rules:
-      # The second line is for programs that run no health check, such as release 0.4.0.
+      # The second line is for programs that run no health check.
       - alert: RedfenceNoQuorum
         expr: |
           redfence_locks_available == 0

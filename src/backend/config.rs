@@ -36,8 +36,7 @@ pub(crate) struct BackendConfig {
     pub(crate) start: Start,
     /// The longest quarantine, as set by `LockBuilder::max_rejoin_wait`.
     pub(crate) cap: Ttl,
-    /// `None` converts older nodes unless a client of 0.3.0 holds a lock.
-    pub(crate) upgrade_nodes: Option<bool>,
+    pub(crate) upgrade_nodes: bool,
     pub(crate) allow_weak_quorum: bool,
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) recorder: Option<Arc<dyn Recorder>>,
@@ -63,7 +62,7 @@ impl Default for BackendConfig {
             auto_join: true,
             start: Start::UnlessLost,
             cap: DEFAULT_CAP,
-            upgrade_nodes: None,
+            upgrade_nodes: true,
             allow_weak_quorum: false,
             connector: None,
             recorder: None,

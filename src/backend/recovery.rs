@@ -33,9 +33,8 @@ impl Backend {
     pub(crate) async fn readiness(&self, check: WriteCheck) -> Report<Result<Inspection, NodeError>> {
         let seen = self.inspect_for_writing(PROBE, check).await;
         let Some(redlock) = self.as_redlock() else { return seen };
-        let is_older = |node: &Result<Inspection, _>| {
-            matches!(node, Ok(Inspection { older_format: true, .. }) | Err(NodeError::OlderHolder(_)))
-        };
+        let is_older =
+            |node: &Result<Inspection, _>| matches!(node, Ok(Inspection { older_format: true, .. }));
         let seen = match seen.count(is_older) == 0 && redlock.joins.recover_if_due(seen.availability()).await
         {
             true => self.inspect_for_writing(PROBE, check).await,

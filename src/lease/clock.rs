@@ -49,10 +49,6 @@ pub(crate) async fn until(clock: &dyn Clock, deadline: Option<Timestamp>) {
 /// The future that [`Clock::sleep`] returns.
 pub type SleepFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-#[doc(hidden)]
-#[deprecated(note = "use `SleepFuture`")]
-pub type Sleeping = SleepFuture;
-
 /// A source of owner values and jitter. The default is [`SystemEntropy`]; a simulation supplies a
 /// seeded one.
 pub trait Entropy: Send + Sync + fmt::Debug {

@@ -31,8 +31,7 @@ pub struct Inspection {
     pub rejoin_in: Option<Duration>,
     /// Whether the node's rejoin or quarantine has begun.
     pub rejoining: bool,
-    /// Whether an older release wrote the node record. The first write by this release converts it,
-    /// unless a client of 0.3.0 holds a lock.
+    /// Whether an older release wrote the node record. The first write by this release converts it.
     pub older_format: bool,
     /// The first 1,000 entries of a Redis node's wait list, in order.
     pub waiters: Vec<Waiter>,

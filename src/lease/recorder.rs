@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::proto::redlock::{Config, Input, Output};
-use crate::proto::{self, Owner, Timestamp, queue};
+use crate::proto::{Owner, Timestamp, queue};
 
 /// Receives every step of every attempt. Install one with
 /// [`LockBuilder::recorder`](crate::LockBuilder::recorder).
@@ -15,27 +15,8 @@ use crate::proto::{self, Owner, Timestamp, queue};
 /// The task that drives an attempt calls the recorder synchronously and in order, so its methods must
 /// return quickly.
 pub trait Recorder: Send + Sync + fmt::Debug {
-    /// Records one step of an attempt on Redis nodes. `owner` identifies the attempt.
-    ///
-    /// The default converts the step, and calls [`record`](Self::record).
-    #[allow(deprecated)]
+    /// Records one step of an attempt on Redis nodes. `owner` identifies the attempt. The default does nothing.
     fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
-        match step {
-            SessionStep::Start { lock_name, config, hint, now } => {
-                self.record(owner, Step::Start { resource: lock_name, config, hint, now });
-            }
-            SessionStep::Input { now, input } => self.record(owner, Step::Input { now, input: input.into() }),
-            SessionStep::Outputs(outputs) => {
-                let outputs: Vec<proto::Output> = outputs.iter().copied().map(Into::into).collect();
-                self.record(owner, Step::Outputs(&outputs));
-            }
-        }
-    }
-
-    /// Like [`record_session`](Self::record_session), with the types of release 0.5.0. The default does nothing.
-    #[deprecated(since = "0.6.0", note = "implement `record_session`")]
-    #[allow(deprecated)]
-    fn record(&self, owner: Owner, step: Step<'_>) {
         let _ = (owner, step);
     }
 
@@ -48,7 +29,7 @@ pub trait Recorder: Send + Sync + fmt::Debug {
 
 /// One step of an attempt on Redis nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
+#[allow(clippy::exhaustive_enums, reason = "hidden")]
 pub enum SessionStep<'a> {
     /// The attempt begins.
     Start {
@@ -74,7 +55,7 @@ pub enum SessionStep<'a> {
 
 /// One step of an acquisition on PostgreSQL, etcd or ZooKeeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
+#[allow(clippy::exhaustive_enums, reason = "hidden")]
 pub enum QueueStep<'a> {
     /// The acquisition begins.
     Start {
@@ -94,31 +75,4 @@ pub enum QueueStep<'a> {
     },
     /// The outputs of the previous step. This step is omitted if there are none.
     Outputs(&'a [queue::Output]),
-}
-
-/// A [`SessionStep`], in the types of release 0.5.0.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[deprecated(since = "0.6.0", note = "use `SessionStep`")]
-#[allow(deprecated, clippy::exhaustive_enums, reason = "released")]
-pub enum Step<'a> {
-    /// The attempt begins.
-    Start {
-        /// The lock name.
-        resource: &'a str,
-        /// The state machine's settings.
-        config: &'a Config,
-        /// The lower bound that the client proposes for the token counter, or 0 if it knows none.
-        hint: u64,
-        /// The time on the client's [`Clock`](super::clock::Clock).
-        now: Timestamp,
-    },
-    /// The state machine receives an input.
-    Input {
-        /// The time on the client's [`Clock`](super::clock::Clock).
-        now: Timestamp,
-        /// The input.
-        input: proto::Input,
-    },
-    /// The outputs of the previous step. This step is omitted if there are none.
-    Outputs(&'a [proto::Output]),
 }

@@ -71,11 +71,6 @@ pub enum NodeError {
         "written by an older release ({0}); allow this client to upgrade the nodes, which stops older clients"
     )]
     OlderFormat(String),
-    /// An older release wrote the node record, and converting it would stop the holder of this lock.
-    #[error(
-        "a client of 0.3.0 holds {0}; wait for it, or convert the nodes with redfence join, which stops all such clients"
-    )]
-    OlderHolder(String),
     /// Another server has taken this node's place in the cluster.
     #[error(
         "it was replaced by another server; use the current list of nodes, or run redfence join --timeout 2m if its address was just corrected"
@@ -109,9 +104,7 @@ impl NodeError {
             Self::Authentication(_) => "authentication",
             Self::Tls(_) => "tls",
             Self::ClusterShard(_) => "cluster_shard",
-            Self::Unsupported(_) | Self::NewerFormat(_) | Self::OlderFormat(_) | Self::OlderHolder(_) => {
-                "unsupported"
-            }
+            Self::Unsupported(_) | Self::NewerFormat(_) | Self::OlderFormat(_) => "unsupported",
             Self::Replica(_) => "replica",
             Self::NotALock(_) => "not_a_lock",
             Self::Damaged(_) => "damaged",

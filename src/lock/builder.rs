@@ -295,11 +295,9 @@ impl LockBuilder {
     /// Whether this client converts nodes that an older release has used. Clients older than 0.4.0 cannot use
     /// them afterwards.
     ///
-    /// By default, the first write converts them, but fails while a client of 0.3.0 holds a lock;
-    /// [`join`](super::Admin::join) converts them even then. With `true`, every write does. With `false`, such a
-    /// node is always an error.
+    /// By default, the first write converts them. With `false`, such a node is an error.
     pub fn upgrade_nodes(mut self, on: bool) -> Self {
-        self.backend.upgrade_nodes = Some(on);
+        self.backend.upgrade_nodes = on;
         self
     }
 
@@ -359,6 +357,7 @@ impl LockBuilder {
     }
 
     /// Records every input and output of the state machine for later replay. Default: off.
+    #[doc(hidden)]
     pub fn recorder(mut self, recorder: Arc<dyn Recorder>) -> Self {
         self.backend.recorder = Some(recorder);
         self

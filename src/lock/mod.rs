@@ -1,7 +1,7 @@
 //! The lock client, its settings and its guards, which are the same for every back end.
 //!
 //! Start with [`DistributedLock::builder`]. [`error`] and [`report`] describe failures, with each node's reply.
-//! [`clock`] has the sources of time and randomness, and [`recorder`] records attempts for a later replay.
+//! [`clock`] has the sources of time and randomness.
 
 mod acquire;
 mod admin;
@@ -43,13 +43,12 @@ pub use crate::backend::JoinStep;
 pub use crate::backend::config::DEFAULT_NODE_TIMEOUT;
 #[cfg(feature = "postgres-no-provider")]
 pub use crate::backend::postgres::{PostgresDeployment, PostgresReplication, PostgresTransaction};
-pub use crate::deprecated::lock::*;
-#[doc(hidden)]
-pub use crate::lease::risk;
 pub use crate::lease::{
     Capabilities, Incarnation, Inspection, Label, Lease, ReleaseReport, Server, Topology, Waiter, clock,
-    error, recorder, report,
+    error, report,
 };
+#[doc(hidden)]
+pub use crate::lease::{recorder, risk};
 pub use crate::net::connector::{ByteStream, ConnectFuture, Connector};
 pub use crate::net::topology::{SentinelReport, regroup_urls};
 pub use crate::proto::connection::replication::Wait;

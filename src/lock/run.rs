@@ -60,19 +60,6 @@ impl DistributedLock {
     {
         self.lock(lock_name).run_fallible(work).await
     }
-
-    /// The former name of [`run_fallible`](Self::run_fallible).
-    ///
-    /// # Errors
-    /// As [`DistributedLock::run_fallible`].
-    #[deprecated(since = "0.5.0", note = "it waits for the lock, unlike `try_acquire`; use `run_fallible`")]
-    pub async fn try_run<T, E, F>(&self, lock_name: &str, work: impl FnOnce(Lease) -> F) -> Result<T, E>
-    where
-        E: From<RunError>,
-        F: Future<Output = Result<T, E>>,
-    {
-        self.run_fallible(lock_name, work).await
-    }
 }
 
 impl LockRequest {
@@ -98,19 +85,6 @@ impl LockRequest {
         F: Future<Output = Result<T, E>>,
     {
         self.run(work).await?
-    }
-
-    /// The former name of [`run_fallible`](Self::run_fallible).
-    ///
-    /// # Errors
-    /// As [`DistributedLock::run_fallible`].
-    #[deprecated(since = "0.5.0", note = "it waits for the lock, unlike `try_acquire`; use `run_fallible`")]
-    pub async fn try_run<T, E, F>(self, work: impl FnOnce(Lease) -> F) -> Result<T, E>
-    where
-        E: From<RunError>,
-        F: Future<Output = Result<T, E>>,
-    {
-        self.run_fallible(work).await
     }
 }
 

@@ -76,8 +76,6 @@ pub use redfence_proto::memory::{
     BackendId, Fence, Guarded, Operation, REMEMBERED, REMEMBERED_FOR, Read, Written,
 };
 
-#[cfg(feature = "sqlite")]
-pub use crate::deprecated::memory::*;
 #[cfg(feature = "memory")]
 pub use builtin::in_process::InProcessStore;
 #[cfg(feature = "memory")]

@@ -103,8 +103,8 @@ async fn bad_settings_are_typed_errors_and_send_no_request(kind: ServiceKind) {
     assert_eq!(empty, AcquireError::Config(ConfigError::EmptyResource));
     let zero = locks.lock(NAME).ttl(Duration::ZERO).try_acquire().await.expect_err("a mistake");
     assert_eq!(zero, AcquireError::Config(ConfigError::Ttl(Duration::ZERO)));
-    assert!(matches!(locks.init(FirstStart::default()).await, Err(ConfigError::Unsupported { .. })));
-    assert!(matches!(locks.join(|_| {}).await, Err(ConfigError::Unsupported { .. })));
+    assert!(matches!(locks.admin().init(FirstStart::default()).await, Err(ConfigError::Unsupported { .. })));
+    assert!(matches!(locks.admin().join(|_| {}).await, Err(ConfigError::Unsupported { .. })));
     assert_eq!((locks.quorum().nodes(), locks.addresses().len()), (1, 1));
     let capabilities = locks.capabilities();
     assert!(capabilities.fair && capabilities.native_token && capabilities.fixed_ttl);

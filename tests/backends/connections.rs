@@ -3,7 +3,7 @@
 use redfence::lock::ReleaseOutcome;
 use redfence::lock::error::AcquireError;
 use redfence::lock::report::{NodeAnswer, NodeError};
-use redfence::proto::primitives::semaphore::{permit_name, queue_name};
+use redfence_proto::primitives::semaphore::{permit_name, queue_name};
 
 use crate::backends::inputs::InputRecorder;
 use crate::backends::service::ServiceKind::{self, Etcd, PgBouncer, Postgres, ZooKeeper};

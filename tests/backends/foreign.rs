@@ -66,7 +66,7 @@ async fn an_entry_that_never_expires_is_named_in_the_error(kind: ServiceKind) {
     assert_names_entry(locks.try_acquire(NAME).await.map(drop).expect_err("blocked"));
     assert_names_entry(locks.acquire_timeout(NAME, SHORT_DEADLINE).await.map(drop).expect_err("blocked"));
     assert_eq!(locks.list().await.locks[NAME].holder.as_ref(), Some(&path));
-    let broken = locks.break_lock(NAME, "stuck").await.expect("a name");
+    let broken = locks.admin().break_lock(NAME, "stuck").await.expect("a name");
     assert_eq!((broken.former.holder.as_ref(), broken.token), (Some(&path), None));
     assert_names_entry(broken.next.expect("it was not freed"));
 

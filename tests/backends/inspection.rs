@@ -49,7 +49,7 @@ async fn a_broken_lock_goes_to_the_next_with_a_larger_token(kind: ServiceKind) {
     let (stuck, operator) = (service.builder().label("stuck").build().expect("a lock"), service.locks());
     let guard = stuck.lock(NAME).timeout(SHORT_DEADLINE).auto_extend(true).acquire().await.expect("free");
     wait_for_label(&operator, "stuck").await;
-    let broken = operator.break_lock(NAME, "it hangs").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "it hangs").await.expect("a name");
     assert!(broken.token > guard.token(), "{broken:?} after {:?}", guard.token());
     guard.lost().await;
     release(acquire(&operator).await).await;

@@ -70,7 +70,8 @@ async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
     if replicated {
         replicate(&replica, shared);
     }
-    let started = client(nodes.urls()).init(FirstStart { floor: 0, trust_restarts: !safeguard }).await;
+    let started =
+        client(nodes.urls()).admin().init(FirstStart { floor: 0, trust_restarts: !safeguard }).await;
     assert!(started.expect("Redis nodes").outcome.is_settled());
     let (left, mut right) = (Proxy::before_each(&nodes), Proxy::before_each(&nodes));
     if loss == DataLoss::BehindKeptConnection {

@@ -7,8 +7,7 @@
 //!
 //! `REDFENCE_CHAOS_SECONDS` is how long the random mix runs (default 15), `REDFENCE_CHAOS_SEED`
 //! seeds it (default 7), `REDFENCE_CHAOS_JSON` names a file for the table, `REDFENCE_CHAOS_CLASSIC=1` runs
-//! every fault for classic Redlock as well. `REDFENCE_CHAOS_FIRST_WORKER` names another build of this program,
-//! which then runs the first worker.
+//! every fault for classic Redlock as well.
 
 use redfence_testing as support;
 

@@ -88,8 +88,7 @@ impl WorkerProcess {
     }
 
     fn spawn(&mut self) {
-        let other = std::env::var_os("REDFENCE_CHAOS_FIRST_WORKER").filter(|_| self.job.worker == 0);
-        let program = other.unwrap_or_else(|| std::env::current_exe().expect("a path").into());
+        let program = std::env::current_exe().expect("a path");
         let mut process = KillOnDrop::spawn(
             Command::new(program)
                 .env(JOB_VAR, self.job.to_text())

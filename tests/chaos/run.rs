@@ -198,7 +198,7 @@ impl Run {
         let bootstrap = FirstStart { floor: 0, trust_restarts: self.plan.trusts_restarts };
         self.with_lock_client(|locks| async move {
             if bootstrap.trust_restarts {
-                locks.init(bootstrap).await.expect("Redis nodes");
+                locks.admin().init(bootstrap).await.expect("Redis nodes");
             }
             let guard = locks.acquire_timeout("warm-up", DEADLINE * 2).await.expect("all nodes are up");
             guard.release().await;

@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use redfence_proto::FencingToken;
-// By its released path, because `worker_main.rs` builds this file with each release.
-use redfence_proto::invariants::Write;
+use redfence_proto::redlock::invariants::Write;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, RedisError, Script};
 

@@ -230,7 +230,7 @@ async fn a_node_keeps_its_seat_when_its_host_name_moves_to_a_wrong_server(kind: 
     // Only the first name stays at its new server, which an operator then lets join.
     members[1..].iter().for_each(|member| point_to(member, Duration::ZERO));
     let Client::Locks(operator) = Client::connected(&deployment).await else { unreachable!() };
-    operator.join(|_| {}).await.expect("Redis nodes");
+    operator.admin().join(|_| {}).await.expect("Redis nodes");
     retry_until(async || {
         let taken = client.try_take("followed").await;
         taken.is_ok() && !empty.ask::<Vec<String>>(&["KEYS", "followed"]).is_empty()

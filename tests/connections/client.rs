@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use redfence::credentials::CredentialsProvider;
 use redfence::memory::{Change, Store, StoreOptions, StoreUrl};
-use redfence::proto::memory::{Read, Written};
 use redfence::{DistributedLock, LockGuard};
+use redfence_proto::memory::{Read, Written};
 use redfence_testing::DEADLINE;
 
 use super::deployment::{BackendKind, Deployment};

@@ -31,7 +31,7 @@ async fn a_silent_member_of_a_name_fails_no_call(kind: BackendKind) {
         resolver::point_to_both(&name, [silent.addr().ip(), healthy.addr().ip()]);
         let running = client();
         running.acquire_timeout("warm", DEADLINE).await.expect("free").release().await;
-        assert_eq!(running.admin().member_addresses(redfence::proto::NodeId::new(0)).await.len(), 2);
+        assert_eq!(running.admin().member_addresses(redfence_proto::NodeId::new(0)).await.len(), 2);
         silent.hold_requests();
         for (number, locks) in [running, client(), client()].iter().enumerate() {
             let lock_name = format!("{}-{number}", silent.addr().ip());

@@ -17,7 +17,7 @@ async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
     nodes.iter().for_each(assert_confined);
     // A rejoin by this client would put its own keys on the restarted node.
     let foreign = builder(&nodes.urls().join(",")).auto_join(false).build().expect("a lock");
-    foreign.join(|_| {}).await.expect("Redis nodes");
+    foreign.admin().join(|_| {}).await.expect("Redis nodes");
     let _foreign = foreign.acquire_timeout("foreign", DEADLINE).await.expect("free");
     let locks = client.build().expect("a lock");
     let _guard = locks.acquire_timeout("held", DEADLINE).await.expect("free");
@@ -28,7 +28,7 @@ async fn a_namespace_holds_every_key_and_channel_also_through_a_rejoin() {
     nodes[2].restart(Restart::Empty);
     let rejoined = async {
         while nodes[2].ask::<Option<u64>>(&["HGET", "app:redfence:node", "vote"]).is_none() {
-            locks.join(|_| {}).await.expect("Redis nodes");
+            locks.admin().join(|_| {}).await.expect("Redis nodes");
         }
     };
     tokio::time::timeout(DEADLINE, rejoined).await.expect("the node rejoins");

@@ -76,7 +76,7 @@ pub(crate) async fn use_every_feature(builder: LockBuilder, store: &str) {
     let next =
         tokio::time::timeout(DEADLINE, waiter).await.expect("woken").expect("no panic").expect("its turn");
     assert!(next.token() > first);
-    locks.break_lock("x", "a test").await.expect("a name");
+    locks.admin().break_lock("x", "a test").await.expect("a name");
     assert!(next.extend(Duration::from_secs(1)).await.is_err());
 
     let permit = || locks.semaphore("pool", 2).try_acquire();

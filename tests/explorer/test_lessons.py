@@ -31,10 +31,6 @@ def test_served_lessons_keep_the_step_on_the_screen(page, origin):
     page.keyboard.press("End")
     assert_step_visible(page, 11)
 
-    # Addresses of the table of scenarios in earlier releases.
-    for old in ["/#s3-empty-restart", "/?from=manual#s3-empty-restart"]:
-        page.goto(origin + old, wait_until="commit")
-        wait_for(page, "location.pathname === '/scenarios' && document.querySelector('tr:target')")
     page.goto(f"{origin}/#step-9")
     assert_step_visible(page, 9)
 

@@ -49,7 +49,7 @@ async fn use_every_feature(nodes: &Cluster, client: LockBuilder) {
     portable.verify().await.expect("still held");
     assert_eq!(portable.release().await.outcome, ReleaseOutcome::Released);
     let stuck = locks.try_acquire("stuck").await.expect("free");
-    assert!(locks.break_lock("stuck", "a test").await.expect("a name").token.is_some());
+    assert!(locks.admin().break_lock("stuck", "a test").await.expect("a name").token.is_some());
     drop(stuck);
     // A key of another type.
     nodes.iter().for_each(|node| {
@@ -63,7 +63,7 @@ async fn use_every_feature(nodes: &Cluster, client: LockBuilder) {
     nodes[2].restart(Restart::KeepData);
     create_user(&nodes[2]);
     wait_for_all_nodes(&joiner).await;
-    let joined = joiner.join(|_| {}).await.expect("Redis nodes");
+    let joined = joiner.admin().join(|_| {}).await.expect("Redis nodes");
     assert!(nodes[2].votes(), "{joined:?}");
     // The next wait for the same lock cancels the earlier subscription.
     let guard = locks.try_acquire(NAME).await.expect("free");
@@ -131,7 +131,7 @@ async fn the_user_of_release_0_2_0_locks_and_is_safe_through_a_restart() {
     nodes[0].restart(Restart::Empty);
     for _ in 0..2 {
         rival.try_acquire("held").await.expect_err("two holders");
-        rival.finish_rejoin().await;
+        rival.admin().finish_rejoin().await;
     }
     assert!(nodes[0].votes() && nodes[0].pttl(QUARANTINE) > 60_000, "it outlasts the extended lease");
     rival.try_acquire("held").await.expect_err("two holders");

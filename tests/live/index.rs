@@ -89,7 +89,7 @@ async fn a_name_that_the_acl_denies_causes_a_quarantine_only_while_its_key_exist
     while !nodes[0].votes() {
         let _ = shop.try_acquire("order").await;
     }
-    let advice = shop.readiness().await.advice().expect("no quorum grants locks");
+    let advice = shop.admin().readiness().await.advice().expect("no quorum grants locks");
     assert!(advice.contains("its own namespace"), "{advice}");
 }
 
@@ -106,7 +106,8 @@ async fn the_lock_of_another_namespace_causes_no_quarantine() {
     shop.acquire_timeout("cart", SHORT_DEADLINE).await.expect("free").release().await;
     let all_grant = async || {
         let _ = shop.try_acquire("order").await;
-        shop.readiness().await.count(|node| node.as_ref().is_ok_and(|node| node.rejoin_in.is_none())) == 3
+        shop.admin().readiness().await.count(|node| node.as_ref().is_ok_and(|node| node.rejoin_in.is_none()))
+            == 3
     };
     for node in nodes.iter() {
         eventually_async(SHORT_DEADLINE, all_grant).await;

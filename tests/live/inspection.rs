@@ -189,7 +189,7 @@ async fn a_broken_lock_is_free_and_its_old_holder_has_the_smaller_token() {
     let guard = hold_everywhere(&stuck, &nodes, NAME).await;
     wait_for_label(&operator, "stuck").await;
     let waiter = operator.clone();
-    let broken = operator.break_lock(NAME, "ops: it hangs\nsince noon").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "ops: it hangs\nsince noon").await.expect("a name");
     assert_eq!(broken.former.label.map(|label| label.text).as_deref(), Some("stuck"));
     assert!(broken.token > guard.token(), "{:?} after {:?}", broken.token, guard.token());
     let next = waiter.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free again");
@@ -215,7 +215,7 @@ async fn a_broken_lock_is_not_restored_when_one_node_replies_first() {
         if by_owner {
             operator.release_owner(NAME, guard.owner()).await.expect("a name");
         } else {
-            operator.break_lock(NAME, "it hangs").await.expect("a name");
+            operator.admin().break_lock(NAME, "it hangs").await.expect("a name");
         }
         assert!(operator.drain(SHORT_DEADLINE).await);
         let extended = guard.extend(LONG_TTL).await;
@@ -234,7 +234,7 @@ async fn a_lock_of_another_client_is_broken_too() {
     nodes.iter().for_each(|node| {
         node.ask::<String>(&["SET", NAME, "another client's random value", "PX", "600000"]);
     });
-    let broken = operator.break_lock(NAME, "its host is gone").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "its host is gone").await.expect("a name");
     assert_eq!(broken.former.state, LockState::Held);
     assert!(broken.token.is_some(), "{:?}", broken.next);
     eventually(SHORT_DEADLINE, || !nodes.exists_anywhere(NAME)).await;
@@ -245,14 +245,14 @@ async fn breaking_a_free_lock_changes_nothing() {
     let nodes = Cluster::start(3);
     let operator = locks(&nodes);
     warm_up(&operator).await;
-    let broken = operator.break_lock(NAME, "a mistake").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "a mistake").await.expect("a name");
     assert_eq!((broken.former.state, broken.token, broken.next), (LockState::Free, None, None));
     assert_eq!(labels(&operator, |inspection| inspection.broken).await, vec![None; 3]);
     // A key that is not a lock is left untouched.
     nodes.iter().for_each(|node| {
         node.ask::<i64>(&["HSET", NAME, "a", "b"]);
     });
-    let broken = operator.break_lock(NAME, "a mistake").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "a mistake").await.expect("a name");
     assert_eq!(broken.former.state, LockState::NotALock);
     assert!(nodes.iter().all(|node| node.ask::<bool>(&["HEXISTS", NAME, "a"])));
 }

@@ -71,7 +71,7 @@ async fn a_node_whose_restarts_are_trusted_votes_at_once() {
     let nodes = Cluster::start(3);
     let locks = short_ttl_builder(&nodes).ttl(LONG_TTL).build().expect("a lock");
     let settings = FirstStart { floor: 70, trust_restarts: true };
-    let started = locks.init(settings).await.expect("Redis nodes").outcome;
+    let started = locks.admin().init(settings).await.expect("Redis nodes").outcome;
     assert!(matches!(started, JoinOutcome::Started { floor: 71 }), "{started}");
     let mut last_token = 70;
     assert_token_rises(&locks, &mut last_token).await;
@@ -166,7 +166,7 @@ async fn an_interrupted_bootstrap_is_completed_by_the_next_client() {
     let locks = short_ttl_builder(&nodes).ttl(LONG_TTL).build().expect("a lock");
     let assert_short_wait =
         |step| assert!(!matches!(step, JoinStep::Wait(wait) if wait > SHORT_TTL * 2), "{step:?}");
-    let joined = locks.join(assert_short_wait).await.expect("Redis nodes");
+    let joined = locks.admin().join(assert_short_wait).await.expect("Redis nodes");
     assert!(joined.outcome.is_settled(), "{joined:?}");
     let mut last_token = 1 << 52;
     assert_token_rises(&locks, &mut last_token).await;
@@ -196,7 +196,7 @@ async fn a_join_that_ends_at_any_step_is_completed_by_the_next_client() {
         nodes[2].ask::<()>(&["FLUSHALL"]);
         let (dying, reached) =
             (short_ttl_builder(&nodes).auto_join(false).build().expect("a lock"), Notify::new());
-        let join = dying.join(|step| {
+        let join = dying.admin().join(|step| {
             if is_last_step(&step) {
                 reached.notify_one()
             }
@@ -219,7 +219,7 @@ async fn three_joins_at_once_bring_a_node_back() {
     let nodes = Cluster::start(3);
     let (locks, mut last_token) = (short_ttl_builder(&nodes).auto_join(false), 0);
     let worker = locks.clone().build().expect("a lock");
-    worker.init(FirstStart::default()).await.expect("Redis nodes");
+    worker.admin().init(FirstStart::default()).await.expect("Redis nodes");
     assert_token_rises(&worker, &mut last_token).await;
     for restart in [Restart::Empty, Restart::KeepData] {
         nodes[2].restart(restart);
@@ -227,7 +227,7 @@ async fn three_joins_at_once_bring_a_node_back() {
         let (stopwatch, deadline, mut rounds) = (Stopwatch::start(), Deadline::after(SHORT_DEADLINE * 2), 0);
         while !nodes[2].votes() {
             deadline.check("the three joins block each other");
-            let [a, b, c] = clients.each_ref().map(|client| client.join(|_| {}));
+            let [a, b, c] = clients.each_ref().map(|client| client.admin().join(|_| {}));
             let (a, b, c) = tokio::join!(a, b, c);
             for joined in [a, b, c] {
                 let outcome = joined.expect("Redis nodes").outcome;
@@ -249,7 +249,7 @@ async fn a_client_without_auto_join_reports_the_non_voting_nodes() {
     assert!(report.count(|reply| *reply == NodeAnswer::Empty) >= 2, "{error}");
     assert!(locks.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.keys("*"), vec![Some(Vec::<String>::new()); 3], "an empty node is left alone");
-    let joined = locks.join(|_| {}).await.expect("Redis nodes").outcome;
+    let joined = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
     assert!(matches!(joined, JoinOutcome::Started { .. }), "{joined}");
     locks.try_acquire(NAME).await.expect("all nodes vote").release().await;
 }
@@ -270,11 +270,12 @@ async fn recovery_from_lost_counters_can_be_left_to_the_operator() {
     let error = locks.lock(NAME).ttl(LONG_TTL).timeout(SHORT_TTL).acquire().await.expect_err("one vote");
     assert!(matches!(error, AcquireError::NoQuorum { .. }), "{error}");
     assert!(locks.drain(SHORT_DEADLINE).await);
-    let refused = locks.join(|_| {}).await.expect("Redis nodes").outcome;
+    let refused = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
     assert!(matches!(refused, JoinOutcome::NumbersLost { .. }) && refused.is_permanent(), "{refused}");
     // Only the third node has its counters, so the operator supplies a floor above all issued tokens.
     let floor = last_token * 2;
-    let started = locks.init(FirstStart { floor, trust_restarts: false }).await.expect("Redis nodes").outcome;
+    let started =
+        locks.admin().init(FirstStart { floor, trust_restarts: false }).await.expect("Redis nodes").outcome;
     assert_eq!(started, JoinOutcome::Started { floor: floor + 1 });
     last_token = floor;
     assert_token_rises(&locks, &mut last_token).await;

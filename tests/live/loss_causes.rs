@@ -22,7 +22,7 @@ async fn the_log_names_why_the_keys_are_gone() {
         match cause {
             "broken by hand" => {
                 for name in [NAME, "portable"] {
-                    locks.break_lock(name, "a test").await.expect("a name");
+                    locks.admin().break_lock(name, "a test").await.expect("a name");
                 }
             }
             "evicted_keys has risen" => {

@@ -35,7 +35,7 @@ async fn a_list_of_three_on_nodes_of_five_is_refused() {
     assert!(failed_nodes(&error, is_other_size).len() >= 2, "{error}");
     assert!(error.to_string().contains("give every client the same list"), "{error}");
     assert!(!nodes.exists_anywhere(NAME), "it was not even asked for");
-    let refused = short_list.join(|_| {}).await.expect("Redis nodes").outcome;
+    let refused = short_list.admin().join(|_| {}).await.expect("Redis nodes").outcome;
     assert!(matches!(refused, JoinOutcome::OtherSize { .. }) && refused.is_permanent(), "{refused}");
     warm_up(&locks(&nodes)).await;
 }
@@ -64,7 +64,7 @@ async fn a_node_of_another_cluster_is_named() {
     let locks = builder(mixed()).build().expect("a lock");
     locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("two of one cluster").release().await;
     assert!(locks.drain(SHORT_DEADLINE).await);
-    let refused = locks.join(|_| {}).await.expect("Redis nodes").outcome;
+    let refused = locks.admin().join(|_| {}).await.expect("Redis nodes").outcome;
     let JoinOutcome::OtherCluster { at } = refused else { panic!("{refused}") };
     assert_eq!(at.iter().map(|node| node.index()).collect::<Vec<_>>(), [2]);
     assert!(theirs[0].votes(), "nothing was changed");

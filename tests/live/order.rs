@@ -240,7 +240,7 @@ async fn break_and_release_by_owner_wake_the_first_waiter() {
         queue.add_without_polling(2).await;
         let owner = guard.keep().owner();
         match breaks {
-            true => drop(operator.break_lock(NAME, "stuck").await.expect("a name")),
+            true => drop(operator.admin().break_lock(NAME, "stuck").await.expect("a name")),
             false => drop(operator.release_owner(NAME, owner).await.expect("a name")),
         }
         assert_eq!(queue.wait_until_served(2).await, [0, 1]);
@@ -259,9 +259,8 @@ async fn a_client_without_the_list_excludes_and_wakes_waiters() {
     eventually(SHORT_DEADLINE, || subscribers(&nodes) == 3).await;
     assert!(!waiting.is_finished());
     let channel = Keys::new("", NAME).channel;
-    #[allow(deprecated, reason = "it plays an older client")]
-    let script = redfence_proto::scripts::Script::Release.text();
-    let release = ["EVAL", script, "1", NAME, "older", &channel, "0 0"];
+    let script = "redis.call('DEL', KEYS[1]); return redis.call('PUBLISH', ARGV[1], ARGV[2])";
+    let release = ["EVAL", script, "1", NAME, &channel, "0 0"];
     nodes.each(|node| node.ask::<u64>(&release));
     let guard = waiting.await.expect("no panic").expect("free now");
     assert!(set() < 2, "the older client is excluded");

@@ -1,16 +1,12 @@
 //! Replaying the recorded inputs of real attempts reproduces their outputs. This shows that the driver runs
 //! the state machine that the model checks.
-//!
-//! The recorder and the replay use the types of release 0.5.0, so this also tests their conversions.
-
-#![allow(deprecated)]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use redfence::lock::recorder::{Recorder, Step};
-use redfence_proto::redlock::Config;
-use redfence_proto::{Output, Owner, Session};
+use redfence::lock::recorder::{Recorder, SessionStep};
+use redfence_proto::Owner;
+use redfence_proto::redlock::{Config, Output, Session};
 
 use crate::live::setup::{LONG_TTL, NAME, ProxiedNodes, bootstrap, ms, print_measurement};
 use crate::live::support::{DEADLINE, live};
@@ -35,7 +31,7 @@ struct Attempt {
 }
 
 impl Recorder for ReplayRecorder {
-    fn record(&self, owner: Owner, step: Step<'_>) {
+    fn record_session(&self, owner: Owner, step: SessionStep<'_>) {
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Attempts { by_owner, inputs, differences } = &mut *attempts;
         let mut compare = |outputs: &[Output], recorded: &[Output]| {
@@ -44,19 +40,19 @@ impl Recorder for ReplayRecorder {
             }
         };
         match step {
-            Step::Start { config, hint, now, .. } => {
+            SessionStep::Start { config, hint, now, .. } => {
                 let mut outputs = Vec::new();
                 let session = Session::new(config, owner, hint, now, &mut outputs);
                 by_owner.insert(owner, Attempt { session, config: *config, outputs });
             }
-            Step::Input { now, input } => {
+            SessionStep::Input { now, input } => {
                 let attempt = by_owner.get_mut(&owner).expect("an attempt starts before its first input");
                 compare(&attempt.outputs, &[]);
                 attempt.outputs.clear();
                 attempt.session.handle(&attempt.config, now, input, &mut attempt.outputs);
                 *inputs += 1;
             }
-            Step::Outputs(recorded) => {
+            SessionStep::Outputs(recorded) => {
                 let attempt = by_owner.get_mut(&owner).expect("an attempt starts before its first output");
                 compare(&attempt.outputs, recorded);
                 attempt.outputs.clear();

@@ -39,7 +39,7 @@ async fn hold(locks: &DistributedLock, name: &str) -> LockGuard {
 }
 
 async fn rejoin(nodes: &Cluster) {
-    let joined = client(nodes).join(|_| {}).await.expect("Redis nodes");
+    let joined = client(nodes).admin().join(|_| {}).await.expect("Redis nodes");
     assert!(nodes.iter().all(RedisServer::votes), "{joined:?}");
 }
 
@@ -122,7 +122,7 @@ async fn held_leases_continue_after_all_nodes_restart_and_the_quarantine_needs_n
             matches!(remaining, Some(Availability::Recovering(remaining)) if remaining > DAY - LONG_TTL * 5),
             "{error}"
         );
-        locks.finish_rejoin().await;
+        locks.admin().finish_rejoin().await;
     };
     assert_refused().await;
     nodes[0].restart(Restart::Empty);
@@ -195,7 +195,7 @@ async fn a_holder_cannot_undo_a_break_that_missed_a_node() {
     eventually(SHORT_DEADLINE, || nodes.iter().all(|node| record(node)["ttl"] != "1")).await;
     holder_proxies[0].cut();
     operator_proxies[2].cut();
-    assert!(operator.break_lock(NAME, "stuck").await.expect("a name").token > guard.token());
+    assert!(operator.admin().break_lock(NAME, "stuck").await.expect("a name").token > guard.token());
     for _ in 0..3 {
         guard.extend(Duration::from_secs(20)).await.expect_err("broken");
     }
@@ -233,8 +233,8 @@ async fn a_newer_node_record_is_refused_and_left_untouched() {
         assert!(!error.is_retryable() && error.to_string().contains("upgrade this client"), "{error}");
     }
     let settings = FirstStart { floor: 1 << 52, trust_restarts: true };
-    assert!(!locks.init(settings).await.expect("Redis nodes").outcome.is_settled());
-    let amended = locks.amend(settings).await.expect("Redis nodes");
+    assert!(!locks.admin().init(settings).await.expect("Redis nodes").outcome.is_settled());
+    let amended = locks.admin().amend(settings).await.expect("Redis nodes");
     assert_eq!(amended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::NewerFormat(_)))), 3);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
@@ -245,7 +245,8 @@ async fn the_floor_is_raised_under_a_held_lock() {
     let (locks, floor) = (builder(nodes.urls()).ttl(DAY).build().expect("a lock"), 1 << 52);
     let guard = hold(&locks, NAME).await;
     for floor in [floor, 5] {
-        let report = locks.amend(FirstStart { floor, trust_restarts: false }).await.expect("Redis nodes");
+        let report =
+            locks.admin().amend(FirstStart { floor, trust_restarts: false }).await.expect("Redis nodes");
         assert_eq!(report.count(|answer| *answer == NodeAnswer::Ready), 3, "{report}");
     }
     guard.extend(DAY).await.expect("still held");
@@ -259,7 +260,7 @@ async fn the_floor_is_raised_under_a_held_lock() {
 async fn counters_ahead_of_the_clocks_repeat_no_token_after_old_snapshots() {
     let nodes = volatile_nodes();
     let (locks, mut last_token) = (client(&nodes), 1 << 52);
-    locks.init(FirstStart { floor: last_token, trust_restarts: false }).await.expect("Redis nodes");
+    locks.admin().init(FirstStart { floor: last_token, trust_restarts: false }).await.expect("Redis nodes");
     nodes.iter().for_each(RedisServer::keep_snapshot);
     for _ in 0..5 {
         assert_token_rises(&locks, &mut last_token).await;
@@ -289,7 +290,7 @@ async fn an_acl_without_other_keys_scan_or_time_still_recovers() {
         let locks = builder(nodes.iter().map(|node| node.url_as("app", "secret"))).build().expect("a lock");
         warm_up(&locks).await;
         nodes[0].ask::<()>(&["FLUSHALL"]);
-        let joined = locks.join(|_| {}).await.expect("Redis nodes");
+        let joined = locks.admin().join(|_| {}).await.expect("Redis nodes");
         assert!(nodes[0].votes(), "{rules}: {joined:?}");
     }
 }

@@ -91,7 +91,7 @@ async fn rejoins_beside_a_faulty_node(setting: &str, refusal: &str) {
         node.restart(Restart::Empty);
         lock_until_node_votes(&locks, node, &mut last_token).await;
         assert_eq!(node.get("held"), Some(guard.owner().to_string()));
-        within_deadline(locks.finish_rejoin()).await;
+        within_deadline(locks.admin().finish_rejoin()).await;
 
         let (mut epochs, stopwatch) = (BTreeSet::from([epoch(node)]), Stopwatch::start());
         for _ in 0..soak(20, 500) {
@@ -134,7 +134,7 @@ async fn application_keys_that_look_like_locks_are_never_touched() {
     let before = nodes.each(data);
     for restarted in [0..1, 1..2, 2..3, 0..3] {
         restarted.clone().for_each(|node| nodes[node].restart(Restart::KeepData));
-        let joined = within_deadline(connect().join(|_| {})).await.expect("Redis nodes");
+        let joined = within_deadline(connect().admin().join(|_| {})).await.expect("Redis nodes");
         assert!(nodes.iter().all(RedisServer::votes), "{joined:?}");
         assert_eq!(nodes.each(data), before, "after a restart of {restarted:?}");
     }
@@ -142,7 +142,7 @@ async fn application_keys_that_look_like_locks_are_never_touched() {
     guard.release().await;
     let _next = connect().try_acquire(NAME).await.expect("free");
     assert!(!connect().list().await.locks.contains_key("app/digest/0"));
-    connect().break_lock("app/digest/0", "mistaken").await.expect("a name");
+    connect().admin().break_lock("app/digest/0", "mistaken").await.expect("a name");
     assert_eq!(nodes.each(data), before);
 }
 

@@ -33,7 +33,7 @@ async fn a_replaced_node_never_votes_again() {
             old.inspect(NAME).await.expect("a name").count(is_replaced) > 0
         })
         .await;
-        let report = old.join(|_| {}).await.expect("Redis nodes").report;
+        let report = old.admin().join(|_| {}).await.expect("Redis nodes").report;
         assert_eq!(report.answer(NodeId::new(2)), Some(&NodeAnswer::Failed(NodeError::Replaced)), "{report}");
         assert!(!c.votes());
         assert_eq!([a, b, d].map(epoch), [joined; 3]);
@@ -76,11 +76,11 @@ async fn the_originals_of_promoted_replicas_grant_nothing() {
         copy.ask::<()>(&["REPLICAOF", "NO", "ONE"]);
         urls[index] = copy.url();
         let new = builder(urls.clone()).build().expect("a lock");
-        new.join(|_| {}).await.expect("Redis nodes");
+        new.admin().join(|_| {}).await.expect("Redis nodes");
         assert_token_rises(&new, &mut last_token).await;
 
         let guard = new.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free");
-        old.join(|_| {}).await.expect("Redis nodes");
+        old.admin().join(|_| {}).await.expect("Redis nodes");
         let second = old.try_acquire(NAME).await;
         assert!(second.is_err() && !original.votes(), "node {index}: {guard:?} and {second:?}");
         if index == 0 {
@@ -90,7 +90,7 @@ async fn the_originals_of_promoted_replicas_grant_nothing() {
             original.ask::<()>(&["SAVE"]);
             original.restart(Restart::KeepData);
             let old = locks(&originals);
-            old.join(|_| {}).await.expect("Redis nodes");
+            old.admin().join(|_| {}).await.expect("Redis nodes");
             assert!(!original.votes(), "the restarted original took its seat back");
             assert_eq!(old.list().await.failed.answer(NodeId::new(0)), Some(&NodeError::Replaced));
         }

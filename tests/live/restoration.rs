@@ -71,7 +71,7 @@ async fn a_node_refuses_a_restoration_after_the_lease_has_ended() {
             "release" => {
                 drop(operator.resume(NAME, TTL, None, |_| true).await.expect("held").release().await)
             }
-            "break" => drop(operator.break_lock(NAME, "stuck").await.expect("a name")),
+            "break" => drop(operator.admin().break_lock(NAME, "stuck").await.expect("a name")),
             _ => {}
         }
         // A break acquires the lock once. Its key would block the restoration without a tombstone.
@@ -120,7 +120,7 @@ async fn an_extension_that_meets_a_tombstone_is_lost_and_a_break_on_a_minority_f
     let owner = holder.lock(NAME).acquire_portable().await.expect("free").owner();
     eventually(DEADLINE, || (0..3).all(|node| proxied.nodes[node].exists(NAME))).await;
     proxied.proxies[..2].iter().for_each(Proxy::cut);
-    let broken = operator.break_lock(NAME, "stuck").await.expect("a name");
+    let broken = operator.admin().break_lock(NAME, "stuck").await.expect("a name");
     assert!(matches!(broken.next, Some(AcquireError::NoQuorum { .. })), "{broken:?}");
 
     let report = holder.extend_owner(NAME, owner, TTL).await.expect("a name");

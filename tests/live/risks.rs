@@ -63,7 +63,7 @@ async fn only_an_empty_server_that_takes_a_seat_is_a_warning() {
     nodes[0].keep_snapshot();
     for (restart, warnings) in [(Restart::Snapshot, 0), (Restart::Empty, 1)] {
         nodes[0].restart(restart);
-        locks(&nodes).join(|_| {}).await.expect("Redis nodes");
+        locks(&nodes).admin().join(|_| {}).await.expect("Redis nodes");
         assert!(nodes[0].votes());
         assert_eq!([lines.warnings(), lines.of("took this node's seat")], [warnings; 2], "{lines:?}");
     }

@@ -84,7 +84,7 @@ pub(crate) async fn warm_up(locks: &DistributedLock) {
 /// Gives every node its vote, and records no TTL. A client with a short node timeout could leave
 /// a slow node out.
 pub(crate) async fn bootstrap(nodes: &Cluster) {
-    let joined = locks(nodes).join(|_| {}).await.expect("Redis nodes");
+    let joined = locks(nodes).admin().join(|_| {}).await.expect("Redis nodes");
     assert!(nodes.iter().all(RedisServer::votes), "{joined:?}");
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn wait_list_entries(nodes: &Cluster) -> u64 {
 /// quarantine.
 pub(crate) async fn trust_restarts(nodes: &Cluster) {
     let settings = FirstStart { floor: 0, trust_restarts: true };
-    let joined = locks(nodes).init(settings).await.expect("Redis nodes");
+    let joined = locks(nodes).admin().init(settings).await.expect("Redis nodes");
     assert!(joined.outcome.is_settled(), "{joined:?}");
 }
 

@@ -29,7 +29,7 @@ async fn clients_that_start_together_create_one_schema() {
     server.sql("ALTER ROLE tester SET default_transaction_isolation = 'repeatable read'");
     let urls = [url(server.addr()), url(pooler.addr())];
     let first_client = locks(&urls[0]);
-    assert!(first_client.readiness().await.is_ready() && first_client.list().await.failed.is_empty());
+    assert!(first_client.admin().readiness().await.is_ready() && first_client.list().await.failed.is_empty());
     assert_eq!(server.sql("SELECT to_regnamespace('redfence_lock')"), "", "reading creates nothing");
 
     let mut attempts = tokio::task::JoinSet::new();
@@ -77,7 +77,7 @@ async fn the_documented_privileges_suffice() {
     Session::open(&url("other")).await.run(&fence(&guard)).await;
     guard.extend(TTL / 4).await.expect("held");
     release(guard).await;
-    assert!(other.postgres_deployment().await.expect("PostgreSQL").expect("an answer").notifications);
+    assert!(other.admin().postgres_deployment().await.expect("PostgreSQL").expect("an answer").notifications);
 }
 
 #[live(multi_thread, needs = require_postgres)]

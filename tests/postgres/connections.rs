@@ -26,7 +26,7 @@ async fn connecting_does_not_count_towards_the_node_timeout() {
         [(); 3].map(|()| builder(&url(slow.addr())).node_timeout(NODE_TIMEOUT).build().expect("a lock"));
     slow.hold_replies();
     let (guard, status, readiness, ()) =
-        tokio::join!(first.try_acquire(NAME), second.inspect("other"), third.readiness(), async {
+        tokio::join!(first.try_acquire(NAME), second.inspect("other"), third.admin().readiness(), async {
             tokio::time::sleep(NODE_TIMEOUT + Duration::from_millis(200)).await;
             slow.pass();
         });

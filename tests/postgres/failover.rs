@@ -173,7 +173,7 @@ async fn a_standby_grants_nothing_until_it_is_promoted() {
         matches!(error, AcquireError::NoQuorum { .. }) && error.to_string().contains("standby"),
         "{error}"
     );
-    assert!(!locks.readiness().await.is_ready());
+    assert!(!locks.admin().readiness().await.is_ready());
     let waiting = spawn_waiter(&locks);
     primary.stop();
     block_in_place(|| standby.promote());

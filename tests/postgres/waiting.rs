@@ -61,7 +61,7 @@ async fn pgbouncer_keeps_no_state_of_the_lock() {
     for _ in 0..3 {
         hand_over("polling", &holder, &waiter, &admin, "true").await;
     }
-    let deployment = waiter.postgres_deployment().await.expect("PostgreSQL").expect("an answer");
+    let deployment = waiter.admin().postgres_deployment().await.expect("PostgreSQL").expect("an answer");
     assert!(deployment.pooled && !deployment.notifications, "{deployment:?}");
     // The pooler has one server connection, so this is the session that the lock used.
     let state = "SELECT (SELECT count(*) FROM pg_listening_channels()), (SELECT count(*) FROM pg_prepared_statements),

@@ -482,7 +482,7 @@ fn bootstrap(nodes: &Cluster) {
         .build()
         .expect("a lock");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let joined = runtime.block_on(locks.init(FirstStart::default())).expect("Redis nodes");
+    let joined = runtime.block_on(locks.admin().init(FirstStart::default())).expect("Redis nodes");
     assert!(matches!(joined.outcome, JoinOutcome::Started { .. }), "{joined:?}");
     nodes.each(|node| node.ask::<u64>(&["HSET", NODE_RECORD, "floor", "0", "high", "0"]));
     assert_eq!(nodes.get(LOCK_NAME), vec![None; nodes.len()]);

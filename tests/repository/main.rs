@@ -3,5 +3,4 @@
 mod documents;
 mod imports;
 mod layers;
-mod log_targets;
 mod rules;

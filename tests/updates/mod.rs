@@ -278,7 +278,7 @@ async fn rebuild_nodes(cluster: &EmbeddedCluster, floor: u64) -> DistributedLock
     // With automatic joins, the previous client could bootstrap the wiped nodes first.
     let locks = long_lease_builder(cluster).auto_join(false).build().expect("a lock");
     let first = FirstStart { floor, trust_restarts: false };
-    let joined = locks.init(first).await.expect("Redis nodes");
+    let joined = locks.admin().init(first).await.expect("Redis nodes");
     assert!(matches!(joined.outcome, JoinOutcome::Started { .. }), "{joined:?}");
     locks
 }

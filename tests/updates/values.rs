@@ -104,12 +104,11 @@ async fn an_update_keeps_embeddings_and_expiry_unless_it_revises_them() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "it calls `run_fallible`, so this tests both")]
-async fn try_run_returns_the_error_of_the_work_or_of_the_lock() {
+async fn run_fallible_returns_the_error_of_the_work_or_of_the_lock() {
     let cluster = cluster().await;
     let locks = long_lease_builder(&cluster).build().unwrap();
     let parse = async |name, text: &str| -> Result<u8, Box<dyn Error>> {
-        locks.try_run(name, |_| async { Ok(text.parse()?) }).await
+        locks.run_fallible(name, |_| async { Ok(text.parse()?) }).await
     };
     assert!(parse(KEY, "x").await.unwrap_err().is::<std::num::ParseIntError>());
     assert!(parse("", "7").await.unwrap_err().is::<redfence::RunError>());

@@ -2,9 +2,9 @@
 
 use redfence::lock::report::{NodeAnswer, NodeError};
 use redfence::lock::{FirstStart, ReleaseOutcome};
-use redfence::{AcquireError, DistributedLock, FencingToken};
-use redfence_proto::lua::{QUARANTINE, Script};
-use redfence_proto::scripts::{NODE_RECORD, Slot};
+use redfence::{AcquireError, FencingToken};
+use redfence_proto::node::keys::{NODE_RECORD, Slot};
+use redfence_proto::node::lua::{QUARANTINE, Script};
 use redfence_testing::{Cluster, RedisServer, Restart, SHORT_DEADLINE, eventually, live, log};
 
 use crate::live::setup::{NAME, assert_held, bootstrap, builder, locks, warm_up};
@@ -32,103 +32,8 @@ fn assert_old_client_works(nodes: &Cluster) {
     assert!(old::acquire(nodes, "another", old::owner(2)).is_some());
 }
 
-/// A client that converts the nodes in spite of their holders.
-fn converting(nodes: &Cluster) -> DistributedLock {
-    builder(nodes.urls()).upgrade_nodes(true).build().expect("a lock")
-}
-
-async fn assert_refused(client: &DistributedLock, held: &str) {
-    let error = client.acquire_timeout("new", SHORT_DEADLINE).await.expect_err("an old holder");
-    assert!(matches!(error, AcquireError::Unusable { .. }), "{error}");
-    assert!(error.to_string().contains(held) && error.to_string().contains("redfence join"), "{error}");
-}
-
 #[live]
-async fn no_ordinary_call_converts_the_nodes_under_an_old_holder() {
-    let (nodes, token) = with_an_old_lease();
-    nodes[2].ask::<()>(&["DEL", NAME]);
-    let client = locks(&nodes);
-    assert_refused(&client, NAME).await;
-
-    // A lease that has lost its quorum.
-    old::acquire(&nodes, "own", old::owner(3)).expect("free");
-    nodes.iter().skip(1).for_each(|node| node.ask::<()>(&["DEL", "own"]));
-    let before = nodes.each(RedisServer::snapshot);
-    let extended = client.extend_owner("own", old::owner(3), TTL).await.expect("a name");
-    assert_eq!(extended.count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::OlderHolder(_)))), 3);
-    let released = client.release_owner("own", old::owner(3)).await.expect("a name");
-    assert!(
-        released.to_string().contains("0.3.0 holds") || released.to_string().contains("older release"),
-        "{released}"
-    );
-    assert!(client.drain(SHORT_DEADLINE).await);
-    assert_eq!(nodes.each(RedisServer::snapshot), before);
-    assert_eq!(old::extend(&nodes, NAME, old::owner(1)), 2);
-
-    nodes.iter().for_each(|node| node.ask::<()>(&["DEL", NAME, "own"]));
-    assert!(client.try_acquire(NAME).await.expect("no holder remains").token() > token);
-    eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
-}
-
-#[live]
-async fn a_holder_is_found_among_many_keys_and_by_a_limited_user() {
-    let nodes = old::start();
-    old::acquire(&nodes, "jobs:a", old::owner(1)).expect("free");
-    for node in &nodes {
-        node.ask::<()>(&["DEBUG", "POPULATE", "5000"]);
-        node.ask::<()>(&["ACL", "SETUSER", "jobs", "on", ">secret", "~jobs:*", "~redfence:*", "&*", "+@all"]);
-    }
-    let urls: Vec<_> = nodes.iter().map(|node| node.url_as("jobs", "secret")).collect();
-    let client = builder(urls).prefix("jobs:").build().expect("a lock");
-    assert_refused(&client, "jobs:a").await;
-    assert_eq!(old::extend(&nodes, "jobs:a", old::owner(1)), 3);
-
-    client.join(|_| {}).await.expect("Redis nodes");
-    let _guard = client.acquire_timeout("new", SHORT_DEADLINE).await.expect("converted");
-}
-
-#[live]
-async fn an_old_holder_is_named_while_a_node_is_down() {
-    let (nodes, _) = with_an_old_lease();
-    nodes[0].kill();
-    assert_refused(&locks(&nodes), NAME).await;
-}
-
-#[live]
-async fn a_leftover_key_decides_nothing_while_a_node_is_down() {
-    let (nodes, _) = with_an_old_lease();
-    nodes[0].kill();
-    nodes[1].ask::<()>(&["DEL", NAME]);
-    let client = locks(&nodes);
-    let error = client.try_acquire("new").await.expect_err("the lease may be held");
-    assert!(error.is_retryable(), "{error}");
-    client.extend_owner(NAME, old::owner(1), TTL).await.expect("a name");
-    assert!(nodes.iter().skip(1).all(|node| field(node, "version").as_deref() == Some("2")));
-}
-
-#[live]
-async fn an_idle_client_converts_nothing_when_a_node_restarts() {
-    let nodes = old::start();
-    nodes[0].restart(Restart::Empty);
-    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
-    let probes = || {
-        let statistics: String = nodes[0].ask(&["INFO", "commandstats"]);
-        let calls = |line: &str| line.split_once(":calls=")?.1.split(',').next()?.parse::<u32>().ok();
-        statistics.lines().filter(|line| line.starts_with("cmdstat_eval")).filter_map(calls).sum::<u32>()
-    };
-    // Each new call asks for a probe.
-    for _ in 0..4 {
-        let before_call = probes();
-        tokio::select! {
-            () = client.monitor() => panic!("the monitor has ended"),
-            _ = eventually(SHORT_DEADLINE, || probes() > before_call) => {}
-        }
-    }
-    assert_eq!(nodes.each(RedisServer::snapshot), before);
-}
-
-#[live]
-async fn a_leftover_key_does_not_postpone_the_conversion() {
+async fn a_node_with_a_leftover_key_is_converted() {
     let (nodes, _) = with_an_old_lease();
     nodes[0].keep_snapshot();
     nodes.iter().skip(1).for_each(|node| node.ask::<()>(&["DEL", NAME]));
@@ -146,7 +51,7 @@ async fn a_leftover_key_does_not_postpone_the_conversion() {
 async fn the_first_write_converts_the_nodes_says_so_and_stops_old_clients() {
     let (nodes, _) = with_an_old_lease();
     let (lines, _listening) = log::listen();
-    let client = converting(&nodes);
+    let client = locks(&nodes);
     client.try_acquire("new").await.expect("the nodes keep their votes").release().await;
     eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
     assert_held(&nodes, NAME).await;
@@ -223,7 +128,7 @@ async fn an_application_key_with_an_old_owner_value_is_left_alone() {
     for (key, expiry) in keys {
         nodes[0].ask::<()>(&[&["SET", key, &owner], expiry].concat());
     }
-    warm_up(&converting(&nodes)).await;
+    warm_up(&locks(&nodes)).await;
     eventually(SHORT_DEADLINE, || nodes.iter().all(is_converted)).await;
     nodes[0].keep_snapshot();
     nodes[0].restart(Restart::Snapshot);
@@ -243,9 +148,12 @@ async fn read_only_calls_convert_nothing() {
     let shown = seen.count(|node| node.as_ref().is_ok_and(|node| node.older_format && node.holder == holder));
     assert_eq!(shown, 3, "{seen:?}");
     assert_eq!(client.list().await.locks.keys().collect::<Vec<_>>(), [NAME]);
-    let refused = client.readiness().await.count(|node| matches!(node, Err(NodeError::OlderHolder(_))));
-    assert_eq!(refused, 3);
-    assert!(converting(&nodes).readiness().await.is_ready());
+    assert!(client.admin().readiness().await.is_ready());
+    let forbidding = builder(nodes.urls()).upgrade_nodes(false).build().expect("a lock");
+    assert_eq!(
+        forbidding.admin().readiness().await.count(|node| matches!(node, Err(NodeError::OlderFormat(_)))),
+        3
+    );
     assert!(client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
@@ -255,8 +163,8 @@ async fn read_only_calls_convert_nothing() {
         node.keep_snapshot();
         node.restart(Restart::Snapshot);
     }
-    let (before, client) = (nodes.each(RedisServer::snapshot), converting(&nodes));
-    assert!(!client.readiness().await.is_ready() && client.drain(SHORT_DEADLINE).await);
+    let (before, client) = (nodes.each(RedisServer::snapshot), locks(&nodes));
+    assert!(!client.admin().readiness().await.is_ready() && client.drain(SHORT_DEADLINE).await);
     assert_eq!(nodes.each(RedisServer::snapshot), before);
 }
 
@@ -273,16 +181,16 @@ async fn a_setting_forbids_the_conversion() {
     for report in [
         client.extend_owner(NAME, old::owner(1), TTL).await.expect("a name"),
         client.release_owner(NAME, old::owner(1)).await.expect("a name"),
-        client.join(|_| {}).await.expect("Redis nodes").report,
-        client.init(first).await.expect("Redis nodes").report,
-        client.amend(first).await.expect("Redis nodes"),
+        client.admin().join(|_| {}).await.expect("Redis nodes").report,
+        client.admin().init(first).await.expect("Redis nodes").report,
+        client.admin().amend(first).await.expect("Redis nodes"),
     ] {
         assert_eq!(report.count(is_refusal), 3, "{report}");
     }
     assert_eq!(nodes.each(RedisServer::snapshot), before);
     assert_old_client_works(&nodes);
 
-    warm_up(&converting(&nodes)).await;
+    warm_up(&locks(&nodes)).await;
     let _guard =
         client.acquire_timeout("new", SHORT_DEADLINE).await.expect("another client has converted the nodes");
 }
@@ -353,8 +261,7 @@ async fn a_user_that_is_limited_to_a_prefix_converts_its_leases() {
         node.ask::<()>(&["ACL", "SETUSER", "jobs", "on", ">secret", "~jobs:*", "~redfence:*", "&*", "+@all"]);
     }
     let urls = nodes.urls().into_iter().map(|url| url.replace("redis://", "redis://jobs:secret@"));
-    let client =
-        builder(urls.collect::<Vec<_>>()).prefix("jobs:").upgrade_nodes(true).build().expect("a lock");
+    let client = builder(urls.collect::<Vec<_>>()).prefix("jobs:").build().expect("a lock");
     let _other = client.try_acquire("b").await.expect("free");
     eventually(SHORT_DEADLINE, || nodes.count_with("jobs:a", &old::owner(1).converted().to_string()) == 3)
         .await;

@@ -1,6 +1,5 @@
 //! Data and programs from earlier releases keep working. `fixtures/README.md` describes the data.
 
-mod aliases;
 mod conversion;
 mod fixture;
 mod functions;

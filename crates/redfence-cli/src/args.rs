@@ -154,9 +154,6 @@ pub(crate) enum Command {
     /// Run agent processes that fill one document store. One is killed and one is paused, and no
     /// update is lost.
     Agents(AgentsArgs),
-    /// Deprecated: use redfence join.
-    #[command(hide = true)]
-    Readmit,
     /// Internal: find or start the server of --shared for the Python client.
     #[cfg(all(unix, feature = "serve"))]
     #[command(hide = true)]
@@ -196,7 +193,7 @@ pub(crate) struct AcquireArgs {
     #[arg(long, value_parser = ttl, default_value = duration_text(DEFAULT_TTL))]
     pub(crate) ttl: Duration,
     /// Maximum time to wait for the lock [default: no limit].
-    #[arg(long, alias = "wait", value_parser = duration, value_name = "DURATION")]
+    #[arg(long, value_parser = duration, value_name = "DURATION")]
     pub(crate) timeout: Option<Duration>,
     /// Fail instead of waiting if the lock is held.
     #[arg(long, conflicts_with = "timeout")]
@@ -377,7 +374,7 @@ pub(crate) struct SimulateArgs {
     #[arg(long, conflicts_with_all = ["strategy", "workers", "ops", "runs", "fault", "csv"])]
     pub(crate) sweep: bool,
     /// How long the sweep measures each combination.
-    #[arg(long, alias = "each", default_value = "500ms", value_parser = ttl, requires = "sweep")]
+    #[arg(long, default_value = "500ms", value_parser = ttl, requires = "sweep")]
     pub(crate) duration: Duration,
     /// Also plot the sweep into this SVG file.
     #[arg(long, value_name = "FILE", requires = "sweep")]

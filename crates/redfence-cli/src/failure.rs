@@ -145,7 +145,7 @@ pub(crate) async fn not_acquired(locks: &DistributedLock, error: AcquireError) -
         if report.availability().is_none() && report.count(|answer| *answer == NodeAnswer::Empty) > 0);
     let failure = Failure::from(error);
     match unexplained {
-        true => failure.next(remedy::next_step(locks.readiness().await.availability())),
+        true => failure.next(remedy::next_step(locks.admin().readiness().await.availability())),
         false => failure,
     }
 }

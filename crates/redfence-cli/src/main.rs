@@ -37,7 +37,6 @@ mod overview;
 mod parse;
 #[cfg(unix)]
 mod private_directory;
-mod readmit;
 mod redact;
 mod remedy;
 #[cfg(all(unix, feature = "serve"))]
@@ -162,7 +161,6 @@ async fn dispatch(cli: Cli, origins: &Origins) -> Result<Exit, Failure> {
         Some(Command::Completions { shell }) => commands::manual::completions(shell),
         Some(Command::Man { command }) => commands::manual::man(command.as_deref()),
         Some(Command::Agents(args)) => agents::run(&global, args).await,
-        Some(Command::Readmit) => readmit::run(&global).await,
     }
 }
 

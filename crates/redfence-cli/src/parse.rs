@@ -158,7 +158,7 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
 
 /// The number of permits of a semaphore.
 pub(crate) fn permits(text: &str) -> Result<u32, String> {
-    use redfence::proto::primitives::semaphore::Size;
+    use redfence_proto::primitives::semaphore::Size;
     let size = text.parse().ok().and_then(Size::new);
     size.map(Size::get).ok_or_else(|| format!("expected a whole number from 1 to {}", Size::MAX))
 }

@@ -25,9 +25,6 @@ pub(crate) const CURRENT_LIST: &str = "give this client the current list of node
 pub(crate) fn of_errors<'a>(errors: impl IntoIterator<Item = &'a NodeError>) -> Option<&'static str> {
     errors.into_iter().find_map(|error| match error {
         NodeError::OlderFormat(_) => Some(ALLOW_UPGRADE),
-        NodeError::OlderHolder(_) => {
-            Some("stop the clients of 0.3.0, then run redfence join; see docs/upgrading.md")
-        }
         NodeError::Replaced => Some(CURRENT_LIST),
         _ => None,
     })

@@ -1,9 +1,4 @@
 #![doc = include_str!("../README.md")]
-#![warn(
-    clippy::exhaustive_enums,
-    clippy::exhaustive_structs,
-    reason = "a released type must be able to grow"
-)]
 
 #[cfg(feature = "agents")]
 pub mod agents;

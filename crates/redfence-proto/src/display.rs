@@ -14,7 +14,7 @@ use crate::node::{NodeState, Obstacle};
 use crate::redlock::{AcquireFailure, Event, ExtendFailure, LostReason, Mode, ReleaseOutcome, Round};
 use crate::rejoin::{JoinOutcome, Step};
 use crate::values::tally::Verdict;
-use crate::values::{Record, Stand};
+use crate::values::{Record, Request, Stand};
 
 impl fmt::Display for Stand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,6 +30,19 @@ impl fmt::Display for Record {
         }
         self.high.map_or(Ok(()), |high| write!(f, " high {high}"))?;
         self.joining.map_or(Ok(()), |epoch| write!(f, " joining {epoch}"))
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Greet { longest } => write!(f, "greet longest {longest}"),
+            Self::Claim { epoch } => write!(f, "claim epoch {epoch}"),
+            Self::Raise { from, epoch } => write!(f, "raise from {from} epoch {epoch}"),
+            Self::Admit { epoch, floor, .. } => write!(f, "admit epoch {epoch} floor {floor}"),
+            Self::Begin { epoch } => write!(f, "begin for epoch {epoch}"),
+            Self::Forget { from } => write!(f, "forget epoch {from}"),
+        }
     }
 }
 

@@ -95,16 +95,10 @@
 //!
 //! # Stability
 //!
-//! Every released item stays compatible, except those of the feature `mutants`, which exists for tests.
-
-#![warn(
-    clippy::exhaustive_enums,
-    clippy::exhaustive_structs,
-    reason = "a released type must be able to grow"
-)]
+//! This crate is internal to `redfence`, and may change in any release. Only the types that `redfence` re-exports are
+//! stable.
 
 pub mod connection;
-mod deprecated;
 mod display;
 pub mod memory;
 pub mod mutant;
@@ -113,14 +107,11 @@ pub mod primitives;
 pub mod queue;
 pub mod redlock;
 pub mod rejoin;
-mod released_paths;
 pub mod values;
 pub mod wait;
 
 pub use redlock::diagnosis::{Diagnosis, Refusals};
 pub use redlock::{Event, Round};
-#[doc(hidden)]
-pub use released_paths::*;
 pub use values::symmetry::ByNode;
 pub use values::tally::{NodeId, NodeSet, Quorum, Verdict};
 pub use values::time::Timestamp;

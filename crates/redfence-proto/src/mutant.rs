@@ -6,7 +6,6 @@
 
 /// The mutants in force.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Mutants {
     #[cfg(feature = "mutants")]
     only: Option<Mutant>,
@@ -126,7 +125,6 @@ mod list {
         })+) => {
             /// One small wrong variant.
             #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-            #[allow(clippy::exhaustive_enums, reason = "released")]
             pub enum Mutant {
                 $($($(#[doc = $doc])+ $name,)+)+
             }

@@ -1,13 +1,9 @@
 #![doc = include_str!("../README.md")]
-#![warn(
-    clippy::exhaustive_enums,
-    clippy::exhaustive_structs,
-    reason = "a released type must be able to grow"
-)]
 
 #[cfg(feature = "mcp")]
 pub mod mcp;
 #[cfg(feature = "serve")]
+#[doc(hidden)]
 pub mod overview;
 #[cfg(feature = "serve")]
 pub mod serve;

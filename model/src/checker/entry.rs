@@ -93,7 +93,7 @@ impl Entry {
 
     /// The expectation for the property with this name.
     pub fn property(&self, name: &str) -> Option<Finding> {
-        self.expect.iter().copied().find(|expect| expect.property == trace::current_name(name))
+        self.expect.iter().copied().find(|expect| expect.property == name)
     }
 
     /// The default property to trace: the first that is violated, else the first that is reached.
@@ -117,8 +117,7 @@ impl Entry {
         let Some(scenario) = self.scenario().filter(|scenario| scenario.is_reduced()) else {
             return Ok(self.shortest(property, control)?.map(Run::shortest));
         };
-        let name = trace::current_name(property);
-        let Some(&expect) = scenario.expect.iter().find(|expect| expect.property.as_str() == name) else {
+        let Some(&expect) = scenario.expect.iter().find(|expect| expect.property.as_str() == property) else {
             return Ok(None);
         };
         let question = [Expect { verdict: Verdict::Unknown, ..expect }];

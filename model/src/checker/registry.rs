@@ -8,7 +8,6 @@ pub use super::entry::{Entry, LOCK, Model, QUEUE};
 pub use super::finding::Finding;
 pub use super::meaning::meaning;
 pub use super::replay::Run;
-use crate::explorer::trace;
 use crate::smaller;
 use crate::world::scenario::{self, similar};
 
@@ -46,7 +45,7 @@ pub fn everything() -> Vec<Entry> {
 
 /// The entry with this name, or similar names.
 pub fn find(name: &str) -> Result<Entry, Vec<&'static str>> {
-    let (name, all) = (trace::current_name(name), everything());
+    let all = everything();
     let found = all.iter().find(|entry| entry.name == name).cloned();
     found.ok_or_else(|| similar(name, all.iter().map(|entry| entry.name)))
 }

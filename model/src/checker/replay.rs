@@ -5,7 +5,6 @@ use crate::world::{self, Action, Kind, Property, Settings};
 
 /// A run to a violation or an instance of a property.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Run {
     /// The index of each step among the enabled actions.
     pub path: Vec<usize>,

@@ -2,7 +2,6 @@
 
 /// One statement, and what the model says about it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Statement {
     /// The statement, after its number.
     pub text: &'static str,

@@ -427,7 +427,7 @@ fn traces_from_files_have_pages_of_their_own() {
     let file = |name: &str| format!("{folder}/{name}.json");
     let (first, second) =
         (file("s3-empty-restart-mutual-exclusion"), file("s10-pause-after-check-no-lost-update"));
-    let server = Server::with(&["--no-prefetch", "--trace", &first, &second]);
+    let server = Server::with(&["--trace", &first, &second]);
     server
         .get("/file/1")
         .assert_contains(200, &["step 11 of 11", "WIPE 0", "mutual-exclusion violated", "<svg", &second]);

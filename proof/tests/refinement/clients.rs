@@ -122,7 +122,6 @@ impl System<'_> {
                     }
                     TraceEvent::Reported { client, event, now: Timestamp::from_millis(*now) }
                 }
-                _ => return Err(format!("the rules do not know {output:?}")),
             };
             self.record(trace_event)?;
         }

@@ -9,7 +9,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use tokio_util::task::TaskTracker;
 
 use super::leases::{Drivers, Redlock};
-use super::nodes::{ClientContext, Cluster, Conversion, Identities, Node};
+use super::nodes::{ClientContext, Cluster, Identities, Node};
 use super::transport::{Dialer, Limits};
 use super::wire::layout::Layout;
 use crate::backend::config::{BackendConfig, Endpoint};
@@ -48,7 +48,7 @@ impl Redlock {
         let tls = tls_client(&targets, &config.tls)?;
         let identities = Identities::new(targets.iter().map(Target::address).collect(), config.mutants);
         let context = Arc::new(ClientContext {
-            conversion: Conversion::new(config.upgrade_nodes),
+            upgrade_nodes: config.upgrade_nodes,
             settings: config,
             quorum,
             limits,

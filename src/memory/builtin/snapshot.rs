@@ -10,9 +10,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::memory::{Entry, Put, Read, Store, StoreError, is_reserved, new_operation};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::snapshot";
-
 /// A key as it is stored, and the store's time in microseconds.
 pub(in crate::memory) struct Snapshot {
     pub(in crate::memory) read: Read<Entry>,
@@ -54,12 +51,7 @@ where
         match store.commit(&[Put::check(key)], new_operation()).await {
             Ok(_) => {}
             Err(error @ (StoreError::Denied { .. } | StoreError::Refused { .. })) => {
-                tracing::debug!(
-                    target: TARGET,
-                    key,
-                    error = error.with_causes(),
-                    "an expiry was not recorded"
-                );
+                tracing::debug!(key, error = error.with_causes(), "an expiry was not recorded");
                 return Ok(Read::Missing { version: 0 });
             }
             Err(StoreError::Unavailable { source, .. }) if is_read_only(&*source) => {

@@ -11,7 +11,7 @@
 
 use crate::memory::{Operation, StoreError, StoreOptions};
 
-/// The log target, which users' filters name.
+/// The log target, by which the Python client finds these warnings in a server's log.
 const TARGET: &str = "redfence::memory::upgrade";
 
 /// An old task was added, claimed and completed in at least this many writes.

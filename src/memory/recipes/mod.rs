@@ -46,7 +46,6 @@ pub use worker::{ClaimedTask, Results, Worker, WorkerError};
 /// Process-local state, shared by the clones of a `SharedMemory`.
 #[derive(Default)]
 struct LocalState {
-    bookmarks: tasks::Bookmarks,
     budget_calls: budget::PendingCalls,
     choices: tasks::Choices,
     migrations: tasks::MigrationProgress,

@@ -1,6 +1,6 @@
 //! What a store reports about itself.
 
-/// The log target, which users' filters name.
+/// The log target, which the manual names.
 const TARGET: &str = "redfence::memory::health";
 
 /// The optional parts of [`Store`](crate::memory::Store) that an implementation supports.

@@ -95,18 +95,6 @@ impl Idempotency {
         Ok(self.commit_all(store, put, &[]).await?.1)
     }
 
-    /// As [`commit_all`](Self::commit_all), with at most one other put.
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `commit_all`")]
-    pub async fn commit_with(
-        &self,
-        store: &dyn Store,
-        put: Put<'_>,
-        metadata: Option<Put<'_>>,
-    ) -> Result<KeyedWrite, StoreError> {
-        Ok(self.commit_all(store, put, metadata.as_slice()).await?.1)
-    }
-
     /// For the HTTP and MCP servers. A store with transactions also applies `others`. The index is 0 if the answer
     /// concerns `put`, and counts `others` from 1.
     #[doc(hidden)]

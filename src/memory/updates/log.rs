@@ -7,9 +7,6 @@ use crate::memory::{Fence, StoreError};
 use crate::proto::FencingToken;
 use redfence_proto::memory::update::Retry;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::shared::log";
-
 /// The numbers of update restarts and of request resends from which each is also logged above level `debug`.
 const RESTART_LOG_THRESHOLD: u32 = 8;
 const RESEND_LOG_THRESHOLD: u32 = 4;
@@ -25,14 +22,13 @@ impl UpdateLog<'_> {
         let (store, key, Updated { conflicts, fenced, .. }) = (self.memory.store.name(), self.key, so_far);
         let lost = reason == Retry::Lease;
         let why = if lost { "the lease ended" } else { "a concurrent write conflicted" };
-        tracing::debug!(target: TARGET, store, key, conflicts, fenced, why, "restarting the update");
+        tracing::debug!(store, key, conflicts, fenced, why, "restarting the update");
         metered!(retried(store, if lost { "lease" } else { "conflict" }));
         if tries >= RESTART_LOG_THRESHOLD
             && let Some(suppressed) = self.memory.permit_warning(WarningCause::Retries)
         {
             let strategy = self.strategy.name();
             tracing::info!(
-                target: TARGET,
                 store,
                 key,
                 strategy,
@@ -46,26 +42,12 @@ impl UpdateLog<'_> {
 
     pub(super) fn resending(&self, error: &StoreError, sent: u32) {
         let (store, key) = (self.memory.store.name(), self.key);
-        tracing::debug!(
-            target: TARGET,
-            store,
-            key,
-            error = with_causes(error),
-            sent,
-            "retrying the store request"
-        );
+        tracing::debug!(store, key, error = with_causes(error), sent, "retrying the store request");
         metered!(retried(store, "store"));
         if sent >= RESEND_LOG_THRESHOLD
             && let Some(suppressed) = self.memory.permit_warning(WarningCause::Unresponsive)
         {
-            tracing::warn!(
-                target: TARGET,
-                store,
-                key,
-                error = with_causes(error),
-                suppressed,
-                "the store does not answer"
-            );
+            tracing::warn!(store, key, error = with_causes(error), suppressed, "the store does not answer");
         }
     }
 
@@ -74,7 +56,6 @@ impl UpdateLog<'_> {
             let (store, key) = (self.memory.store.name(), self.key);
             let token = fence.map(|fence| fence.token.get());
             tracing::warn!(
-                target: TARGET,
                 store,
                 key,
                 token,
@@ -109,14 +90,7 @@ impl SharedMemory {
         };
         if let Some(suppressed) = self.permit_warning(cause) {
             let key = crate::text::abridged(key);
-            tracing::warn!(
-                target: TARGET,
-                store = self.store.name(),
-                key,
-                error = why,
-                suppressed,
-                "update abandoned"
-            );
+            tracing::warn!(store = self.store.name(), key, error = why, suppressed, "update abandoned");
         }
     }
 

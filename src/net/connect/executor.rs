@@ -15,9 +15,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::sync::Mutex;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::connect::executor";
-
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
     /// The only runtime that has used the client so far, apart from those that have shut down.
@@ -107,7 +104,7 @@ fn background_runtime() -> Option<Handle> {
         handle.recv().map_err(io::Error::other)?
     };
     let warn = |error| {
-        tracing::warn!(target: TARGET, %error, "cannot start a thread for connections that runtimes share");
+        tracing::warn!(%error, "cannot start a thread for connections that runtimes share");
     };
     RUNTIME.get_or_init(|| start().map_err(warn).ok()).clone()
 }

@@ -12,9 +12,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::resolver::{Addresses, LookupResult};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::connect::peer";
-
 /// How often the name of an open connection is looked up.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -62,7 +59,6 @@ impl Addresses {
                 || watch.policy.get().map_or(Box::pin(async { true }) as _, |policy| policy.follows());
             until_moved(address.ip(), is_cached, |max_age| name.resolve(max_age), follows).await;
             tracing::info!(
-                target: TARGET,
                 host = name.host,
                 %address,
                 "reconnecting, because the name no longer has this address"

@@ -10,9 +10,6 @@ use super::parameters::Parameters;
 use crate::net::crypto;
 use crate::net::tls::{Client, Tls, Verify};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::encryption";
-
 /// Follows the message of a failed TLS handshake.
 pub(super) const ADVICE: &str = "name the server's certificate or its CA in sslrootcert; sslmode=verify-ca skips \
     the host name, sslmode=no-verify encrypts without verifying, and sslmode=disable does not encrypt";
@@ -85,11 +82,7 @@ impl Encryption {
         let client = match load(&with_environment) {
             Err(error) if *url_names_host => {
                 let client = load(&named)?;
-                tracing::warn!(
-                    target: TARGET,
-                    error,
-                    "ignoring the TLS files that the PostgreSQL URL does not name"
-                );
+                tracing::warn!(error, "ignoring the TLS files that the PostgreSQL URL does not name");
                 client
             }
             loaded => loaded?,
@@ -100,15 +93,11 @@ impl Encryption {
         let mode = match (allows_plain_text, needs_tls) {
             (false, _) => SslMode::Require,
             (true, true) => {
-                tracing::warn!(
-                    target: TARGET,
-                    "PGSSLMODE is ignored, because the other PostgreSQL settings require TLS"
-                );
+                tracing::warn!("PGSSLMODE is ignored, because the other PostgreSQL settings require TLS");
                 SslMode::Require
             }
             (true, false) => {
                 tracing::warn!(
-                    target: TARGET,
                     "PGSSLMODE=disable allows plain text if the server offers no TLS; put sslmode in the \
                      PostgreSQL URL to require or disable TLS"
                 );

@@ -7,9 +7,6 @@ use std::path::PathBuf;
 
 use super::parameters::{KNOWN_PARAMETERS, Parameters, after_scheme};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::environment";
-
 /// Looks up an environment variable that is not empty.
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -58,7 +55,6 @@ impl Settings {
                 ("user", _) if explicit.has("dbname") => fallback_user = Some(value),
                 ("port", "5432") | ("sslmode", "prefer") | ("gssencmode", "disable" | "prefer") => {}
                 _ => tracing::warn!(
-                    target: TARGET,
                     "{variable} is ignored, because the PostgreSQL URL names a host; put {name} in the URL"
                 ),
             }

@@ -15,9 +15,6 @@ use super::ConnectError;
 use crate::lease::clock::random_bits;
 use crate::net::fault::{ErrorClass, with_causes};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::hosts";
-
 /// How long a host may take before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
 
@@ -97,8 +94,8 @@ impl Hosts {
                     }
                     let (host, cause) = (address(&self.configs[index]), with_causes(&*error.source));
                     match error.class == ErrorClass::Transient {
-                        true => tracing::debug!(target: TARGET, host, cause, "skipping a PostgreSQL host"),
-                        false => tracing::warn!(target: TARGET, host, cause, "skipping a PostgreSQL host"),
+                        true => tracing::debug!(host, cause, "skipping a PostgreSQL host"),
+                        false => tracing::warn!(host, cause, "skipping a PostgreSQL host"),
                     }
                 }
             }

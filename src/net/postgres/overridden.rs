@@ -15,9 +15,6 @@ use super::hosts::{Hosts, address};
 use super::parameters::Parameters;
 use crate::net::fault::{ErrorClass, with_causes};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::overridden";
-
 /// How long a silent host, which may be a failed standby, delays the first connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -74,7 +71,7 @@ impl OverriddenHosts {
                 let cause = with_causes(&*error.source);
                 return Err(ConnectError::transient(format!("{problem} ({cause}); {ADVICE}")));
             }
-            _ => tracing::warn!(target: TARGET, "{problem}; {ADVICE}"),
+            _ => tracing::warn!("{problem}; {ADVICE}"),
         }
         *accepted() = ours;
         Ok(connection)

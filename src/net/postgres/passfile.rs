@@ -2,9 +2,6 @@
 
 use std::path::Path;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::passfile";
-
 /// The password of the first line that matches host, port, database and user.
 pub(super) fn password(file: &Path, wanted: [&str; 4]) -> Option<Vec<u8>> {
     let metadata = file.metadata().ok()?;
@@ -15,7 +12,6 @@ pub(super) fn password(file: &Path, wanted: [&str; 4]) -> Option<Vec<u8>> {
     if !metadata.is_file() || !is_private {
         let file = file.display();
         tracing::warn!(
-            target: TARGET,
             %file,
             "ignoring the password file: it must be a plain file with mode 0600 or less"
         );

@@ -28,9 +28,6 @@ use crate::net::failover::Primary;
 use crate::net::fault::with_causes;
 use crate::net::tls::Tls;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::pool";
-
 const POOL_SIZE: usize = 10;
 const MAX_POOL_SIZE: usize = 1000;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -289,13 +286,12 @@ impl Connector {
                         let _ = inbox.send(notification);
                     }
                     (Ok(AsyncMessage::Notice(notice)), _) => {
-                        tracing::debug!(target: TARGET, server, %notice, "notice")
+                        tracing::debug!(server, %notice, "notice")
                     }
                     (Ok(_), _) => {}
                     (Err(error), _) => {
                         if is_open.load(Ordering::Relaxed) && !has_warned.swap(true, Ordering::Relaxed) {
                             tracing::warn!(
-                                target: TARGET,
                                 server,
                                 error = with_causes(&error),
                                 "a connection to PostgreSQL ended"

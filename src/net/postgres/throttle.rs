@@ -15,9 +15,6 @@ use crate::net::connect::{Network, RoundTrip};
 use crate::net::fault::{ErrorClass, with_causes};
 use crate::proto::Timestamp;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::postgres::client::throttle";
-
 /// The pause after a failure is a quarter of the outage so far, within these bounds. A short outage therefore
 /// costs a holder little more of its TTL than the outage itself.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -156,7 +153,7 @@ impl ConnectPermit<'_> {
                 let cause = with_causes(&*error.source);
                 // A client that has never connected reports the error to its caller.
                 if history.has_connected && earlier.is_none() {
-                    tracing::warn!(target: TARGET, server, cause, "cannot connect to PostgreSQL");
+                    tracing::warn!(server, cause, "cannot connect to PostgreSQL");
                 }
                 let since = earlier.map_or(now, |outage| outage.since);
                 history.failures += 1;

@@ -10,9 +10,6 @@ use super::verifier::{Trust, Verifier, Verify};
 use crate::net::crypto;
 use crate::sync::Mutex;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::tls::client";
-
 /// The trusted authorities and the client certificate. Clones share the loaded files.
 #[derive(Clone)]
 pub(crate) struct Client {
@@ -36,7 +33,7 @@ impl Client {
         if self.settings.files().next().is_some() {
             let this = self.clone();
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || this.reload()).await {
-                tracing::warn!(target: TARGET, %error, "keeping the previous TLS certificates");
+                tracing::warn!(%error, "keeping the previous TLS certificates");
             }
         }
         self.last_config(verify)

@@ -21,9 +21,6 @@ use crate::net::redis_error::explain;
 use crate::proto::Timestamp;
 use crate::proto::connection::replication::{Replication, Verdict, Wait};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::backend::topology::replicas";
-
 /// How often a connection that is in use counts the replicas.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -143,7 +140,7 @@ impl Replicas {
 
     fn record_failure(&self, result: Result<(), NodeError>) {
         if let Err(error) = result {
-            tracing::info!(target: TARGET, primary = %self.primary.address, %error, "leaving this primary");
+            tracing::info!(primary = %self.primary.address, %error, "leaving this primary");
             let _ = self.failure.set(error);
         }
     }
@@ -196,7 +193,6 @@ impl Replicas {
                 self.confirm().await?;
                 replication.confirmed(&offsets, Some(acknowledged));
                 tracing::warn!(
-                    target: TARGET,
                     primary = %self.primary.address,
                     "{}; continuing without the others",
                     shortfall()

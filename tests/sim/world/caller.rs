@@ -122,7 +122,7 @@ impl Caller {
 
     /// Returns whether a holder was removed.
     pub(crate) async fn break_lock(&self, lock_name: &str) -> bool {
-        let broken = self.locks.break_lock(lock_name, "simulated").await.expect("a valid name");
+        let broken = self.locks.admin().break_lock(lock_name, "simulated").await.expect("a valid name");
         broken.former.holder.is_some() && broken.token.is_some()
     }
 

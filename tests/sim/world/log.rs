@@ -232,7 +232,6 @@ impl Recorder for SessionRecorder {
             }
             SessionStep::Input { now, input } => LogEvent::Input { owner, now, input },
             SessionStep::Outputs(outputs) => LogEvent::Outputs { owner, outputs: outputs.to_vec() },
-            _ => unreachable!("the log does not know {step:?}"),
         };
         self.log.add(self.host, event);
     }

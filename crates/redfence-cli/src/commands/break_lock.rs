@@ -66,7 +66,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: BreakArgs) -> Result<Exit, Fa
         confirm(lock_name, &overview)?;
     }
     let reason = format!("{}: {}", holder::process_label(""), args.reason);
-    let broken = locks.break_lock(lock_name, &reason).await?;
+    let broken = locks.admin().break_lock(lock_name, &reason).await?;
     // Breaking acquires the lock once, and that release must reach every node.
     locks.drain(nodes::drain_timeout(global)).await;
     match broken.next {

@@ -44,7 +44,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: JoinArgs) -> Result<Exit, Fai
                 note!("{}", describe_step(step, &addresses));
             }
         };
-        let joined = locks.join(print_step).await?;
+        let joined = locks.admin().join(print_step).await?;
         let complete = joined.outcome.is_settled() && failed_nodes(&joined.report, |_| true).is_empty();
         let replaced = failed_nodes(&joined.report, |error| *error == NodeError::Replaced);
         let returning = replaced.intersection(joined.superseded);
@@ -83,7 +83,7 @@ pub(crate) async fn init(global: &GlobalArgs, args: InitArgs) -> Result<Exit, Fa
             note!("{}", describe_step(step, &addresses));
         }
     };
-    let joined = locks.init_without(bootstrap, lost, print_step).await?;
+    let joined = locks.admin().init_without(bootstrap, lost, print_step).await?;
     finish_conversion(global, &locks).await;
     let change = FirstStart { floor: args.floor.unwrap_or(0), ..bootstrap };
     let running = joined.outcome.is_settled() && !matches!(joined.outcome, JoinOutcome::Started { .. });
@@ -91,7 +91,7 @@ pub(crate) async fn init(global: &GlobalArgs, args: InitArgs) -> Result<Exit, Fa
         require_all_voting(&joined, lost, &addresses)?;
         return report(global, &locks, &joined, None);
     }
-    let amended = locks.amend(change).await?;
+    let amended = locks.admin().amend(change).await?;
     let applied: Nodes =
         amended.iter().filter(|node| node.answer == NodeAnswer::Ready).map(|node| node.node).collect();
     if !locks.quorum().is_reached_by(applied.len()) {

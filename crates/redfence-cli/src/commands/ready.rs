@@ -55,7 +55,7 @@ pub(crate) async fn run(global: &GlobalArgs, mut args: ReadyArgs) -> Result<Exit
     let locks = nodes::client_with(global, |builder| builder.auto_join(false))?;
     let required = if args.all { locks.quorum().all() } else { nodes::by_addresses(&locks, &args.node)? };
     locks.admin().connect(required).await;
-    let inspections = locks.readiness().await;
+    let inspections = locks.admin().readiness().await;
     let nodes_in_epoch = |node: &Inspection| {
         inspections.count(|peer| peer.as_ref().is_ok_and(|peer| peer.record.epoch == node.record.epoch))
     };

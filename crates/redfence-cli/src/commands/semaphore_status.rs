@@ -5,7 +5,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use redfence::DistributedLock;
 use redfence::lock::error::{AcquireError, ConfigError};
 use redfence::lock::{LockState, Overview};
-use redfence::proto::primitives::semaphore::{Size, permit_name, queue_name};
+use redfence_proto::primitives::semaphore::{Size, permit_name, queue_name};
 use serde::Serialize;
 
 use crate::exit::Exit;

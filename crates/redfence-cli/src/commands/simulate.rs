@@ -87,7 +87,6 @@ fn members(global: &GlobalArgs, strategy: Strategy) -> Result<Option<Vec<String>
 
 /// Deduplicates the faults, and expands `mix` to those of its faults that these nodes allow.
 fn faults(given: &[FaultArg], is_embedded: bool) -> Vec<Fault> {
-    // Reports name the faults of `mix`, so their list is a released interface.
     let mix = Fault::all().iter().filter(|fault| **fault <= Fault::Delay);
     let mut faults = BTreeSet::new();
     for given in given {

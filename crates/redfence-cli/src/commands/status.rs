@@ -23,8 +23,6 @@ struct NodeStatus {
     /// The owner value of the key at this node.
     owner: Option<String>,
     remaining_ms: Option<u64>,
-    /// Deprecated name of `remaining_ms`.
-    ms_left: Option<u64>,
     /// The token counter for this lock name at this node.
     number: Option<u64>,
     epoch: Option<u64>,
@@ -52,8 +50,6 @@ struct Status {
     holder: Holder,
     /// How long a quorum of the keys still lives, unless the lock is extended or released.
     remaining_ms: Option<u64>,
-    /// Deprecated name of `remaining_ms`.
-    ms_left: Option<u64>,
     /// How many nodes have the owner's key.
     held_on: usize,
     needed: usize,
@@ -95,7 +91,6 @@ pub(crate) async fn run(global: &GlobalArgs, args: StatusArgs) -> Result<Exit, F
         owner: lock.holder.filter(|_| lock.held_on > 0),
         holder: Holder::of(lock.label.as_ref()),
         remaining_ms: lock.remaining.map(output::millis),
-        ms_left: lock.remaining.map(output::millis),
         held_on: lock.held_on,
         needed: quorum.needed(),
         broken,
@@ -152,7 +147,6 @@ fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus 
             node,
             state: if inspection.holder.is_some() { "held" } else { "free" },
             remaining_ms: inspection.remaining.map(output::millis),
-            ms_left: inspection.remaining.map(output::millis),
             owner: inspection.holder,
             number: inspection.number,
             epoch: inspection.record.epoch,
@@ -171,7 +165,6 @@ fn node_status(report: NodeReport<Result<Inspection, NodeError>>) -> NodeStatus 
             },
             owner: None,
             remaining_ms: None,
-            ms_left: None,
             number: None,
             epoch: None,
             empty: false,

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use redfence::DistributedLock;
 use redfence::lock::ByteStream;
 use redfence::lock::clock::{Clock as _, SystemClock};
-use redfence::proto::NodeId;
+use redfence_proto::NodeId;
 
 use super::finding::{Finding, Severity, finding};
 use crate::nodes::Service;

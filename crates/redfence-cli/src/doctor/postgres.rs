@@ -21,7 +21,10 @@ pub(super) struct Server {
 
 /// Returns `None` on other back ends.
 pub(super) async fn inspect(locks: &DistributedLock) -> Option<Server> {
-    Some(Server { deployment: locks.postgres_deployment().await?, address: locks.addresses().join(",") })
+    Some(Server {
+        deployment: locks.admin().postgres_deployment().await?,
+        address: locks.addresses().join(","),
+    })
 }
 
 impl Server {

@@ -134,7 +134,7 @@ fn check_record_format(node: &NodeInfo, requirements: &Requirements) -> Option<F
     let (severity, why, next) = match requirements.may_upgrade {
         true => (
             Severity::Warning,
-            "the first write of this release converts the node, or fails while a client of 0.3.0 holds a lock. \
+            "the first write of this release converts the node. \
              After the conversion, tokens continue and held locks stay taken, but older clients can no longer acquire or extend a lock",
             "stop the older clients and run redfence join; --no-upgrade-nodes prevents the conversion until then",
         ),

@@ -21,8 +21,8 @@ pub(super) async fn mark(
 ) -> Result<(), Failure> {
     let capabilities = store.capabilities();
     if !capabilities.vector_search || !capabilities.computed_embeddings {
-        let next = "use SQLite or PostgreSQL with pgvector; if an earlier release serves or created the store, \
-                    stop its server or run redfence memory upgrade";
+        let next = "use SQLite or PostgreSQL with pgvector; if an earlier release created the store, \
+                    run redfence memory upgrade";
         return Err(Failure::new(
             Exit::Configuration,
             format!("{} cannot hold computed embeddings", store.name()),

@@ -118,7 +118,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, Fail
 async fn finish_rejoin(global: &GlobalArgs, locks: &DistributedLock, signals: &mut Signals) {
     tokio::select! {
         biased;
-        () = locks.finish_rejoin() => {}
+        () = locks.admin().finish_rejoin() => {}
         _ = signals.stop() => {}
         () = tokio::time::sleep(nodes::recovery_timeout(global)) => note!("warning: a node has not rejoined or been converted yet; run redfence join"),
     }

@@ -30,7 +30,7 @@ pub(super) async fn acquire<T, F: Future<Output = Result<T, AcquireError>>>(
         let Err(AcquireError::NoQuorum { report, .. }) = &result else { return result };
         let reached = report.count(|answer| !matches!(answer, NodeAnswer::Failed(_))) > 0;
         let availability = match report.availability() {
-            None if reached => locks.readiness().await.availability(),
+            None if reached => locks.admin().readiness().await.availability(),
             known => known,
         };
         match availability {

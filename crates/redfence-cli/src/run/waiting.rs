@@ -7,8 +7,8 @@ use std::time::Duration;
 use redfence::DistributedLock;
 use redfence::lock::{LockState, Overview};
 use redfence::primitives::MAX_READERS;
-use redfence::proto::primitives::rwlock::reader_name;
-use redfence::proto::primitives::semaphore::permit_name;
+use redfence_proto::primitives::rwlock::reader_name;
+use redfence_proto::primitives::semaphore::permit_name;
 
 use super::args::RunArgs;
 use super::state;

@@ -54,8 +54,8 @@ pub(super) async fn open(
     // The node syncs every change before it replies, so it may vote at once after a restart. The
     // amendment covers a node that was bootstrapped without that setting.
     let bootstrap = FirstStart { floor: clock.unix_micros(), trust_restarts: true };
-    locks.init(bootstrap).await?;
-    locks.amend(FirstStart { floor: 0, ..bootstrap }).await?;
+    locks.admin().init(bootstrap).await?;
+    locks.admin().amend(FirstStart { floor: 0, ..bootstrap }).await?;
     let monitored = locks.clone();
     tokio::spawn(async move { monitored.monitor().await });
     Ok((locks, node))

@@ -52,8 +52,6 @@ async fn respond(uri: Uri, metrics: PrometheusHandle) -> hyper::http::Result<Res
         "/readyz" if probes::is_ready().await => (StatusCode::OK, "ready\n".to_owned()),
         "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
         "/healthz" => (StatusCode::OK, "ok\n".to_owned()),
-        // Releases up to 0.4.0 answer this path, and serve the metrics at every other.
-        "/health" => (StatusCode::OK, "OK".to_owned()),
         _ => {
             probes::refresh_metrics().await;
             (StatusCode::OK, metrics.render())

@@ -34,7 +34,7 @@ fn count(report: &Value, flag: &str) -> usize {
 
 #[track_caller]
 fn assert_all_stored(report: &Value, expected: u64) {
-    let counts = serde_json::json!({ "expected": expected, "present": expected, "lost": 0, "duplicated": 0, "doubled": 0 });
+    let counts = serde_json::json!({ "expected": expected, "present": expected, "lost": 0, "duplicated": 0 });
     assert_eq!(report["documents"], counts, "{report}");
 }
 
@@ -42,18 +42,7 @@ fn assert_all_stored(report: &Value, expected: u64) {
 fn every_document_is_stored_once_despite_a_killed_and_a_frozen_agent() {
     let result = agents(&["--json"]).expect(0);
     let report = result.json();
-    assert_fields(
-        &report,
-        &[
-            "schema",
-            "agents",
-            "documents",
-            "rejected_late_writes",
-            "refused_late_writes",
-            "wall_ms",
-            "search",
-        ],
-    );
+    assert_fields(&report, &["schema", "agents", "documents", "rejected_late_writes", "wall_ms", "search"]);
     assert_eq!(report["schema"], "redfence.agents/1");
     assert_all_stored(&report, 30);
     assert_eq!(report["agents"].as_array().unwrap().len(), 4, "three, and one for the killed one: {report}");
@@ -64,7 +53,6 @@ fn every_document_is_stored_once_despite_a_killed_and_a_frozen_agent() {
     let frozen = report["agents"].as_array().unwrap().iter().find(|agent| agent["frozen"] == true).unwrap();
     assert!(frozen["fenced_rejections"].as_u64().unwrap() > 0, "{report}");
     assert_eq!(report["rejected_late_writes"], 1, "{report}");
-    assert_eq!(report["refused_late_writes"], 1, "{report}");
     let search = report["search"].as_array().unwrap();
     assert_eq!(search.len(), 5, "{report}");
     search.iter().for_each(|hit| assert_fields(hit, &["key", "distance"]));

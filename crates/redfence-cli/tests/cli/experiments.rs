@@ -256,7 +256,6 @@ fn a_sweep_measures_every_combination_and_is_exact_in_each() {
             "workers",
             "keys",
             "work_ms",
-            "hold_ms",
             "updates",
             "updates_per_s",
             "conflicts_per_update",
@@ -266,7 +265,6 @@ fn a_sweep_measures_every_combination_and_is_exact_in_each() {
             "lost",
         ],
     );
-    assert!(cells.iter().all(|cell| cell["hold_ms"] == cell["work_ms"]), "{report}");
     let drawn = std::fs::read_to_string(&svg).unwrap();
     assert!(drawn.starts_with("<svg") && drawn.contains("64 keys, work 10 ms"), "{:.200}", drawn);
 }

@@ -153,16 +153,13 @@ fn b80_status_reports_a_lock_that_another_process_holds() {
     let handle = nodes.redfence(&["acquire", "r", "--ttl", "60s"]).expect(0).json();
     let status = nodes.redfence(&["status", "r", "--json"]).expect(0).json();
     let names = ["schema", "resource", "state", "owner", "remaining_ms", "held_on", "needed", "nodes"];
-    assert_fields(
-        &status,
-        &[&names[..], &["holder", "since_unix_ms", "broken", "ms_left", "waiters"]].concat(),
-    );
+    assert_fields(&status, &[&names[..], &["holder", "since_unix_ms", "broken", "waiters"]].concat());
     assert_eq!((&status["state"], &status["owner"]), (&"held".into(), &handle["owner"]));
     assert!((1..=60_000).contains(&status["remaining_ms"].as_u64().unwrap()), "{status}");
     let first = &status["nodes"][0];
     let names =
         ["node", "state", "owner", "remaining_ms", "number", "epoch", "empty", "joining", "rejoin_in_ms"];
-    assert_fields(first, &[&names[..], &["restarts_seen", "error", "ms_left"]].concat());
+    assert_fields(first, &[&names[..], &["restarts_seen", "error"]].concat());
     assert_eq!(
         (&first["state"], &first["number"], &first["empty"]),
         (&"held".into(), &handle["token"], &false.into())

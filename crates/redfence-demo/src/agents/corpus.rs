@@ -31,7 +31,6 @@ pub const DEFAULT_QUERY: &str = "fencing: a stale write is refused, its token is
 
 /// One task: a document that must be in the store once.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Document {
     /// The key, without the prefix of the store.
     pub key: String,

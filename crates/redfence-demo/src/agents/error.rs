@@ -12,7 +12,6 @@ use redfence::memory::{StoreError, UpdateError};
 
 /// Why a run of agents failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AgentsError {
     /// A number is out of range.
     #[error(transparent)]

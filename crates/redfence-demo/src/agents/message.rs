@@ -24,7 +24,6 @@ pub(super) enum Message {
 
 /// The counts of one agent's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Tally {
     /// Documents that the agent wrote.
     pub documents: u64,

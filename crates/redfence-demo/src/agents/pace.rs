@@ -6,7 +6,6 @@ use redfence::lock::clock::Entropy;
 
 /// How fast agents work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Pace {
     /// The minimum duration of the simulated work on a document.
     pub min: Duration,

@@ -6,7 +6,6 @@ use super::message::Tally;
 
 /// One agent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AgentReport {
     /// The name of the agent.
     pub name: String,
@@ -30,8 +29,6 @@ pub struct Documents {
     pub lost: u64,
     /// Documents that were written or listed more than once.
     pub duplicated: u64,
-    /// Deprecated JSON name of `duplicated`.
-    pub(super) doubled: u64,
 }
 
 impl Documents {
@@ -43,7 +40,6 @@ impl Documents {
 
 /// A document that a search found.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Hit {
     /// Its key.
     pub key: String,
@@ -56,7 +52,6 @@ pub struct Hit {
 
 /// The content of the store.
 #[derive(Clone, PartialEq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct StoreSummary {
     /// The document counts.
     pub documents: Documents,
@@ -77,8 +72,6 @@ pub struct Report {
     pub documents: Documents,
     /// Writes that the store rejected because it had recorded a larger token.
     pub rejected_late_writes: u64,
-    /// Deprecated JSON name of `rejected_late_writes`.
-    refused_late_writes: u64,
     /// The time from the first agent's start to the last one's end.
     pub wall_ms: u64,
     /// The documents nearest to the query.
@@ -94,7 +87,6 @@ impl Report {
             agents,
             documents: found.documents,
             rejected_late_writes,
-            refused_late_writes: rejected_late_writes,
             wall_ms,
             search: found.search,
         }

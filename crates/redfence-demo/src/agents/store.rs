@@ -93,13 +93,8 @@ impl DocumentStore {
     pub async fn check(&self) -> Result<StoreSummary, AgentsError> {
         let manifest = self.manifest().await?;
         let (versions, listed) = (self.versions().await?, self.topics_by_document().await?);
-        let mut documents = Documents {
-            expected: manifest.documents.len() as u64,
-            present: 0,
-            lost: 0,
-            duplicated: 0,
-            doubled: 0,
-        };
+        let mut documents =
+            Documents { expected: manifest.documents.len() as u64, present: 0, lost: 0, duplicated: 0 };
         for (key, topic) in &manifest.documents {
             let version = versions.get(key).copied().unwrap_or(0);
             let times = listed.get(key).map_or(0, |topics| topics.iter().filter(|it| *it == topic).count());
@@ -107,7 +102,6 @@ impl DocumentStore {
             documents.lost += u64::from(version == 0 || times == 0);
             documents.duplicated += u64::from(version > 1 || times > 1);
         }
-        documents.doubled = documents.duplicated;
         let open_tasks = self.queue.open_tasks().await? as u64;
         Ok(StoreSummary { documents, open_tasks, search: self.search(&manifest.query).await? })
     }

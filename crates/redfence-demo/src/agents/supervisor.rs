@@ -26,7 +26,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Supervisor {
     /// The number of concurrent agents.
     pub agents: u32,
@@ -46,7 +45,6 @@ pub struct Supervisor {
 
 /// What happens during a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// This many documents are in the store.
     Written(u64),

@@ -7,7 +7,6 @@ use redfence::memory::{StoreError, UpdateError};
 
 /// Why an experiment failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExperimentError {
     /// A number is out of range.
     #[error(transparent)]

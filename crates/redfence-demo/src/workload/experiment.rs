@@ -33,7 +33,6 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An experiment. Make one with [`Experiment::new`], change its fields, and [`run`](Self::run) it.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Experiment {
     /// How the counter is protected.
     pub strategy: Strategy,

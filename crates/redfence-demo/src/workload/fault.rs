@@ -12,7 +12,6 @@ const LONG_TTL: Duration = Duration::from_secs(2);
 
 /// A fault. It is injected several times in each run; a pause only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[non_exhaustive]
 pub enum Fault {
     /// After a third of the work, the worker that holds the lock is paused for two TTLs, between
     /// its last check of the lease and its write, as in a long garbage collection or on a suspended
@@ -44,19 +43,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults of release 0.6.0.
-    #[deprecated(since = "0.7.0", note = "use `Fault::all`, whose type can hold later faults")]
-    pub const ALL: [Self; 8] = [
-        Self::Pause,
-        Self::NodeRestart,
-        Self::NodeEmpty,
-        Self::NodeHang,
-        Self::PartitionMinority,
-        Self::PartitionMajority,
-        Self::ClockJump,
-        Self::Delay,
-    ];
-
     /// All faults.
     pub const fn all() -> &'static [Self] {
         &[

@@ -17,7 +17,6 @@ const MAX_MICROS: u64 = 3_600_000_000;
 
 /// All runs of one experiment.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Summary {
     /// [`SCHEMA`].
     pub schema: &'static str,
@@ -71,7 +70,6 @@ pub(super) struct Settings {
 
 /// One run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct RunReport {
     /// The value of the counter at the end.
     #[serde(rename = "final")]
@@ -94,7 +92,6 @@ pub struct RunReport {
 
 /// Percentiles of a latency, in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AcquireMicros {
     /// The median.
     pub p50: u64,

@@ -6,7 +6,6 @@ use redfence::memory;
 
 /// How the counter is protected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Strategy {
     /// No protection: the baseline.
     None,

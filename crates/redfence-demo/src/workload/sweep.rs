@@ -26,7 +26,6 @@ use redfence::memory::{self, SharedMemory};
 
 /// The combinations to measure.
 #[derive(Clone, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Sweep {
     /// Nodes, memory, TTL, prefix and seed. Its workers, operations and runs are not used.
     pub experiment: Experiment,
@@ -44,7 +43,6 @@ pub struct Sweep {
 
 /// All cells of a sweep.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct SweepReport {
     /// `redfence.sweep/1`.
     pub schema: &'static str,
@@ -63,8 +61,6 @@ pub struct Cell {
     pub keys: u32,
     /// The work between read and write, in milliseconds.
     pub work_ms: u64,
-    /// Deprecated JSON name of `work_ms`.
-    hold_ms: u64,
     /// Updates made.
     pub updates: u64,
     /// Updates per second.
@@ -263,7 +259,6 @@ impl Counts {
             workers,
             keys,
             work_ms,
-            hold_ms: work_ms,
             updates: self.updates,
             updates_per_s: rounded(self.updates as f64 / wall.as_secs_f64().max(1e-3)),
             conflicts_per_update: per_update(self.conflicts),

@@ -10,7 +10,6 @@ const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether a request needs a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Due {
     /// No handshake is needed.
     No,

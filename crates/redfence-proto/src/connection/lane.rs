@@ -25,7 +25,6 @@ pub trait Outcome: Clone {
 
 /// The request's effect on the owner's key, according to the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Effect {
     /// The node has removed the key.
     Removed,

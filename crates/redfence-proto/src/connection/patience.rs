@@ -39,7 +39,6 @@ pub struct Traffic {
 
 /// Whether to send a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Admission {
     /// Send the request.
     Send,

@@ -8,7 +8,6 @@
 
 /// The kind of servers that report the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Electorate {
     /// A primary under Sentinel does not know that it was replaced, so all Sentinels that answer must agree.
     Sentinels,
@@ -18,7 +17,6 @@ pub enum Electorate {
 
 /// Why the client needs to know the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Purpose {
     /// To find a server to connect to. One voter's reply is enough, because a wrong result is corrected: by a
     /// later confirmation under Sentinel, and by a redirection in a cluster.
@@ -34,7 +32,6 @@ pub enum Purpose {
 /// has none just after a failover, and an outdated one just after a restart. In a cluster, IDs are always
 /// current, so different IDs mean different servers, even at one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Server<A> {
     /// The server's address.
     pub address: A,
@@ -57,7 +54,6 @@ impl<A: PartialEq> Server<A> {
 
 /// What one member reports. `A` is an address, and `D` whatever else the host learns with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum View<A, D> {
     /// This server is the primary.
     Primary(Server<A>, D),
@@ -67,7 +63,6 @@ pub enum View<A, D> {
 
 /// The primary.
 #[derive(PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Elected<'a, A, D> {
     /// The primary's most frequently reported address and ID.
     pub primary: &'a Server<A>,
@@ -79,7 +74,6 @@ pub struct Elected<'a, A, D> {
 
 /// Why there is no primary.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Undecided<A> {
     /// No member has reported anything.
     Silence,

@@ -11,7 +11,6 @@
 
 /// Which replicas must acknowledge a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Wait {
     /// This many replicas, which may be zero. If fewer acknowledge the write, it does not count.
     Replicas(u32),
@@ -31,7 +30,6 @@ impl core::fmt::Display for Wait {
 /// What to do, given how many replicas are attached or have acknowledged a write.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[must_use]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Verdict {
     /// Enough replicas: proceed.
     Proceed,

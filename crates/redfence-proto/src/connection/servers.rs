@@ -21,7 +21,6 @@ use crate::{NodeId, Request, Round};
 
 /// Whose server a connection has reached.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Identity {
     /// No handshake has completed on the connection.
     #[default]
@@ -67,7 +66,6 @@ impl Identity {
 
 /// The number of departures so far: how often a handshake has shown that a node's server has changed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Departures(pub u64);
 
 impl Departures {

@@ -7,9 +7,6 @@
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
 
-/// The largest limit on attempts to which [`start`] aligns the numbers. A larger one would use them up too fast.
-const MAX_ALIGNMENT: u32 = 32;
-
 /// The numbers that a new task has left, at least.
 const MIN_REMAINING: u32 = 1 << 20;
 
@@ -48,11 +45,8 @@ pub fn start_after_retry(latest: u32, start: u32, max_attempts: Option<NonZeroU3
 
 /// The number that precedes a new task's first claim, and also the first version of its record. `None` if the name
 /// has used up its numbers.
-///
-/// It is a multiple of a small `max_attempts`, because 0.4.0 and 0.5.0 count attempts by the claim's number.
-pub fn start(floor: u32, max_attempts: Option<NonZeroU32>) -> Option<u32> {
-    let alignment = max_attempts.map(NonZeroU32::get).filter(|limit| *limit <= MAX_ALIGNMENT).unwrap_or(1);
-    floor.checked_next_multiple_of(alignment).filter(|start| *start <= u32::MAX - MIN_REMAINING)
+pub fn start(floor: u32) -> Option<u32> {
+    (floor <= u32::MAX - MIN_REMAINING).then_some(floor)
 }
 
 /// For each purged name, a number that none of its claims or versions has exceeded.
@@ -120,10 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn numbers_start_at_a_multiple_of_a_small_limit_and_never_wrap() {
-        let starts = [0, 3, 1000].map(|limit| start(4, NonZeroU32::new(limit)));
-        assert_eq!(starts, [Some(4), Some(6), Some(4)]);
-        assert_eq!(start(0, NonZeroU32::new(3)), Some(0));
-        assert_eq!(start(u32::MAX - 1, None), None);
+    fn numbers_start_at_the_floor_and_never_wrap() {
+        assert_eq!(start(4), Some(4));
+        assert_eq!(start(u32::MAX - 1), None);
     }
 }

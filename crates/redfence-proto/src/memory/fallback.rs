@@ -27,7 +27,6 @@ pub struct Starvation {
 
 /// How a starved update asks for its locks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct Fallback {
     /// The time for all locks together.
     pub wait: Duration,

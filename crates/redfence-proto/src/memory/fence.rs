@@ -73,7 +73,6 @@ impl fmt::Display for BackendId {
 
 /// A fencing token and the back end that issued it, which a holder passes to a store.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Fence {
     /// The back end that issued the token.
     pub backend: BackendId,

@@ -28,7 +28,6 @@ use crate::FencingToken;
 
 /// A token and the lock that issued it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct LockToken<'a> {
     /// The lock's name, or the empty string if it is not known.
     pub lock: &'a str,
@@ -51,7 +50,6 @@ impl<'a> From<&'a Fence> for LockToken<'a> {
 
 /// The smallest token of one lock that a key still admits.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Mark {
     /// The lock's name. It is empty for tokens without one.
     pub lock: String,
@@ -63,7 +61,6 @@ pub struct Mark {
 
 /// What a fenced read does to the reservation. A duration of zero ends it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Reading {
     /// The reservation is unchanged.
     Plain,
@@ -76,7 +73,6 @@ pub enum Reading {
 
 /// The conditions of one key in a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Conditions<'a> {
     /// The writer's token.
     pub fence: Option<LockToken<'a>>,
@@ -105,7 +101,6 @@ pub const fn successor(token: FencingToken) -> FencingToken {
 
 /// Why a commit was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Refusal {
     /// The token is below a mark, or is stale. The value is the mark that refuses it.
     Fenced(FencingToken),
@@ -117,7 +112,6 @@ pub enum Refusal {
 
 /// One key of a commit, as [`admit`] sees it.
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Participant<'a> {
     /// The key's marks and reservation.
     pub fencing: &'a mut Fencing,
@@ -154,7 +148,6 @@ pub fn admit(keys: &mut [Participant<'_>], now: i64) -> Result<(), (usize, Refus
 /// result as with all of them, at a cost that does not grow with their number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[doc(hidden)]
-#[allow(clippy::exhaustive_enums, reason = "a store must handle every step")]
 pub enum Needed<'a> {
     /// [`Fencing::read_at`] or [`admit`], for a token of this lock.
     ToAdmit(&'a str),
@@ -241,27 +234,12 @@ impl Fencing {
         Ok(())
     }
 
-    /// Admits a read without recording its version.
-    ///
-    /// # Errors
-    /// The larger mark that refuses the token.
-    #[deprecated(since = "0.6.0", note = "use `read_at`, which also protects writers without a token")]
-    pub fn read(&mut self, fence: LockToken<'_>, reading: Reading, now: i64) -> Result<(), FencingToken> {
-        self.admit_read(fence, reading, now)
-    }
-
     /// Records that a write which [`admit`] allowed was applied under this token, and created `version`.
     pub fn note_write_at(&mut self, version: u64, fence: LockToken<'_>) {
         self.note_fenced_write(fence);
         if let Some(read_version) = self.read_versions.get_mut(fence.lock) {
             *read_version = version;
         }
-    }
-
-    /// Records a write without its version.
-    #[deprecated(since = "0.6.0", note = "use `note_write_at`, together with `read_at`")]
-    pub fn note_write(&mut self, fence: LockToken<'_>) {
-        self.note_fenced_write(fence);
     }
 
     /// Records that the value of `version` has expired, which creates the next version. Its readers have missed

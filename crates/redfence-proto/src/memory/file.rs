@@ -11,7 +11,6 @@
 
 /// What the driver must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Step {
     /// Acquire the lock of the file's resolved path.
     Acquire,
@@ -49,7 +48,6 @@ pub enum Step {
 
 /// The result of a [`Step`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Event {
     /// The step has succeeded.
     Ready,
@@ -65,7 +63,6 @@ pub enum Event {
 
 /// How an update ended. Except after `Applied` and `NotSynced`, it has not changed the file and never will.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Outcome {
     /// The last result is in the file, and on disk.
     Applied,
@@ -84,7 +81,6 @@ pub enum Outcome {
 
 /// Who holds the file's lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Locking {
     /// Each attempt acquires it.
     PerAttempt,

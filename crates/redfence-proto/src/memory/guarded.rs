@@ -35,7 +35,6 @@ pub struct Guarded<V> {
 
 /// The outcome of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Read<V> {
     /// The value, and its version.
     Value {
@@ -59,7 +58,6 @@ pub enum Read<V> {
 
 /// The known outcome of a write. A store that does not reply returns an error instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Written<V> {
     /// The write was applied, now or earlier under the same operation ID.
     Applied {
@@ -254,7 +252,6 @@ pub fn fetch<V: Clone>(
 
 /// What a [`Put`] does to its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Edit<V> {
     /// Stores a value.
     Set(V),
@@ -268,7 +265,6 @@ pub enum Edit<V> {
 
 /// One key's part of a [`commit`].
 #[derive(Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Put<'a, V> {
     /// The key.
     pub key: &'a mut Guarded<V>,
@@ -284,7 +280,6 @@ pub struct Put<'a, V> {
 
 /// A successful [`commit`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Commit {
     /// The version that the operation created at each key, or 0 if it is not recorded there.
     pub versions: Vec<u64>,

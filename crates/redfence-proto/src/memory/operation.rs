@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// An operation ID. The caller generates one for each update, and reuses it only to repeat that update.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Operation(pub u128);
 
 /// How many operation IDs a key remembers.

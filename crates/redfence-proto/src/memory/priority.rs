@@ -33,7 +33,6 @@ pub fn delays_lock<N: PartialEq>(found: &N, current: Option<&N>, wait_left: Dura
 
 /// Why an update cannot begin its next run.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// Another update has the turn or the priority of one of the keys.
     Update,

@@ -14,7 +14,6 @@ pub type Attempt = [u8; 16];
 
 /// What a receipt says about an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Status {
     /// The attempt may be committed, or cancelled, at this version of the receipt.
     Open,

@@ -39,7 +39,6 @@ pub fn may_have_expired(age: Duration) -> bool {
 
 /// The bounds of one update.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Bounds {
     /// The limit on conflicts, counted separately without the lock and under each lease. It also limits the
     /// number of leases that may be lost.
@@ -54,7 +53,6 @@ pub struct Bounds {
 
 /// What the driver must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Acquire the key's lock.
     Acquire,
@@ -91,7 +89,6 @@ impl Step {
 
 /// Why an update backs off.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Retry {
     /// Another writer came first.
     Conflict,
@@ -105,7 +102,6 @@ pub enum Retry {
 
 /// The result of a [`Step`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held. A classic lock has no token.
     Acquired(Option<FencingToken>),
@@ -135,7 +131,6 @@ pub enum Event {
 
 /// How an update ended. Except after `Applied` and `Unknown`, nothing was written or ever will be.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Outcome {
     /// The last computed value was written once, as this version.
     Applied(u64),
@@ -163,7 +158,6 @@ const QUICK: Duration = Duration::from_millis(5);
 
 /// How the adaptive updates of a key begin.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Start {
     /// With a read. They still lock after their own conflicts.
     Unlocked,

@@ -1,6 +1,7 @@
 //! The rules of a node that concern its other entries: tombstones and the quarantine.
 
-use super::{Obstacle, Store, acquire, acquire_classic, confirm, extend, release};
+use super::steps::{acquire, acquire_classic, confirm, extend, release};
+use super::{Obstacle, Store};
 use crate::mutant::{Mutants, mutated};
 use crate::redlock::{Operation, Reply};
 use crate::values::{Ending, TOMBSTONE_MARGIN, Tombstone};

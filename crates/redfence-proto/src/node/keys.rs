@@ -2,7 +2,6 @@
 
 /// The key, counter slot and release channel of one lock (`R14`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Keys {
     /// The lock key: the configured prefix and the lock name, so that this client and other Redlock clients
     /// on the same nodes exclude each other.
@@ -46,12 +45,6 @@ impl Keys {
         let lock = [prefix, name].concat();
         let (slot, channel) = (Slot::of(&lock), [RELEASE_CHANNEL_PREFIX, &lock].concat());
         Self { lock, slot, channel }
-    }
-
-    /// Keys for requests about the node itself. The lock key never exists, and has the reserved prefix, so
-    /// that even a restricted ACL allows it.
-    pub fn of_no_resource() -> Self {
-        Self::new(RESERVED, "none")
     }
 }
 

@@ -57,7 +57,6 @@ macro_rules! release {
 
 /// A Lua script that a node runs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Script {
     /// A grant or a restoration, refused during another waiter's turn. A fifth argument is the caller's
     /// entry in the wait list, or [`UNORDERED`](crate::wait::waitlist::scripts::UNORDERED).

@@ -22,8 +22,4 @@ mod tests;
 pub use entries::{Entries, apply};
 pub use state::NodeState;
 pub use steps::join;
-pub(crate) use steps::{acquire, acquire_classic, confirm, extend, release};
 pub use store::{Obstacle, Store};
-
-#[allow(deprecated)]
-pub use crate::deprecated::node::{execute, execute_mutated, perform};

@@ -9,7 +9,6 @@ use crate::values::{Owner, Record, Terms};
 /// [`NodeState::advance`] counts the key's TTL down in whole milliseconds. An untimed model calls
 /// [`NodeState::expire`] instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeState {
     /// The node record.
     pub record: Record,

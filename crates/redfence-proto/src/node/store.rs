@@ -5,7 +5,6 @@ use crate::values::{HIGH_LEAD, Owner, Record};
 
 /// Why a node could not execute a request. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Obstacle {
     /// The lock key or the node record holds another type.
     WrongType,

@@ -8,7 +8,6 @@ use crate::{FencingToken, Timestamp};
 
 /// What the host of a [`Candidacy`] must do now. A step may be interrupted and started again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Do nothing.
     Idle,
@@ -24,7 +23,6 @@ pub enum Step {
 
 /// What happens to a [`Candidacy`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// The application wants to lead.
     Campaign,
@@ -91,7 +89,6 @@ impl Candidacy {
 
 /// The result of one read of the lock. It may be stale, for example if a lagging server answered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Reading {
     /// The holder has announced its term.
     Leader {
@@ -108,7 +105,6 @@ pub enum Reading {
 
 /// What an [`Observer`] reports.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Change {
     /// The term of the latest reading is the current one.
     Leader(FencingToken),

@@ -1,7 +1,6 @@
 //! What a lease is for, as its owner value shows to other clients.
 //!
-//! A role never affects who holds a lock. Release 0.4.0 records none, and a random value can have one by
-//! chance.
+//! A role never affects who holds a lock. A random value can have one by chance.
 
 use crate::Owner;
 
@@ -9,7 +8,6 @@ const ROLE_SHIFT: u32 = 32;
 
 /// The purpose of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Role {
     /// A reader is passing the gate of a read-write lock.
     Reader,

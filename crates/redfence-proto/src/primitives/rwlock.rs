@@ -44,7 +44,6 @@ pub fn parse_reader(slot: &str) -> Option<(&str, u32)> {
 
 /// What a client asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Access {
     /// A lease that other readers share.
     Read,
@@ -54,7 +53,6 @@ pub enum Access {
 
 /// What the host does next. It renews the leases that it holds during every step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Acquire the gate.
     AcquireGate,
@@ -76,7 +74,6 @@ pub enum Step {
 
 /// How a step has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// The gate is acquired. The random number chooses a reader's first slot.
     Gate(u32),
@@ -90,7 +87,6 @@ pub enum Input {
 
 /// Which of the client's leases are valid, as read *after* the step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Valid {
     /// The gate's lease.
     pub gate: bool,

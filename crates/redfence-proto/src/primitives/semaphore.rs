@@ -67,7 +67,6 @@ pub fn parse_permit(lock: &str) -> Option<(&str, u32)> {
 
 /// One lock at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Sighting {
     /// There is no key, and no waiter has the turn.
     Free,
@@ -77,7 +76,6 @@ pub enum Sighting {
 
 /// What a client should do.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Advice {
     /// Try to acquire this permit.
     Take(u32),

@@ -26,7 +26,6 @@ pub fn is_long_wait(step: Duration) -> bool {
 
 /// What the host does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Acquire the lock at this position, and renew the earlier ones meanwhile.
     Acquire(usize),
@@ -81,7 +80,6 @@ impl Chain {
 
 /// The schedule for extending a lease while its holder waits for another lock, if automatic extension is off.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Renewal {
     /// The lease's TTL.
     pub ttl: Duration,

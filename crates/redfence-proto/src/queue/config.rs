@@ -10,7 +10,6 @@ use crate::wait::retry::Backoff;
 
 /// The settings of a queued acquisition. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// Whether to wait behind other entries.
     pub wait: WaitMode,
@@ -45,7 +44,6 @@ impl Config {
 
 /// Whether to wait behind other entries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum WaitMode {
     /// Queue behind the existing entries.
     Queue,
@@ -55,7 +53,6 @@ pub enum WaitMode {
 
 /// What keeps a queue entry from expiring.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Liveness {
     /// The entry has its own lease (etcd), and expires unless the machine renews it, also while it waits.
     Lease,

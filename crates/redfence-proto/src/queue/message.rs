@@ -9,7 +9,6 @@ use crate::values::time::Timestamp;
 
 /// An input from the host to a queued acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// The reply to [`Output::Enter`]; `None` if [`WaitMode::OnlyIfFree`] found another entry.
     Entered(Result<Option<Enqueued>, Fault>),
@@ -41,7 +40,6 @@ pub enum Input {
 
 /// A queue entry that the service has created.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Enqueued {
     /// The entry's fencing token, which is larger than those of all earlier entries in this queue.
     pub token: FencingToken,
@@ -53,7 +51,6 @@ pub struct Enqueued {
 
 /// Why a request to the service failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Fault {
     /// The entry no longer exists: its lease or session has ended, or it was deleted.
     Gone,
@@ -63,7 +60,6 @@ pub enum Fault {
 
 /// An action that a queued acquisition requires of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Create the queue entry. Do not cancel this request: a partly created entry could not be removed.
     Enter(WaitMode),
@@ -86,7 +82,6 @@ pub enum Output {
 
 /// What happened to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held.
     Acquired {
@@ -126,7 +121,6 @@ pub enum Event {
 
 /// Why an acquisition failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum AcquireFailure {
     /// Another client holds the lock or is ahead in the queue. Waiting helps.
     Contended,
@@ -147,7 +141,6 @@ pub enum AcquireFailure {
 
 /// Why an extension did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum ExtendFailure {
     /// The service failed or did not reply. The earlier validity still holds.
     Unavailable,

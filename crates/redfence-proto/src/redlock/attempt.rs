@@ -9,7 +9,6 @@ use crate::rejoin::Signs;
 
 /// A failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Failure {
     /// Why the session failed.
     pub reason: AcquireFailure,
@@ -25,13 +24,10 @@ pub struct Failure {
     pub is_listed: bool,
     /// A name lookup, TLS or a credentials provider is delaying the connection to some node.
     pub is_connecting: bool,
-    /// Handshakes were delayed by the scan for leases of release 0.3.0, which precedes a conversion of nodes.
-    pub is_converting: bool,
 }
 
 /// What follows a failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Next {
     /// Another attempt at once, with a new owner value.
     Repeat,
@@ -50,7 +46,6 @@ pub enum Next {
 pub struct Retries {
     has_repeated: bool,
     has_connected: bool,
-    has_awaited_conversion: bool,
     follows_release: bool,
 }
 
@@ -58,16 +53,12 @@ impl Retries {
     /// Starts with no retries made. `follows_release` means that this client has dropped a lease on the lock,
     /// and that no node has confirmed its release yet.
     pub const fn new(follows_release: bool) -> Self {
-        Self { has_repeated: false, has_connected: false, has_awaited_conversion: false, follows_release }
+        Self { has_repeated: false, has_connected: false, follows_release }
     }
 
     /// Decides what follows this failure.
     pub fn after(&mut self, quorum: Quorum, failure: Failure) -> Next {
         let Failure { reason, signs, lost_a_reply, non_voting, unreachable, is_listed, .. } = failure;
-        if failure.is_converting && reason != AcquireFailure::GivenUp && !self.has_awaited_conversion {
-            self.has_awaited_conversion = true;
-            return Next::AwaitConnections;
-        }
         if failure.is_connecting && quorum.is_blocked_by(non_voting) && !self.has_connected {
             self.has_connected = true;
             return Next::AwaitConnections;
@@ -103,21 +94,7 @@ mod tests {
             unreachable: 0,
             is_listed: false,
             is_connecting: false,
-            is_converting: false,
         }
-    }
-
-    #[test]
-    fn a_conversion_is_awaited_once() {
-        let (mut retries, slow) = (Retries::default(), Failure { is_converting: true, ..failure() });
-        assert_eq!(
-            retries.after(Quorum::of(3), Failure { reason: AcquireFailure::GivenUp, ..slow }),
-            Next::Report
-        );
-        assert_eq!(
-            [slow; 2].map(|slow| retries.after(Quorum::of(3), slow)),
-            [Next::AwaitConnections, Next::Report]
-        );
     }
 
     #[test]

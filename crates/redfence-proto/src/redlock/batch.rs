@@ -34,7 +34,6 @@ pub const DECLINED: i64 = -3;
 
 /// One operation of a batch. `W` is the type of a script argument.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Member<'a, W> {
     /// The lock key.
     pub lock: &'a W,

@@ -11,7 +11,6 @@ use crate::wait::retry::Backoff;
 
 /// The settings of a session. The host passes the same ones to every call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// The size of the cluster.
     pub quorum: Quorum,
@@ -79,7 +78,6 @@ impl Config {
 
 /// The variant of the lock protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Mode {
     /// Redlock with fencing tokens.
     #[default]
@@ -91,7 +89,6 @@ pub enum Mode {
 
 /// The settings of automatic extension.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct AutoExtend {
     /// Time from the beginning of one extension to that of the next.
     pub interval: Duration,

@@ -8,7 +8,6 @@ use crate::values::tally::Quorum;
 
 /// How many nodes refused for a reason that waiting does not cure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Refusals {
     /// Nodes where the key holds data that is not a lock.
     pub not_a_lock: usize,
@@ -18,7 +17,6 @@ pub struct Refusals {
 
 /// What a failed attempt means.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Diagnosis {
     /// Another owner holds the lock. Waiting helps.
     Contended,

@@ -5,7 +5,6 @@ use crate::values::time::Timestamp;
 
 /// Identifies the request to which a reply belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Round {
     /// Set the key.
     Grant,
@@ -28,7 +27,6 @@ impl Round {
 
 /// What happened to the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// The lock is held.
     Acquired {
@@ -61,7 +59,6 @@ pub enum Event {
 
 /// Why an attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum AcquireFailure {
     /// Other owners have the key on so many nodes that a quorum was impossible. Waiting helps.
     Contended,
@@ -75,7 +72,6 @@ pub enum AcquireFailure {
 
 /// Why an extension did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum ExtendFailure {
     /// Too many nodes failed or were silent.
     NoQuorum,

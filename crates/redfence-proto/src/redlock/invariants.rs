@@ -7,11 +7,10 @@
 use core::fmt;
 
 use crate::redlock::Operation;
-use crate::{FencingToken, Owner, Request, Timestamp};
+use crate::{FencingToken, Owner, Timestamp};
 
 /// A violation of a safety property.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Violation {
     /// Two leases were valid at the same time (`mutual-exclusion`).
     TwoHolders(Owner, Owner),
@@ -105,19 +104,6 @@ pub fn operation_safety(
     }
 }
 
-/// Like [`operation_safety`], for a request.
-#[deprecated(since = "0.6.0", note = "use `operation_safety`")]
-#[allow(deprecated)]
-pub fn release_safety(
-    request: Request,
-    before: Option<Owner>,
-    after: Option<Owner>,
-) -> Result<(), Violation> {
-    crate::Operation::Request(request)
-        .to_current()
-        .map_or(Ok(()), |operation| operation_safety(operation, before, after))
-}
-
 /// Checks that a key's remaining TTL is at most the requested one, so that an abandoned key expires.
 pub fn no_orphan(left: u64, ttl: u64) -> Result<(), Violation> {
     if left <= ttl { Ok(()) } else { Err(Violation::KeyOutlivesTtl { left, ttl }) }
@@ -125,7 +111,6 @@ pub fn no_orphan(left: u64, ttl: u64) -> Result<(), Violation> {
 
 /// One successful acquisition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Acquisition {
     /// The owner value.
     pub owner: Owner,
@@ -141,7 +126,6 @@ pub struct Acquisition {
 
 /// One write that the guarded resource accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Write {
     /// The version it was computed from.
     pub base: u64,
@@ -151,7 +135,6 @@ pub struct Write {
 
 /// The history of one lock and its resource, timed by one observer's clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct History {
     /// All acquisitions that were won.
     pub acquisitions: Vec<Acquisition>,

@@ -7,7 +7,6 @@ use crate::values::validity::Ttl;
 
 /// An input from the host to a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Input {
     /// A node has replied, or the host has stopped waiting for it.
     Reply {
@@ -61,7 +60,6 @@ impl Input {
 
 /// An action that a session requires of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Output {
     /// Send an operation to each of these nodes.
     Send {

@@ -57,7 +57,7 @@ use crate::values::symmetry::ByNode;
 use crate::values::tally::{MAX_NODES, NodeId, NodeSet};
 use crate::values::time::Timestamp;
 use crate::values::validity::Ttl;
-use crate::values::{Ending, FencingToken, Owner, Tombstone};
+use crate::values::{Ending, FencingToken, Owner};
 
 /// One owner's attempt, lease and release, on up to `MAX` nodes.
 ///
@@ -312,11 +312,6 @@ impl<const MAX: usize> Session<MAX> {
         let omits =
             matches!(&self.phase, Phase::Releasing(releasing) if !releasing.omitted(config).is_empty());
         (omits || !self.keys.unavailable.is_empty()) && !self.keys.is_epoch_new
-    }
-
-    /// The tombstone that a release would carry now.
-    pub(crate) fn tombstone(&self) -> Option<Tombstone> {
-        self.keys.tombstone
     }
 
     fn decide(&mut self, config: &Config, now: Timestamp, out: &mut Vec<Output>) {

@@ -5,7 +5,6 @@ use crate::values::{Owner, Stand, Tombstone};
 
 /// One atomic step on one lock at one node. [`node::apply`](crate::node::apply) is its specification.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Operation {
     /// Set the key if it is absent, and raise the counter.
     ///
@@ -111,7 +110,6 @@ impl Operation {
 
 /// One node's reply to an [`Operation`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Reply {
     /// The owner has the key, and the node votes for this counter.
     Vote(Stand),

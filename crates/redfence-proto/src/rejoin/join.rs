@@ -163,11 +163,6 @@ impl<const MAX: usize> Join<MAX> {
         self.nodes_where(|status| status.counters == counters)
     }
 
-    /// The epochs of all claims that the nodes show.
-    pub(crate) fn claims(&self) -> impl Iterator<Item = u64> {
-        self.nodes.iter().flatten().filter_map(|status| status.claim)
-    }
-
     /// A node that misses a probe is unknown. One that misses another request keeps its latest state.
     fn note_silence(&mut self, node: NodeId) {
         hook!(self.plan.mutants, note_silence(self, node));

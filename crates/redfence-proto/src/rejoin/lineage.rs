@@ -17,7 +17,6 @@ const MAX_PREDECESSORS: usize = 16;
 
 /// An epoch, and some of those that preceded it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Lineage {
     /// The epoch that this lineage describes. It can differ from the node's epoch, because release 0.4.0 does
     /// not update the lineage when it raises a node.
@@ -28,7 +27,6 @@ pub struct Lineage {
 
 /// What a node reports of its past, in addition to a [`Probe`](super::Probe).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct History {
     /// The lineage that a raise or an admission recorded last.
     pub lineage: Option<Lineage>,

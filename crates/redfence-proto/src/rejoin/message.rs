@@ -5,7 +5,6 @@ use crate::values::{Ending, Owner, Record, Request};
 
 /// A rejoin's request to one node. It is executed atomically, and begins with the handshake.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Command {
     /// Perform the handshake, and return the node's state.
     Probe,
@@ -40,7 +39,6 @@ pub enum Command {
 
 /// The response to a [`Command`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Response {
     /// The response to a probe or a step of the join.
     Probed(Probe),
@@ -54,7 +52,6 @@ pub enum Response {
 
 /// A node's state, as a probe returns it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Probe {
     /// The node record.
     pub record: Record,
@@ -70,7 +67,6 @@ pub struct Probe {
 
 /// One page of a node's leases and tombstones.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Page {
     /// The entries.
     pub entries: Vec<Entry>,
@@ -82,7 +78,6 @@ pub struct Page {
 
 /// A lease or a tombstone at one node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// Whether it is a lease or a tombstone.
     pub kind: Kind,
@@ -94,7 +89,6 @@ pub struct Entry {
 
 /// The kind of an [`Entry`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Kind {
     /// The lock key of this full name.
     Lease(String),

@@ -23,7 +23,6 @@
 //! whether another run follows, and [`Schedule`] when a client begins a series by itself.
 
 mod conflict;
-pub mod conversion;
 pub(crate) mod floor;
 pub(crate) mod join;
 mod knowledge;

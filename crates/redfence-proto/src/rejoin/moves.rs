@@ -9,7 +9,6 @@ use crate::values::Record;
 
 /// The server to which a node's name has moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Destination {
     /// The server has not answered a probe.
     Unreachable,

@@ -17,7 +17,6 @@ pub const NAME: &str = "the-lock";
 
 /// A node with all its entries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Node {
     /// The node record and the lock key.
     pub state: NodeState,

@@ -7,7 +7,6 @@ use crate::{Drift, NodeSet, Timestamp, Ttl};
 
 /// The parameters of a join.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Plan {
     /// The epoch of this run: random, above zero, and never used again.
     pub epoch: u64,
@@ -31,7 +30,6 @@ pub struct Plan {
 
 /// What a run does where all nodes answer and fewer than a quorum votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Start {
     /// Bootstrap, unless some nodes have kept their counters and they are fewer than a quorum.
     UnlessLost,
@@ -41,7 +39,6 @@ pub enum Start {
 
 /// What the host of a rejoin must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Send each of these nodes its [`command`](crate::rejoin::Rejoin::command).
     Ask(NodeSet),

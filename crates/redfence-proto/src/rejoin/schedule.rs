@@ -21,7 +21,6 @@ const RAISE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// What a caller needs of the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Goal {
     /// A quorum that votes in one epoch, and is not in quarantine.
     Grant,
@@ -31,7 +30,6 @@ pub enum Goal {
 
 /// The state of the nodes, as a rejoin reports it while it runs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Seen {
     /// Whether the nodes can grant locks.
     pub availability: Availability,

@@ -17,7 +17,6 @@ const RECLAIM_DELAY_MS: u64 = 60_000;
 
 /// One node's position in the cluster, which outlasts its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Seat {
     /// Grows with every admission. 0 for a server that joined before seats were recorded.
     pub generation: u64,
@@ -27,7 +26,6 @@ pub struct Seat {
 
 /// A node's own seat, and all seats as it knows them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Seating {
     /// An index into `roster`.
     pub seat: usize,

@@ -19,7 +19,6 @@ const MAX_RUNS: u32 = 32;
 
 /// What follows a run.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Sequel {
     /// Another run, at once.
     Run,

@@ -6,7 +6,6 @@ use crate::{NodeSet, Quorum, Ttl};
 
 /// The parameters of one run of a rejoin.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Settings {
     /// The size of the cluster.
     pub quorum: Quorum,

@@ -59,7 +59,6 @@ impl FromStr for Owner {
 
 /// The text is not an owner value: 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct ParseOwnerError;
 
 impl fmt::Display for ParseOwnerError {

@@ -1,6 +1,5 @@
 //! The node record, and the steps of a join that change it.
 
-use super::owner::Owner;
 use crate::values::validity::Ttl;
 
 /// How far [`Record::high`] is set ahead of the largest counter, so that most grants need not write it.
@@ -8,7 +7,6 @@ pub const HIGH_LEAD: u64 = 4_096;
 
 /// The node record: the reply to a handshake and to every step of a join (`R10`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Record {
     /// The node's epoch. `None` for a non-voting node, which is new, has restarted or has lost its data.
     pub epoch: Option<u64>,
@@ -22,7 +20,6 @@ pub struct Record {
 
 /// The settings that all nodes of a cluster record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Terms {
     /// The cluster's ID: the epoch of its first bootstrap.
     pub cluster: u64,
@@ -39,48 +36,7 @@ pub struct Terms {
 ///
 /// A request about a lock is an [`Operation`](crate::redlock::Operation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Request {
-    /// Set the key if it is absent, and raise the counter.
-    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
-    Acquire {
-        /// The owner value to store in the lock key.
-        owner: Owner,
-        /// The key's TTL.
-        ttl: Ttl,
-        /// A proposed lower bound for the counter. Any value is safe.
-        hint: u64,
-    },
-    /// Classic Redlock: set the key if it is absent.
-    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
-    AcquireClassic {
-        /// The owner value to store in the lock key.
-        owner: Owner,
-        /// The key's TTL.
-        ttl: Ttl,
-    },
-    /// If the owner has the key, raise the counter to at least `number`, and return it.
-    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
-    Confirm {
-        /// The value that the key must have.
-        owner: Owner,
-        /// The lower bound for the counter.
-        number: u64,
-    },
-    /// If the owner has the key, raise its remaining TTL to `ttl`. Never creates a key or shortens a TTL.
-    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
-    Extend {
-        /// The value that the key must have.
-        owner: Owner,
-        /// The new TTL, counted from now.
-        ttl: Ttl,
-    },
-    /// If the owner has the key, delete it.
-    #[deprecated(since = "0.6.0", note = "use `redlock::Operation`")]
-    Release {
-        /// The value that the key must have.
-        owner: Owner,
-    },
     /// The handshake, which is the first request on every connection and returns the node record. If another
     /// incarnation of the server wrote that record, its epoch and claim are cleared first.
     Greet {

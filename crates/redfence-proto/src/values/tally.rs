@@ -218,7 +218,6 @@ impl Quorum {
 
 /// The result of a round so far.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Verdict {
     /// Both outcomes are still possible.
     Pending,

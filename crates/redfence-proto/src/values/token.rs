@@ -65,7 +65,6 @@ pub const MAX_HINT_LEAD: u64 = 1 << 32;
 ///
 /// A counter becomes the token when a quorum has returned equal votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Stand {
     /// The node's counter for the lock.
     pub number: u64,

@@ -8,7 +8,6 @@ pub const TOMBSTONE_MARGIN: u64 = 90_000;
 /// A record that a lease has ended. It refuses the owner's grants and extensions, and a rejoin drops the
 /// owner's keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Tombstone {
     /// How the lease ended.
     pub ending: Ending,
@@ -20,7 +19,6 @@ pub struct Tombstone {
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Ending {
     /// The holder released it.
     Released,

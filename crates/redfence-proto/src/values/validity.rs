@@ -52,7 +52,6 @@ impl fmt::Display for Ttl {
 /// together, so by default exclusion needs each clock to stay within about 0.5% (`R4` in `docs/safety.md`).
 /// Tokens do not depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Drift {
     /// Relative clock error in parts per million of the TTL.
     pub rate_ppm: u32,

@@ -27,7 +27,6 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// The settings of an [`Acquisition`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// The size of the cluster.
     pub quorum: Quorum,
@@ -53,7 +52,6 @@ impl Config {
 
 /// What can end a wait, besides a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Wakeup {
     /// A turn in the wait lists.
     Turn,
@@ -65,7 +63,6 @@ pub enum Wakeup {
 
 /// What the client knows when an acquisition begins.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Start {
     /// How the waiter will be woken.
     pub wakeup: Wakeup,
@@ -77,7 +74,6 @@ pub struct Start {
 
 /// Why an attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Failure {
     /// Other clients have the lock or the turn.
     Contended {
@@ -94,7 +90,6 @@ pub enum Failure {
 
 /// An input from the host to an [`Acquisition`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// The attempt failed.
     Failed(Failure),
@@ -117,7 +112,6 @@ pub enum Input {
 /// What an [`Acquisition`] asks of its host after one input, in the order of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[must_use]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Output {
     /// Enter the list at these nodes. Repeating it is how a waiter polls.
     pub enter: NodeSet,
@@ -133,7 +127,6 @@ pub struct Output {
 
 /// How a wait ends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// Make one attempt.
     Attempt(Rank),
@@ -143,7 +136,6 @@ pub enum Step {
 
 /// How an attempt relates to the wait lists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Rank {
     /// The attempt is refused during a waiter's turn.
     Newcomer,

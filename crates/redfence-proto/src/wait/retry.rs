@@ -8,7 +8,6 @@ use core::time::Duration;
 /// The random part (`R13`) keeps contenders from splitting the vote over and over (Redis page,
 /// "retry on failure").
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Backoff {
     /// Upper bound of the first delay.
     pub initial: Duration,

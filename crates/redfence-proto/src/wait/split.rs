@@ -11,7 +11,6 @@ use crate::{NodeSet, Quorum};
 
 /// The lock key at one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Sighting {
     /// The node did not respond, or has neither a key nor a vote. It may be part of a holder's quorum.
     Unknown,
@@ -25,7 +24,6 @@ pub enum Sighting {
 
 /// What to do next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Next {
     /// Report that the lock is held.
     Held,
@@ -39,7 +37,6 @@ pub enum Next {
 
 /// The responses to an attempt that reached no quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Votes {
     /// Nodes that granted the lock.
     pub granted: usize,
@@ -53,7 +50,6 @@ pub struct Votes {
 
 /// What to do after an attempt that reached no quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Shortfall {
     /// Report the failure.
     Final,
@@ -89,7 +85,6 @@ impl Votes {
 
 /// A client's connections at the start of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Connections {
     /// The connections are already open, so the first attempt does not wait for them.
     pub are_open: bool,

@@ -349,7 +349,6 @@ impl World {
                     }
                 }
                 Output::Event(event) => self.on_event(session, event),
-                _ => unreachable!("the test does not know {output:?}"),
             }
         }
     }

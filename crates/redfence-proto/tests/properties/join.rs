@@ -8,7 +8,7 @@ use redfence_proto::node::{NodeState, apply};
 use redfence_proto::redlock::Operation;
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Command, JoinOutcome, Plan, Response, Start, Step};
-use redfence_proto::{NodeId, Owner, Quorum, Request, Timestamp, Ttl};
+use redfence_proto::{NodeId, Owner, Request, Timestamp, Ttl};
 
 use super::pump::{Pump, settings};
 
@@ -161,38 +161,6 @@ proptest! {
         }
         let outcome = run_alone(&mut nodes, 20, start);
         prop_assert!(outcome.is_settled(), "{} at {:?}", outcome, nodes);
-    }
-
-    /// A bare `Join` copies nothing, so a lease that a node lost must expire before the node votes again.
-    #[test]
-    #[allow(deprecated)]
-    fn a_bare_join_waits_for_the_longest_ttl_that_any_node_recorded(
-        size in 3usize..=5, max_ttl in 1u64..500, lost in 0usize..5, offset in 1usize..5,
-    ) {
-        use redfence_proto::Reply;
-        use redfence_proto::node::execute;
-
-        let mut nodes = vec![NodeState::member(1, 3); size];
-        let longest = Ttl::from_millis(max_ttl).expect("a TTL");
-        let handshake = execute(&mut nodes[(lost + offset) % size], Request::Greet { longest });
-        prop_assert!(matches!(handshake, Ok(Reply::Record(_))));
-        nodes[lost % size].wipe();
-        prop_assume!(offset % size > 0);
-        let plan = Plan { floor: FLOOR, ..settings(size, 20).plan };
-        let (mut join, mut step) = redfence_proto::Join::<5>::new(Quorum::of(size), plan);
-        let mut now = Timestamp::ORIGIN;
-        let outcome = loop {
-            match step {
-                Step::Ask(targets) => for node in targets.iter() {
-                    let reply = execute(&mut nodes[node.index()], join.request(node)).expect("a record");
-                    step = join.handle(now, node, reply).unwrap_or(step);
-                },
-                Step::Wait(until) => (now, step) = (until, join.wake(until).expect("a step")),
-                Step::Done(outcome) => break outcome,
-            }
-        };
-        prop_assert!(matches!(outcome, JoinOutcome::Joined { .. }), "{}", outcome);
-        prop_assert!(now >= Timestamp::from_millis(max_ttl.max(50)), "{}", now);
     }
 
     /// An undisturbed rejoin admits non-voting nodes above every voter's counters.

@@ -183,7 +183,6 @@ impl Monitor {
                 assert_eq!(before(|event| matches!(event, Event::Released(_))), 0);
                 assert!(self.released_everywhere(), "a release that leaves keys behind");
             }
-            _ => unreachable!("the test does not know {output:?}"),
         }
     }
 

@@ -4,8 +4,8 @@
 //! # Three equal grants: the second one decides, in one round trip.
 //! start ttl=10s
 //!   send {0,1,2} grant: acquire a1b2c3d4 ttl 10000ms hint 0
-//! reply 0 grant mine 1/1
-//! reply 1 grant mine 1/1
+//! reply 0 grant vote 1/1
+//! reply 1 grant vote 1/1
 //!   acquired token 1 until 9898.000ms
 //! ```
 //!
@@ -14,7 +14,6 @@
 //! others sessions. `REDFENCE_UPDATE=1 cargo test --test traces` regenerates the output; review the
 //! difference before you commit it.
 
-mod older_host;
 #[path = "../../src/rejoin/tests/pump.rs"]
 mod pump;
 mod queue;
@@ -55,7 +54,7 @@ fn a_difference_is_found_and_an_invalid_line_is_rejected() {
     let actual = replay(Path::new("here"), history);
     assert!(actual.ends_with("  send {0,1,2} grant: acquire a1b2c3d4 ttl 10000ms hint 0\n"), "{actual}");
     assert!(first_difference(history, &actual).contains(":3:"));
-    for nonsense in ["reply 0 grant perhaps", "reply 0 grant mine 1", "start ttl=10", "start tll=10s", "sing"]
+    for nonsense in ["reply 0 grant perhaps", "reply 0 grant vote 1", "start ttl=10", "start tll=10s", "sing"]
     {
         assert!(World::default().execute_line(nonsense).is_err(), "`{nonsense}` was understood");
     }

@@ -1,32 +1,23 @@
 //! Executes a history of sessions, optionally with nodes and a network.
-//!
-//! The histories are written in the types of release 0.5.0, so they also pin the conversions of those types.
-
-#![allow(deprecated)]
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
 use redfence_proto::mutant::Mutants;
-use redfence_proto::node::{NodeState, execute, perform};
-use redfence_proto::redlock::{AutoExtend, Config, Mode};
+use redfence_proto::node::{NodeState, apply, join};
+use redfence_proto::redlock::{AutoExtend, Config, Input, Mode, Operation, Output, Reply, Session};
 use redfence_proto::rejoin::node::Node;
 use redfence_proto::rejoin::{Settings, Step};
 use redfence_proto::values::tally::MAX_NODES;
-use redfence_proto::values::{Ending, Stand, Terms, Tombstone};
+use redfence_proto::values::{Ending, Stand, Terms};
 use redfence_proto::wait::retry::Backoff;
-use redfence_proto::{
-    Drift, Input, NodeId, Operation, Output, Owner, Quorum, Reply, Request, Round, Session, Timestamp, Ttl,
-};
+use redfence_proto::{Drift, NodeId, Owner, Quorum, Request, Round, Timestamp, Ttl};
 
 use crate::pump::{Pump, settings};
 
 /// The output of an input line, or why that line is invalid.
 pub(crate) type Lines = Result<Vec<String>, String>;
-
-/// A request in flight, and what the node executes for it.
-type SentRequest = (Round, Request, Operation);
 
 /// The state of one history. A session is named by a capital letter, `A` by default.
 #[derive(Default)]
@@ -34,7 +25,7 @@ pub(crate) struct World {
     now: Timestamp,
     clients: BTreeMap<char, Client>,
     nodes: Vec<Node>,
-    requests: BTreeMap<(char, usize), Vec<SentRequest>>,
+    requests: BTreeMap<(char, usize), Vec<(Round, Operation)>>,
     replies: BTreeMap<(usize, char), Vec<(Round, Reply)>>,
 }
 
@@ -112,7 +103,7 @@ impl World {
             ("wipe", [node]) => self.at_node(node, |node| *node = Node::default()),
             ("restart", [node]) => self.at_node(node, |Node { state, .. }| {
                 (state.restarted, state.lock) = (true, None);
-                let _ = execute(state, Request::Greet { longest: Ttl::MIN });
+                let _ = join(state, Request::Greet { longest: Ttl::MIN }, Mutants::NONE);
             }),
             ("rejoin", [epoch]) => self.rejoin(parse(epoch)?),
             ("admit", [node, options @ ..]) => self.admit(node, options),
@@ -221,18 +212,13 @@ impl World {
     fn apply_outputs(&mut self, name: char, outputs: &[Output]) -> Vec<String> {
         let mut lines = Vec::new();
         for output in outputs {
-            let mut line = self.labelled(name, &output.to_string());
-            if let (&Output::Send { to, round, request }, Some(client)) =
-                (output, self.clients.get_mut(&name))
-            {
-                let operation = client.session.operation(&client.config, round, request);
-                line.push_str(&tombstone_of(operation));
-                for node in to.iter().map(NodeId::index).filter(|&node| node < self.nodes.len()) {
-                    self.requests.entry((name, node)).or_default().push((round, request, operation));
-                    client.pending.entry(node).or_default().push(round);
-                }
+            lines.push(self.labelled(name, &output.to_string()));
+            let Output::Send { to, round, operation } = *output else { continue };
+            let client = self.clients.get_mut(&name).expect("a session that has started");
+            for node in to.iter().map(NodeId::index).filter(|&node| node < self.nodes.len()) {
+                self.requests.entry((name, node)).or_default().push((round, operation));
+                client.pending.entry(node).or_default().push(round);
             }
-            lines.push(line);
         }
         lines
     }
@@ -255,14 +241,14 @@ impl World {
 
     /// The oldest request in flight reaches the node.
     fn deliver_request(&mut self, client: char, node: usize) -> Lines {
-        let (round, request, operation) = take_first(self.requests.get_mut(&(client, node)))?;
+        let (round, operation) = take_first(self.requests.get_mut(&(client, node)))?;
         let state = self.nodes.get_mut(node).ok_or_else(|| format!("there is no node {node}"))?;
-        let (reply, text) = match perform(state, operation, Mutants::NONE) {
+        let (reply, text) = match apply(state, operation, Mutants::NONE) {
             Ok(reply) => (reply, reply.to_string()),
             Err(obstacle) => (Reply::Refused, format!("refused: {obstacle}")),
         };
         self.replies.entry((node, client)).or_default().push((round, reply));
-        Ok(vec![format!("{node} {request}{}: {text}", tombstone_of(operation))])
+        Ok(vec![format!("{node} {operation}: {text}")])
     }
 
     /// The oldest reply in flight reaches the session.
@@ -314,19 +300,10 @@ impl World {
         let floor = options.take("floor", parse)?.ok_or("an admission needs floor=")?;
         options.end()?;
         self.at_node(node, |Node { state, .. }| {
-            let _ = execute(state, Request::Claim { epoch });
-            let _ = execute(state, Request::Admit { epoch, floor, terms: Terms::default() });
+            let _ = join(state, Request::Claim { epoch }, Mutants::NONE);
+            let _ = join(state, Request::Admit { epoch, floor, terms: Terms::default() }, Mutants::NONE);
         })
     }
-}
-
-/// Describes a release's tombstone, which the text of its request omits.
-fn tombstone_of(operation: Operation) -> String {
-    let Operation::End { tombstone: Tombstone { ending, ttl, unless }, .. } = operation else {
-        return String::new();
-    };
-    let unless = unless.map(|epoch| format!(" unless epoch {epoch}")).unwrap_or_default();
-    format!(", tombstone {} {ttl}{unless}", ending.as_str())
 }
 
 fn is_name(word: &str) -> bool {
@@ -380,7 +357,7 @@ fn parse_ttl(word: &str) -> Result<Ttl, String> {
     Ttl::from_duration(parse_duration(word)?).ok_or_else(|| format!("`{word}` is no TTL"))
 }
 
-/// Parses a round and a reply in their `Display` format, such as `grant mine 1/1` or `release not mine`.
+/// Parses a round and a reply in their `Display` format, such as `grant vote 1/1` or `release not mine`.
 fn parse_reply(words: &[&str]) -> Result<(Round, Reply), String> {
     let (round, reply) = match words {
         ["grant", reply @ ..] => (Round::Grant, reply),
@@ -390,15 +367,24 @@ fn parse_reply(words: &[&str]) -> Result<(Round, Reply), String> {
         ["release", reply @ ..] => (Round::Release, reply),
         _ => return Err(format!("`{}` is no answer", words.join(" "))),
     };
+    let (reply, epoch) = match reply {
+        [reply @ .., "epoch", epoch] => (reply, Some(parse(epoch)?)),
+        _ => (reply, None),
+    };
+    let millis = |word: &str| parse(word.trim_end_matches("ms"));
     let reply = match reply {
-        ["mine"] => Reply::Mine(Stand::CLASSIC),
-        ["mine", vote] => {
-            let (number, epoch) = vote.split_once('/').ok_or_else(|| format!("`{vote}` is no stand"))?;
-            Reply::Mine(Stand { number: parse(number)?, epoch: parse(epoch)? })
+        ["vote"] => Reply::Vote(Stand::CLASSIC),
+        ["vote", vote] => {
+            let (number, epoch) = vote.split_once('/').ok_or_else(|| format!("`{vote}` is no vote"))?;
+            Reply::Vote(Stand { number: parse(number)?, epoch: parse(epoch)? })
         }
-        ["taken", number] => Reply::Taken { number: parse(number)? },
+        ["held", remaining] => Reply::Held { remaining_ttl: millis(remaining)?, epoch },
+        ["ended"] => Reply::Ended { remaining_ttl: None, epoch },
+        ["ended", remaining] => Reply::Ended { remaining_ttl: Some(millis(remaining)?), epoch },
+        ["taken", counter] => Reply::Taken { counter: parse(counter)? },
         ["not", "mine"] => Reply::NotMine,
-        ["empty"] => Reply::Empty,
+        ["tombstone"] => Reply::Tombstone,
+        ["no", "vote"] => Reply::NoVote,
         ["extended"] => Reply::Extended,
         ["released"] => Reply::Released,
         ["refused"] => Reply::Refused,

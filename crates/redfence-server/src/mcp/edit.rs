@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redfence::memory::{Fetch, Idempotency, KeyedWrite, Read, SourceState, new_operation};
-use redfence::proto::memory::priority::Request;
+use redfence_proto::memory::priority::Request;
 use rmcp::handler::server::wrapper::Parameters;
 use rmcp::model::CallToolResult;
 use rmcp::schemars::{self, JsonSchema};

@@ -42,7 +42,6 @@ mod tasks;
 mod text;
 mod writes;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use redfence::DistributedLock;
@@ -52,6 +51,7 @@ use rmcp::ServiceExt;
 
 use crate::service::Service;
 use crate::service::client::Client;
+#[doc(hidden)]
 pub use project::Project;
 use session::Session;
 pub use settings::{Terms, Tools};
@@ -69,30 +69,11 @@ pub async fn serve_stdio(
     embedder: Option<crate::Embedder>,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    serve_stdio_in(None, locks, store, terms, tools, embedder, shutdown).await
+    serve_stdio_for(None, locks, store, terms, tools, embedder, shutdown).await
 }
 
-/// Like [`serve_stdio`]. With a `project`, which must be a canonical path, lock names are paths, and all
-/// spellings of one file get the same name.
-///
-/// # Errors
-/// As [`serve_stdio`].
-pub async fn serve_stdio_in(
-    project: Option<&Path>,
-    locks: DistributedLock,
-    store: Arc<dyn Store>,
-    terms: Terms,
-    tools: &[Tools],
-    embedder: Option<crate::Embedder>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    serve_stdio_for(project.map(Project::new), locks, store, terms, tools, embedder, shutdown).await
-}
-
-/// Like [`serve_stdio_in`], for a project whose files the tools may reach only in part.
-///
-/// # Errors
-/// As [`serve_stdio`].
+/// Like [`serve_stdio`]. With a `project`, lock names are paths, and all spellings of one file get the same name.
+#[doc(hidden)]
 pub async fn serve_stdio_for(
     project: Option<Project>,
     locks: DistributedLock,

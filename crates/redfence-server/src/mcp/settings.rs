@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// The TTL and the maximum hold of the locks that the tools acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Terms {
     /// How long a lock outlives a killed server.
     pub ttl: Duration,
@@ -21,5 +20,6 @@ pub enum Tools {
     /// Reserve before you spend.
     Budget,
     /// Read and update the text files of the project. They need a session on stdio with a project, on Unix.
+    #[doc(hidden)]
     Files,
 }

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// Who does what. It is not a snapshot. A section is empty if the caller may not see it, or if `errors` names it.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Overview {
     /// The lock service as a whole, each of its nodes, and the store.
     pub health: Vec<Health>,
@@ -31,7 +30,6 @@ pub struct Overview {
 
 /// How many items match the filter.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct SectionSizes {
     /// The number of locks.
     pub locks: usize,
@@ -45,7 +43,6 @@ pub struct SectionSizes {
 
 /// The state of one component.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Health {
     /// `locks`, `store`, or `node ADDRESS`.
     pub name: String,
@@ -55,7 +52,6 @@ pub struct Health {
 
 /// A lock or a leader's term.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct HeldLock {
     /// The name of the lock or the election.
     pub name: String,
@@ -75,7 +71,6 @@ pub struct HeldLock {
 
 /// A key that an update holds.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct HeldKey {
     /// The name of the value.
     pub key: String,
@@ -87,7 +82,6 @@ pub struct HeldKey {
 
 /// A task queue.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct QueueState {
     /// The name of the queue.
     pub name: String,
@@ -111,7 +105,6 @@ pub struct QueueState {
 
 /// A task that is not completed.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct TaskState {
     /// The name of the task.
     pub task: String,
@@ -131,7 +124,6 @@ pub struct TaskState {
 
 /// A budget.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct BudgetState {
     /// The name of the budget.
     pub name: String,

@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 /// The value of `--listen`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Address {
     /// `HOST:PORT`.
     Tcp(String),

@@ -54,7 +54,9 @@ use tokio_rustls::TlsAcceptor;
 pub use address::Address;
 pub use error::StartError;
 pub use listen::BindOptions;
-pub use observe::{JoinTrace, REQUEST_DURATION};
+pub use observe::JoinTrace;
+#[doc(hidden)]
+pub use observe::REQUEST_DURATION;
 pub use reload::Reloader;
 
 use crate::service::Service;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redfence::ReleaseOutcome;
-use redfence::proto::wait::retry::Backoff;
+use redfence_proto::wait::retry::Backoff;
 
 use super::lease::{ClientLeases, Lookup};
 use super::lease_id::LeaseId;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::RequestExt;
 use axum::extract::{Path, Query, Request};
 use axum::http::{HeaderMap, StatusCode};
-use redfence::proto::memory::priority::{self, Obstacle};
+use redfence_proto::memory::priority::{self, Obstacle};
 use serde::Deserialize;
 
 use super::headers::{duration_header, requested_wait, single_header};

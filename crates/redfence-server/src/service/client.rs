@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use redfence::proto::primitives::rwlock::parse_reader;
-use redfence::proto::primitives::semaphore::{parse_permit, queue_name};
+use redfence_proto::primitives::rwlock::parse_reader;
+use redfence_proto::primitives::semaphore::{parse_permit, queue_name};
 use serde::Deserialize;
 
 /// What a client may do with the names that begin with its prefix.

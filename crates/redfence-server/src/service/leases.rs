@@ -158,13 +158,8 @@ impl LocalLeases {
 
     /// `None` unless this is the id of a lease that depends on one process.
     pub(crate) fn origin(&self, id: &str) -> Option<Origin> {
-        match id.strip_prefix(ID_PREFIX).and_then(|rest| rest.split_once('-')) {
-            Some((server_id, _)) if server_id == self.server_id => Some(Origin::ThisServer),
-            Some(_) => Some(Origin::OtherServer),
-            // The ids of release 0.4.0 consist of the secret alone.
-            None => (id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
-                .then_some(Origin::OtherServer),
-        }
+        let (server_id, _) = id.strip_prefix(ID_PREFIX)?.split_once('-')?;
+        Some(if server_id == self.server_id { Origin::ThisServer } else { Origin::OtherServer })
     }
 
     /// The holder's label, if one of this server's clients holds the lock.

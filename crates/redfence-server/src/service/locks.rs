@@ -7,9 +7,9 @@ use std::time::Duration;
 use redfence::lock::error::{AcquireError, ConfigError, ExtendError};
 use redfence::lock::report::{NodeError, NodeReport};
 use redfence::lock::{Inspection, Label, LockGuard, LockRequest, LockState, Overview, PortableLease};
-use redfence::proto::Ttl;
-use redfence::proto::primitives::rwlock::parse_reader;
-use redfence::proto::primitives::semaphore::parse_permit;
+use redfence_proto::Ttl;
+use redfence_proto::primitives::rwlock::parse_reader;
+use redfence_proto::primitives::semaphore::parse_permit;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Service;

@@ -9,8 +9,8 @@ use redfence::memory::recipes::{Budget, TaskQueue};
 use redfence::memory::{
     Entry, Fence, Fetch, Page, Query, Read, SharedMemory, Store, StoreError, UpdateError,
 };
-use redfence::proto::memory::fencing::successor;
 use redfence::{FencingToken, Owner};
+use redfence_proto::memory::fencing::successor;
 
 use super::Service;
 use super::client::{Client, Forbidden, Right};

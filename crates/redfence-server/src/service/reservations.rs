@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use redfence::lock::clock::Clock;
 use redfence::memory::{Entry, Fence, Fetch, Priority, Read, Store};
-use redfence::proto::memory::priority::MAX_PERIOD;
+use redfence_proto::memory::priority::MAX_PERIOD;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 

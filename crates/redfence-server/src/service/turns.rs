@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use redfence::lock::clock::{Clock, Entropy, SystemEntropy};
 use redfence::memory::{Priority, Store, StoreError};
-use redfence::proto::Timestamp;
-use redfence::proto::memory::priority::{Obstacle, Request};
+use redfence_proto::Timestamp;
+use redfence_proto::memory::priority::{Obstacle, Request};
 use tokio::sync::Notify;
 
 use super::versions::has_changed;

@@ -1,7 +1,7 @@
 //! The version that a read has found.
 
 use redfence::memory::{Read, Store, StoreError};
-use redfence::proto::memory::may_have_only_expired;
+use redfence_proto::memory::may_have_only_expired;
 
 /// `None` if the read was refused.
 pub(crate) fn version_of<T>(read: &Read<T>) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! A clock for tests that pause Tokio's time.
 
 use redfence::lock::clock::Clock;
-use redfence::proto::Timestamp;
+use redfence_proto::Timestamp;
 use tokio::time::Instant;
 
 #[derive(Debug)]

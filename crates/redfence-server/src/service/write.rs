@@ -9,7 +9,7 @@ use redfence::FencingToken;
 use redfence::memory::{
     Action, EmbeddingSource, Embeddings, Fence, KeyedWrite, Put, Read, SourceState, Store, StoreError,
 };
-use redfence::proto::memory::priority::outlasts_write;
+use redfence_proto::memory::priority::outlasts_write;
 
 use super::Service;
 use super::embeddings::{Computed, WRITE_TIMEOUT};

@@ -3,7 +3,7 @@
 use redfence::memory::{
     Entry, Fence, Fetch, Idempotency, KeyedWrite, Put, Read, SharedMemory, Store, StoreError,
 };
-use redfence::proto::memory::priority::MAX_PERIOD;
+use redfence_proto::memory::priority::MAX_PERIOD;
 
 use super::Service;
 use super::content::{Condition, Content};

@@ -7,7 +7,6 @@ mod difference;
 mod renamed;
 mod settings;
 
-pub use renamed::current_name;
 pub use settings::{Fence, Protocol, Settings};
 
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,9 @@
-//! Names used by release 0.1.0, which are still accepted as input.
+//! The names of properties in the traces that release 0.1.0 saved.
 
 use serde::{Deserialize, Deserializer};
 
-/// Maps a former name of a property, fault or scenario to its current name. Any other name is
-/// returned unchanged.
-pub fn current_name(name: &str) -> &str {
+/// Any name that is not a former one is returned unchanged.
+fn current_name(name: &str) -> &str {
     match name {
         "belief" => "mutual-exclusion",
         "damage" => "no-lost-update",
@@ -15,16 +14,6 @@ pub fn current_name(name: &str) -> &str {
         "fault-operator-crash" => "fault-joiner-crash",
         "fault-operator-loss" => "fault-joiner-loss",
         "fault-operator-repeat" => "fault-joiner-repeat",
-
-        "other-resource" => "other-slot",
-        "operator-crash" => "joiner-crash",
-        "operator-loss" => "joiner-loss",
-        "operator-repeat" => "joiner-repeat",
-
-        "v6-lost-tail" => "v6-old-copy-trusted",
-        "m-readmit-keeps-epoch" => "m-raise-keeps-epoch",
-        "m-readmit-minority" => "m-raise-minority",
-
         name => name,
     }
 }

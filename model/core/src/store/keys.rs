@@ -104,7 +104,7 @@ impl Keys {
     pub(super) fn purge_and_add(&mut self, model: &StoreModel) {
         self.floors.raise(TASK_NAME, self.record().latest, self.record.version(), 1);
         self.record = Guarded::default();
-        let start = claims::start(self.floors.of(TASK_NAME), None).expect("a small number");
+        let start = claims::start(self.floors.of(TASK_NAME)).expect("a small number");
         let latest = if model.has_mutant(Mutant::NumbersRestart) { 0 } else { start };
         let version = if model.has_mutant(Mutant::VersionsRestart) { 1 } else { u64::from(start) + 1 };
         while self.record.version() < version {

@@ -117,7 +117,6 @@ impl Packet {
             Operation::Confirm { counter, .. } => (Ask::Confirm, counter, 0),
             Operation::Release { .. } => (Ask::Release, 0, 0),
             Operation::AcquireClassic { .. } => (Ask::Grant, 0, 0),
-            _ => unreachable!("the model does not know {operation:?}"),
         };
         assert!(ttl < 16 && count < 16, "{operation:?} of {round:?} does not fit a packet");
         Self { attempt, ask, number: to_u8(number), ttl: to_u8(ttl) }
@@ -198,7 +197,7 @@ impl Answer {
             Reply::Extended => Self::Extended,
             Reply::Released => Self::Released,
             Reply::Refused => Self::Refused,
-            _ => unreachable!("no node of the model replies {reply:?}"),
+            Reply::Unknown => unreachable!("only a host reports that there is no reply"),
         }
     }
 

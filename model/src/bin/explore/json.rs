@@ -88,7 +88,7 @@ pub(crate) fn list(scenarios: &[Entry]) -> List {
             Size::Open => "open",
         },
         mutant: scenario.mutant,
-        assumptions: assumption_map(scenario),
+        assumptions: scenario.assumptions.iter().cloned().collect(),
         bounds: scenario.bounds.iter().cloned().collect(),
         properties: scenario.expect.iter().map(|expect| expect.property.into()).collect(),
     };
@@ -118,7 +118,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> CheckedScenario {
     CheckedScenario {
         name: entry.name,
         model: entry.model.name,
-        assumptions: assumption_map(entry),
+        assumptions: entry.assumptions.iter().cloned().collect(),
         bounds: entry.bounds.iter().cloned().collect(),
         states: outcome.states,
         expected_states: entry.states,
@@ -162,13 +162,4 @@ fn kind(kind: Kind) -> &'static str {
         Kind::Always => "always",
         Kind::Sometimes => "sometimes",
     }
-}
-
-fn assumption_map(scenario: &Entry) -> BTreeMap<&'static str, String> {
-    let mut assumed: BTreeMap<_, _> = scenario.assumptions.iter().cloned().collect();
-    if let Some(joiners) = assumed.get("joiners").cloned() {
-        // Also emit the field under the name that readers of release 0.1.0's output expect.
-        assumed.insert("operators", joiners);
-    }
-    assumed
 }

@@ -47,9 +47,6 @@ struct Serve {
     /// live run.
     #[arg(long = "trace", value_name = "FILE", num_args = 1..)]
     traces: Vec<PathBuf>,
-    /// Deprecated, and without effect: nothing is searched at startup.
-    #[arg(long)]
-    no_prefetch: bool,
 }
 
 #[derive(Subcommand)]

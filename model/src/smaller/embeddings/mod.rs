@@ -22,7 +22,6 @@ pub struct EmbeddingsModel {
 
 /// Wrong rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Mutant {
     /// Only the versions are compared.
     VersionOnly,
@@ -48,7 +47,6 @@ pub struct State {
 
 /// A transition of the model. A number identifies a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Action {
     /// A value is written without embeddings.
     Write,

@@ -24,7 +24,7 @@ pub(crate) fn entries() -> Vec<Entry> {
         shipped("fallback-leader", "a leader's slow update ends within five runs", Leader).with_states(8_220),
         shipped("fallback-priorities", "quick updates and slow plain ones all end", Priorities)
             .with_states(35_673),
-        shipped("fallback-other-lock", "quick updates and a leader of 0.7.0 all end", OtherLock)
+        shipped("fallback-other-lock", "quick updates and a leader that never falls back all end", OtherLock)
             .with_states(10_717),
         shipped("fallback-pair", "two starved updates both obtain their locks", Pair).with_states(189_970),
         shipped("fallback-own-lock", "an update skips the lock that its caller holds", OwnLock)

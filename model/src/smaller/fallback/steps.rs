@@ -22,7 +22,7 @@ pub(crate) struct FallbackModel {
 /// Wrong rules that the search must catch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mutant {
-    /// No update falls back, as in release 0.7.0.
+    /// No update falls back.
     Never,
     /// The locks are asked for at once, although another update has priority.
     IgnoresPriority,

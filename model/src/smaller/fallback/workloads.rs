@@ -11,7 +11,7 @@ pub(super) enum Kind {
     Locked,
     /// Under its caller's lease, which never ends.
     Leased,
-    /// The same in release 0.7.0, which never falls back.
+    /// The same with updates that never fall back.
     OldLeased,
     /// Without a condition, at any moment.
     Unconditional,
@@ -96,7 +96,7 @@ impl Workload {
                 "a leased update of 2 keys, of 5 s; for each, 2 clients with locked updates of 5 s"
             }
             Self::Priorities => "a quick update of 2 keys; plain updates of 40 s and of 15 s",
-            Self::OtherLock => "2 quick updates of 2 keys; leased updates of 15 s by a client of 0.7.0",
+            Self::OtherLock => "2 quick updates of 2 keys; leased updates of 15 s that never fall back",
             Self::Pair => "2 quick updates of the same 2 keys; for each, 1 client with locked updates of 5 s",
             Self::OwnLock => {
                 "a leased update that holds the lock of 1 of its 2 keys; 2 clients lock the other"

@@ -13,7 +13,6 @@ const FILES: Model = Model {
 
 const TRIPLES: FileModel = FileModel {
     writers: 3,
-    released_writers: 0,
     attempts: 1,
     faults: 0,
     editor: Timing::Absent,
@@ -22,8 +21,6 @@ const TRIPLES: FileModel = FileModel {
 };
 const PAIRS: FileModel =
     FileModel { writers: 2, attempts: 2, faults: 2, editor: Timing::OutsideWindow, ..TRIPLES };
-const BESIDE_RELEASED: FileModel =
-    FileModel { writers: 2, released_writers: 1, attempts: 2, faults: 1, ..TRIPLES };
 const BESIDE_TOOL: FileModel =
     FileModel { writers: 2, attempts: 1, faults: 1, tool: Timing::OutsideWindow, ..TRIPLES };
 
@@ -43,8 +40,6 @@ pub(crate) fn entries() -> Vec<Entry> {
             .with_states(305_579),
         entry(("file-triples", "three writers lose no line, even without a lock"), TRIPLES, &[])
             .with_states(63_947),
-        entry(("file-released-writer", "no line is lost beside a writer of 0.6.0"), BESIDE_RELEASED, &[])
-            .with_states(20_076),
         entry(
             ("file-git", "no line is lost while a tool copies, deletes and restores temporary files"),
             BESIDE_TOOL,
@@ -130,13 +125,11 @@ pub(crate) fn entries() -> Vec<Entry> {
 fn entry(title: (&'static str, &'static str), model: FileModel, violated: &[&'static str]) -> Entry {
     let system = adapt(model, |before, action, after| files::describe(before, *action, after));
     let expect = expect_violations(violated).unwrap_or_else(|| system.expect_satisfied());
-    let FileModel { writers, released_writers, attempts, faults, editor, tool, mutant } = model;
-    let released =
-        if released_writers == 0 { String::new() } else { format!(" ({released_writers} of 0.6.0)") };
+    let FileModel { writers, attempts, faults, editor, tool, mutant } = model;
     let editor = if editor == Timing::Absent { "" } else { "; an editor" };
     let tool = if tool == Timing::Absent { "" } else { "; a tool" };
     let assumptions_text = format!(
-        "writers: {writers}{released}, attempts: {attempts}, faults: {faults}{editor}{tool}{}",
+        "writers: {writers}, attempts: {attempts}, faults: {faults}{editor}{tool}{}",
         mutant_assumption(mutant)
     );
     Entry::new(FILES, title, assumptions_text, system, expect)

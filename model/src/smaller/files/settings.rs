@@ -7,8 +7,6 @@ use redfence_proto::memory::file::Event;
 pub struct FileModel {
     /// The number of writers. Each adds one line.
     pub writers: usize,
-    /// How many of them follow the steps of release 0.6.0, which fences before it reads.
-    pub released_writers: usize,
     /// The attempts of each writer.
     pub attempts: u32,
     /// The total of killed writers, failed steps, ended leases and functions that change nothing.
@@ -24,7 +22,6 @@ pub struct FileModel {
 
 /// When a program that is no writer changes the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Timing {
     /// Never.
     Absent,
@@ -36,7 +33,6 @@ pub enum Timing {
 
 /// Wrong rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Mutant {
     /// The file is truncated and written in place.
     NoTemporary,
@@ -68,7 +64,6 @@ pub enum Mutant {
 
 /// A transition of the model. The first number identifies a writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Action {
     /// The writer performs its step.
     Perform(usize),

@@ -92,8 +92,7 @@ impl State {
         if step != Step::Discard {
             actions.push(Action::Fault(who, Event::Failed));
         }
-        // For the others, an unchanged content in 0.6.0 is like a function that has failed.
-        if step == Step::Compute && !writer.is_released {
+        if step == Step::Compute {
             actions.push(Action::Fault(who, Event::Kept));
         }
         if step == Step::Compare {

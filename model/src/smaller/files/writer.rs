@@ -10,8 +10,6 @@ use super::settings::{FileModel, Mutant};
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Writer {
     pub(super) update: FileUpdate,
-    /// Whether it follows the steps of release 0.6.0.
-    pub(super) is_released: bool,
     /// Counts the attempts of all writers, and is the number of this attempt's inode.
     pub(super) inode: usize,
     /// The name of this attempt's temporary file, from its creation to its discard.
@@ -37,7 +35,6 @@ impl Writer {
     pub(super) fn new(model: &FileModel, who: usize) -> Self {
         Self {
             update: FileUpdate::new(Locking::PerAttempt, model.attempts),
-            is_released: who < model.released_writers,
             inode: who,
             name: None,
             must_delete: BTreeSet::new(),
@@ -53,15 +50,8 @@ impl Writer {
         }
     }
 
-    /// What it does next. A writer of 0.6.0 has the same steps, but creates and fences before it reads and computes.
     pub(super) const fn step(&self) -> Step {
-        match (self.is_released, self.update.step()) {
-            (true, Step::Read) => Step::Create,
-            (true, Step::Compute) => Step::Fence,
-            (true, Step::Create) => Step::Read,
-            (true, Step::Fence) => Step::Compute,
-            (_, step) => step,
-        }
+        self.update.step()
     }
 
     /// Whether its step begins with the deletion of the other temporary files.
@@ -76,7 +66,7 @@ impl Writer {
     }
 
     pub(super) fn must_check_name(&self, model: &FileModel) -> bool {
-        let checks = !self.is_released && !model.has_mutant(Mutant::NoNameCheck);
+        let checks = !model.has_mutant(Mutant::NoNameCheck);
         checks && self.step() == Step::Rename && !self.has_checked_name
     }
 

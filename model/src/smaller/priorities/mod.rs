@@ -48,19 +48,19 @@ pub enum Workload {
 /// Wrong rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
-    /// A priority lasts until its limit without renewal, as in release 0.6.0.
+    /// A priority lasts until its limit without renewal.
     WholeLimit,
-    /// A call that fails leaves its key held, as a reservation in release 0.6.0.
+    /// A call that fails leaves its key held.
     OutlastsCall,
-    /// Locked updates ignore a priority, as in release 0.6.0.
+    /// Locked updates ignore a priority.
     LocksAtOnce,
-    /// An agent's write goes ahead of a priority, as in release 0.6.0.
+    /// An agent's write goes ahead of a priority.
     AgentOvertakes,
-    /// A conflict ends a priority, as in release 0.6.0.
+    /// A conflict ends a priority.
     ConflictEnds,
-    /// No priority is taken while a key is reserved, as in release 0.6.0.
+    /// No priority is taken while a key is reserved.
     NeverEarly,
-    /// Priorities are taken one by one, as in release 0.6.0.
+    /// Priorities are taken one by one.
     OneByOne,
     /// Priorities are taken again and again while a key is reserved.
     AlwaysEarly,

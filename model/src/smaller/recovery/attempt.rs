@@ -71,7 +71,6 @@ impl Attempt {
                     self.requests.extend(to.iter().map(|node| (node.index(), round, operation)));
                 }
                 Output::Event(event) => events.push(event),
-                _ => unreachable!("the model does not know {output:?}"),
             }
         }
         self.requests.sort_by_key(|request| request.0);

@@ -27,7 +27,6 @@ pub struct TaskModel {
 
 /// Wrong rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Mutant {
     /// An interrupted claim counts as an attempt.
     InterruptionCounts,
@@ -95,7 +94,6 @@ pub struct State {
 
 /// How a worker ends its claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum End {
     /// With a result.
     Complete,
@@ -109,7 +107,6 @@ pub enum End {
 
 /// A transition of the model. A number identifies a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Action {
     /// The task is added.
     Add,
@@ -140,7 +137,7 @@ impl TaskModel {
     fn apply(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::Add => {
-                let start = claims::start(state.floors.of(TASK_NAME), Some(self.max_attempts))?;
+                let start = claims::start(state.floors.of(TASK_NAME))?;
                 state.record = Some(Record { latest: start, start, ..Record::default() });
             }
             Action::Cancel => {

@@ -38,7 +38,7 @@ pub enum Mutant {
     NoStaleFlag,
     /// A check makes a stale mark current, as a read does.
     CheckIsRead,
-    /// Renewing a reservation makes a stale mark current, as in the server of release 0.3.0.
+    /// Renewing a reservation makes a stale mark current.
     RenewalIsRead,
     /// Refusing a stale write does not raise the mark.
     RefusalKeepsMark,
@@ -46,7 +46,7 @@ pub enum Mutant {
     ReadKeepsStale,
     /// A read is compared with the marks, but does not change them.
     ReadLeavesNoMark,
-    /// All locks share one mark, as in release 0.2.0.
+    /// All locks share one mark.
     OneMark,
     /// Tokens without a lock name are treated as those of one more lock.
     UnnamedIsALock,

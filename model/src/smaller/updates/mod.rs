@@ -27,7 +27,7 @@ pub struct UpdateModel {
     pub mutant: Option<Mutant>,
 }
 
-/// Wrong rules. `TrustRefusal` and `DropWrite` reproduce the update loop of release 0.2.0.
+/// Wrong rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// Any refusal of a resent write counts as proof that it was not applied.
@@ -38,7 +38,7 @@ pub enum Mutant {
     WindowTooWide,
     /// A reservation counts as a conflict, although a write in doubt can still be applied.
     ReservationAsConflict,
-    /// The client assumes that the store keeps operations of any age, as in release 0.3.0.
+    /// The client assumes that the store keeps operations of any age.
     IgnoreAge,
 }
 

@@ -16,7 +16,6 @@ const MAIN: [Property; 3] = [Property::MutualExclusion, Property::TokenOrder, Pr
 
 /// What a search has found out about a question.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Answer {
     /// The verdicts, and the size of the search.
     pub outcome: Outcome,

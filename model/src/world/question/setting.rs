@@ -2,12 +2,10 @@
 
 use redfence_proto::redlock::Mode;
 
-use crate::explorer::trace::current_name;
 use crate::world::{Fault, Guard, Hint, Rejoin, Settings, Time, UNLIMITED, Workload};
 
 /// One field of the form, and one part of a question's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Setting {
     /// The number of nodes.
     Nodes,
@@ -71,7 +69,7 @@ impl Setting {
 
     /// The setting with this name, or with this name in a release.
     pub fn named(name: &str) -> Option<Self> {
-        let name = if name == "drift" { Self::FastNodes.name() } else { current_name(name) };
+        let name = if name == "drift" { Self::FastNodes.name() } else { name };
         Self::all().find(|setting| setting.name() == name)
     }
 

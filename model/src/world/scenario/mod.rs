@@ -20,7 +20,6 @@ pub fn all() -> Vec<Scenario> {
 
 /// The scenario with this name, or names that are like it.
 pub fn find(name: &str) -> Result<Scenario, Vec<&'static str>> {
-    let name = crate::explorer::trace::current_name(name);
     let all = everything();
     if let Some(scenario) = all.iter().find(|scenario| scenario.name == name) {
         return Ok(scenario.clone());

@@ -54,7 +54,6 @@ impl Redlock {
                     .count(|answer| matches!(answer, NodeAnswer::Failed(NodeError::Unreachable(_)))),
                 is_listed: matches!(precedence, Precedence::Listed(_)),
                 is_connecting: self.cluster.is_setting_up(),
-                is_converting: self.cluster.conversion.was_searching(began),
             };
             match retries.after(self.cluster.quorum, failure) {
                 Next::Repeat => {
@@ -136,8 +135,6 @@ impl Redlock {
             not_a_lock: count(|error| matches!(error, NodeError::NotALock(_))),
             permanent: count(NodeError::is_permanent),
         };
-        let refusals =
-            refusals.with_older_holders(quorum, count(|error| matches!(error, NodeError::OlderHolder(_))));
         let (waited, attempts) = (elapsed, 1);
         match reason.diagnose(quorum, refusals) {
             Diagnosis::NotALock => AcquireError::NotALock { resource: lock_name, report },

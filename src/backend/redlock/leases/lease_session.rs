@@ -221,7 +221,6 @@ impl LeaseSession {
                 Output::Event(event) => {
                     self.current_span.span().clone().in_scope(|| self.handle_event(event, outbox))
                 }
-                _ => unreachable!("the driver does not know the output {output}"),
             }
         }
         self.exchange.outputs = outputs;

@@ -260,7 +260,6 @@ impl OwnerSession {
                     self.exchange.send(to, round, operation, &self.span, outbox);
                 }
                 Output::Event(event) => self.result.outcome = Some(event),
-                _ => unreachable!("the driver does not know the output {output}"),
             }
         }
     }

@@ -9,14 +9,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::Value;
 
 use super::context::ClientContext;
-use super::conversion::SEARCHING;
 use super::node::Node;
 use crate::backend::redlock::wire::handshake::HandshakeReply;
 use crate::backend::redlock::wire::layout::Keys;
 use crate::lease::report::{NodeAnswer, NodeError, NodeReport, Report};
 use crate::proto::connection::patience::Wait;
 use crate::proto::primitives::semaphore::{channel_name, parse_permit};
-use crate::proto::rejoin::conversion::rejoin_stops_older_clients;
 use crate::proto::rejoin::{self, Plan, Start, Survey};
 use crate::proto::values::MAX_NUMBER;
 use crate::proto::{NodeId, NodeSet, Ttl};
@@ -52,9 +50,6 @@ impl std::ops::Deref for Cluster {
 
 impl Cluster {
     pub(crate) fn new(context: Arc<ClientContext>, nodes: Vec<Arc<Node>>) -> Self {
-        for node in &nodes {
-            node.peers.get_or_init(|| nodes.iter().map(Arc::downgrade).collect());
-        }
         Self { context, nodes }
     }
 
@@ -122,15 +117,9 @@ impl Cluster {
         self.survey_of(peeked.iter().map(|line| line.answer.as_ref().ok()))
     }
 
-    /// Whether these replies, one for each node, should make a client start a rejoin. False if that would
-    /// convert the nodes of an older release while conversion is not yet allowed.
+    /// Whether these replies, one for each node, should make a client start a rejoin.
     pub(crate) fn needs_rejoin(&self, handshakes: &[Option<&HandshakeReply>]) -> bool {
-        let nodes = || handshakes.iter().copied();
-        let converted =
-            nodes().flatten().filter(|node| !node.had_older_record() && node.probe.record.high.is_some());
-        let older = nodes().flatten().filter(|node| node.had_older_record());
-        let would_convert = rejoin_stops_older_clients(self.quorum, older.count(), converted.count());
-        (!would_convert || self.conversion.is_allowed()) && self.survey_of(nodes()).needs_rejoin()
+        self.survey_of(handshakes.iter().copied()).needs_rejoin()
     }
 
     /// Takes one item for each node: `None` if it did not respond.
@@ -147,7 +136,6 @@ impl Cluster {
 
     /// Raises the token floor of the voting nodes, and can declare their restarts safe.
     pub(crate) async fn amend(&self, floor: u64, trust_restarts: bool) -> Report {
-        self.conversion.allow();
         let amended = self.request_all(|node| async move { node.amend(floor, trust_restarts).await }).await;
         let voting = |votes| if votes { NodeAnswer::Ready } else { NodeAnswer::Empty };
         self.report(amended.iter().map(|line| line.answer.clone().map_or_else(NodeAnswer::Failed, voting)))
@@ -267,24 +255,20 @@ impl Cluster {
     }
 
     /// For work that needs more than a quorum: waits for the name lookups, TLS and credentials of each of
-    /// these nodes, and for any search for holders of 0.3.0 that delays their handshakes.
+    /// these nodes.
     pub(crate) fn connect_all(&self, nodes: NodeSet) -> BoxFuture<'_, ()> {
         let links = self.nodes.iter().filter(|node| nodes.contains(node.id) && node.link.has_slow_steps);
-        let connecting = join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>());
-        connecting.then(|_| self.conversion.searched()).boxed()
+        join_all(links.map(|node| node.link.connect()).collect::<Vec<_>>()).map(drop).boxed()
     }
 
     pub(crate) fn is_setting_up(&self) -> bool {
         self.nodes.iter().any(|node| node.link.is_setting_up())
     }
 
-    /// Adds the reason for each silent node whose connection or conversion is still being prepared.
+    /// Adds the reason for each silent node whose connection is still being prepared.
     pub(crate) fn explain(&self, mut report: Report) -> Report {
         for id in report.nodes_with(&NodeAnswer::Silent).iter() {
-            let search = || {
-                self.conversion.was_searching(self.clock.now()).then(|| NodeError::Other(SEARCHING.into()))
-            };
-            if let Some(error) = self.nodes[id.index()].link.delay().or_else(search) {
+            if let Some(error) = self.nodes[id.index()].link.delay() {
                 report.set(id, NodeAnswer::Failed(error));
             }
         }

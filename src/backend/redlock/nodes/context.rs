@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicU64;
 
 use tokio_util::task::TaskTracker;
 
-use super::conversion::Conversion;
 use super::counters::Counters;
 use super::identities::Identities;
 use super::notifications::Notifications;
@@ -32,7 +31,8 @@ pub(crate) struct ClientContext {
     pub(crate) max_ttl_ms: AtomicU64,
     /// An upper bound of the tokens and counters that the nodes have reported.
     pub(crate) counter_bound: AtomicU64,
-    pub(crate) conversion: Conversion,
+    /// Whether a handshake may convert an older node record.
+    pub(crate) upgrade_nodes: bool,
     pub(crate) identities: Identities,
     #[cfg(feature = "metrics")]
     pub(crate) votes: crate::metrics::Votes,

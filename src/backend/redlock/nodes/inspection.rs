@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::future::{join, join_all};
 
 use super::cluster::Cluster;
-use super::conversion::Trigger;
 use super::node::Node;
 use super::{labels, listing};
 use crate::backend::redlock::transport::{Connection, Fault};
@@ -53,13 +52,7 @@ impl Cluster {
         let answers = self.request_all(request).await;
         let survey = self.survey_of(answers.iter().map(|report| Some(&report.answer.as_ref().ok()?.0)));
         let fenced = self.layout.is_fenced;
-        let has_older =
-            answers.count(|answer| answer.as_ref().is_ok_and(|(node, _)| node.had_older_record())) > 0;
-        let convertible = if writable && fenced && has_older {
-            self.nodes[0].check_conversion(Trigger::Probe).await.unwrap_or(Ok(()))
-        } else {
-            Ok(())
-        };
+        let needs_current_format = writable && fenced && !self.upgrade_nodes;
         let mut all = Vec::new();
         for NodeReport { node, address, answer } in answers {
             let rejoin_in = survey.remaining(node).filter(|_| fenced);
@@ -68,8 +61,8 @@ impl Cluster {
                     return Err(NodeError::Replaced);
                 }
                 let inspection = inspection?;
-                if inspection.older_format {
-                    convertible.clone()?;
+                if inspection.older_format && needs_current_format {
+                    return Err(NodeError::OlderFormat("node record before version 3".into()));
                 }
                 Ok(Inspection {
                     rejoin_in,

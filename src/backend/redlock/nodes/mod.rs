@@ -3,7 +3,6 @@
 mod audit;
 mod cluster;
 mod context;
-mod conversion;
 mod counters;
 mod health;
 mod identities;
@@ -15,7 +14,6 @@ mod moves;
 mod node;
 mod node_pipeline;
 mod notifications;
-mod older_holders;
 mod permits;
 #[cfg(feature = "metrics")]
 mod skew;
@@ -24,7 +22,6 @@ mod upgrade;
 
 pub(crate) use cluster::{Cluster, JoinOptions};
 pub(crate) use context::ClientContext;
-pub(crate) use conversion::Conversion;
 pub(crate) use identities::Identities;
 pub(crate) use node::Node;
 pub(crate) use node_pipeline::NodePipeline;

@@ -1,12 +1,11 @@
 //! One node, and what its latest handshake has said (`R10`).
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, MutexGuard};
 
 use redis::{FromRedisValue, ToRedisArgs, Value};
 
 use super::context::ClientContext;
-use super::conversion::Trigger;
 use super::health::Health;
 use crate::backend::redlock::transport::{Connection, Dialer, Fault, Link, Observer};
 use crate::backend::redlock::wire::handshake::{self, HandshakeReply};
@@ -24,8 +23,6 @@ pub(crate) struct Node {
     pub(crate) address: String,
     pub(crate) link: Link,
     pub(crate) context: Arc<ClientContext>,
-    /// All nodes of the cluster, including this one.
-    pub(super) peers: OnceLock<Vec<Weak<Self>>>,
     handshake_state: Mutex<HandshakeState>,
     /// Held while the leases of older clients are converted.
     pub(super) converting: tokio::sync::Mutex<()>,
@@ -57,21 +54,10 @@ impl Node {
         context: &Arc<ClientContext>,
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
-        let (peers, handshake_state, converting, traffic, health, refreshed) = Default::default();
+        let (handshake_state, converting, traffic, health, refreshed) = Default::default();
         let (address, context) = (dialer.target.address(), Arc::clone(context));
         let link = Link::new(id, dialer, context.limits, Arc::clone(&context.clock), observer);
-        Arc::new(Self {
-            id,
-            address,
-            link,
-            context,
-            peers,
-            handshake_state,
-            converting,
-            traffic,
-            health,
-            refreshed,
-        })
+        Arc::new(Self { id, address, link, context, handshake_state, converting, traffic, health, refreshed })
     }
 
     pub(super) fn handshake_state(&self) -> MutexGuard<'_, HandshakeState> {
@@ -116,7 +102,6 @@ impl Node {
         connection: &Connection,
         generation: u64,
         now: Timestamp,
-        trigger: Trigger,
     ) -> Result<(), Fault> {
         if !self.context.layout.is_fenced {
             self.audit_if_due(connection, None);
@@ -131,7 +116,7 @@ impl Node {
         match due {
             Due::No => {}
             Due::First => {
-                Box::pin(self.handshake_for(connection, trigger)).await?;
+                Box::pin(self.handshake(connection)).await?;
                 self.link.advance();
             }
             Due::InPassing => {
@@ -152,15 +137,9 @@ impl Node {
         self: &Arc<Self>,
         connection: &Connection,
     ) -> Result<HandshakeReply, Fault> {
-        self.handshake_for(connection, Trigger::Write).await
-    }
-
-    pub(super) async fn handshake_for(
-        self: &Arc<Self>,
-        connection: &Connection,
-        trigger: Trigger,
-    ) -> Result<HandshakeReply, Fault> {
-        let handshake = self.converting_handshake(connection, trigger).await?;
+        let context = &self.context;
+        let handshake =
+            handshake::perform(connection, &context.layout, context.upgrade_nodes, &self.address).await?;
         self.observe(connection, &handshake)?;
         self.audit_if_due(connection, Some(&handshake));
         let (now, info_denied) = (self.context.clock.now(), connection.info_access().is_denied_to_scripts());

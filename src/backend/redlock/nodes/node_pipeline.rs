@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, try_join_all};
 use redis::{RedisError, Value};
 
-use super::conversion::Trigger;
 use super::node::Node;
 use crate::backend::redlock::transport::{Connection, Fault};
 use crate::backend::redlock::wire::{Answer, Pipeline, PipelineCommand, SessionRequest};
@@ -140,7 +139,7 @@ impl NodePipeline {
     async fn send_once(&self, again: bool) -> Result<Vec<Answer>, Fault> {
         let (node, first) = (&self.node, self.pipeline.first());
         let send = |connection: Connection, generation| async move {
-            node.handshake_if_due(&connection, generation, self.began, Trigger::of(first)).await?;
+            node.handshake_if_due(&connection, generation, self.began).await?;
             node.unusable_reason().filter(|_| !first.is_release()).map_or(Ok(()), Err)?;
             // Check the primary before sending, so that no key is left on a server that may have been
             // replaced.

@@ -4,7 +4,6 @@
 //! their lock. Both are hints: polling finds a release whose notice was not sent or was lost.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redis::{PushInfo, PushKind, RedisError, Value};
@@ -14,18 +13,16 @@ use super::counters::Counters;
 use crate::backend::redlock::transport::Connection;
 use crate::backend::redlock::wire::ReleaseNotice;
 use crate::backend::redlock::wire::layout::Layout;
+use crate::proto::NodeId;
 use crate::proto::node::keys::Slot;
 use crate::proto::values::tally::MAX_NODES;
 use crate::proto::wait::acquisition::Input;
 use crate::proto::wait::waitlist::Notice;
 use crate::proto::wait::waitlist::scripts::CHANNEL_PREFIX;
-use crate::proto::{NodeId, Owner};
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    /// The process ID in release notices. Clients of earlier releases count the competing processes by it.
-    process: OnceLock<u32>,
     state: Mutex<State>,
     /// For each node, the connection on which this client's own channel is subscribed.
     listening: [AtomicU64; MAX_NODES],
@@ -47,11 +44,6 @@ struct State {
 }
 
 impl Notifications {
-    /// The ID of this process in release notices, derived from its first owner value.
-    pub(crate) fn process(&self, owner: Owner) -> u32 {
-        *self.process.get_or_init(|| owner.to_bits() as u32)
-    }
-
     /// Registers a waiter. Returns the client's ID and the waiter's serial number.
     pub(crate) fn open(
         &self,

@@ -99,8 +99,6 @@ impl Node {
         };
         self.link.repeatable(None, replicated).await?;
         match self.query::<()>(("SET", self.context.layout.placeholder_keys().lock, "", "XX")).await {
-            // The embedded node of 0.5.0 and earlier has no XX.
-            Err(NodeError::Other(text)) if text.contains("syntax error") => Ok(()),
             // Classic mode needs no permission for that key.
             Err(error @ NodeError::Denied(_))
                 if check == WriteCheck::User && self.context.layout.is_fenced =>
@@ -140,14 +138,8 @@ impl Node {
             }
             self.check_join(&connection, round, |identity| identity.permits(command))?;
             Ok::<_, Fault>(
-                handshake::step(
-                    &connection,
-                    &self.context.layout,
-                    self.context.conversion.is_allowed(),
-                    script,
-                    step,
-                )
-                .await?,
+                handshake::step(&connection, &self.context.layout, self.context.upgrade_nodes, script, step)
+                    .await?,
             )
         };
         Ok(self.link.with_connection(send).await?)

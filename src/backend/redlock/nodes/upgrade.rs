@@ -9,11 +9,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use redis::{RedisError, ToRedisArgs, Value};
 
-use super::conversion::Trigger;
 use super::listing;
 use super::node::Node;
 use crate::backend::redlock::transport::{Connection, Fault};
-use crate::backend::redlock::wire::{SessionRequest, handshake};
+use crate::backend::redlock::wire::SessionRequest;
 use crate::lease::report::NodeError;
 use crate::net::redis_error::explain;
 use crate::proto::Owner;
@@ -21,7 +20,7 @@ use crate::proto::node::keys::Slot;
 use crate::proto::node::lua::Script;
 
 /// Keys per request: a few milliseconds of a node's time.
-pub(super) const PAGE: usize = 1_000;
+const PAGE: usize = 1_000;
 
 impl Node {
     pub(crate) fn convert_in_background(self: Arc<Self>) -> BoxFuture<'static, ()> {
@@ -55,19 +54,9 @@ impl Node {
         request: &SessionRequest,
         owner: Owner,
     ) -> Result<(), NodeError> {
-        // Only a call's first request may start the conversion: a release is repeated after its caller has left.
-        let (keys, is_first) = (&request.keys, request.id.is_first());
-        let trigger = if is_first { Trigger::Write } else { Trigger::of(request) };
+        let keys = &request.keys;
         let converting = |connection, _| async move {
-            if is_first
-                && !self.context.conversion.is_allowed()
-                && handshake::peek(&connection, &self.context.layout).await?.had_older_record()
-            {
-                self.link.advance();
-                self.allow_conversion_for(&keys.lock, owner).await;
-                self.link.advance();
-            }
-            self.handshake_for(&connection, trigger).await?;
+            self.handshake(&connection).await?;
             self.convert_keys(&connection, (owner.to_string(), ""), std::slice::from_ref(&keys.lock)).await?;
             Ok::<_, Fault>(())
         };
@@ -109,13 +98,13 @@ impl Node {
 }
 
 /// Whether the server or the user's permissions rule out a scan.
-pub(super) fn is_unsearchable(error: &RedisError) -> bool {
+fn is_unsearchable(error: &RedisError) -> bool {
     matches!(explain(error, true), NodeError::Denied(_) | NodeError::Unsupported(_))
 }
 
 /// Runs a script on those of `keys` that the user may read. `SCAN` returns all key names, even if the ACL
 /// limits the user to a prefix.
-pub(super) async fn with_readable<T, F: Future<Output = Result<T, RedisError>>>(
+async fn with_readable<T, F: Future<Output = Result<T, RedisError>>>(
     connection: &Connection,
     mut keys: Vec<String>,
     script: impl Fn(Vec<String>) -> F,

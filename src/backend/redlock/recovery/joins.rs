@@ -158,7 +158,6 @@ impl Joins {
         join_options: Option<JoinOptions>,
         step: impl FnMut(JoinStep),
     ) -> (JoinOutcome, Report, NodeSet) {
-        self.cluster.conversion.allow();
         let join_options = join_options.unwrap_or_else(|| self.cluster.join_options());
         self.cluster.connect_all(self.cluster.quorum.all().without(join_options.without)).await;
         let (outcome, ran) = RejoinRuns::all(&self.cluster, join_options, NodeSet::EMPTY, step, |_| {}).await;

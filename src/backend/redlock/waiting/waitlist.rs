@@ -116,7 +116,6 @@ impl WaiterSender {
         let request = match request {
             EntryRequest::Enter(ticket) => Request::Enter(ticket),
             EntryRequest::Leave => Request::Leave,
-            _ => unreachable!("the driver does not know the request {request:?}"),
         };
         let answer = self.send(node, request).await;
         let reply = match &answer {

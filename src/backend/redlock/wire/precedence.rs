@@ -42,18 +42,19 @@ impl Precedence {
 pub(crate) struct ReleaseNotice {
     /// The largest counter that the releasing client has seen.
     pub(crate) best: u64,
-    pub(crate) process: u32,
 }
 
 impl fmt::Display for ReleaseNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.best, self.process)
+        // The second number has no meaning, but clients of 0.8.0 ignore a notice without it.
+        write!(f, "{} 0", self.best)
     }
 }
 
 impl ReleaseNotice {
     pub(crate) fn read(text: &str) -> Option<Self> {
-        let (best, process) = text.split_once(' ')?;
-        Some(Self { best: best.parse().ok()?, process: process.parse().ok()? })
+        let (best, second) = text.split_once(' ')?;
+        second.parse::<u32>().ok()?;
+        Some(Self { best: best.parse().ok()? })
     }
 }

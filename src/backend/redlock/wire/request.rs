@@ -29,11 +29,7 @@ pub(crate) struct RequestId {
     pub(crate) serial: u32,
 }
 
-impl RequestId {
-    pub(crate) const fn is_first(self) -> bool {
-        self.serial == 1
-    }
-}
+impl RequestId {}
 
 /// One request, shared by all nodes that receive it.
 #[derive(Debug)]

@@ -56,9 +56,6 @@ use fault::SideEffect;
 use search::{LIVE_ROWS, sql_count};
 use transport::{Params, Transport};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::postgres";
-
 const FETCH: &str = "SELECT * FROM redfence_fetch($1, $2, $3, $4::numeric, $5, $6, $7)";
 
 /// Like [`FETCH`], but records no version. It returns no row if another lock's holder has written
@@ -142,7 +139,6 @@ impl PostgresStore {
                 if let Some(error) = options.tolerate(functions::upgrade(&transport).await)? {
                     let error = error.with_causes();
                     tracing::warn!(
-                        target: TARGET,
                         store = transport.store(),
                         error,
                         "the store's functions were not upgraded"
@@ -150,7 +146,6 @@ impl PostgresStore {
                 }
                 if let Some(error) = options.tolerate(history::enable(&transport).await)? {
                     tracing::warn!(
-                        target: TARGET,
                         store = transport.store(),
                         error = error.with_causes(),
                         "old operations do not expire; run redfence memory upgrade as the owner of the tables"
@@ -394,7 +389,6 @@ impl Store for PostgresStore {
         // A server calls this periodically, which repeats an upgrade that a long transaction had blocked.
         if let Err(error) = functions::upgrade(&self.transport).await {
             tracing::debug!(
-                target: TARGET,
                 store = self.name(),
                 error = error.with_causes(),
                 "the functions were not upgraded"

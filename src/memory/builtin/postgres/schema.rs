@@ -16,9 +16,6 @@ use crate::memory::store::fault::ErrorClass;
 use crate::memory::store::key_range::upgrade_marker;
 use crate::memory::{StoreError, StoreOptions};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::postgres::schema";
-
 const SCHEMA_VERSION: i64 = MIGRATIONS.len() as i64;
 
 /// A migration rewrites every value, so the timeout of a request is too short for it.
@@ -51,7 +48,6 @@ pub(super) async fn prepare(transport: &Transport, options: &StoreOptions) -> Re
             // because the user may have meant a separate store.
             if let (Ok(schema), Ok(false)) = (row.try_get::<_, &str>(0), row.try_get(1)) {
                 tracing::warn!(
-                    target: TARGET,
                     store,
                     schema,
                     "using the store in a later schema of search_path; list only one schema for a separate store"

@@ -27,9 +27,6 @@ use crate::memory::{BackendId, StoreError, StoreOptions, new_operation};
 use crate::net::topology::Target;
 use crate::proto::node::namespace::in_one_slot;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::redis::layout";
-
 const SCHEMA_VERSION: i64 = 2;
 
 /// The maximum number of keys in one listing or maintenance script, since a script blocks the server.
@@ -291,7 +288,7 @@ impl Layout {
             }
         };
         if !self.has_logged_loss.swap(true, Ordering::Relaxed) {
-            tracing::error!(target: TARGET, store, %error, "the store has lost acknowledged writes");
+            tracing::error!(store, %error, "the store has lost acknowledged writes");
         }
         Err(error)
     }

@@ -38,9 +38,6 @@ use layout::{CHUNK_SIZE, COMMIT, FETCH, LIST, Layout};
 use reply::{ScriptReply, optional_arg};
 use transport::SideEffect;
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::redis";
-
 /// A store in one Redis server. Clones share one connection.
 ///
 /// The server needs `maxmemory-policy noeviction`, `appendonly yes` and `appendfsync always`. If it
@@ -108,12 +105,7 @@ impl RedisStore {
             if query.is_some_and(|query| query.complete) {
                 return Err(StoreError::KeyLost { store: self.name().to_owned(), key });
             }
-            tracing::warn!(
-                target: TARGET,
-                store = self.name(),
-                key,
-                "a listing omits values that were evicted or deleted"
-            );
+            tracing::warn!(store = self.name(), key, "a listing omits values that were evicted or deleted");
         }
         Ok(reply)
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::super::local;
 use super::TaskQueue;
-use super::bookmarks::Bookmark;
 use super::index::IndexEntry;
 use super::record::{Index, MAX_BACKOFF, Timing, micros};
 use crate::memory::StoreError;
@@ -31,43 +30,19 @@ pub(super) struct Candidates {
 
 impl TaskQueue {
     pub(super) async fn candidates(&self, wanted: Wanted<'_>) -> Result<Candidates, StoreError> {
-        let bookmark = local(&self.memory).bookmarks.get(&self.name, self.now());
-        if let Some(bookmark) = bookmark.filter(|_| wanted.respects_backoff) {
-            let found = self.scan(wanted, Some(bookmark)).await?;
-            if !found.free.is_empty() {
-                return Ok(found);
-            }
-        }
-        self.scan(wanted, None).await
-    }
-
-    async fn scan(&self, wanted: Wanted<'_>, mut passed: Option<Bookmark>) -> Result<Candidates, StoreError> {
         let mut page_size = wanted.page_size;
         let mut due = None;
+        let mut after: Option<String> = None;
         loop {
-            let after = passed.as_ref().map(|passed| passed.after.as_str());
-            let page = self.entries(Index::Due, after, page_size).await?;
+            let page = self.entries(Index::Due, after.as_deref(), page_size).await?;
             let now = self.now();
             let more = page.get(page_size - 1).is_some_and(|last| wanted.may_follow(last, now));
             due = page.iter().map(IndexEntry::free_at).filter(|time| *time > now).chain(due).min();
-            let mut free = Vec::new();
-            for entry in page {
-                if wanted.accepts(&entry, now) {
-                    free.push(entry);
-                } else if free.is_empty() && entry.time <= now {
-                    let until = passed.map_or(u64::MAX, |passed| passed.until).min(entry.free_at());
-                    passed = Some(Bookmark { after: entry.cursor(), until });
-                } else if free.is_empty() {
-                    // An entry in the future must not be bookmarked, because new tasks sort before it.
-                    passed = Some(Bookmark { after: entry.cursor(), until: 0 });
-                }
-            }
+            after = page.last().map(IndexEntry::cursor);
+            let free: Vec<_> = page.into_iter().filter(|entry| wanted.accepts(entry, now)).collect();
             if free.is_empty() && more {
                 page_size = page_size.max(SCAN_PAGE_SIZE);
                 continue;
-            }
-            if let Some(passed) = passed.filter(|_| wanted.respects_backoff && page_size > wanted.page_size) {
-                local(&self.memory).bookmarks.set(&self.name, passed);
             }
             local(&self.memory).waiters.set_due(&self.name, due);
             return Ok(Candidates { free, more });

@@ -5,7 +5,6 @@
 //! therefore has a larger number than the last, and a completion under an older number is rejected, however
 //! late it arrives. So is a write to the queue's memory through [`TaskQueue::fenced`].
 
-mod bookmarks;
 mod candidates;
 mod choices;
 mod completion;
@@ -36,7 +35,6 @@ use super::json::FormError;
 use crate::memory::{RESERVED, SharedMemory, StoreError, UpdateError};
 use crate::proto::FencingToken;
 use crate::proto::redlock::LostReason;
-pub(super) use bookmarks::Bookmarks;
 pub(super) use choices::Choices;
 pub use completion::Completion;
 pub use guard::ClaimGuard;

@@ -84,7 +84,7 @@ impl TaskQueue {
         // Read after the record, because a purge raises the floor no later than it deletes the record.
         let mut shards = Shards::default();
         let (floors, hash) = shards.of(self, task).await?;
-        let start = claims::start(floors.of(hash), max_attempts).ok_or_else(|| {
+        let start = claims::start(floors.of(hash)).ok_or_else(|| {
             invalid(format!("task {task:?} has used up its claim numbers; give it another name"))
         })?;
         let mut record = Record::new(payload.to_vec(), max_attempts, self.now()).starting_after(start);

@@ -20,9 +20,6 @@ use crate::memory::updates::SharedMemory;
 use crate::memory::updates::lease::Reservation;
 use crate::memory::{Committed, Entry, Fence, Priority, Put, Read, StoreError};
 
-/// The log target, which users' filters name.
-const TARGET: &str = "redfence::memory::shared::update_all::fallback";
-
 const LOCK_LOST: &str = "one of them was lost";
 
 /// The result of [`KeyLocks::acquire_if_starved`].
@@ -244,7 +241,6 @@ impl<'a> KeyLocks<'a> {
             let store = self.memory.store.name();
             let key = crate::text::abridged(self.keys[0]);
             tracing::warn!(
-                target: TARGET,
                 store,
                 key,
                 %cause,

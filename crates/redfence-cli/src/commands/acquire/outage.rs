@@ -98,7 +98,7 @@ impl OutageWait {
             Some(error) => return Err(error),
             // The first attempt is still waiting, for a silent node or a quarantine.
             None => {
-                let inspections = locks.readiness().await;
+                let inspections = locks.admin().readiness().await;
                 let answers = inspections.iter().map(|NodeReport { node, address, answer }| {
                     let answer = match answer {
                         Ok(node) if node.rejoin_in.is_some() => NodeAnswer::Empty,

@@ -57,8 +57,6 @@ fn a_lease_of_another_server_is_not_reported_as_ended() {
         assert_eq!(granting.release(&id), "released");
         granting.heartbeat(&id).expect_problem(410, "lost");
     }
-    // An id of release 0.4.0.
-    other.heartbeat(&"7f".repeat(16)).expect_problem(503, "unavailable");
 }
 
 #[test]

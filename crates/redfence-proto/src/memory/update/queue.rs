@@ -18,7 +18,6 @@ use crate::Timestamp;
 
 /// The bounds that keep a queue from starving its waiters and other processes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// The maximum number of updates under one lease or, without a lease, after one read. Writes that follow
     /// each other without a read leave no gap for another process's optimistic update.
@@ -50,7 +49,6 @@ pub struct Ticket(u64);
 
 /// What a waiting update does next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Wait {
     /// Run the update, which is now first in the queue.
     Turn,
@@ -62,7 +60,6 @@ pub enum Wait {
 
 /// What passes from one update to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Handover {
     /// The value that was written or kept, with its version.
     pub value: bool,

@@ -14,7 +14,6 @@ const MAX_UNCHANGED: u32 = 8;
 
 /// The holder of the gate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum GateHolder {
     /// The gate is passing to the next waiter.
     Nobody,
@@ -32,7 +31,7 @@ pub struct GateWait {
 }
 
 impl GateWait {
-    /// Whether to stay in the queue. A reader of release 0.4.0 has no mark, and counts as a writer.
+    /// Whether to stay in the queue. A holder without a mark counts as a writer.
     pub fn continues(&mut self, holder: GateHolder) -> bool {
         self.unchanged = if self.last.replace(holder) == Some(holder) { self.unchanged + 1 } else { 0 };
         self.unchanged < MAX_UNCHANGED

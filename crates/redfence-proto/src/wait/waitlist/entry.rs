@@ -18,7 +18,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request about a waiter's entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum EntryRequest {
     /// Enter the list with this ticket. `None` asks for a new one.
     Enter(Option<u64>),
@@ -28,7 +27,6 @@ pub enum EntryRequest {
 
 /// How an [`EntryRequest`] has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum EntryReply {
     /// The node has executed it.
     Executed,

@@ -29,12 +29,8 @@ use core::time::Duration;
 pub use entry::{EntryReply, EntryRequest, EntryRequests};
 pub use waiter::{Config, Input, Output, Reply, Waiter};
 
-#[allow(deprecated)]
-pub use crate::deprecated::removal::EntryRemoval;
-
 /// A waiter's state in one node's list.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Standing {
     /// The waiter's ticket at this node.
     pub ticket: u64,
@@ -46,7 +42,6 @@ pub struct Standing {
 
 /// Why a node would refuse a waiter, and for how long at most unless something changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Obstacle {
     /// The lock key exists.
     Held(Duration),
@@ -56,7 +51,6 @@ pub enum Obstacle {
 
 /// What a node publishes to one waiter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Notice {
     /// It is this waiter's turn.
     Go,

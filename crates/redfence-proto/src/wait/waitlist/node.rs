@@ -6,7 +6,6 @@ use super::{Notice, Obstacle, Standing};
 
 /// A waiter and its ticket. Entries are ordered by ticket, then by member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry<M> {
     /// Smaller tickets are served first.
     pub ticket: u64,

@@ -2,9 +2,6 @@
 //!
 //! The scripts that acquire and release a lock are in [`lua`](crate::node::lua).
 
-#[allow(deprecated)]
-pub use crate::deprecated::{ACQUIRE, ACQUIRE_CLASSIC, RELEASE};
-
 /// Enters or leaves the list. Its header lists the arguments.
 pub const WAIT: &str = concat!(
     include_str!("../../node/lua/waitlist/keys.lua"),

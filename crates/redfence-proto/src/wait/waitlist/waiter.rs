@@ -23,7 +23,6 @@ const MAX_STALLED_ADVANCE: u32 = 2;
 
 /// The settings of a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// The size of the cluster.
     pub quorum: Quorum,
@@ -47,7 +46,6 @@ impl Config {
 
 /// A node's reply to [`Output::Enter`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Reply {
     /// The waiter is listed.
     Listed(Standing),
@@ -59,7 +57,6 @@ pub enum Reply {
 
 /// An input from the host to a [`Waiter`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
 pub enum Input {
     /// A node's reply to [`Output::Enter`]. Pass exactly one for each node.
     Reply(NodeId, Reply),
@@ -83,7 +80,6 @@ pub enum Input {
 
 /// What a [`Waiter`] asks of its host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[allow(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Enter the list at these nodes. Repeating it is how a waiter polls.
     Enter {

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use redfence::Timestamp;
 use redfence::lock::DEFAULT_TTL;
 use redfence::lock::error::ExtendError;
-use redfence::proto::primitives::semaphore::parse_permit;
+use redfence_proto::primitives::semaphore::parse_permit;
 use serde::{Deserialize, Serialize};
 use tracing::Instrument;
 use utoipa::ToSchema;

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use redfence::FencingToken;
 use redfence::lock::report::{NodeError, NodeReport};
 use redfence::lock::{Inspection, Overview};
-use redfence::proto::primitives::rwlock::parse_reader;
+use redfence_proto::primitives::rwlock::parse_reader;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -214,7 +214,7 @@ pub(super) async fn break_lock(
         return Err(Problem::too_large(format_args!("reason: at most {MAX_LABEL_BYTES} bytes")));
     }
     let reason = format!("{}: {reason}", client.name);
-    let broken = server.locks.break_lock(&resource, &reason).await.map_err(Problem::invalid)?;
+    let broken = server.locks.admin().break_lock(&resource, &reason).await.map_err(Problem::invalid)?;
     Ok(Json(Broken {
         readers: server.readers(&resource, &broken.former).await,
         broken: broken.token.is_some() || broken.next.is_some(),

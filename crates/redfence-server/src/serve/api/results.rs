@@ -1,5 +1,4 @@
-//! Completes a task with its results. This is a separate route, because a server of 0.4.0 would ignore a new
-//! field of `/complete`, and lose the results.
+//! Completes a task with its results.
 
 use axum::Json;
 use axum::extract::{Path, State};

@@ -86,8 +86,6 @@ pub struct Embedded {
     pub(crate) vectors: Vec<Vec<f32>>,
     /// How much of the text they cover.
     pub(crate) bytes: usize,
-    /// A shared server of 0.5.0 omits this.
-    #[serde(default)]
     pub(crate) service: ServiceState,
 }
 

@@ -53,7 +53,7 @@ impl Computed {
     }
 
     /// The put that must be committed together with the vectors, if they are written like supplied ones.
-    pub fn metadata(&self) -> Option<Put<'_>> {
+    fn metadata(&self) -> Option<Put<'_>> {
         self.marker.as_ref().map(|(key, digests)| Put::set(key, digests))
     }
 }

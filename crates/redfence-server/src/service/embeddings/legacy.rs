@@ -1,7 +1,7 @@
 //! The computed embeddings of 0.5.0, which a store cannot tell from supplied ones.
 //!
 //! That release marks them with a reserved key, which holds a digest of the embeddings and one of the value. The repair
-//! converts these keys. They are still written to a store that keeps no sources, such as a shared server of 0.5.0.
+//! converts these keys. They are still written to a store that keeps no sources, such as a custom one.
 
 use futures_util::future::try_join_all;
 use redfence::memory::{

@@ -126,7 +126,6 @@ impl<const N: usize, const C: usize> Stepper<'_, N, C> {
                     self.state.breaches.finality |= self.state.clients[usize::from(id)].too_late;
                 }
                 Output::Event(Event::NotExtended { .. } | Event::Released(_)) => {}
-                _ => unreachable!("the model does not know {output:?}"),
             }
         }
         OUTPUTS.set(outputs);

@@ -1,12 +1,6 @@
 // The parts of a page that need the server. Every page is complete without this script.
 "use strict";
 
-// Releases up to 0.4 serve the table of scenarios at "/", so a fragment that is not on this page belongs there.
-function forwardFragment() {
-  const isElsewhere = location.hash && !document.getElementById(location.hash.slice(1));
-  if (location.pathname === "/" && isElsewhere) location.replace(`/scenarios${location.hash}`);
-}
-
 // The latest request for the parts of a trace page that depend on the step.
 let refreshed = Promise.resolve();
 
@@ -94,8 +88,6 @@ async function look(progress) {
 
 const progress = document.querySelector("#progress[data-running=true]");
 if (progress) setTimeout(() => look(progress), 400);
-addEventListener("hashchange", forwardFragment);
-forwardFragment();
 addEventListener("load", playIfAsked);
 addEventListener("load", returnToChoices);
 awaitMarks();

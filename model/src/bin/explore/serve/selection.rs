@@ -230,7 +230,7 @@ pub(super) fn from_form(name: &str, form: &HashMap<String, String>) -> Result<Sc
 pub(super) fn property(scenario: &Scenario, name: &str) -> Result<Property, PageError> {
     let all: Vec<(String, Property)> =
         scenario.expect.iter().map(|expect| (expect.property.name(), expect.property)).collect();
-    if let Some((_, property)) = all.iter().find(|(property, _)| property == trace::current_name(name)) {
+    if let Some((_, property)) = all.iter().find(|(property, _)| property == name) {
         return Ok(*property);
     }
     let names = || all.iter().map(|(name, _)| name.as_str());

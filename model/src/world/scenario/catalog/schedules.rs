@@ -1,5 +1,4 @@
-//! Five schedules in which one restart leads to two holders if a rule of the rejoin is missing, as in release
-//! 0.3.0.
+//! Five schedules in which one restart leads to two holders if a rule of the rejoin is missing.
 //!
 //! Each schedule is a scripted prefix, from which two searches start: one with the mutant that removes the
 //! rule, and one with the shipped protocol. In all of them, a rival client acquires step by step.

@@ -1,11 +1,9 @@
 //! Simulates a client of release 0.3.0 by running that release's scripts.
 
-#![allow(deprecated, reason = "the scripts of 0.3.0 are frozen as deprecated items")]
-
 use std::time::Duration;
 
 use redfence::{FencingToken, Owner};
-use redfence_proto::scripts::{NODE_RECORD, Script, Slot};
+use redfence_proto::node::keys::{NODE_RECORD, Slot};
 use redfence_testing::{Cluster, Options, RedisServer};
 use redis::{RedisResult, Value};
 
@@ -33,14 +31,13 @@ pub(crate) fn start() -> Cluster {
 /// The handshake, followed by this step of a join, if any.
 pub(crate) fn join(node: &RedisServer, step: &[&str]) -> RedisResult<Value> {
     let ttl = TTL.as_millis().to_string();
-    node.try_ask(&[&["EVAL", Script::Join.text(), "1", NODE_RECORD, &ttl], step].concat())
+    node.try_ask(&[&["EVAL", include_str!("join.lua"), "1", NODE_RECORD, &ttl], step].concat())
 }
 
 /// The token, if all nodes grant the lock. Panics if they disagree.
 pub(crate) fn acquire(nodes: &Cluster, name: &str, owner: Owner) -> Option<FencingToken> {
     let (owner, ttl, slot) = (owner.to_string(), TTL.as_millis().to_string(), Slot::of(name).to_string());
-    let command =
-        ["EVAL", Script::Acquire.with_wait_list(), "2", name, NODE_RECORD, &owner, &ttl, &slot, "0"];
+    let command = ["EVAL", include_str!("acquire.lua"), "2", name, NODE_RECORD, &owner, &ttl, &slot, "0"];
     let token = |node: &RedisServer| {
         let Value::BulkString(vote) = node.ask(&command) else { return None };
         String::from_utf8(vote).ok()?.split_once(' ')?.0.parse().ok().map(FencingToken::from_wire)
@@ -53,5 +50,8 @@ pub(crate) fn acquire(nodes: &Cluster, name: &str, owner: Owner) -> Option<Fenci
 /// How many nodes extend the lease.
 pub(crate) fn extend(nodes: &Cluster, name: &str, owner: Owner) -> usize {
     let (owner, ttl) = (owner.to_string(), TTL.as_millis().to_string());
-    nodes.iter().filter(|node| node.ask(&["EVAL", Script::Extend.text(), "1", name, &owner, &ttl])).count()
+    nodes
+        .iter()
+        .filter(|node| node.ask(&["EVAL", include_str!("extend.lua"), "1", name, &owner, &ttl]))
+        .count()
 }
