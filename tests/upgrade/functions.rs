@@ -75,6 +75,18 @@ async fn postgres_knows_expiries_and_the_table_of_marks_without_the_owner(fixtur
     since_0_7_0::check_marks(&user).await
 }
 
+/// Release 0.8.0 has changed only `redfence_begin`, so that a busy key's writes stay fast.
+#[live(on = Fixture::since_0_7_0(), needs = require_postgres)]
+async fn postgres_offers_the_optional_upgrade_only_for_the_functions_of_0_7_0(fixture: Fixture) -> Result {
+    let server = PostgresServer::start();
+    let user = open_as_user(fixture, &server).await?;
+    let expected: &[&str] = if fixture.release == "0.7.0" { &["store-upgrade-optional"] } else { &[] };
+    assert_eq!(offered_upgrades(&user).await?, expected);
+    PostgresStore::open_within(&PostgresServer::url_at(server.addr(), "postgres"), DEADLINE * 10).await?;
+    assert_eq!(offered_upgrades(&user).await?, Vec::<String>::new());
+    Ok(())
+}
+
 #[live(on = Fixture::with_schema(2), needs = require_postgres)]
 async fn postgres_keeps_the_marks_of_many_locks_across_the_upgrade(fixture: Fixture) -> Result {
     let server = PostgresServer::start();
@@ -123,6 +135,11 @@ async fn open_as_user(fixture: Fixture, server: &PostgresServer) -> Result<Postg
 
 async fn has_old_functions(store: &dyn Store) -> Result<bool> {
     Ok(store.check().await?.iter().any(|finding| finding.code == "store-functions"))
+}
+
+async fn offered_upgrades(store: &dyn Store) -> Result<Vec<String>> {
+    let codes = store.check().await?.into_iter().map(|finding| finding.code.to_owned());
+    Ok(codes.filter(|code| code.starts_with("store-upgrade")).collect())
 }
 
 /// A holder reads a new key, another writer updates it, and the holder renews its reservation and writes.

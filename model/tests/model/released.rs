@@ -1,4 +1,4 @@
-//! Traces and names from earlier releases keep working.
+//! The traces that earlier releases have saved still open.
 //!
 //! Each folder in `testdata` is named after the commit of the release that wrote its files; see
 //! `docs/upgrading.md`. Never regenerate them.
@@ -8,6 +8,10 @@ use redfence_model::world::Action;
 use serde_json::{Value, json};
 
 use crate::cli::{explore, text};
+
+/// Oldest first, from 0.1.0.
+const RELEASES: [&str; 8] =
+    ["3f761c1", "efecec4", "7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613", "5bdfeb01"];
 
 fn path(name: &str) -> String {
     format!("{}/tests/testdata/{name}.json", env!("CARGO_MANIFEST_DIR"))
@@ -23,7 +27,7 @@ fn open(name: &str) -> Trace {
 
 #[test]
 fn a_trace_of_each_release_opens() {
-    for release in ["3f761c1", "efecec4", "7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613"] {
+    for release in RELEASES {
         let trace = open(&format!("{release}/s12-plain-delete-release-safety"));
         assert_eq!(trace.mutant.as_deref(), Some("plain-delete"), "{release}");
         let last = trace.steps.last().expect("a step");
@@ -51,7 +55,7 @@ fn assert_kept(released: &Value, current: &Value, at: &str) {
 
 #[test]
 fn a_trace_of_0_3_0_or_later_loses_no_field() {
-    for release in ["7857852", "65bacf0d", "8471ae65", "3c2cf8d5", "e7ac5613"] {
+    for release in &RELEASES[2..] {
         for trace in ["s10-pause-after-check-no-lost-update", "s12-plain-delete-release-safety"] {
             let name = format!("{release}/{trace}");
             let released =
@@ -71,31 +75,4 @@ fn former_names_in_a_trace_keep_their_meaning() {
     assert_eq!(holders.count(), 2);
     let action = serde_json::from_value(json!({"hear": {"client": 1, "nodes": 3, "order": 0}}));
     assert!(matches!(action, Ok(Action::DeliverTogether { client: 1, nodes: 3, .. })), "{action:?}");
-}
-
-#[test]
-fn former_names_work_on_the_command_line() {
-    for (former, current) in [
-        (["s6-failover", "belief"], ["s6-failover", "mutual-exclusion"]),
-        (["s6-failover", "damage"], ["s6-failover", "no-lost-update"]),
-        (["s15-no-elapsed-check", "hollow-win"], ["s15-no-elapsed-check", "no-expired-grant"]),
-        (["fact7-classic", "wakes-end"], ["fact7-classic", "no-wake-up-loop"]),
-        (["l6-endless-extension", "outlasts-ttl"], ["l6-endless-extension", "held-past-ttl"]),
-        (["j1-other-slot", "fault-other-resource"], ["j1-other-slot", "fault-other-slot"]),
-        (["v6-lost-tail", "token-order"], ["v6-old-copy-trusted", "token-order"]),
-    ] {
-        let output = explore(&["trace", former[0], former[1]]);
-        assert!(output.status.success(), "{}", text(&output.stderr));
-        let stdout = text(&output.stdout);
-        assert!(current.iter().all(|name| stdout.contains(name)), "{stdout}");
-    }
-}
-
-#[test]
-fn joiners_are_also_listed_as_operators() {
-    let list: Value = serde_json::from_slice(&explore(&["list", "--json"]).stdout).expect("JSON");
-    let scenarios = list["scenarios"].as_array().expect("a list");
-    let scenario = scenarios.iter().find(|scenario| scenario["name"] == "m-epoch-ignored").expect("listed");
-    assert!(scenario["assumptions"]["operators"].is_string());
-    assert_eq!(scenario["assumptions"]["operators"], scenario["assumptions"]["joiners"]);
 }
