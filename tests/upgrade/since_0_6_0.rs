@@ -9,7 +9,7 @@ use std::time::Duration;
 use redfence::memory::recipes::{Budget, Claim, TaskError, TaskQueue};
 use redfence::memory::{
     BackendId, Change, Committed, EmbeddingSource, Fence, Fetch, Priority, Put, Query, Read, SharedMemory,
-    SourceState, Store, Strategy, Written, new_operation,
+    SourceState, SqliteStore, Store, Strategy, Written, new_operation,
 };
 use redfence::node::EmbeddedCluster;
 use redfence::{DistributedLock, FencingToken};
@@ -25,7 +25,7 @@ pub(crate) const KEYS: [&str; 3] = ["read/changed", "read/written", "tied"];
 pub(crate) const MODELS: [&str; 3] = ["models/marked", "models/opted-out", "models/wide"];
 
 /// The key that an MCP agent has read under its claim. Only that server interprets the record of the read;
-/// `compat/tests/test_claim_reads.py` tests that.
+/// `tests/upgrade/test_claim_reads.py` tests that.
 pub(crate) const READ_UNDER_CLAIM: &str = "findings";
 
 pub(crate) async fn check_store(memory: &SharedMemory) -> Result {
@@ -210,6 +210,22 @@ async fn awaiting_repair(store: &dyn Store, model: &str) -> Result<Vec<String>> 
 
 async fn keys_found(store: &dyn Store, query: &Query) -> Result<Vec<String>> {
     Ok(store.search(query).await?.entries.into_iter().map(|entry| entry.key).collect())
+}
+
+/// A process of 0.5.0 raises a mark, and leaves the version that the former token has read in `lock_read`.
+#[live(on = Fixture::since_0_6_0(), needs = require_nothing)]
+async fn sqlite_ignores_the_read_version_of_a_replaced_mark(fixture: Fixture) -> Result {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("store.sqlite");
+    fs::copy(fixture.path("store.sqlite"), &path)?;
+    let raise = "REPLACE INTO lock_mark SELECT id, 'reader', 30, 0 FROM entry WHERE key = 'read/changed'";
+    assert_eq!(rusqlite::Connection::open(&path)?.execute(raise, [])?, 1);
+
+    let store = SqliteStore::open(path).await?;
+    let holder = Fence::new(BackendId::new("redlock"), FencingToken::from_wire(30)).for_lock("reader");
+    let written = store.write("read/changed", Change::set(b"new").under(&holder)).await?;
+    assert_eq!(written, Written::Applied { version: 3 });
+    Ok(())
 }
 
 /// An update removes the temporary file of its own target, whichever language has left it, and no other.
