@@ -131,7 +131,7 @@ async def restart_in_turn(deployment, rf, clients, count):
 
 
 async def upgrade(old_binary, old_checkout, count):
-    """Two writers and two updaters each make a quarter of `count` increments. The witness only reads."""
+    """Two writers and two updaters each make a quarter of `count` increments. The witness observes them."""
     async with deploy("redis", "haproxy", binary=old_binary, behind_haproxy=2) as deployment:
         rig = deployment.rig
         rf = await deployment.stack.enter_async_context(redfence.AsyncClient(deployment.witness.url, token=TOKEN))
@@ -145,10 +145,10 @@ async def upgrade(old_binary, old_checkout, count):
         async def counts():
             return [(await rf.memory.get("counter"))["count"], await rf.memory.get("updates")]
 
-        async def tokens():
+        async def holders():
             responses = [await deployment.witness.call(f"GET {path}") for path in HELD_THROUGHOUT]
             lock, election = (response.ok() for response in responses)
-            return [lock.get("token"), (election["leader"] or {}).get("token")]
+            return [lock.get("since_unix_ms"), (election["leader"] or {}).get("token")]
 
         async def until(condition):
             async with asyncio.timeout(3 * LIMIT):
@@ -157,14 +157,14 @@ async def upgrade(old_binary, old_checkout, count):
                     await asyncio.sleep(0.1)
 
         async def are_held():
-            return all(await tokens())
+            return all(await holders())
 
         await until(are_held)
-        first_tokens = await tokens()
+        first_holders = await holders()
 
         async def reach(goal):
             async def is_reached():
-                assert await tokens() == first_tokens
+                assert await holders() == first_holders
                 return min(await counts()) >= goal
 
             await until(is_reached)
@@ -185,7 +185,7 @@ async def upgrade(old_binary, old_checkout, count):
         upgraded = time.monotonic()
 
         async def have_outlasted_their_ttl():
-            assert await tokens() == first_tokens
+            assert await holders() == first_holders
             return time.monotonic() > upgraded + LONGEST_TTL
 
         await until(have_outlasted_their_ttl)
