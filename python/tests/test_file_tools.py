@@ -26,14 +26,9 @@ def options(tmp_path, project):
     return [f"--shared={tmp_path / 'shared'}", f"--project={project}", "--ttl=5m"]
 
 
-@pytest.fixture(params=["--files", "--allow-path=."])
-def files_option(request):
-    return request.param
-
-
 @pytest.fixture
-def one(options, files_option):
-    with agent(*options, files_option) as one:
+def one(options):
+    with agent(*options, "--allow-path=.") as one:
         yield one
 
 
@@ -147,12 +142,9 @@ def test_the_output_of_a_filter_has_a_limit(command, project):
 def test_the_tools_need_their_option(options, command):
     with agent(*options) as plain:
         assert not [tool for tool in plain._ask("tools/list", {})["tools"] if tool["name"].startswith("file")]
-    assert "--project" in command("mcp", "--files").stderr
-    assert command("serve", "--files").returncode == 2
     assert "--project" in command("mcp", "--allow-path=notes").stderr
     for path in "../notes", "":
         assert command("mcp", "--project=.", f"--allow-path={path}").returncode == 2
-    assert "--allow-path" in command("mcp", "--project=.", "--files").stderr
 
 
 def test_a_whole_write_names_what_it_replaces(one, project):
@@ -194,13 +186,13 @@ def test_a_short_read_for_the_digest_allows_a_file_that_is_no_shorter(one, proje
     assert (project / "report").read_text().startswith("y") == is_written
 
 
-@pytest.mark.parametrize("read", ["memory_read", "memory_search"])
-def test_a_part_of_a_value_does_not_replace_the_whole(options, read):
+@pytest.mark.parametrize(("read", "which"), [("memory_read", {"key": "notes"}), ("memory_search", {})])
+def test_a_part_of_a_value_does_not_replace_the_whole(options, read, which):
     with agent(*options, "--tools=tasks") as one:
         one.call("memory_update", key="notes", value="".join(f"fact {n}\n" for n in range(5000)), expected_version=0)
         one.call("task_add", queue="q", task="t")
         claim = one.call("task_claim", queue="q")["claim_id"]
-        found = one.call(read, key="notes", max_bytes=2000)
+        found = one.call(read, **which, max_bytes=2000)
         [part] = found.get("items", [found])
         copy = {"key": "notes", "value": "# Facts\n" + part["value"]}
         assert "only a part" in one.call("memory_update", **copy, expected_version=1)["hint"]
@@ -323,9 +315,9 @@ def test_no_path_or_link_leads_outside(one, project):
     assert sorted(os.listdir(project.parent)) == ["project", "project-secret", "shared"]
 
 
-def test_an_edit_waits_for_another_agents_lock_but_not_for_its_own(one, options, files_option, tmp_path, project):
+def test_an_edit_waits_for_another_agents_lock_but_not_for_its_own(one, options, tmp_path, project):
     lock_id = one.call("lock_acquire", resource="notes", purpose="rewrite")["lock_id"]
-    with agent(*options, files_option) as other, redfence.shared(directory=tmp_path / "shared") as rf:
+    with agent(*options, "--allow-path=.") as other, redfence.shared(directory=tmp_path / "shared") as rf:
         with ThreadPoolExecutor() as pool:
             waiting = pool.submit(other.call, "file_edit", path="notes", append="c")
             eventually(lambda: waiters(rf, "notes"))

@@ -402,14 +402,28 @@ async def test_wrong_arguments_are_named(either: Start, key: str) -> None:
             ("budget_reserve", "amount", "whole number", {"budget": "b", "amount": 1.5, "idempotency_key": None}),
             ("memory_update", "embedding", "number", {**write, "embedding": ["a"]}),
             ("lock_acquire", "purpose", "required", {"resource": key}),
+            ("task_claim", "lease", "is unknown", {"queue": "q", "lease": 60}),
+            ("lock_acquire", "wait", "is unknown", {"resource": key, "purpose": "p", "wait": 5}),
+            ("budget_reserve", "unit", "is unknown", {"budget": "b", "amount": 1, "unit": "t"}),
+            ("memory_update", "user_id", "is unknown", {**write, "user_id": 1}),
         ]:
             refusal = await refused(client, tool, **arguments)
             assert (refusal["code"], refusal["argument"]) == ("rejected", name) and problem in refusal["hint"], refusal
-        claimed = await call(client, "task_claim", queue="q", lease=60, agent="a")
-        assert (claimed["task"], claimed["ignored_arguments"]) == (None, ["lease"])
-        assert (await call(client, "lock_acquire", resource=key, purpose="p", wait=5))["ignored_arguments"] == ["wait"]
-        assert (await refused(client, "budget_reserve", budget="b", amount=1, unit="t"))["ignored_arguments"] == ["unit"]
-        assert (await call(client, "memory_update", **write, user_id=1))["version"] == 1
+
+
+async def test_a_misspelt_result_leaves_the_task_claimed(start: Start, beside: redfence.Client) -> None:
+    beside.tasks("q").add("t")
+    result = {"key": "reports/1", "value": "summary"}
+    async with start("--tools", "tasks") as client:
+        claim = await call(client, "task_claim", queue="q")
+        own = {"claim_id": claim["claim_id"], "number": claim["number"]}
+        refusal = await refused(client, "task_complete", **own, result=result)
+        assert (refusal["code"], refusal["argument"]) == ("rejected", "result")
+        assert beside.tasks("q").status("t").state == "claimed"
+        assert not beside.memory.raw.read("reports/1").exists
+        await call(client, "task_complete", **own, results=[result])
+    assert beside.tasks("q").status("t").state == "completed"
+    assert beside.memory.raw.get("reports/1") == b"summary"
 
 
 async def test_the_hints_for_a_mistyped_name_and_an_overrun_work(start: Start, beside: redfence.Client) -> None:

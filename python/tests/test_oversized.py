@@ -59,7 +59,7 @@ def test_an_oversized_claim_is_refused_with_the_limit(rf, model):
         ("lock_acquire", {"resource": "r", "purpose": LONG}, "4096 bytes"),
         ("task_add", {"queue": "q", "task": LONG}, "QUEUE/TASK"),
         ("task_list", {"queue": "q", LONG: 1}, "is unknown"),
-        ("memory_read", {"key": "k", LONG: 1}, "ignored_arguments"),
+        ("memory_read", {"key": "k", LONG: 1}, "is unknown"),
         ("task_add", {"queue": LONG, "task": "t"}, "512 bytes"),
         ("memory_search", {"filter": {"a": {f"${LONG}": 1}}}, "rejected"),
     ],
