@@ -125,19 +125,6 @@ def refuse_once(proxy, status, **problem):
     proxy.once("/results", lambda _: response(status, json.dumps({"status": status, **problem}).encode()))
 
 
-def test_results_in_doubt_at_a_server_of_0_5_0_are_repeated_in_its_form(flaky, proxy, rf, key, monkeypatch):
-    monkeypatch.setattr("redfence._sync.transport.RETRY_FOR", 0)
-    rf.tasks(key).add("t")
-    claim = flaky.tasks(key).claim("w", 3600)
-    flaky.memory.read(key, lease=claim)
-    refuse_once(proxy, 400, code="invalid", detail="unknown field `read_version`")
-    proxy.lose_response("/results")
-    with pytest.raises(redfence.Unknown) as doubt:
-        claim.complete({key: "own"})
-    claim.complete({key: "own"}, idempotency_key=doubt.value.idempotency_key)
-    assert rf.memory.read(key).version == 1
-
-
 def test_a_cancelled_attempt_that_names_an_unchanged_result_is_repeated(flaky, proxy, rf, key):
     rf.tasks(key).add("t")
     claim = flaky.tasks(key).claim("w", 3600)

@@ -2,7 +2,6 @@
 
 import asyncio
 import copy
-import json
 import math
 import re
 import subprocess
@@ -10,7 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from proxy import response
 from support import LIMIT, eventually, hasten, renewed
 
 import redfence
@@ -182,15 +180,6 @@ def test_a_heartbeat_behind_the_completion_is_not_a_loss(flaky, proxy, tasks, ke
     with flaky.tasks(key).claim("w", HOUR) as claim:
         proxy.lose_response("/complete", meanwhile=lambda: eventually(lambda: not claim.held or hasten(claim)))
     assert (claim.lost_reason, tasks.open_tasks()) == ("released", 0)
-
-
-def test_a_server_of_0_3_0_grants_only_plain_claims(flaky, proxy, key):
-    proxy.once("/claim", lambda _: response(200, json.dumps({"task": "t", "payload": "", "number": 1}).encode()))
-    claim = flaky.tasks(key).claim("w")
-    with pytest.raises(redfence.Unsupported), claim:
-        pass
-    with pytest.raises(redfence.Unsupported):
-        flaky.memory.write(key, 1, lease=claim)
 
 
 @pytest.mark.parametrize("options", [{"wait": -1}, {"max_hold": math.nan}, {"wait": 1, "idempotency_key": "k"}])

@@ -1,13 +1,6 @@
 """A typed program can name what the client returns."""
 
-import importlib
-
-import pytest
-
 import redfence
-
-RECIPES = ["Budget", "Claim", "Reservation", "Tasks"]
-RECORDS = ["Account", "DeadTask", "OpenTask"]
 
 
 def test_calls_return_the_exported_types():
@@ -26,10 +19,3 @@ def test_calls_return_the_exported_types():
         assert isinstance(budget, redfence.Budget)
         assert isinstance(budget.open(10), redfence.Account)
         assert isinstance(budget.reserve(1), redfence.Reservation)
-
-
-@pytest.mark.parametrize(("package", "prefix"), [("_sync", ""), ("_async", "Async")])
-def test_the_private_paths_of_releases_lead_to_the_same_types(package, prefix):
-    module = importlib.import_module(f"redfence.{package}.recipes")
-    for name in [prefix + name for name in RECIPES] + RECORDS:
-        assert getattr(module, name) is getattr(redfence, name)

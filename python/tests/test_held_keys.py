@@ -13,7 +13,7 @@ import pytest
 from stdio_agent import agent
 from support import LIMIT, eventually
 from test_overview import started
-from test_updates import Overtaken, asynchronous, blocking, give_up, increment, refusal, reserve, take_priority
+from test_updates import Overtaken, asynchronous, blocking, give_up, increment, reserve, take_priority
 
 import redfence
 from redfence._sync.transport import path
@@ -279,16 +279,6 @@ def test_an_update_takes_all_priorities_or_none(rf, flaky, proxy, key, limit):
     flaky.memory.update_all(keys, lambda old: {keys[0]: change(old[keys[0]])})
     probe()
     assert seen == [[False, False], [True, True], [False, False]]
-
-
-def test_an_older_server_gives_the_priorities_one_by_one(rf, flaky, proxy, key, limit):
-    keys = [f"{key}/a", f"{key}/b"]
-    seen = []
-    proxy.once("POST /v1/turns", refusal(404, "no_such_call"))
-    flaky.tasks(key).add("one")
-    change = Overtaken(rf, keys[0], then=lambda: seen.extend(bool(held(rf, name)) for name in keys))
-    flaky.tasks(key).claim("worker", LIMIT).complete(updates={keys[0]: change, keys[1]: increment})
-    assert seen == [True, True]
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT"])

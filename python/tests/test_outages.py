@@ -9,7 +9,7 @@ from proxy import response
 from support import LIMIT, done, entered
 
 import redfence
-from redfence import ClaimLost, LeaseLost, NoQuorum, Rejected, Unavailable, Unknown
+from redfence import ClaimLost, LeaseLost, NoQuorum, Rejected, Unavailable, Unknown, Unsupported
 
 pytestmark = pytest.mark.anyio
 
@@ -161,7 +161,7 @@ async def test_a_start_during_an_outage_waits(either, proxy, key, monkeypatch, s
 @pytest.mark.parametrize("start", [lead, watch])
 @pytest.mark.parametrize(
     ("answer", "failure"),
-    [(problem("unauthorized", 401), Rejected), (response(301, b""), Rejected), (response(200, b"<html>"), Unknown)],
+    [(problem("unauthorized", 401), Rejected), (response(301, b""), Rejected), (response(200, b"<html>"), Unsupported)],
     ids=["token", "redirect", "website"],
 )
 async def test_a_permanent_error_ends_the_wait(either, proxy, key, start, answer, failure):

@@ -85,14 +85,6 @@ def test_budgets_and_tasks_count_once(flaky, proxy, key):
     assert tasks.open_tasks() == 0
 
 
-def test_a_reservation_is_not_resent_to_a_server_without_receipts(flaky, proxy, key):
-    flaky.budget(key).open(10)
-    proxy.lose_response("/reserve ")
-    proxy.once("/v1/keys", refusal(404, "no_such_call"))
-    with pytest.raises(redfence.Unknown, match="too old"):
-        flaky.budget(key).reserve(3)
-
-
 def test_a_key_of_the_caller_returns_the_first_result(rf, key):
     budget = rf.budget(f"{key}/budget")
     budget.open(10)

@@ -27,13 +27,6 @@ def test_a_set_is_one_request_with_a_token_for_each_name(flaky, proxy, key):
         assert leases == {}
 
 
-def test_a_server_without_the_route_is_asked_for_one_lock_at_a_time(flaky, proxy, key):
-    problem = json.dumps({"code": "no_such_call", "detail": "this path does not support the method"}).encode()
-    proxy.once("POST /v1/leases/batch", lambda forward: response(405, problem))
-    with flaky.lock_in_order([key, f"{key}/b"]) as leases:
-        assert all(flaky.locked(name) for name in leases) and len(leases) == 2
-
-
 def test_more_names_than_one_request_takes_are_acquired_one_at_a_time(rf, key):
     with rf.lock_in_order([f"{key}/{index}" for index in range(101)], ttl=300) as leases:
         assert sum(lease.held for lease in leases.values()) == 101
@@ -220,7 +213,7 @@ async def test_a_standby_outlasts_the_connection_of_its_first_call(proxy, key):
 def test_an_address_that_never_answers_is_not_waited_for(flaky, proxy, key):
     for scope in (flaky.lock(key, wait=None), flaky.election(key).campaign()):
         proxy.once("HTTP", lambda forward: b"")
-        with pytest.raises(redfence.Unknown):
+        with pytest.raises(redfence.Unavailable):
             scope.acquire()
 
 

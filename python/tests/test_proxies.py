@@ -30,10 +30,11 @@ def page(status):
     ("status", "advice"), [(301, "final URL"), (401, "credentials"), (404, "check the URL"), (413, "size limit")]
 )
 def test_a_refusal_by_a_proxy_is_not_retried(flaky, proxy, call, status, advice):
+    proxy.once("/healthz", page(status))
     proxy.once("/v1/", page(status))
     with pytest.raises(redfence.Rejected, match=f"HTTP {status} .*{advice}") as refused:
         CALLS[call](flaky)
-    assert isinstance(refused.value, redfence.Unavailable), "as in 0.3.0"
+    assert isinstance(refused.value, redfence.Unavailable)
 
 
 def test_a_refused_acquire_or_release_is_not_retried(flaky, proxy, key):

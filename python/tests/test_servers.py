@@ -99,17 +99,14 @@ def test_node_urls_are_not_on_the_command_line(server: redfence.Server, nodes: s
 @pytest.mark.parametrize(
     ("variables", "expected"),
     [
-        ({"AUTH_TOKEN": "new", "TOKEN": "old"}, "new"),
-        ({"AUTH_TOKEN": "", "TOKEN": "old"}, "old"),
-        ({"TOKEN": "17"}, "17"),
-        ({"TOKEN": "17", "OWNER": "run"}, None),
-        ({"TOKEN": "old", "OWNER": "run"}, "old"),
+        ({"AUTH_TOKEN": "secret", "TOKEN": "17"}, "secret"),
+        ({"TOKEN": "17"}, None),
     ],
 )
 def test_the_bearer_token_comes_from_the_environment(
     monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], expected: str | None
 ) -> None:
-    for name in ("AUTH_TOKEN", "TOKEN", "OWNER"):
+    for name in ("AUTH_TOKEN", "TOKEN"):
         monkeypatch.delenv(f"REDFENCE_{name}", raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(f"REDFENCE_{name}", value)

@@ -1,6 +1,5 @@
 """Results that are written with the completion, waits in the server, and backoffs."""
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
@@ -40,16 +39,13 @@ async def test_results_are_written_once_through_a_conflict_and_a_lost_response(e
     assert (rf.memory.get(key), raw.value, raw.version, tasks.open_tasks()) == (["other", "t"], b"\xff", 1, 0)
 
 
-def test_refused_results_write_and_complete_nothing(flaky, proxy, rf, tasks, key):
+def test_refused_results_write_and_complete_nothing(rf, tasks, key):
     slow = tasks.claim("slow", 0)
     for results, error in [({key: 1, "": 2}, redfence.Rejected), ("text", TypeError), ({key: {1}}, TypeError)]:
         with tasks.claim("w") as claim, pytest.raises(error):
             claim.complete(results)
     with pytest.raises(redfence.StaleClaim):
         slow.complete({key: 1})
-    proxy.once("/results", lambda _: response(404, json.dumps({"code": "no_such_call", "detail": ""}).encode()))
-    with pytest.raises(redfence.Unsupported):
-        flaky.tasks(key).claim("w").complete({key: 1})
     assert (rf.memory.read(key).version, tasks.open_tasks()) == (0, 1)
 
 
@@ -110,13 +106,6 @@ def test_an_empty_claim_writes_nothing(tmp_path):
         before = (tmp_path / "memory.sqlite-wal").read_bytes()
         assert [rf.tasks("q").claim("w", wait=wait) for wait in (0, 0.3)] == [None, None]
         assert (tmp_path / "memory.sqlite-wal").read_bytes() == before
-
-
-def test_a_server_without_backoffs_is_refused_before_the_work(flaky, proxy, tasks, key):
-    proxy.once("/healthz", lambda _: response(200, b"ok"))
-    with pytest.raises(redfence.Unsupported):
-        flaky.tasks(key).claim("w", respect_backoff=True)
-    assert tasks.claim("w").number == 1
 
 
 @pytest.mark.anyio

@@ -15,7 +15,7 @@ from redfence._async import queues, transport
 
 def test_an_interim_response_and_a_chunked_body(flaky, proxy):
     head = b'HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nETag: W/"7"\r\nTransfer-Encoding: chunked\r\n\r\n'
-    proxy.once("GET", lambda forward: head + b"2\r\n[1\r\n3\r\n,2]\r\n0\r\n\r\n")
+    proxy.once("GET /v1/", lambda forward: head + b"2\r\n[1\r\n3\r\n,2]\r\n0\r\n\r\n")
     item = flaky.memory.read("any")
     assert (item.value, item.version) == ([1, 2], 7)
 
@@ -31,6 +31,7 @@ def test_values_larger_than_socket_buffers(rf, key):
 
 def test_a_silent_server_times_out(flaky, proxy):
     done = threading.Event()
+    flaky.memory.get("any")
     for _ in range(2):
         proxy.once("GET", lambda forward: done.wait(LIMIT) and b"")
     with pytest.raises(redfence.Unknown, match="timed out"):

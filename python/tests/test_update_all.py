@@ -1,11 +1,9 @@
 """One update of several keys, and the HTTP transaction beneath it."""
 
-import json
 import time
 from urllib.parse import quote
 
 import pytest
-from proxy import response
 from support import done
 
 import redfence
@@ -156,14 +154,6 @@ def test_a_refusal_holds_for_every_copy_of_its_attempt(rf, keys):
     with pytest.raises(redfence.Conflict, match="refused before"):
         commit(rf, headers, **body)
     assert commit(rf, headers, **body, attempt=1) == {keys[0]: 2}
-
-
-@pytest.mark.parametrize("idempotency_key", [None, "once"])
-def test_an_old_server_is_named(flaky, proxy, rf, keys, idempotency_key):
-    proxy.once("/transactions", lambda _: response(404, json.dumps({"code": "no_such_call", "detail": ""}).encode()))
-    with pytest.raises(redfence.Unsupported, match="needs a server"):
-        flaky.memory.update_all(keys, move_ten, idempotency_key=idempotency_key)
-    assert stored(rf, keys) == [100, 100]
 
 
 def test_bad_input_writes_nothing(rf, keys):

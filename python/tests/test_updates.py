@@ -365,8 +365,7 @@ def test_a_completion_within_a_locked_update_of_its_key_is_rejected(flaky, proxy
     tasks.add("one")
     claim = tasks.claim("worker", LIMIT)
     flaky.memory.write(key, 1)
-    # As a server of 0.5.0 answers.
-    proxy.once("/results", refusal(412, "conflict", key=key, reason="reserved"))
+    proxy.once("/results", refusal(412, "conflict", key=key, version=1, reason="reserved"))
     with pytest.raises(redfence.Rejected, match="would wait for itself"):
         flaky.memory.update(key, lambda _: claim.complete(updates={key: increment}), lock=True)
 

@@ -245,12 +245,11 @@ def test_a_forked_child_still_ends_at_sigterm(tasks):
     assert tasks.work(work, grace=3600) == 1
 
 
-def test_an_older_server_is_named_instead_of_using_an_attempt(flaky, proxy, key):
-    proxy.once("/claim", lambda _: response(200, b'{"task": "t", "payload": "", "number": 4}'))
+def test_a_stored_receipt_without_an_attempt_still_gives_its_claim(flaky, proxy, key):
+    proxy.once("/claim", lambda _: response(200, b'{"task": "t", "payload": "", "number": 4, "lease_id": "id"}'))
     claim = flaky.tasks(key).claim("w")
-    for call in [lambda: claim.attempt, lambda: claim.give_back(use_attempt=False)]:
-        with pytest.raises(redfence.Unsupported, match="0.7.0"):
-            call()
+    with pytest.raises(redfence.Unsupported, match="does not record its attempt"):
+        _ = claim.attempt
 
 
 def test_concurrent_workers_run_at_once(tasks):

@@ -4,7 +4,6 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-from proxy import response
 from support import LIMIT, done, eventually
 
 import redfence
@@ -165,9 +164,3 @@ def test_a_permanent_failure_needs_an_error_and_nothing_else(tasks, options):
     with pytest.raises(redfence.Rejected, match="permanent=True needs an error"):
         claim.give_back(permanent=True, **options)
     assert tasks.status("t").state == "claimed"
-
-
-def test_an_older_server_is_named_instead_of_retrying_a_permanent_failure(flaky, proxy, key):
-    proxy.once("/claim", lambda _: response(200, b'{"task": "t", "payload": "", "number": 4}'))
-    with pytest.raises(redfence.Unsupported, match="permanent=True needs a server of version 0.7.0"):
-        flaky.tasks(key).claim("w").give_back(error="bad", permanent=True)

@@ -149,7 +149,7 @@ def test_a_busy_worker_does_not_count_the_queue(flaky, proxy, tasks, key):
     for number in range(10):
         tasks.add(str(number))
     assert flaky.tasks(key).work(lambda _: None) == 10
-    assert requests == ["POST"] * 21 + ["GET"]
+    assert requests == ["GET"] + ["POST"] * 21 + ["GET"]
 
 
 @pytest.mark.parametrize("is_applied", [True, False])

@@ -38,7 +38,7 @@ class ClaimGrant(Grant):
         self._drafts = Drafts(self._versions)
         # Under `work`, the latest run of the user's code.
         self._run: Run | None = None
-        answer = {"lease_id": claimed.get("lease_id", ""), "token": self.number, "backend_id": "", **_validity(ms)}
+        answer = {"lease_id": claimed["lease_id"], "token": self.number, "backend_id": "", **_validity(ms)}
         answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
         # No lock can have a name with this prefix.
         super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
@@ -47,7 +47,7 @@ class ClaimGrant(Grant):
     def attempt(self) -> int:
         """Which attempt of the task this is, from 1. Unlike `number`, it leaves out claims that used none."""
         if self._attempt is None:
-            raise self._heartbeats._endpoint.too_old("counting attempts needs a server of version 0.7.0 or later")
+            raise Unsupported("this claim was repeated from a stored receipt that does not record its attempt")
         return self._attempt
 
     @property
@@ -76,12 +76,7 @@ class ClaimGrant(Grant):
 
     def _header(self) -> dict[str, str]:
         """The store decides whether the claim is still the latest, so any process may ask."""
-        self._require_lease()
         return {"redfence-lease": self.id}
-
-    def _require_lease(self) -> None:
-        if not self.id:
-            raise Unsupported("renewing a claim or writing under it needs a server of version 0.4.0 or later")
 
     def _refused(self, error: LeaseLost) -> None:
         if error.reason == "stale":

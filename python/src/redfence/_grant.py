@@ -64,7 +64,6 @@ class Wanted:
         """The leases of the call that needs this lock."""
         several = isinstance(resource, list)
         self.path = "/v1/leases/batch" if several else "/v1/leases" + query
-        self.waits = wait != 0
         self._until = None if wait is None else now() + wait
         # The allowance for clock error grows with the wait, and must leave most of a short TTL.
         self._longest = min(LONGEST_WAIT, max(1.0, 30 * ttl))
@@ -240,7 +239,6 @@ class Grant:
             raise Unsupported("a lease cannot be detached during its min_hold")
         self._end("detached")
         fields: list[object] = [self.resource, self.id, self.token, self.backend_id]
-        # Earlier releases refuse a longer ticket, so the field is present only if it protects a write.
         if self._read_versions.in_doubt:
             fields.append(self._read_versions.in_doubt)
         return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()

@@ -25,8 +25,6 @@ class Mutation:
     key: str
     is_final: Callable[[RedfenceError, float], bool]
     """Whether a refusal, this many seconds after the first send, holds for all sends."""
-    needs_receipts: bool = False
-    """Whether a server without receipts would apply a resent request twice."""
 
     def unknown(self, doubt: Unknown, last: RedfenceError) -> Unknown:
         """The error for a request whose outcome stayed in doubt."""
@@ -61,7 +59,7 @@ def recipe(key: str | None) -> Mutation:
             return True
         return error.problem.get("code") in recorded and age < RECIPE_RECEIPT_SECONDS
 
-    return Mutation(checked(key), is_final, needs_receipts=True)
+    return Mutation(checked(key), is_final)
 
 
 def is_reuse(error: RedfenceError) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import socket
 import subprocess
 import time
@@ -22,10 +23,13 @@ from typing import Any
 from ._deadline import now
 from ._server_log import log_migrations
 from ._settings import Settings
-from .errors import Rejected, Unavailable, _Misconfigured
-from .server import binary
+from .errors import RedfenceError, Rejected, Unavailable, Unsupported, _Misconfigured
+from .server import PROGRAM_ADVICE, binary
 
 EXIT_CONFIGURATION = 78
+
+# The first release whose shared server this client can use.
+OLDEST_SERVER = "0.8.0"
 
 # How long a process that cannot restart the server waits for another to do so, as during an upgrade.
 RESTART_TIMEOUT = 5.0
@@ -43,6 +47,10 @@ class SharedServer:
         self._environment = settings.environment()
         self._user = os.geteuid()
         with ExitStack() as files, self._attach() as report:
+            self._directory: str = report["directory"]
+            # A process that has dropped root's privileges could not open this file again.
+            self._announcement = _keep(files, os.path.join(self._directory, "server.lock"), os.O_RDONLY)
+            self._refuse_old_server()
             _keep(files, report["clients"], os.O_RDWR)
             if report["guard"]:
                 fcntl.flock(_keep(files, report["guard"], os.O_RDONLY), fcntl.LOCK_SH)
@@ -50,7 +58,6 @@ class SharedServer:
             self._let_go = weakref.finalize(self, files.pop_all().close)
         self._let_go.atexit = False
         self._command += ["--held", report["hold"]]
-        self._directory: str = report["directory"]
         self.url = f"unix:{report['socket']}"
         self.warnings: list[str] = report["warnings"]
         """Reasons why other processes with the same name may not share these locks."""
@@ -59,15 +66,29 @@ class SharedServer:
 
     def start(self) -> str:
         """Returns the server's socket when it accepts connections, and starts one if necessary."""
-        if os.geteuid() != self._user and not os.access(self._directory, os.W_OK | os.X_OK, effective_ids=True):
-            return self._socket_for_workers()
-        with self._attach() as report:
-            self.outdated = report.get("outdated")
-            return str(report["socket"])
+        try:
+            if os.geteuid() != self._user and not os.access(self._directory, os.W_OK | os.X_OK, effective_ids=True):
+                return self._socket_for_workers()
+            with self._attach() as report:
+                self.outdated = report.get("outdated")
+                return str(report["socket"])
+        finally:
+            # After any other error, the client still tries the socket.
+            self._refuse_old_server()
 
     def stop(self) -> None:
         """Lets go of the server, which stops if this was its last client."""
         self._let_go()
+
+    def _refuse_old_server(self) -> None:
+        """`redfence attach` checks this too, unless that program is itself too old."""
+        announcement = os.pread(self._announcement, 65536, 0)
+        # The file is empty while a server starts.
+        if announcement and _release(announcement) < _numbers(OLDEST_SERVER):
+            raise Unsupported(
+                f"the shared server in {self._directory} is older than {OLDEST_SERVER}; end all its clients, and the "
+                f"next one starts a new server. For that, {PROGRAM_ADVICE}"
+            )
 
     def _socket_for_workers(self) -> str:
         """A process that has dropped root's privileges connects through a descriptor that it has inherited."""
@@ -105,8 +126,7 @@ class SharedServer:
                         break
                     said += line.removeprefix("error: ")
                 else:
-                    kind = Rejected if process.wait() == EXIT_CONFIGURATION else Unavailable
-                    raise kind(said.strip() or f"{self._command[0]} attach ended without an answer")
+                    raise self._failure(process.wait(), said.strip())
                 report = json.loads(line)
                 log_migrations(report["log"])
                 yield report
@@ -116,6 +136,30 @@ class SharedServer:
             # A child that another thread has forked can keep the pipe open, so closing it is not enough.
             with suppress(BrokenPipeError):
                 process.stdin.write(b"\n")
+
+    def _failure(self, exit_code: int, said: str) -> RedfenceError:
+        """The error of a command that has ended without a report."""
+        if "unrecognized subcommand 'attach'" in said:
+            return Unsupported(f"{self._command[0]} is older than {OLDEST_SERVER}; {PROGRAM_ADVICE}")
+        message = said or f"{self._command[0]} attach ended without an answer"
+        if exit_code != EXIT_CONFIGURATION:
+            return Unavailable(message)
+        # Only its message tells the refusal of an old server from other errors of the configuration.
+        if " is too old (" in said:
+            return Unsupported(message)
+        return Rejected(message)
+
+
+def _release(announcement: bytes) -> list[int]:
+    """The release that a server's lock file names. Nothing, which precedes every release, if it names none."""
+    try:
+        return _numbers(json.loads(announcement)["version"])
+    except (ValueError, KeyError, TypeError):
+        return []
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
 def _keep(files: ExitStack, path: str, flags: int) -> int:

@@ -127,6 +127,8 @@ def _shared(
         endpoint.upgrade_advice = server.outdated
 
     endpoint.start_server = start_server
+    # It announces its release in its lock file.
+    endpoint.needs_probe = False
     endpoint.note_server()
     endpoint.upgrade_advice = server.outdated
     endpoint.last_answer = now()

@@ -139,11 +139,11 @@ class PermitsMismatch(Rejected):
 
 
 class Unsupported(Rejected):
-    """The store or the platform lacks this feature."""
+    """The server, its store or the platform lacks this feature, or the server is too old."""
 
 
 class _Misconfigured(Rejected, Unavailable):
-    """A proxy or TLS refused the request. Up to 0.3.0 this was `Unavailable`, so handlers of that still catch it."""
+    """A proxy or TLS refused the request. Nothing was done, and the same call fails again."""
 
 
 class NotJSON(json.JSONDecodeError, RedfenceError):
@@ -169,6 +169,7 @@ _BY_CODE: dict[str, type[RedfenceError]] = {
     "too_slow": Unknown,
     "permits_mismatch": PermitsMismatch,
     "unsupported": Unsupported,
+    "no_such_call": Unsupported,
     "overloaded": Unavailable,
     "unavailable": Unavailable,
     "stopping": Unavailable,

@@ -18,6 +18,11 @@ from ._server_log import log_migrations
 from ._settings import Nodes, Settings
 from .errors import RedfenceError
 
+PROGRAM_ADVICE = (
+    "the program redfence must have the release of this package, so reinstall the package, or upgrade the program "
+    "in REDFENCE_BIN or on the PATH"
+)
+
 _running: set[Server] = set()
 
 

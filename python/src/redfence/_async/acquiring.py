@@ -29,8 +29,6 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
         try:
             async with admission:
                 transport._require_answer(queued)
-                if wanted.waits and transport.endpoint.last_answer is None:
-                    await _greet(transport)
                 body, wait = wanted.request(may_wait and not nested)
                 sent = now()
                 return sent, await transport.call(
@@ -51,12 +49,3 @@ async def request(transport: AsyncTransport, wanted: Wanted, names: list[Nesting
                 warned = True
                 log.warning("waiting for a server to acquire %r: %s", names[0].resource, error)
         await sleep(pause)
-
-
-async def _greet(transport: AsyncTransport) -> None:
-    """Obtains a first answer. Without one, a server that dies during the wait would look like a wrong address."""
-    try:
-        await transport.call("GET", "/healthz")
-    except RedfenceError:
-        if transport.endpoint.last_answer is None:
-            raise

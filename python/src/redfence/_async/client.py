@@ -13,7 +13,7 @@ from .._deadline import now
 from .._files.content import Format
 from .._grant import Grant
 from ..errors import NoQuorum, Rejected
-from ..server import Server
+from ..server import PROGRAM_ADVICE, Server
 from .budgets import AsyncBudget
 from .election import AsyncElection
 from .files import AsyncFileUpdate
@@ -42,13 +42,15 @@ class AsyncBaseClient:
         """Connects when it is first used.
 
         `url` is what the server printed; default: REDFENCE_URL, or http://127.0.0.1:7420. `token` is a bearer token;
-        default: REDFENCE_AUTH_TOKEN, then REDFENCE_TOKEN. `name` is shown to those who wait for a lock; default: host
-        and process. `verify` is an `ssl.SSLContext` for certificates of your own. `server` is ended with this client.
+        default: REDFENCE_AUTH_TOKEN. `name` is shown to those who wait for a lock; default: host and process.
+        `verify` is an `ssl.SSLContext` for certificates of your own. `server` is ended with this client.
 
         A forked child can use the client and opens its own connections. Leases stay with the parent.
         """
         self._server = server
         self.transport = AsyncTransport(server.url if server else url, token, verify)
+        if isinstance(server, Server):
+            self.transport.endpoint.upgrade_advice = PROGRAM_ADVICE
         self._name = name
 
     @property

@@ -151,7 +151,7 @@ class AsyncMemory(AsyncValues[T]):
 
         `lease` fences every key. `idempotency_key` applies to this set of keys, and a repetition returns their current
         values, read one by one. See `update` for these options, `wait` and the errors. Raises `Unsupported` if the
-        server or its store cannot write several keys.
+        store cannot write several keys.
         """
         return await AsyncKeysUpdate(self, keys, change, wait, lease, idempotency_key).apply()
 

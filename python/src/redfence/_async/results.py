@@ -53,13 +53,5 @@ def given_results(values: Mapping[str, Any], lease: Leases | None) -> list[Resul
     return results
 
 
-def with_expected_versions(results: list[Result]) -> list[Result]:
-    """The same results for a server of 0.5.0, which rejects `read_version`."""
-    return [
-        {"expected_version" if name == "read_version" else name: value for name, value in result.items()}
-        for result in results
-    ]
-
-
 def _result(key: str, value: Any) -> Result:
     return {"key": key, "value": to_blob(bytes(value) if isinstance(value, (bytes, bytearray)) else encoded(value))}

@@ -57,7 +57,6 @@ class AsyncTransport:
         self.waiting: PerProcess[set[object]] = PerProcess(set)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
-        self.verify = verify
 
     async def call(
         self,
@@ -118,8 +117,6 @@ class AsyncTransport:
         while True:
             is_last = first_loss(leases) is not None
             try:
-                if doubt and mutation and mutation.needs_receipts:
-                    await self._require_receipts()
                 if in_turn:
                     request["headers"].update(in_turn())
                 return await self.call(method, path, **request)
@@ -155,14 +152,6 @@ class AsyncTransport:
         """Fails a request that was `queued` behind unanswered ones, so that each does not add a timeout of its own."""
         if now() - max(queued, self.endpoint.last_answer or queued) > TIMEOUT:
             raise Unavailable(f"{self.endpoint.label} does not answer earlier requests")
-
-    async def _require_receipts(self) -> None:
-        """Servers without this route also ignore the idempotency keys of budgets and tasks."""
-        try:
-            await self.call("GET", "/v1/keys?limit=1")
-        except Rejected as error:
-            if error.problem.get("code") == "no_such_call":
-                raise Rejected("the server is too old to recognize a resent request") from None
 
     async def aclose(self) -> None:
         """Closes all connections of this process, and stops extending its leases."""

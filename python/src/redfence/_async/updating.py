@@ -133,12 +133,12 @@ class AsyncUpdate(ABC, Generic[T]):
         while True:
             refusal = None
             try:
-                has_turns = has_lock(self.lease) or await self._turn.take_all(self._keys, self.lease)
+                if not has_lock(self.lease):
+                    await self._turn.take_all(self._keys, self.lease)
             except Busy as busy:
-                has_turns = True
                 refusal = busy
             if not self._fallback.has_starved(self._turn.runs, refusal):
-                return has_turns
+                return True
             if refusal is not None:
                 self._refuse_own_reservation(self._keys)
             if await self._fallback.acquire(self._turn.runs, refusal, self.lease):
@@ -220,5 +220,4 @@ class AsyncUpdate(ABC, Generic[T]):
 
     def is_reserved(self, conflict: Conflict, expected: int | None) -> bool:
         """Whether the write was refused because a lock holder has not written yet."""
-        is_unchanged = conflict.version == expected or "version" not in conflict.problem
-        return is_unchanged and not has_lock(self.lease)
+        return conflict.version == expected and not has_lock(self.lease)

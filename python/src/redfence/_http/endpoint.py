@@ -34,12 +34,14 @@ class Endpoint:
 
     def __init__(self, url: str | None, token: str | None, verify: Any) -> None:
         self.url = (url or os.environ.get("REDFENCE_URL") or DEFAULT_URL).strip()
-        self.token = token or _token_from_environment()
+        self.token = token or os.environ.get("REDFENCE_AUTH_TOKEN")
         self.start_server: Callable[[], None] | None = None
         """Called before each address lookup, which follows every failure to connect and every change of that server."""
         self._known_server: tuple[int, int] | None = None
         self.upgrade_advice: str | None = None
-        """How a shared server of an older release is replaced."""
+        """How a server that this package has started is upgraded, if it turns out to be older."""
+        self.needs_probe = True
+        """Whether the server has yet to be asked for its release."""
         self.last_answer: float | None = None
         self.has_succeeded = False
         """Whether any request has succeeded, which shows that the URL is right."""
@@ -76,10 +78,6 @@ class Endpoint:
         self._idle = PerProcess(self._new_pool)
         self._reserved = PerProcess(self._new_pool)
 
-    def too_old(self, message: str) -> Unsupported:
-        """The error for a call that this server's release lacks."""
-        return Unsupported(f"{message}; {self.upgrade_advice}" if self.upgrade_advice else message)
-
     def encode(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> bytes:
         """An HTTP/1.1 request. `target` is already percent-encoded."""
         more = _header_lines(headers) if headers else ""
@@ -97,11 +95,16 @@ class Endpoint:
 
     def look_up(self) -> None:
         """Refreshes the addresses. This can block."""
+        is_refused = False
         try:
             if self.start_server is not None and not self.closed:
                 self.start_server()
+        except Unsupported:
+            is_refused = True
+            raise
         finally:
-            self.note_server()
+            # A refused server counts as changed, so it is checked again and never connected to.
+            self._known_server = None if is_refused else self._present_server()
         if not self._path:
             found = socket.getaddrinfo(self.host, self._port, type=socket.SOCK_STREAM)
             self._addresses = [(each[0], each[4]) for each in found], now() + DNS_CACHE_SECONDS
@@ -170,14 +173,6 @@ def _header_lines(headers: Mapping[str, str]) -> str:
             raise Rejected(f"the {name} header must consist of printable ASCII characters")
         lines += line + "\r\n"
     return lines
-
-
-def _token_from_environment() -> str | None:
-    """The bearer token. Under `redfence run`, a number in REDFENCE_TOKEN is the fencing token instead."""
-    fallback = os.environ.get("REDFENCE_TOKEN")
-    if fallback and fallback.isdigit() and "REDFENCE_OWNER" in os.environ:
-        fallback = None
-    return os.environ.get("REDFENCE_AUTH_TOKEN") or fallback
 
 
 def _tls_context(verify: Any) -> ssl.SSLContext:

@@ -10,14 +10,14 @@ import json
 import os
 import socket
 import ssl
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import suppress
 from typing import Any, Literal
 
 import httptools
 
 from .._deadline import now
-from ..errors import RedfenceError, Unavailable, Unknown, _Misconfigured, from_answer
+from ..errors import RedfenceError, Unavailable, Unknown, Unsupported, _Misconfigured, from_answer
 from .endpoint import Address, Endpoint
 
 # How long a connection may be silent, in addition to the time that the server waits for a lock.
@@ -34,6 +34,9 @@ _REFUSED_HANDSHAKE = (
     "UNSUPPORTED_PROTOCOL",
     "WRONG_VERSION_NUMBER",
 )
+
+# With these statuses, as with 500 and above, a proxy says nothing about the server behind it.
+_TRY_AGAIN = (408, 421, 425, 429)
 
 Need = Literal["read", "write", "lookup"]
 
@@ -115,11 +118,13 @@ class Exchange:
     def result(self) -> Response:
         """The response if it reports success. Otherwise raises the matching exception."""
         if self._response is None:
+            if isinstance(self._error, Unsupported):
+                raise self._error
             if _is_refused_handshake(self._error):
                 raise _Misconfigured(
                     f"TLS with {self._endpoint.label} failed: {self._error}; check the URL, certificates and verify="
                 ) from self._error
-            if self._error is not None and isinstance(self._error.__cause__, _Misconfigured):
+            if self._error is not None and isinstance(self._error.__cause__, (_Misconfigured, Unsupported)):
                 raise self._error.__cause__
             if self.sent:
                 raise Unknown(f"{self._endpoint.label} gave no answer: {self._error}") from self._error
@@ -136,13 +141,39 @@ class Exchange:
             return Unavailable("HTTP 404 from a server that is not redfence")
         if response.status_code == 404 and error.problem.get("code") == "no_such_call" and b"%2F" in self._request_line:
             advice = "This client sent %2F; a proxy must forward the path without decoding it"
-            return type(error)(f"{error}. {advice}", error.problem)
+            error = Unsupported(f"{error}. {advice}", error.problem)
+        if error.problem.get("code") == "no_such_call" and self._endpoint.upgrade_advice:
+            return Unsupported(f"{error}; {self._endpoint.upgrade_advice}", error.problem)
         kept = response.headers.get("redfence-idempotency-ms", "")
         if kept.isdecimal():
             error._receipt_seconds = int(kept) / 1000
         return error
 
     def _run(self, request: bytes) -> Generator[Need, None, None]:
+        if self._endpoint.needs_probe and (yield from self._is_too_old()):
+            self._error = _too_old(self._endpoint)
+            return
+        connection, self.sent = yield from self._send(request)
+        self._response = yield from self._receive(connection)
+
+    def _is_too_old(self) -> Generator[Need, None, bool]:
+        """Asks the server for its release. If no response arrives, the exchange fails with its request unsent."""
+        timeout = self.timeout
+        self.timeout = min(timeout, TIMEOUT)
+        connection, _ = yield from self._send(self._endpoint.encode("GET", "/healthz"))
+        response = yield from self._receive(connection)
+        self.close()
+        self.timeout = timeout
+        if response.status_code == 200:
+            if "redfence-version" not in response.headers:
+                return True
+            self._endpoint.has_succeeded = True
+        if response.status_code < 500 and response.status_code not in _TRY_AGAIN:
+            self._endpoint.needs_probe = False
+        return False
+
+    def _send(self, request: bytes) -> Generator[Need, None, tuple[socket.socket, bool]]:
+        """Returns the connection, and whether the whole request has left."""
         self._socket = connection = self._endpoint.take(self._reserved) or (yield from self._connect())
         try:
             unsent = memoryview(request)
@@ -153,11 +184,10 @@ class Exchange:
                     yield "write"
                 except ssl.SSLWantReadError:
                     yield "read"
-            self.sent = True
         except (ConnectionError, ssl.SSLError):
             # A server that refuses a large body responds and closes without reading it.
             self._reusable = False
-        yield from self._receive(connection)
+        return connection, not unsent
 
     def _connect(self) -> Generator[Need, None, socket.socket]:
         timeout, self.timeout = self.timeout, min(self.timeout, CONNECT_TIMEOUT)
@@ -218,7 +248,7 @@ class Exchange:
             except ssl.SSLWantWriteError:
                 yield "write"
 
-    def _receive(self, connection: socket.socket) -> Iterator[Need]:
+    def _receive(self, connection: socket.socket) -> Generator[Need, None, Response]:
         message = _Message()
         parser = httptools.HttpResponseParser(message)
         yield "read"
@@ -237,12 +267,22 @@ class Exchange:
             parser.feed_data(data)
             if parser.get_status_code() < 200:
                 message.complete = False
-        self._response = Response(parser.get_status_code(), message.headers, b"".join(message.body))
         self._endpoint.last_answer = now()
         closing = "close" in message.headers.get("connection", "").lower() or parser.get_http_version() != "1.1"
         if self._reusable and not closing:
             self._socket = None
             self._endpoint.give_back(connection, self._reserved)
+        return Response(parser.get_status_code(), message.headers, b"".join(message.body))
+
+
+def _too_old(endpoint: Endpoint) -> Unsupported:
+    advice = endpoint.upgrade_advice or (
+        "upgrade the servers first, and then their clients. If this server is up to date, check the URL, and that "
+        "any proxy forwards GET /healthz and passes that header on"
+    )
+    return Unsupported(
+        f"the server at {endpoint.label} is older than 0.9.0: its /healthz has no Redfence-Version header; {advice}"
+    )
 
 
 def _is_refused_handshake(error: Exception | None) -> bool:

@@ -83,7 +83,7 @@ class Nesting:
         return [tenure for tenure in lasting if tenure.site and tenure.site.encloses(inspect.currentframe())]
 
     def _fails_early(self, tenure: Tenure) -> bool:
-        """For the locks and permits of 0.3.0, only a wait that is certain to end with `Busy` may be cut short."""
+        """For plain locks and permits, only a wait that is certain to end with `Busy` may be cut short."""
         if self.mode or tenure.mode:
             return True
         site = None if self.endless else tenure.site

@@ -31,8 +31,6 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
         try:
             with admission:
                 transport._require_answer(queued)
-                if wanted.waits and transport.endpoint.last_answer is None:
-                    _greet(transport)
                 body, wait = wanted.request(may_wait and not nested)
                 sent = now()
                 return sent, transport.call(
@@ -53,12 +51,3 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
                 warned = True
                 log.warning("waiting for a server to acquire %r: %s", names[0].resource, error)
         sleep(pause)
-
-
-def _greet(transport: Transport) -> None:
-    """Obtains a first answer. Without one, a server that dies during the wait would look like a wrong address."""
-    try:
-        transport.call("GET", "/healthz")
-    except RedfenceError:
-        if transport.endpoint.last_answer is None:
-            raise

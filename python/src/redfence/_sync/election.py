@@ -178,8 +178,8 @@ def _extend_or_lose(term: Lease) -> None:
 
 
 def _is_refused_by_nodes(error: RedfenceError) -> bool:
-    """Tells a wrong password for the server's nodes from an outage. A server of 0.4.0 gives no reason."""
-    return error.problem.get("reason") == "unusable" or str(error).startswith("nodes cannot serve ")
+    """Tells a wrong password for the server's nodes from an outage."""
+    return error.problem.get("reason") == "unusable"
 
 
 def _leader(answer: dict[str, Any]) -> Leader | None:

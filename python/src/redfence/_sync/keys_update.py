@@ -120,9 +120,6 @@ class KeysUpdate(Update[T]):
         try:
             answer = transport.call_again("POST", path("transactions"), leases=leases, **request)
         except Rejected as error:
-            if error.problem.get("code") == "no_such_call":
-                message = "an update of several keys needs a server of version 0.7.0 or later, and was not applied"
-                raise transport.endpoint.too_old(message) from None
             if not _outcomes.is_reuse(error):
                 raise
             return None

@@ -19,7 +19,7 @@ from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._leases.nesting import Nesting
 from .._leases.runs import current_run
 from .._tenure import VOLUNTARY, Tenure, lease_path
-from ..errors import Busy, LeaseLost, RedfenceError, Rejected, Unknown, _is_transient
+from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
 from .acquiring import request
 from .client_like import ClientLike
 from .min_hold import MinHold
@@ -364,18 +364,13 @@ class Locks:
         self._blocks.exit().__exit__(kind, error, trace)
 
     def _request(self, terms: dict[str, Any], hold: MinHold) -> list[Lease]:
-        """All leases; or none, if there is one lock, there are too many, or the server is older than 0.4.0."""
+        """All leases; or none, if there is one lock or there are too many."""
         if not 2 <= len(self._resources) <= MAX_BATCH:
             return []
         wanted = Wanted(self._resources, self._client.name, **terms)
         heartbeats = self._client.transport.heartbeats.get()
-        try:
-            names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
-            return _acquired(self._client, wanted, names, terms, True, hold)
-        except Rejected as error:
-            if error.problem.get("code") != "no_such_call":
-                raise
-        return []
+        names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
+        return _acquired(self._client, wanted, names, terms, True, hold)
 
 
 def _link(leases: Iterable[Lease], tenures: tuple[Tenure, ...]) -> None:

@@ -23,7 +23,7 @@ LONGEST_REQUEST = 5.0
 # A worker goes on after such an error, so it can make fewer and longer requests.
 LONGEST_WORKER_REQUEST = 25.0
 
-# Each waiting request has a connection. A client's further waiters poll, as do all with a server of 0.4.0.
+# Each waiting request has a connection. A client's further waiters poll.
 MAX_WAITING = 32
 POLL = 1.0
 

@@ -44,7 +44,7 @@ from .budgets import Budget
 from .long_polls import LongPoll
 from .mutating import mutate
 from .pool import Pool
-from .results import Result, ResultsUpdate, given_results, with_expected_versions
+from .results import Result, ResultsUpdate, given_results
 from .shutdown import Shutdown, finish_cleanup
 from .spending import Spending
 from .transport import Transport, TurnHeaders, path
@@ -151,13 +151,7 @@ class Tasks:
 
     def status(self, task: str) -> TaskStatus | None:
         """A task's state, attempts and last error. `None` if it was never added, or was cancelled or purged."""
-        try:
-            answer = self.transport.call_again("GET", path("tasks", self.name, "status"), params={"task": task})
-        except Rejected as error:
-            if error.problem.get("code") != "no_such_call":
-                raise
-            message = "the status of a task needs a server of version 0.7.0 or later"
-            raise self.transport.endpoint.too_old(message) from None
+        answer = self.transport.call_again("GET", path("tasks", self.name, "status"), params={"task": task})
         return None if answer.status_code == 204 else task_status(answer.json())
 
     def cancel(self, task: str, *, idempotency_key: str | None = None) -> bool:
@@ -165,13 +159,7 @@ class Tasks:
 
         A result of its claim is then refused, and its name can be added again.
         """
-        try:
-            answer = mutate(self.transport, path("tasks", self.name, "cancel"), {"task": task}, idempotency_key)
-        except Rejected as error:
-            if error.problem.get("code") != "no_such_call":
-                raise
-            message = "cancelling a task needs a server of version 0.6.0 or later"
-            raise self.transport.endpoint.too_old(message) from None
+        answer = mutate(self.transport, path("tasks", self.name, "cancel"), {"task": task}, idempotency_key)
         return bool(answer.json()["cancelled"])
 
     def open_tasks(self) -> int:
@@ -228,10 +216,6 @@ class Tasks:
         ms = milliseconds("lease", lease)
         poll = LongPoll(self.transport, wait, idempotency_key)
         _check_max_hold(max_hold)
-        # Any client of 0.4.0 can restart a shared server with its own release, which lacks this header.
-        if respect_backoff and "redfence-server" not in (self.transport.call_again("GET", "/healthz")).headers:
-            message = "respect_backoff needs a server of version 0.5.0 or later"
-            raise self.transport.endpoint.too_old(message)
         claim = self._claim(holder, ms, poll, max_hold, respect_backoff)
         # The result of a call with the caller's idempotency key can be minutes old.
         if claim is not None and idempotency_key is not None:
@@ -367,19 +351,10 @@ class Claim(ClaimGrant, Waitable):
     def _send_results(
         self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
     ) -> None:
-        for_older_server = with_expected_versions(results)
-        # A repetition must have the form in which its idempotency key was sent.
-        sent = for_older_server if key is not None and self._in_doubt.get(key) == for_older_server else results
         try:
-            try:
-                self._finish("results", key, lease, in_turn, results=sent)
-            except Rejected as error:
-                if "unknown field `read_version`" not in str(error):
-                    raise
-                sent = for_older_server
-                self._finish("results", key, lease, in_turn, results=sent)
+            self._finish("results", key, lease, in_turn, results=results)
         except Unknown as doubt:
-            self._in_doubt[doubt.idempotency_key] = sent
+            self._in_doubt[doubt.idempotency_key] = results
             raise
         except Conflict as conflict:
             for result in results:
@@ -390,14 +365,6 @@ class Claim(ClaimGrant, Waitable):
                     note_refusal(lease, refusal)
                     raise refusal from None
             raise
-        except Rejected as error:
-            if "do not support the header redfence-lease" in str(error):
-                message = "results under a lease need a server of version 0.6.0 or later"
-                raise self._tasks.transport.endpoint.too_old(message) from None
-            if error.problem.get("code") != "no_such_call":
-                raise
-            message = "results need a server of version 0.5.0 or later; no result was written"
-            raise self._tasks.transport.endpoint.too_old(message) from None
 
     def spend(self, amount: int) -> None:
         """States a cost, in the function of `work`. Its budget is charged their sum, even beyond the reservation."""
@@ -425,10 +392,6 @@ class Claim(ClaimGrant, Waitable):
             raise TypeError(f"error must be a string, such as str(exception), not {type(error).__name__}")
         if permanent and (error is None or delay or not use_attempt):
             raise Rejected("permanent=True needs an error, and cannot be combined with delay or use_attempt=False")
-        # An older server would ignore these fields.
-        if self._attempt is None and (permanent or not use_attempt):
-            option = "permanent=True" if permanent else "use_attempt=False"
-            raise self._tasks.transport.endpoint.too_old(f"{option} needs a server of version 0.7.0 or later")
         # A repetition must be the same request.
         if not self._decided:
             self._is_excused = self._is_shutting_down()
@@ -447,7 +410,6 @@ class Claim(ClaimGrant, Waitable):
         self._extend(milliseconds("lease", lease), idempotency_key)
 
     def __enter__(self) -> Claim:
-        self._require_lease()
         if self._block is not None or self._inherited:
             raise Rejected("a claim can be in one block at a time, and only in the process that made it")
         if self.remaining * 1000 < self._ms * 0.75:

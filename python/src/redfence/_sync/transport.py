@@ -59,7 +59,6 @@ class Transport:
         self.waiting: PerProcess[set[object]] = PerProcess(set)
         self.url = self.endpoint.url
         self.token = self.endpoint.token
-        self.verify = verify
 
     def call(
         self,
@@ -120,8 +119,6 @@ class Transport:
         while True:
             is_last = first_loss(leases) is not None
             try:
-                if doubt and mutation and mutation.needs_receipts:
-                    self._require_receipts()
                 if in_turn:
                     request["headers"].update(in_turn())
                 return self.call(method, path, **request)
@@ -157,14 +154,6 @@ class Transport:
         """Fails a request that was `queued` behind unanswered ones, so that each does not add a timeout of its own."""
         if now() - max(queued, self.endpoint.last_answer or queued) > TIMEOUT:
             raise Unavailable(f"{self.endpoint.label} does not answer earlier requests")
-
-    def _require_receipts(self) -> None:
-        """Servers without this route also ignore the idempotency keys of budgets and tasks."""
-        try:
-            self.call("GET", "/v1/keys?limit=1")
-        except Rejected as error:
-            if error.problem.get("code") == "no_such_call":
-                raise Rejected("the server is too old to recognize a resent request") from None
 
     def close(self) -> None:
         """Closes all connections of this process, and stops extending its leases."""

@@ -17,7 +17,7 @@ from .._deadline import now
 from .._leases.held_keys import PERIOD, HeldKeys
 from .._memory.fencing import Leases
 from .._patience import Patience
-from ..errors import Busy, RedfenceError, Rejected, _is_transient
+from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot, turn
 from .transport import Transport, TurnHeaders, path
 from .waiting import sleep
@@ -45,7 +45,7 @@ jitter = random.SystemRandom()
 
 
 class Turn:
-    """A server of 0.5.0 or earlier ignores the headers, and answers at once. One of 0.6.0 needs no renewals."""
+    """What one update holds at the server, and the headers that name it."""
 
     def __init__(self, transport: Transport, patience: Patience, is_overdue: Callable[[], bool]) -> None:
         self._transport = transport
@@ -84,11 +84,8 @@ class Turn:
         except Busy:
             return send({})
 
-    def take_all(self, keys: Sequence[str], leases: Leases | None) -> bool:
-        """Waits for the priorities of several keys together. Returns false if each read must take its own turn.
-
-        Raises `Busy` after one wait of the server.
-        """
+    def take_all(self, keys: Sequence[str], leases: Leases | None) -> None:
+        """Waits for the priorities of several keys together. Raises `Busy` after one wait of the server."""
 
         def send(headers: dict[str, str]) -> None:
             body = {"keys": list(self.held.paths)}
@@ -96,11 +93,7 @@ class Turn:
                 "POST", path("turns"), json=body, headers=headers, leases=leases, read_only=True, waits=True
             )
 
-        try:
-            self._wait(keys[0], send, now() + SERVER_WAIT)
-        except Rejected:
-            return False
-        return True
+        self._wait(keys[0], send, now() + SERVER_WAIT)
 
     def reserving(self, key: str, lease_headers: dict[str, str]) -> dict[str, str]:
         """The headers of a read that reserves the key for the rest of the call."""

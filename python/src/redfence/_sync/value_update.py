@@ -103,7 +103,7 @@ class ValueUpdate(Update[T]):
             raise
 
     def is_reserved(self, conflict: Conflict, expected: int | None) -> bool:
-        # Otherwise the server is older, or the refusal may be that of an earlier call with the same idempotency key.
+        # Otherwise the refusal may be that of an earlier call with the same idempotency key.
         is_certain = self.idempotency_key is None or conflict.problem.get("reason") == "reserved"
         return is_certain and super().is_reserved(conflict, expected)
 

@@ -5,8 +5,9 @@ one run at a time work on a thread. `FencedSaver` refuses the checkpoints of a r
 `RedfenceStore` is a store whose items can be updated without losing an update.
 """
 
+from ._conflict import CheckpointConflict
 from .graphs import ExclusiveGraph, exclusive
-from .saver import CheckpointConflict, FencedSaver
+from .saver import FencedSaver
 from .store import RedfenceStore
 
 __all__ = ["CheckpointConflict", "ExclusiveGraph", "FencedSaver", "RedfenceStore", "exclusive"]

@@ -18,8 +18,8 @@ from langgraph.types import Command, StateSnapshot
 
 from ._answers import misdirected
 from ._backlog import without_waiting
+from ._conflict import CheckpointConflict
 from ._writer import from_node
-from .saver import CheckpointConflict
 
 UPDATE = object()
 """Stands for the input of `update_state` and `bulk_update_state`."""

@@ -30,8 +30,6 @@ from ._lease import lease_on
 from ._sync.versions import Versions
 from ._writer import FenceOnly, Tracked, Writer, attach, from_node, from_run, thread_of, tracked, writer_of
 
-__all__ = ["CheckpointConflict", "FencedSaver"]
-
 
 class FencedSaver(BaseCheckpointSaver[Any]):
     """Wraps a saver, and rejects the checkpoints and pending writes of outdated runs.

@@ -52,7 +52,6 @@ class AsyncVersions:
             await self._memory.remove(item.key)
 
     async def _write(self, writer: Writer, lease: Grant | None) -> None:
-        # Earlier releases read a checkpoint ID here, and ask the inner saver if it is null.
         if writer.version is None:
             await self._memory.write(writer.key, None, lease=lease)
             return

@@ -54,7 +54,6 @@ class Versions:
             self._memory.remove(item.key)
 
     def _write(self, writer: Writer, lease: Grant | None) -> None:
-        # Earlier releases read a checkpoint ID here, and ask the inner saver if it is null.
         if writer.version is None:
             self._memory.write(writer.key, None, lease=lease)
             return
