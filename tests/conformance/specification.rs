@@ -237,7 +237,7 @@ fn command_call(command: &Command, page: usize, send_mode: SendMode) -> Call {
                 Request::Admit { epoch, floor, terms: terms @ Terms { cluster, nodes, longest, .. } } => {
                     format!("admit {epoch} {floor} {cluster} {nodes} {longest} {}", restarts(terms))
                 }
-                _ => unreachable!("{request} is no step of a join"),
+                Request::Greet { .. } => unreachable!("{request} is no step of a join"),
             };
             (Script::Join, step)
         }

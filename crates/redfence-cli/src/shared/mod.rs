@@ -125,7 +125,8 @@ async fn keep_running(handle: ServerHandle) {
             // The read returns when the server exits, or closes the idle connection after a minute.
             let _ = server.read_u8().await;
         }
-        let started = attach::find_or_start(&handle).await;
+        let found = attach::find_or_start(&handle).await;
+        let started = found.and_then(|server| upgrade::accept(&handle.paths, &server).map(drop));
         if let (Err(error), true) = (&started, was_up) {
             note!("warning: {error}");
         }

@@ -1,4 +1,4 @@
-//! Which commands convert the node records of an older release. `compat/fleet/converted.py` uses a real one.
+//! Which commands convert the node records of an older release.
 
 use std::collections::BTreeMap;
 
