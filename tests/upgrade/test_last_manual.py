@@ -156,7 +156,7 @@ def test_each_exception_cites_an_upgrade_step():
 
 
 def test_every_module_that_runs_the_manual_is_listed():
-    reads_manual = re.compile(r"""["'](?:(?:docs|examples)(?:/[\w./{}-]*)?|(?:python/)?README\.md)["']""")
+    reads_manual = re.compile(r'(?:/ |example\(|blocks\(f?|function\()"(?:docs/.*\.md|examples|(?:python/)?README\.md)')
     modules = (CHECKOUT / "python/tests").glob("test_*.py")
     readers = {module.stem for module in modules if reads_manual.search(module.read_text())}
     assert readers == {*PYTHON_TESTS, *LEFT_OUT}
@@ -166,7 +166,9 @@ def test_every_module_that_runs_the_manual_is_listed():
 def test_python_and_shell_programs(module, copy, tmp_path):
     report = tmp_path / "report.xml"
     selection = [f"python/tests/{module}.py", "-k", PYTHON_TESTS[module]]
-    ran = run(sys.executable, "-m", "pytest", *selection, f"--junitxml={report}", cwd=copy)
+    # Loading the other installed plugins takes longer than most of these tests.
+    plugins = ["--disable-plugin-autoload", "-p", "anyio"]
+    ran = run(sys.executable, "-m", "pytest", *plugins, *selection, f"--junitxml={report}", cwd=copy)
     assert ran.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), "the tests did not run"
     cases = list(ElementTree.parse(report).iter("testcase"))
 
