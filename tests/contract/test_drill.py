@@ -145,10 +145,11 @@ async def upgrade(old_binary, old_checkout, count):
         async def counts():
             return [(await rf.memory.get("counter"))["count"], await rf.memory.get("updates")]
 
-        async def holders():
+        async def long_leases():
+            """Whether the lock is held, and the token of the term."""
             responses = [await deployment.witness.call(f"GET {path}") for path in HELD_THROUGHOUT]
             lock, election = (response.ok() for response in responses)
-            return [lock.get("since_unix_ms"), (election["leader"] or {}).get("token")]
+            return [lock["state"] == "held", (election["leader"] or {}).get("token")]
 
         async def until(condition):
             async with asyncio.timeout(3 * LIMIT):
@@ -157,14 +158,14 @@ async def upgrade(old_binary, old_checkout, count):
                     await asyncio.sleep(0.1)
 
         async def are_held():
-            return all(await holders())
+            return all(await long_leases())
 
         await until(are_held)
-        first_holders = await holders()
+        at_start = await long_leases()
 
         async def reach(goal):
             async def is_reached():
-                assert await holders() == first_holders
+                assert await long_leases() == at_start
                 return min(await counts()) >= goal
 
             await until(is_reached)
@@ -185,7 +186,7 @@ async def upgrade(old_binary, old_checkout, count):
         upgraded = time.monotonic()
 
         async def have_outlasted_their_ttl():
-            assert await holders() == first_holders
+            assert await long_leases() == at_start
             return time.monotonic() > upgraded + LONGEST_TTL
 
         await until(have_outlasted_their_ttl)

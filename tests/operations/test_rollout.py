@@ -73,7 +73,9 @@ def test_a_rollout_loses_nothing_and_only_an_outage_fires_an_alert(host):
     cluster = Cluster(host)
     nodes = [pod.await_ready() for pod in [cluster.node(index, old) for index in range(3)]]
     servers = [cluster.start("Deployment", "redfence", old).await_ready() for _ in range(2)]
-    leaders = [cluster.start("Deployment", "scheduler", old).await_ready() for _ in range(2)]
+    leaders = [cluster.start("Deployment", "scheduler", old) for _ in range(2)]
+    # A standby is never ready.
+    until(lambda: any(pod.passes("readinessProbe") for pod in leaders))
     until(lambda: host.read("terms"))
     load = Load(cluster, servers, [old, BINARY, BINARY])
     with ThreadPoolExecutor() as pool:
