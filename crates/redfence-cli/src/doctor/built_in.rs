@@ -19,6 +19,6 @@ pub(super) fn applies(finding: &Finding) -> bool {
 
 pub(super) fn check_version(global: &GlobalArgs) -> Option<Finding> {
     let (what, next) = global.outdated_server.as_ref()?.rsplit_once("; ")?;
-    let why = "it lacks the calls and the protections of this release";
+    let why = "it lacks the changes of this release";
     Some(finding(Severity::Warning, "server-version", what, why, next))
 }
