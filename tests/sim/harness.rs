@@ -148,14 +148,14 @@ impl Harness {
     #[track_caller]
     pub(crate) fn warm_up(&mut self, client: &Client, ttl: Duration) {
         self.call(client, async move |caller| {
-            caller.locks.join(|_| {}).await.expect("Redis nodes");
+            caller.locks.admin().join(|_| {}).await.expect("Redis nodes");
             caller.locks.lock("warm").ttl(ttl).acquire().await.expect("free").release().await;
         });
     }
 
     /// Starts a rejoin, which calls `step` before each of its steps.
     pub(crate) fn join(client: &Client, step: impl FnMut(JoinStep) + 'static) -> PendingCall<()> {
-        client.start(async move |caller| _ = caller.locks.join(step).await.expect("Redis nodes"))
+        client.start(async move |caller| _ = caller.locks.admin().join(step).await.expect("Redis nodes"))
     }
 
     /// Returns when the clients have seen their connections close.

@@ -454,7 +454,7 @@ fn assert_first_attempt_succeeds(bootstrapped: bool) {
                 let result = locks.try_acquire("far").await.map(drop);
                 *outcome.lock().expect("no panic") = Some(result);
             } else if bootstrapped {
-                worker.locks.join(|_| {}).await.expect("Redis nodes");
+                worker.locks.admin().join(|_| {}).await.expect("Redis nodes");
             }
         }
     });

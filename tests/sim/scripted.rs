@@ -147,7 +147,7 @@ fn the_next_extension_detects_that_another_client_took_the_lock() {
                 *reported.lock().expect("no panic") = Some((reason, worker.clock.now()));
             } else {
                 tokio::time::sleep(Duration::from_millis(500)).await;
-                worker.locks.break_lock("r", "for a test").await.expect("a name");
+                worker.locks.admin().break_lock("r", "for a test").await.expect("a name");
                 let guard = worker.locks.acquire("r").await.expect("free again");
                 tokio::time::sleep(Duration::from_secs(30)).await;
                 drop(guard);
