@@ -51,7 +51,15 @@ PYTHON_TESTS = {
 # Its tests are long, and take a function from the example that test_claims runs.
 LEFT_OUT = {"test_worker_endurance"}
 
-RUST_PARTS = ["rust-blocks", "rust-examples", "commands"]
+RUST_PARTS = ["rust-blocks", "rust-examples", "commands", "sessions"]
+# The tests of the CLI's suite `services` that run a page's shell blocks.
+SESSIONS = [
+    "manual::the_cron_line_runs_its_job_on_one_machine_of_three",
+    "manual::the_shell_blocks_of_the_cli_readme_work_as_written",
+    "operations::every_procedure_of_the_operations_page_works_as_written",
+    "serve::manual::the_documented_session_stores_a_value_and_releases_its_lock",
+    "serve::manual::the_documented_writes_are_refused_when_they_are_late",
+]
 EDITION = "--edition=2024"
 
 
@@ -69,6 +77,7 @@ class Build:
     compiler_arguments: list[str]
     features: list[str]
     cli_tests: str
+    service_tests: str
 
 
 def exceptions() -> list[Excepted]:
@@ -144,6 +153,7 @@ def build():
         compiler_arguments=[EDITION, f"-Ldependency={Path(libraries['tokio']).parent}", *arguments],
         features=artifact("redfence", "lib")["features"],
         cli_tests=artifact("cli", "test", is_test=True)["executable"],
+        service_tests=artifact("services", "test", is_test=True)["executable"],
     )
 
 
@@ -213,3 +223,13 @@ def test_command_lines(copy, build):
     unknown = set(re.findall(r"(?m)^unknown: (redfence .*)$", ran.stdout))
     assert unknown or "test result: ok. 1 passed" in ran.stdout, "the command lines were not checked"
     judge("commands", unknown)
+
+
+def test_shell_sessions(copy, build):
+    environment = {**os.environ, "REDFENCE_MANUAL": str(copy)}
+    ran = run(build.service_tests, "--exact", *SESSIONS, cwd=CHECKOUT / "crates/redfence-cli", env=environment)
+    results = dict(re.findall(r"(?m)^test (\S+) +\.\.\. (ok|FAILED|ignored)", ran.stdout))
+    assert results.keys() == set(SESSIONS)
+    failed = {name for name, result in results.items() if result == "FAILED"}
+    skipped = {name for name, result in results.items() if result == "ignored"}
+    judge("sessions", failed, skipped)

@@ -91,3 +91,14 @@ pub(crate) fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
     let fence = format!("```{language}\n");
     page.split(&fence).skip(1).filter_map(|block| block.split("```").next()).collect()
 }
+
+/// The folder that has the manual: this checkout, or the one that `REDFENCE_MANUAL` names.
+pub(crate) fn manual_root() -> std::path::PathBuf {
+    let checkout = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    std::env::var_os("REDFENCE_MANUAL").map_or(checkout, Into::into)
+}
+
+/// The text of a file below [`manual_root`].
+pub(crate) fn page(path: &str) -> &'static str {
+    std::fs::read_to_string(manual_root().join(path)).expect(path).leak()
+}

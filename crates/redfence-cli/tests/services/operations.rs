@@ -10,11 +10,9 @@ use crate::stalls::{repeat_until_conclusive, with_stall_detection};
 use crate::support::{Cluster, DEADLINE, Options, RedisServer, Restart, live, require_redis_cli};
 use crate::{CommandOutput, finish};
 
-const PAGE: &str = include_str!("../../../../docs/operations.md");
-
 /// The shell blocks of each section.
 fn procedures() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
-    PAGE.split("\n## ").map(|section| {
+    crate::common::page("docs/operations.md").split("\n## ").map(|section| {
         let blocks = section.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
         (section.lines().next().unwrap_or_default(), blocks.collect())
     })

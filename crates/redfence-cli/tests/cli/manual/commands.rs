@@ -1,15 +1,14 @@
 //! Every `redfence` command line in the manual names a command and options that exist.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::fs;
 
+use crate::common::manual_root;
 use crate::redfence;
 
-/// The pages of this checkout, or of the folder that `REDFENCE_MANUAL` names.
+/// The pages that describe one release.
 fn pages() -> Vec<String> {
-    let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let root = env::var_os("REDFENCE_MANUAL").map_or(checkout, PathBuf::from);
+    let root = manual_root();
     let docs = redfence_testing::manual::pages_below(&root.join("docs")).into_iter();
     let readmes = ["README.md", "crates/redfence-cli/README.md", "python/README.md"];
     docs.filter(|path| !path.ends_with("upgrading.md"))

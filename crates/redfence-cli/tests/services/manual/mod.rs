@@ -9,20 +9,20 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::common::blocks;
 use crate::common::job::Job;
+use crate::common::{blocks, page};
 use crate::servers::Servers;
 use crate::support::{DEADLINE, live, require_nothing, wait_until};
 use crate::{finish, program, require_shell_tools};
-
-const CLI_README: &str = include_str!("../../../README.md");
-const WAITING: &str = include_str!("../../../../../docs/guides/locks.md");
 
 const DOCUMENTED_NODES: &str = "redis://10.0.0.1:6379,redis://10.0.0.2:6379,redis://10.0.0.3:6379";
 
 /// The command of the cron line in `docs/guides/locks.md`.
 fn cron_job() -> &'static str {
-    let line = WAITING.lines().find(|line| line.contains(" * * redfence run ")).expect("a cron line");
+    let line = page("docs/guides/locks.md")
+        .lines()
+        .find(|line| line.contains(" * * redfence run "))
+        .expect("a cron line");
     line.splitn(6, ' ').last().expect("a command")
 }
 
@@ -100,7 +100,7 @@ fn the_cron_line_runs_its_job_on_one_machine_of_three() {
 
 #[live(needs = require_shell_tools)]
 fn the_shell_blocks_of_the_cli_readme_work_as_written() {
-    let [install, run, primitives, script] = blocks(CLI_README, "sh")[..] else {
+    let [install, run, primitives, script] = blocks(page("crates/redfence-cli/README.md"), "sh")[..] else {
         panic!("a block is not tested")
     };
     assert!(install.starts_with("cargo install"), "{install}");

@@ -1,15 +1,14 @@
 //! The curl sessions of `docs/serve.md`, run as written.
 
 use super::Daemon;
-use crate::common::blocks;
+use crate::common::{blocks, page};
 use crate::support::live;
 use crate::{finish, program, require_shell_tools};
 
-const PAGE: &str = include_str!("../../../../../docs/serve.md");
-
 /// The shell blocks of one section, in order.
 fn session(heading: &str) -> String {
-    let section = PAGE.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let section =
+        page("docs/serve.md").split("\n## ").find(|section| section.lines().next() == Some(heading));
     blocks(section.expect(heading), "sh").concat()
 }
 
