@@ -11,6 +11,7 @@ use redfence_proto::redlock::invariants::{History, Violation, judge};
 
 use crate::process::{WorkerProcess, WorkerReport};
 use crate::store;
+pub(crate) use crate::support::DEADLINE;
 use crate::support::{Cluster, Condition, Options, Proxy, RedisServer, Stopwatch, wait_until};
 use crate::table::{self, Row};
 use crate::worker::{Job, LOCK_NAME, WORKERS, builder};
@@ -23,10 +24,6 @@ pub(crate) const OPERATIONS: u64 = 1_000;
 /// pause.
 pub(crate) const TTL: Duration = Duration::from_millis(800);
 const NODE_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// How long a test waits for an event before it reports a hang. It repeats `redfence_testing::DEADLINE`,
-/// because `scripts/long-parts` also builds this program against a release that lacks that constant.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

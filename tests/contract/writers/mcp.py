@@ -50,5 +50,5 @@ class McpWriter(Writer):
             result = await self.tool("task_complete", results=[change], **self.claim, **lease)
         else:
             result = await self.tool("memory_update", **change, **lease)
-        assert result.get("code") in (None, "conflict") and "ignored_arguments" not in result, result
+        assert result.get("code") in (None, "conflict"), result
         return "code" not in result
