@@ -282,9 +282,14 @@ class Heartbeats:
 
     def _await_late_response(self, heartbeat: Exchange, tenure: Tenure, sent: float) -> _Job:
         """The server may only be slow, so the next heartbeat does not replace this one."""
+        tenure.overdue_heartbeats += 1
         self._schedule_next(tenure, sent, failed=True)
         expiry = now() + min(tenure.deadline.remaining(), LATE_RESPONSE_TIMEOUT)
-        return _Job(heartbeat, partial(self._record, tenure, sent), expiry)
+        return _Job(heartbeat, partial(self._finish_late, tenure, sent), expiry)
+
+    def _finish_late(self, tenure: Tenure, sent: float, heartbeat: Exchange) -> None:
+        self._record(tenure, sent, heartbeat)
+        tenure.overdue_heartbeats -= 1
 
     def _record(self, tenure: Tenure, sent: float, heartbeat: Exchange) -> bool:
         """Returns whether the lease was extended."""

@@ -30,7 +30,9 @@ class Tenure:
         self.path = lease_path(answer["lease_id"])
         self.deadline = Deadline(sent, answer)
         self.due = now() + self.deadline.pause(failed=False)
-        """When to send the next heartbeat."""
+        """When to send the next heartbeat. Infinite while one is being sent."""
+        self.overdue_heartbeats = 0
+        """The heartbeats whose responses are late, and are still awaited."""
         self.renew = True
         self.hold_until = math.inf
         """The end of a maximum hold that the server does not enforce."""
@@ -69,6 +71,10 @@ class Tenure:
     def is_renewed(self) -> bool:
         """Whether heartbeats are to be sent."""
         return self.renew and not (self.is_overdue and self.is_overdue())
+
+    def has_heartbeat_under_way(self) -> bool:
+        """Whether a heartbeat may still reach the nodes."""
+        return self.due == math.inf or self.overdue_heartbeats > 0
 
     def is_kept(self) -> bool:
         """Whether a release must wait for the end of the minimum hold."""

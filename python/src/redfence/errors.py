@@ -188,7 +188,10 @@ def from_answer(status: int, body: bytes) -> RedfenceError:
         code, detail = str(problem["code"]), str(problem["detail"])
     except (ValueError, KeyError, TypeError):
         return _from_proxy(status)
-    return _BY_CODE.get(code, Rejected)(detail, problem)
+    kind = _BY_CODE.get(code, Rejected)
+    if kind is Busy and problem.get("holder"):
+        detail += f"; its holder is {problem['holder']!r}"
+    return kind(detail, problem)
 
 
 def _is_transient(error: RedfenceError) -> bool:

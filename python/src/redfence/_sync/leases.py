@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import logging
 import warnings
 from abc import ABC, abstractmethod
 from asyncio import CancelledError
@@ -34,6 +35,8 @@ MAX_READERS = 16
 
 # The most names that a server accepts in one request.
 MAX_BATCH = 100
+
+log = logging.getLogger("redfence")
 
 
 class Lease(Waitable):
@@ -86,8 +89,10 @@ class Lease(Waitable):
         if was_held and outcome == "not_held":
             # After the deadline, the lock may have expired on the way. This is the protocol's rule R31.
             if self._tenure.deadline.remaining() <= 0:
-                return "unknown"
-            self._tenure.reason = outcome
+                outcome = "unknown"
+            else:
+                self._tenure.reason = outcome
+        log.debug("the release of %r with token %s ended as %s", self.resource, self.token, outcome)
         return outcome
 
     def _keep(self) -> str:
@@ -102,7 +107,8 @@ class Lease(Waitable):
 
     def _delete(self) -> str:
         until = min(self._tenure.deadline.until, now() + RELEASE_FOR)
-        uncertain = False
+        # A heartbeat can meet this release at another server, and remove the keys before it.
+        uncertain = self._tenure.has_heartbeat_under_way()
         while True:
             try:
                 answer = self._client.transport.call("DELETE", self._tenure.path)
@@ -233,12 +239,15 @@ def _acquired(
                     leases.append(lease := Lease(client, grant.get("resource", name.resource), sent, grant))
                     lease._tenure.renew = renew
                     name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
+                    log.debug("acquired %r with token %s", lease.resource, lease.token)
         hold.store(leases)
-    except BaseException:
+    except BaseException as error:
         for lease in leases:
             lease._end("released")
         if answer is not None:
             client.transport.heartbeats.get().release_all(answer.json())
+        for name in names:
+            log.debug("did not acquire %r: %s: %s", name.resource, type(error).__name__, str(error))
         raise
     return leases
 
