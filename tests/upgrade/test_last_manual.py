@@ -227,8 +227,11 @@ def test_command_lines(copy, build):
 
 def test_shell_sessions(copy, build):
     environment = {**os.environ, "REDFENCE_MANUAL": str(copy)}
-    ran = run(build.service_tests, "--exact", *SESSIONS, cwd=CHECKOUT / "crates/redfence-cli", env=environment)
-    results = dict(re.findall(r"(?m)^test (\S+) +\.\.\. (ok|FAILED|ignored)", ran.stdout))
+    results = {}
+    # The suite's runner takes only one name.
+    for session in SESSIONS:
+        ran = run(build.service_tests, "--exact", session, cwd=CHECKOUT / "crates/redfence-cli", env=environment)
+        results.update(re.findall(r"(?m)^test (\S+) +\.\.\. (ok|FAILED|ignored)", ran.stdout))
     assert results.keys() == set(SESSIONS)
     failed = {name for name, result in results.items() if result == "FAILED"}
     skipped = {name for name, result in results.items() if result == "ignored"}

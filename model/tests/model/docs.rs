@@ -85,8 +85,7 @@ fn every_scenario_named_in_the_documents_exists() {
         word.contains('-') && ["fact", "s", "l", "f", "v", "j", "q"].contains(&family)
     };
     let mut named = 0;
-    // The upgrade guide lists scenarios that no longer exist.
-    for (file, text) in pages().iter().filter(|(file, _)| file != "upgrading.md") {
+    for (file, text) in pages() {
         for name in text.split('`').skip(1).step_by(2).filter(is_name) {
             assert!(known.contains(name), "{file} names `{name}`, which does not exist");
             named += 1;

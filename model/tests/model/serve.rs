@@ -437,12 +437,3 @@ fn traces_from_files_have_pages_of_their_own() {
     server.get("/file/x").assert_contains(400, &[]);
     Server::start().get("/file/1").assert_contains(404, &["--trace FILE"]);
 }
-
-#[test]
-fn former_names_work_in_addresses_and_forms() {
-    let server = Server::start();
-    server.get_after_search("/trace/s6-failover/belief").assert_contains(200, &["mutual-exclusion"]);
-    server.get("/path/v2-two-nodes~other-resource=1").assert_contains(200, &["other-slot"]);
-    server.post("/run", "scenario=v2-two-nodes&operator-loss=1").assert_contains(303, &[]);
-    assert_eq!(server.wait_for_the_run()["scenario"], "v2-two-nodes~joiner-loss=1");
-}

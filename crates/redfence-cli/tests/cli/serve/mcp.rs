@@ -270,8 +270,9 @@ fn a_rejected_lock_that_is_still_held_names_the_cause() {
     let session = Session::open(&behind, PLANNER);
     let lock_id = session.acquire("q/k")["lock_id"].take();
     ahead.put("q%2Fk", &[("redfence-lease", &ahead.lease("q/k", 60_000))], b"x").expect(200);
-    let arguments = json!({ "key": "q/k", "lock_id": lock_id, "value": "y", "expected_version": 1 });
-    for tool in ["memory_read", "memory_update"] {
+    let read = json!({ "key": "q/k", "lock_id": lock_id });
+    let update = json!({ "key": "q/k", "lock_id": lock_id, "value": "y", "expected_version": 1 });
+    for (tool, arguments) in [("memory_read", read), ("memory_update", update)] {
         let refusal = session.tool(tool, &arguments).to_string();
         assert!(
             refusal.contains("lock_lost") && refusal.contains("the lock service was rebuilt"),

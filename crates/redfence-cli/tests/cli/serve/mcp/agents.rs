@@ -35,7 +35,7 @@ fn only_the_call_that_won_a_lock_learns_its_id() {
         let own = json!({ "resource": "main.py", "lock_id": id });
         let status = session.tool("lock_status", &own);
         assert_eq!((&status["yours"], &status["locks_held"]), (&json!(true), &granted["locks_held"]));
-        assert_eq!(session.tool("lock_release", &own)["outcome"], "released");
+        assert_eq!(session.tool("lock_release", &json!({ "lock_id": id }))["outcome"], "released");
     }
 }
 
