@@ -295,7 +295,7 @@ impl LockBuilder {
     /// Whether this client converts nodes that an older release has used. Clients older than 0.4.0 cannot use
     /// them afterwards.
     ///
-    /// By default, the first write converts them. With `false`, such a node is an error.
+    /// By default, the first write or rejoin converts them. With `false`, such a node is an error.
     pub fn upgrade_nodes(mut self, on: bool) -> Self {
         self.backend.upgrade_nodes = on;
         self

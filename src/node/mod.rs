@@ -4,7 +4,7 @@
 //! Redlock clients. It is meant for tests, simulations and trials.
 //!
 //! The lock's frequent scripts run natively, through
-//! [`proto::node::perform`](crate::proto::node::perform), the specification that the model checker
+//! [`redfence_proto::node::apply`], the specification that the model checker
 //! uses. Other scripts run in an embedded Lua interpreter. The conformance tests compare the node's
 //! replies with those of a real Redis.
 //!

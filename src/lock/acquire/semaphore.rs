@@ -95,7 +95,7 @@ impl PermitAcquisition<'_> {
                         .sleep(PAUSE.delay(self.reads, self.backend.entropy().chance()))
                         .await;
                 }
-                _ => break,
+                Advice::Full | Advice::Mismatch(_) => break,
             }
         }
         Err(self.full())

@@ -63,7 +63,7 @@ pub(in crate::memory) async fn commit(
                 match rules::stored_status(value.as_deref(), &receipts[index].0.attempt) {
                     Status::Open => all[index].expected = Some(version),
                     Status::Decided => return Ok(Reply::Decided(index, value.unwrap_or_default())),
-                    _ => return Ok(Reply::Cancelled),
+                    Status::Cancelled => return Ok(Reply::Cancelled),
                 }
             }
             committed => {
@@ -151,7 +151,7 @@ impl Receipt {
                 let value = value.filter(|_| receipt_key.is_some());
                 match rules::stored_status(value.as_deref(), &self.attempt) {
                     Status::Decided => Err(Earlier::Decided(value.unwrap_or_default())),
-                    _ => Ok((version, value.unwrap_or_default())),
+                    Status::Open | Status::Cancelled => Ok((version, value.unwrap_or_default())),
                 }
             }
             replay => Err(Earlier::Replayed(replay)),

@@ -1,6 +1,6 @@
 //! The lock's frequent scripts, executed by the node specification instead of by Lua.
 //!
-//! A call of one of them, by text or by digest, runs [`perform`](crate::proto::node::perform) on this node's
+//! A call of one of them, by text or by digest, runs [`apply`](crate::proto::node::apply) on this node's
 //! keys, which is the code that the model checks. The specification cannot express every call (an owner that
 //! is no 128-bit number, a TTL of zero, a missing argument) or a node record in another format. Those run as
 //! Lua, so that the reply always equals that of Redis. So do the other scripts, and those of older releases.

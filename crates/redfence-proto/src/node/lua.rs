@@ -1,6 +1,6 @@
 //! The Lua scripts that a node runs, for node record 3. The header of each file lists its arguments.
 //!
-//! [`perform`](crate::node::perform) and [`rejoin::node`](crate::rejoin::node) are their executable
+//! [`apply`](crate::node::apply) and [`rejoin::node`](crate::rejoin::node) are their executable
 //! specification, and `tests/conformance` compares the two on Redis. The scripts name some keys themselves,
 //! so send them through [`Namespace::script`](crate::node::namespace::Namespace::script).
 
@@ -85,11 +85,11 @@ pub enum Script {
     Convert,
     /// Raises the token floor of a voting node, or declares its restarts safe.
     Amend,
-    /// A [batch](crate::batch) of grants for clients that are not in the wait list.
+    /// A [batch](crate::redlock::batch) of grants for clients that are not in the wait list.
     AcquireMany,
-    /// A [batch](crate::batch) of fenced extensions.
+    /// A [batch](crate::redlock::batch) of fenced extensions.
     RenewMany,
-    /// A [batch](crate::batch) of releases.
+    /// A [batch](crate::redlock::batch) of releases.
     ReleaseMany,
 }
 

@@ -4,7 +4,7 @@
 //! cannot rely on the service to report a loss: during a partition or a pause, its entry expires without
 //! notice, and the next waiter gets the lock.
 //!
-//! As in a [`Session`](crate::Session), the holder therefore uses only its own clock. Its lease is valid for
+//! As in a [`Session`](crate::redlock::Session), the holder therefore uses only its own clock. Its lease is valid for
 //! the TTL minus a margin, counted from *before* it sent the last confirmed keep-alive (`R3`). A watch only
 //! reveals a loss sooner.
 //!

@@ -72,7 +72,8 @@ impl FallbackModel {
     }
 
     pub(super) fn has_lease(&self, state: &State, who: usize) -> bool {
-        let of_caller = matches!(self.clients[who].kind, Kind::Locked | Kind::Leased | Kind::OldLeased);
+        let of_caller =
+            matches!(self.clients[who].kind, Kind::Locked | Kind::Leased | Kind::LeasedWithoutFallback);
         let of_fallback = state.calls[who].locked_for.is_some() && !self.is(Mutant::NoLease);
         fallback::sent_lease(of_caller.then_some(()), of_fallback.then_some(())).is_some()
     }
@@ -99,7 +100,7 @@ impl FallbackModel {
                 state.calls[who].runs = 1;
                 state.calls[who].phase = Phase::Waiting { is_refused: false, has_waited: false };
             }
-            Kind::Plain | Kind::Leased | Kind::OldLeased => self.begin_run(state, who),
+            Kind::Plain | Kind::Leased | Kind::LeasedWithoutFallback => self.begin_run(state, who),
             Kind::Unconditional => self.overtake_others(state, who),
         }
     }

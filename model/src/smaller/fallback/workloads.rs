@@ -12,7 +12,7 @@ pub(super) enum Kind {
     /// Under its caller's lease, which never ends.
     Leased,
     /// The same with updates that never fall back.
-    OldLeased,
+    LeasedWithoutFallback,
     /// Without a condition, at any moment.
     Unconditional,
 }
@@ -64,7 +64,7 @@ impl Workload {
             Self::Quick => vec![QUICK, LOCKED[0], LOCKED[0], LOCKED[1], LOCKED[1]],
             Self::Leader => vec![LEADER, LOCKED[0], LOCKED[0], LOCKED[1], LOCKED[1]],
             Self::Priorities => vec![QUICK, client(Kind::Plain, &[0], 8), client(Kind::Plain, &[1], 3)],
-            Self::OtherLock => vec![QUICK, QUICK, client(Kind::OldLeased, &[0], 3)],
+            Self::OtherLock => vec![QUICK, QUICK, client(Kind::LeasedWithoutFallback, &[0], 3)],
             Self::Pair => vec![QUICK, Client { keys: &[1, 0], ..QUICK }, LOCKED[0], LOCKED[1]],
             Self::OwnLock => vec![Client { holds: Some(0), ..LEADER }, LOCKED[1], LOCKED[1]],
             Self::Cycle => vec![LEADER, LOCKED[0], Client { needs_callers_lock: true, ..LOCKED[1] }],

@@ -67,7 +67,7 @@ impl Setting {
         size.into_iter().chain(bounds).chain(Fault::ALL.iter().copied().map(Self::Fault))
     }
 
-    /// The setting with this name, or with this name in a release.
+    /// The setting with this name.
     pub fn named(name: &str) -> Option<Self> {
         let name = if name == "drift" { Self::FastNodes.name() } else { name };
         Self::all().find(|setting| setting.name() == name)

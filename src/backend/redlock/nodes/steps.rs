@@ -195,7 +195,7 @@ fn join_step(request: Request, seating: Option<Seating>) -> (&'static str, Vec<S
             let restarts = if terms.trusts_restarts { TRUSTED } else { "checked" };
             ("admit", vec![epoch, floor, terms.cluster, terms.nodes.into(), terms.longest], Some(restarts))
         }
-        _ => ("greet", Vec::new(), None),
+        Request::Greet { .. } => ("greet", Vec::new(), None),
     };
     let seating = seating.map_or_else(String::new, |seating| seating.to_string());
     (name, numbers.iter().map(u64::to_string).chain(restarts.map(str::to_owned)).chain([seating]).collect())

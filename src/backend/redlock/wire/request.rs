@@ -29,8 +29,6 @@ pub(crate) struct RequestId {
     pub(crate) serial: u32,
 }
 
-impl RequestId {}
-
 /// One request, shared by all nodes that receive it.
 #[derive(Debug)]
 pub(crate) struct SessionRequest {
