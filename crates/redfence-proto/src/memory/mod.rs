@@ -15,6 +15,7 @@ mod guarded;
 mod operation;
 #[doc(hidden)]
 pub mod priority;
+pub mod read_version;
 pub mod receipt;
 pub mod update;
 
