@@ -128,4 +128,4 @@ class Holders:
 
 
 def deadline(sent: float, answer: dict[str, int]) -> float:
-    return sent + 0.99 * (answer["elapsed_ms"] + answer["validity_ms"]) / 1000 - 0.002
+    return sent + (0.84 * answer["elapsed_ms"] + answer["validity_ms"]) / 1000

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 const TIMEOUT_MS = 15_000;
 // Must stay below half of the 10 minutes for which the server remembers an idempotency key.
 const RETRY_MS = 60_000;
+const DRIFT_ALLOWANCE = 0.16;
 
 /** An error response of the server. */
 export class Problem extends Error {
@@ -79,7 +80,7 @@ export class Redfence {
     const grant = await this.acquire(resource, ttlMs, waitMs);
     const end = new AbortController();
     try {
-      const lease = this.keepAlive(grant, end);
+      const lease = this.keepAlive(await this.refreshed(grant), end);
       lease.check();
       return await work(lease);
     } finally {
@@ -99,6 +100,13 @@ export class Redfence {
     return retry(request, waitMs, (error) => isTransient(error) || hasCode(error, "contended"));
   }
 
+  /** The drift allowance of a long wait would use up the lease, so a heartbeat then gives a new deadline. */
+  private async refreshed(grant: Grant): Promise<Grant> {
+    if (DRIFT_ALLOWANCE * grant.elapsed_ms <= grant.validity_ms / 10) return grant;
+    const validity = await this.send<Validity>("POST", `leases/${grant.lease_id}/heartbeat`).catch(() => grant);
+    return { ...grant, ...validity };
+  }
+
   /** Sends heartbeats until `end` is aborted, and aborts it when the lease is lost. */
   private keepAlive(grant: Grant, end: AbortController): Lease {
     const { signal } = end;
@@ -115,7 +123,7 @@ export class Redfence {
       }
     };
     const renew = async () => {
-      const third = Math.ceil(grant.ttl_ms / 3);
+      const third = Math.ceil((grant.ttl_ms * (1 - DRIFT_ALLOWANCE)) / 3);
       const heartbeat = () => this.send<Validity>("POST", `leases/${grant.lease_id}/heartbeat`, { timeoutMs: third });
       while (true) {
         await sleep(Math.min(third, remaining(validity) / 2), null, { signal });
@@ -167,9 +175,9 @@ function copyStream<T>(result: T): [T, ReadableStream?] {
   return [new Response(body, result) as T, copy];
 }
 
-/** Counts from the request, because the response may have been delayed, and allows 1% plus 2 ms of clock error. */
+/** Counts from the request, because the response may have been delayed, and allows for clock drift during a wait. */
 function remaining({ age, elapsed_ms, validity_ms }: Validity): number {
-  return 0.99 * (elapsed_ms + validity_ms) - 2 - age();
+  return (1 - DRIFT_ALLOWANCE) * elapsed_ms + validity_ms - age();
 }
 
 /** Uses both clocks: on Linux the monotonic one stops while the machine sleeps, and the other can be set back. */

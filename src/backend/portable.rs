@@ -24,13 +24,14 @@ impl Backend {
     ) -> (LeaseStatus, Report) {
         match self.as_redlock() {
             Some(redlock) => redlock.find(lock_name, ttl, recognize).await,
-            None => self.find_in_queue(lock_name, reply_limit(ttl), recognize).await,
+            None => self.find_in_queue(lock_name, ttl, reply_limit(ttl), recognize).await,
         }
     }
 
     async fn find_in_queue(
         &self,
         lock_name: &str,
+        ttl: Ttl,
         patience: Duration,
         recognize: impl FnMut(Owner) -> Option<Owner>,
     ) -> (LeaseStatus, Report) {
@@ -45,8 +46,10 @@ impl Backend {
             return (LeaseStatus::Lost, self.single_report(NodeAnswer::NotMine));
         }
         // etcd rounds the remaining TTL down to seconds, so zero does not mean that the lease has ended.
-        let remaining = inspection.remaining.and_then(Ttl::from_duration);
-        let until = remaining.map_or(start, |remaining| valid_until(start, remaining, self.drift()));
+        let remaining = inspection.remaining.and_then(Ttl::from_duration).unwrap_or(Ttl::MIN);
+        // As on Redis, the allowance is that of the whole TTL, so that a check does not move the holder's deadline.
+        let margin = self.drift().margin(remaining.max(ttl));
+        let until = start + remaining.as_duration().saturating_sub(margin);
         (LeaseStatus::Held(until), self.single_report(NodeAnswer::Ready))
     }
 
@@ -63,7 +66,9 @@ impl Backend {
         let patience = if is_valid { Duration::ZERO } else { reply_limit(ttl) };
         match self.as_redlock() {
             Some(redlock) => redlock.check(lock_name, owner, ttl, wait_for).await,
-            None => self.find_in_queue(lock_name, patience, |found| (found == owner).then_some(owner)).await,
+            None => {
+                self.find_in_queue(lock_name, ttl, patience, |found| (found == owner).then_some(owner)).await
+            }
         }
     }
 

@@ -47,7 +47,7 @@ impl Risk {
             check: "clock-rate",
             is_problem: certain >= allowed,
             what: format!("its clock runs {:.1} % {word} than this machine's", faster.abs() * 100.0),
-            why: "locks allow for 1 %; beyond it there can be two holders (R4)",
+            why: "locks allow for 16 %; beyond it there can be two holders (R4)",
             next: "repair the time synchronisation of both machines",
         })
     }

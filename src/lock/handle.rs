@@ -8,6 +8,7 @@ use super::local_queues::LocalQueues;
 use crate::backend::Backend;
 use crate::lease::clock::Clock;
 use crate::lease::error::ConfigError;
+use crate::proto::Drift;
 use crate::proto::memory::BackendId;
 use crate::proto::redlock::Mode;
 
@@ -61,6 +62,10 @@ impl DistributedLock {
 
     pub(crate) fn clock(&self) -> &dyn Clock {
         self.inner.backend.clock()
+    }
+
+    pub(crate) fn drift(&self) -> Drift {
+        self.inner.backend.drift()
     }
 
     /// A random number in `0.0..1.0`.

@@ -9,6 +9,9 @@ use crate::lease::Lease;
 use crate::proto::redlock::LostReason;
 use crate::proto::{Timestamp, Ttl};
 
+/// With 2% of the hold, what its TTL allows for the time that storing it takes.
+const SLACK: Duration = Duration::from_millis(5);
+
 /// The rules that [`LockRequest::min_hold`](super::LockRequest::min_hold) and `redfence run` share.
 #[derive(Clone, Debug)]
 pub struct MinHold {
@@ -46,12 +49,16 @@ impl MinHold {
 
     /// The TTL of the extension that stores the hold, if one is needed and possible.
     pub fn extension(&self, lease: &Lease, end: Timestamp) -> Option<Duration> {
-        (self.is_supported() && lease.valid_until() < end).then(|| self.ttl_until(end))
+        (self.is_supported() && !self.is_stored(lease, end)).then(|| self.ttl_until(end))
     }
 
-    /// Whether the lease lasts until `end` without this process.
+    /// Whether the lock lasts until `end` without this process. Its lease ends earlier, by the drift allowance.
+    ///
+    /// Ask just after a grant or an extension. The answer can turn false later, although the hold stays stored.
     pub fn is_stored(&self, lease: &Lease, end: Timestamp) -> bool {
-        self.is_supported() && lease.valid_until() >= end
+        let now = self.locks.clock().now();
+        let ttl_left = self.locks.inner.backend.drift().ttl_left(lease.valid_until().since(now));
+        self.is_supported() && now + ttl_left >= end
     }
 
     /// Whether the lease may be released now.
@@ -77,9 +84,10 @@ impl MinHold {
             self.locks.monitor().await;
             std::future::pending().await
         };
+        let clock = self.locks.clock();
         tokio::select! {
             biased;
-            () = self.wait(leases, end) => {}
+            () = clock.sleep(end.since(clock.now())) => {}
             () = rejoin => {}
         }
         for lease in leases {
@@ -93,13 +101,11 @@ impl MinHold {
         self.locks.capabilities().extend_by_owner
     }
 
-    /// A TTL whose validity lasts until `end`. It allows for twice the drift.
+    /// A TTL with which the lock lasts until `end`.
     fn ttl_until(&self, end: Timestamp) -> Duration {
-        let rounded = |span: Duration| {
-            u64::try_from(span.as_millis() + 1).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MAX)
-        };
         let left = end.since(self.locks.clock().now());
-        let margin = self.locks.inner.backend.drift().margin(rounded(left));
-        rounded(left + margin * 2).as_duration().max(self.ttl)
+        let millis = (left + left / 50 + SLACK).as_millis();
+        let ttl = u64::try_from(millis).ok().and_then(Ttl::from_millis).unwrap_or(Ttl::MAX);
+        ttl.as_duration().max(self.ttl)
     }
 }

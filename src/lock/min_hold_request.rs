@@ -12,7 +12,7 @@ use crate::lease::error::{AcquireError, ConfigError};
 use crate::proto::Timestamp;
 use crate::proto::redlock::LostReason;
 
-/// The longest minimum hold. With the drift allowance added, it still fits the longest TTL.
+/// The longest minimum hold. With its slack added, it still fits the longest TTL.
 const MAX_SPAN: Duration = Duration::from_secs(24 * 24 * 3600);
 
 /// A request with a minimum hold. [`LockRequest::min_hold`] returns it.
@@ -89,7 +89,9 @@ impl MinHoldRequest {
             return Err(ConfigError::Unsupported { what, backend: locks.backend_name() }.into());
         }
         request.defaults.check()?;
-        request.defaults.max_hold = request.defaults.max_hold.map(|max| (max + span).min(YEAR));
+        if let Some(limit) = request.defaults.hold_limit() {
+            request = request.max_hold((limit + span).min(YEAR));
+        }
         let guard = request.ttl(hold.ttl()).auto_extend(true).await?;
         let (end, lease) = (hold.end(), guard.lease().clone());
         if let Some(ttl) = hold.extension(&lease, end) {

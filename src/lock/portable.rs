@@ -10,10 +10,11 @@ use super::check::checked_ttl;
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
 use crate::backend::LeaseStatus;
-use crate::lease::error::ExtendError;
+use crate::lease::error::{ConfigError, ExtendError};
 use crate::lease::report::{NodeAnswer, Report};
 use crate::lease::{Cause, Label, Lease, ReleaseReport};
 use crate::proto::redlock::{LostReason, ReleaseOutcome};
+use crate::proto::values::validity::valid_until;
 use crate::proto::{FencingToken, Owner, Timestamp, Ttl};
 use crate::spans;
 
@@ -162,12 +163,14 @@ impl PortableLease {
 
     /// Extends the lock to at least `ttl` from now. Calls may overlap, also between processes.
     ///
+    /// With less than the granted TTL, the lock outlasts `ttl` by the drift allowance of the difference.
+    ///
     /// # Errors
     /// As [`LockGuard::extend`].
     pub async fn extend(&self, ttl: Duration) -> Result<(), ExtendError> {
         let ttl = checked_ttl(ttl, self.locks.inner.backend.drift())?;
         let span = spans::extend(&self.lock_name, self.owner);
-        let renewing = self.locks.inner.backend.renew(&self.lock_name, self.owner, ttl, self.label.clone());
+        let renewing = self.renew(ttl);
         let extended = self.learn(renewing.instrument(span.clone()).await?).await;
         let outcome = match &extended {
             Ok(()) => "extended",
@@ -183,6 +186,22 @@ impl PortableLease {
             }
         }
         extended
+    }
+
+    /// A check takes the drift allowance of the granted TTL off the lock keys, because it knows no other. So a shorter
+    /// extension must add the difference, or the next check would find that the lease has ended.
+    async fn renew(&self, ttl: Ttl) -> Result<(LeaseStatus, Report), ConfigError> {
+        let backend = &self.locks.inner.backend;
+        let drift = backend.drift();
+        let difference = drift.margin(self.ttl).saturating_sub(drift.margin(ttl));
+        let padded = Ttl::from_millis(ttl.as_millis() + difference.as_millis() as u64).unwrap_or(self.ttl);
+        let start = self.now();
+        let (mut status, report) =
+            backend.renew(&self.lock_name, self.owner, padded, self.label.clone()).await?;
+        if let LeaseStatus::Held(until) = &mut status {
+            *until = (*until).min(valid_until(start, ttl, drift));
+        }
+        Ok((status, report))
     }
 
     /// Releases the lock. If that is not confirmed, it is repeated in the background.

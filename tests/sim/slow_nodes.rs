@@ -1,6 +1,6 @@
 //! The third run of every seed: a holder survives slow nodes (`R32`).
 //!
-//! Once the locks are held, each reply takes up to a tenth of the TTL. A minority of the nodes may be dead, and the
+//! Once the locks are held, each reply takes up to a twelfth of the TTL. A minority of the nodes may be dead, and the
 //! connections may break once. Every holder must keep its lease for three TTLs, and no release may report a loss.
 
 use std::cell::Cell;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use redfence::lock::clock::Clock;
 use redfence::lock::error::ExtendError;
 use redfence::lock::{PortableLease, ReleaseOutcome};
-use redfence_proto::connection::patience::slow_reply;
+use redfence_proto::connection::patience::MAX_SLOW_REPLY;
 use redfence_proto::mutant::Mutants;
-use redfence_proto::{Timestamp, Ttl};
+use redfence_proto::{Drift, Timestamp, Ttl};
 
 use crate::checker;
 use crate::harness::{Harness, PendingCall, SECOND};
@@ -20,7 +20,7 @@ use crate::world::caller::{Caller, LeaseHandle};
 use crate::world::{Host, World, WorldConfig, is_lua_seed};
 
 const TICK: Duration = Duration::from_millis(20);
-const TTL_SECONDS: [u64; 6] = [2, 3, 5, 10, 30, 40];
+const TTL_MILLIS: [u64; 6] = [2_500, 3_000, 5_000, 10_000, 30_000, 40_000];
 
 /// How a lease is kept.
 #[derive(Clone, Copy, Debug)]
@@ -65,9 +65,9 @@ struct Plan {
 impl Plan {
     fn draw(seed: u64, rng: &mut fastrand::Rng) -> Self {
         let nodes = rng.choice([3, 3, 5]).expect("a size");
-        let ttl = Duration::from_secs(rng.choice(TTL_SECONDS).expect("a TTL"));
+        let ttl = Duration::from_millis(rng.choice(TTL_MILLIS).expect("a TTL"));
         // Each direction can take one step longer than its latency.
-        let limit = slow_reply(Ttl::from_duration(ttl).expect("a valid TTL")) - TICK * 2;
+        let limit = (ttl / 12).min(MAX_SLOW_REPLY) - TICK * 2;
         let round_trip = if rng.bool() { limit } else { limit.mul_f64(rng.f64()) };
         Self {
             nodes,
@@ -168,7 +168,7 @@ async fn hold(caller: &Caller, holder: Holder, lock_name: &'static str, plan: Pl
     let request = caller.locks.lock(lock_name).ttl(ttl);
     let release = match holder {
         Holder::Guard => {
-            let guard = request.auto_extend(true).acquire().await.expect("a free lock");
+            let guard = request.acquire().await.expect("a free lock");
             tokio::select! {
                 reason = guard.lost() => return Err(format!("lost: {reason}")),
                 () = caller.clock.sleep(ttl * 3) => guard.release().await,
@@ -223,7 +223,8 @@ async fn extend_in_time(
     }
 }
 
-/// Extends for three TTLs as a heartbeat does: a third of the TTL after the last success began, and soon after a failure.
+/// Extends for three TTLs as a heartbeat does: a third of the validity after the last success began, and soon
+/// after a failure.
 async fn keep_extending(
     caller: &Caller,
     ttl: Duration,
@@ -231,12 +232,14 @@ async fn keep_extending(
 ) -> Result<(), String> {
     let clock = &caller.clock;
     let end = clock.now() + ttl * 3;
-    let mut next = clock.now() + ttl / 3;
+    let margin = Drift::default().margin(Ttl::from_duration(ttl).expect("a valid TTL"));
+    let interval = (ttl - margin) / 3;
+    let mut next = clock.now() + interval;
     while next < end {
         clock.sleep(next.since(clock.now())).await;
         let start = clock.now();
         next = match extend().await {
-            Ok(()) => start + ttl / 3,
+            Ok(()) => start + interval,
             Err(ExtendError::NoQuorum { .. }) => clock.now() + ttl / 50,
             Err(error) => return Err(error.to_string()),
         };

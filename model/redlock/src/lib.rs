@@ -21,7 +21,7 @@
 //!
 //! - A request and its reply are one step. Requests can take any time, or never arrive.
 //! - Time passes in ticks, and the TTL is three. Drift is one node's clock gaining one tick, once. The margin for it is
-//!   a whole tick too, where the library's default is 1% of the TTL and 2 ms.
+//!   a whole tick too, where the library's default is 16% of the TTL and 2 ms.
 //! - A write takes no time, unless a pause or the partition delays it.
 //! - A client pauses only before its write. An earlier pause has the effect of slow requests and a slow read.
 //! - A client neither extends nor releases its lease, so its keys expire. Requests that it has not

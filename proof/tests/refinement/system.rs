@@ -217,7 +217,7 @@ impl<'r> System<'r> {
         let mut slack = || if rng.u8(..8) == 0 { rng.u64(..=max_millis / 8) } else { 0 };
         self.nodes.iter_mut().for_each(|node| node.advance(max_millis - slack()));
         let clients: Vec<_> =
-            self.clients.iter().map(|_| (max_millis * 99).div_ceil(100) + slack()).collect();
+            self.clients.iter().map(|_| (max_millis * 84).div_ceil(100) + slack()).collect();
         self.clients.iter_mut().zip(&clients).for_each(|(client, millis)| client.now += millis);
         self.record(TraceEvent::TimePassed { max_millis, clients, after: self.nodes.clone() })
     }

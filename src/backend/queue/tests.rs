@@ -276,10 +276,10 @@ async fn a_lock_on_a_silent_service_expires_at_its_local_deadline() {
 async fn validity_counts_from_before_a_renewal_was_sent() {
     let fixture = Fixture::new(false);
     let guard = fixture.acquire(false, Wait::No).await.unwrap();
-    assert!(guard.remaining() < TTL - Duration::from_millis(100), "entering took 100ms");
+    assert!(guard.remaining() < TTL * 84 / 100 - Duration::from_millis(100), "entering took 100ms");
     sleep(TTL / 2).await;
     let left = guard.extend(TTL).await.unwrap();
-    assert!(left > TTL * 9 / 10 && left < TTL, "{left:?}");
+    assert!(left > TTL * 8 / 10 && left < TTL * 84 / 100, "{left:?}");
     let longer = guard.extend(TTL * 2).await.unwrap_err();
     assert!(matches!(longer, ExtendError::Config(ConfigError::TtlFixed { .. })), "{longer}");
     fixture.silence(true);
@@ -294,7 +294,7 @@ async fn without_extension_the_entry_is_removed_when_its_ttl_ends() {
     let guard = fixture.acquire(false, Wait::No).await.unwrap();
     assert_eq!(guard.lost().await, LostReason::Expired);
     assert_eq!(fixture.removals(), 0, "the TTL is longer than validity");
-    sleep(Duration::from_secs(1)).await;
+    sleep(TTL / 5).await;
     assert_eq!((fixture.removals(), fixture.script.renewed.load(Ordering::Relaxed)), (1, 0));
     assert_eq!(guard.release().await.outcome, ReleaseOutcome::NotHeld);
 }
@@ -385,11 +385,11 @@ async fn an_unanswered_keep_alive_does_not_outlast_the_callers_timeout() {
     let fixture = Fixture::new(true);
     // The entry becomes first just before its first keep-alive is due, so the grant needs an extra one.
     let become_first = async {
-        sleep(TTL * 3 / 10).await;
+        sleep(TTL * 27 / 100).await;
         fixture.silence(true);
         fixture.script.first.notify_one();
     };
-    let wait = TTL * 3 / 10 + Duration::from_millis(50);
+    let wait = TTL * 27 / 100 + Duration::from_millis(50);
     let since = Instant::now();
     let (acquired, ()) = tokio::join!(fixture.acquire(false, Wait::AtMost(wait)), become_first);
     assert!(matches!(acquired, Err(AcquireError::NoQuorum { .. })), "{acquired:?}");

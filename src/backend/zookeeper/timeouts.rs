@@ -21,7 +21,7 @@ pub(super) fn class(ttl: Duration) -> Duration {
 /// How long a member may be silent before the session moves to another. `None` if the client's default,
 /// two fifths of the session timeout, is shorter.
 ///
-/// A holder has a third of its TTL to renew, and the client may try the silent member a second time.
+/// A holder has over a fifth of its TTL to renew, and the client may try the silent member a second time.
 /// The upper bound allows for a server that grants far less than `class`.
 pub(super) fn connection(class: Duration, node_timeout: Duration) -> Option<Duration> {
     let timeout = (class / 10).clamp(Duration::from_secs(1), Duration::from_secs(3)).max(node_timeout);

@@ -101,4 +101,4 @@ class HttpHolder(Holder):
 
 
 def deadline(sent, answers):
-    return sent + min(answer["elapsed_ms"] + answer["validity_ms"] for answer in answers) / 1000 * 0.99 - 0.002
+    return sent + min(0.84 * answer["elapsed_ms"] + answer["validity_ms"] for answer in answers) / 1000

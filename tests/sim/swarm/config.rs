@@ -276,9 +276,9 @@ impl RunConfig {
             clocks,
             max_drift_ppm: match clocks {
                 ClockAccuracy::Exact => 0,
-                // Two clocks that differ by twice this are within 1 % of each other.
-                ClockAccuracy::WithinDrift => 4_000,
-                ClockAccuracy::Faulty => *one_of(rng, &[0, 20_000, 200_000]),
+                // chrony's limit. The slowest clock then has 11/13 of the rate of the fastest.
+                ClockAccuracy::WithinDrift => 83_333,
+                ClockAccuracy::Faulty => *one_of(rng, &[0, 20_000, 400_000]),
             },
             fault_phase: millis(rng.u64(1_500..=8_000)),
             faults,

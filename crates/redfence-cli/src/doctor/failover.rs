@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use redfence::lock::Topology;
+use redfence_proto::{Drift, Ttl};
 
 use super::finding::{Finding, Severity, finding};
 use super::node_info::NodeInfo;
@@ -46,14 +47,16 @@ fn check_detection_time(node: &NodeInfo, ttl: Duration) -> Option<Finding> {
         ),
         _ => return None,
     };
-    // A lease is extended after a third of its TTL, so only the other two thirds are certain to remain.
-    let needed = (time + PROMOTION_TIME) * 3 / 2;
+    // A lease is extended after a third of its validity, so only the other two thirds are certain to remain.
+    let drift = Drift::default();
+    let needed = drift.ttl_left((time + PROMOTION_TIME) * 3 / 2);
+    let validity = ttl.saturating_sub(drift.margin(Ttl::from_duration(ttl).unwrap_or(Ttl::MAX)));
     (ttl < needed && node.replicas() != Some(0)).then(|| {
-        let what = format!("{setting} is {time:?}, so a TTL of {ttl:?} is too short; a lease needs at least {needed:?}");
+        let what = format!("{setting} is {time:?}, so a TTL of {ttl:?} is too short; a lease needs at least {needed:.1?}");
         let why = "when the primary crashes, held locks can expire before it is replaced, and their jobs are stopped";
         let longer = format!("use a TTL of at least {}s", needed.as_millis().div_ceil(1_000));
         // The longest detection time, in whole seconds, that this TTL outlasts.
-        let next = match (ttl * 2 / 3).saturating_sub(PROMOTION_TIME).as_secs() {
+        let next = match (validity * 2 / 3).saturating_sub(PROMOTION_TIME).as_secs() {
             0 => longer,
             seconds => format!("{longer}, or {command} {setting} {}", seconds * 1_000),
         };

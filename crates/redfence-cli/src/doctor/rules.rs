@@ -324,8 +324,7 @@ fn check_clock_offsets(infos: &[NodeInfo]) -> Option<Finding> {
         outliers.iter().map(|(offset, node)| format!("{node} by {:.1} s", offset - median)).collect();
     let what = format!("clocks differ from that of most nodes: {}", named.join(", "));
     let why = "when such a clock is stepped, locks expire early or late (see docs/limitations.md)";
-    let next =
-        "let the time service slew the clock, by at most 0.5% (chrony: maxslewrate 1000), and not step it";
+    let next = "let the time service slew the clock, and not step it";
     Some(finding(Severity::Warning, "clocks", what, why, next))
 }
 

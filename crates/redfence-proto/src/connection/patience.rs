@@ -10,7 +10,7 @@ pub const IDLE: Duration = Duration::from_secs(1);
 /// The longest that a reply to an extension may take, whatever the TTL.
 pub const MAX_SLOW_REPLY: Duration = Duration::from_secs(3);
 
-/// How long each reply of a quorum may take without costing a lease of this TTL (`R32`).
+/// How long an extension by this TTL allows each reply of a quorum to take (`R32`).
 pub fn slow_reply(ttl: Ttl) -> Duration {
     Duration::from_millis(ttl.as_millis() / 10).min(MAX_SLOW_REPLY)
 }

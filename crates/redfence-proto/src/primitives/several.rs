@@ -6,6 +6,8 @@
 
 use core::time::Duration;
 
+use crate::Drift;
+
 /// The names in the order of acquisition: sorted by their bytes, without repetitions.
 pub fn order<T: Ord>(mut names: Vec<T>) -> Vec<T> {
     names.sort_unstable();
@@ -83,6 +85,8 @@ impl Chain {
 pub struct Renewal {
     /// The lease's TTL.
     pub ttl: Duration,
+    /// The allowance that its validity lacks.
+    pub drift: Drift,
 }
 
 impl Renewal {
@@ -93,7 +97,7 @@ impl Renewal {
 
     /// Whether more than an eighth of the TTL has passed, so that the lease is extended before the grant.
     pub fn has_aged(self, remaining: Duration) -> bool {
-        remaining < self.ttl - self.ttl / 8
+        self.drift.ttl_left(remaining) < self.ttl - self.ttl / 8
     }
 }
 
@@ -115,6 +119,13 @@ mod tests {
             chain.advance(repeat_n(true, acquired));
         }
         assert_eq!((chain.step(), Chain::new(0)), (Step::Grant, None));
+    }
+
+    #[test]
+    fn a_new_lease_has_not_aged() {
+        let renewal = Renewal { ttl: Duration::from_secs(10), drift: Drift::default() };
+        assert!(!renewal.has_aged(Duration::from_millis(8_300)));
+        assert!(renewal.has_aged(Duration::from_millis(7_300)));
     }
 
     #[test]

@@ -47,10 +47,9 @@ impl fmt::Display for Ttl {
 
 /// The allowance for clock drift: a share of the TTL plus a constant.
 ///
-/// The default is that of the Redis page's reference client: 1 % of the TTL plus 2 ms (Redis
-/// expires keys with a granularity of about a millisecond). It covers a node's and a client's error
-/// together, so by default exclusion needs each clock to stay within about 0.5% (`R4` in `docs/safety.md`).
-/// Tokens do not depend on it.
+/// The default is 16% of the TTL plus 2 ms, since Redis expires keys with a granularity of about a millisecond. It
+/// covers a node's and a client's error together (`R4` in `docs/safety.md`): chrony changes a clock's rate by up to
+/// a twelfth, so a slow client can measure 11/13 of what a fast node does. Tokens do not depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Drift {
     /// Relative clock error in parts per million of the TTL.
@@ -69,9 +68,14 @@ impl Drift {
         let share = (ttl.as_millis() * self.rate_ppm as u64).div_ceil(1_000);
         Duration::from_micros(share).saturating_add(self.fixed)
     }
-}
 
-impl Drift {
+    /// The part of a TTL that is left at a node with an accurate clock, when this much validity is. It omits the
+    /// constant part of the allowance.
+    pub fn ttl_left(self, validity: Duration) -> Duration {
+        let valid_ppm = 1_000_000u32.saturating_sub(self.rate_ppm).max(1);
+        validity.saturating_mul(1_000_000) / valid_ppm
+    }
+
     /// The shortest TTL that leaves validity, in whole milliseconds.
     pub fn min_ttl(self) -> Duration {
         let rate = 1.0 - f64::from(self.rate_ppm).min(999_999.0) / 1e6;
@@ -82,7 +86,7 @@ impl Drift {
 
 impl Default for Drift {
     fn default() -> Self {
-        Self { rate_ppm: 10_000, fixed: Duration::from_millis(2) }
+        Self { rate_ppm: 160_000, fixed: Duration::from_millis(2) }
     }
 }
 
@@ -100,11 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_margin_is_the_one_of_the_redis_page() {
-        let ttl = Ttl::from_millis(10_000).unwrap();
-        assert_eq!(Drift::default().margin(ttl), Duration::from_millis(102));
+    fn the_default_margin_covers_a_fast_node_beside_a_slow_client() {
+        let ttl = Ttl::from_millis(13_000).unwrap();
         let until = valid_until(Timestamp::from_millis(5), ttl, Drift::default());
-        assert_eq!(until, Timestamp::from_millis(9_903));
+        assert_eq!(until, Timestamp::from_millis(10_923));
+        // The key expires after 12 s, of which the client has measured 11.
+        assert!(until < Timestamp::from_millis(5 + 11_000));
+    }
+
+    #[test]
+    fn validity_tells_how_much_of_a_ttl_is_left() {
+        assert_eq!(Drift::default().ttl_left(Duration::from_millis(8_400)), Duration::from_secs(10));
+        assert_eq!(Drift::NONE.ttl_left(Duration::from_secs(3)), Duration::from_secs(3));
     }
 
     #[test]

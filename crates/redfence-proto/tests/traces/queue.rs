@@ -6,7 +6,7 @@ use redfence_proto::mutant::Mutants;
 use redfence_proto::queue::{Campaign, Config, Enqueued, Fault, Input, Liveness, Output, WaitMode};
 use redfence_proto::redlock::AutoExtend;
 use redfence_proto::wait::retry::Backoff;
-use redfence_proto::{Drift, FencingToken, Timestamp};
+use redfence_proto::{FencingToken, Timestamp};
 
 use crate::world::{Lines, Options, parse, parse_duration};
 
@@ -74,7 +74,7 @@ impl QueueWorld {
                 "session" => Liveness::Session,
                 _ => return Err(format!("`{liveness}` keeps nothing alive")),
             },
-            drift: Drift::default(),
+            drift: crate::world::DRIFT,
             retry: Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(5) },
             leave_rounds: 3,
             watch_after: Duration::from_millis(100),

@@ -16,6 +16,9 @@ use redfence_proto::{Drift, NodeId, Owner, Quorum, Request, Round, Timestamp, Tt
 
 use crate::pump::{Pump, settings};
 
+/// The allowance of every history. It is that of the Redis page, and keeps the deadlines near round numbers.
+pub(crate) const DRIFT: Drift = Drift { rate_ppm: 10_000, fixed: Duration::from_millis(2) };
+
 /// The output of an input line, or why that line is invalid.
 pub(crate) type Lines = Result<Vec<String>, String>;
 
@@ -153,7 +156,7 @@ impl World {
             quorum: Quorum::of(nodes),
             mode: mode.unwrap_or_default(),
             ttl,
-            drift: Drift::default(),
+            drift: DRIFT,
             node_timeout: options.take("node-timeout", parse_duration)?.unwrap_or(Duration::from_secs(2)),
             extend,
             extend_slack: options.take("slack", parse_duration)?.unwrap_or_default(),
@@ -285,7 +288,7 @@ impl World {
         let mut settings =
             Settings { exact_floor: true, places: Vec::new(), ..settings(self.nodes.len(), epoch) };
         settings.plan.longest = Ttl::MIN;
-        settings.plan.drift = Drift::default();
+        settings.plan.drift = DRIFT;
         let mut pump = Pump::<MAX_NODES>::new(settings, self.now);
         while let Step::Ask(_) = pump.step {
             pump.exchange(|node, command| self.nodes[node].execute(command, 100, Mutants::NONE));

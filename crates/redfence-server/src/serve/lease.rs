@@ -7,11 +7,11 @@ use redfence::memory::Fence;
 use redfence::{ExtendError, LostReason, Owner, ReleaseOutcome};
 
 use super::lease_id::LeaseId;
-use super::portable::{FoundLease, PortableHandle, Registry, capped_ttl};
+use super::portable::{FoundLease, PortableHandle, Registry};
 use super::problem::Problem;
 use crate::service::Service;
 use crate::service::client::{Client, Right};
-use crate::service::leases::{LeaseOptions, LocalLease, Origin};
+use crate::service::leases::{LeaseOptions, LocalLease, Origin, capped_ttl};
 use crate::service::locks::{LockTarget, NotAcquired};
 
 #[derive(Clone)]

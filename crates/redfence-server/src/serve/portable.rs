@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use super::lease_id::{LeaseId, LeasePayload, Signature, is_secret};
 use crate::service::Service;
 use crate::service::client::Client;
-use crate::service::leases::LeaseOptions;
+use crate::service::leases::{LeaseOptions, ROUND_TRIP_MARGIN, capped_ttl};
 
 /// How many ended leases are remembered, to tell their clients the reason.
 const MAX_ENDED_LEASES: usize = 1024;
@@ -39,14 +39,6 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(100);
 /// The bounds on the polling interval of an event stream, which gets shorter near the deadline.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// An allowance for one round trip to the nodes.
-const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(250);
-
-/// The TTL with which a lock stays valid for `hold`, and expires soon after.
-pub(super) fn capped_ttl(ttl: Duration, hold: Duration) -> Duration {
-    Duration::from_millis(ttl.min(hold.saturating_add(hold / 50 + ROUND_TRIP_MARGIN)).as_millis() as u64)
-}
 
 /// The portable leases that this server has granted.
 pub(super) struct Registry {
@@ -129,11 +121,10 @@ impl Registry {
         client: &Client,
         options: &LeaseOptions,
     ) -> Option<Arc<PortableHandle>> {
-        let hold_is_shorter = options.max_hold < options.ttl;
+        let ttl = capped_ttl(options.ttl, options.max_hold);
         let left = options.max_hold.saturating_sub(lease.age());
-        let hold = if hold_is_shorter { left.min(lease.remaining()) } else { left };
-        let (ttl, hold_until) =
-            (capped_ttl(options.ttl, options.max_hold), self.wall_clock().saturating_add(hold));
+        let hold = if ttl < options.ttl { left.min(lease.remaining()) } else { left };
+        let hold_until = self.wall_clock().saturating_add(hold);
         let payload =
             LeasePayload { lock_name: lease.resource().to_owned(), token: lease.token()?, ttl, hold_until };
         let portable = self.new_handle(payload.sign(lease.owner(), &client.name), lease);
@@ -145,7 +136,7 @@ impl Registry {
     /// Verifies an id. One that is forged, or unknown for any other reason, reads as released.
     ///
     /// With `is_release`, a lease that too few nodes confirm is released on those that have it. Its keys could otherwise
-    /// block the lock for as long as a node stays down.
+    /// block the lock for as long as a node stays down, or for the drift allowance after the lease has expired.
     pub(super) async fn find(
         self: &Arc<Self>,
         id: LeaseId,
@@ -178,7 +169,10 @@ impl Registry {
             is_signer
         };
         let resumed = self.service.locks.resume(lock_name, *ttl, Some(*token), is_ours).await;
-        if is_release && let (Err(ExtendError::NoQuorum { .. }), Some(owner)) = (&resumed, signer.get()) {
+        if is_release
+            && resumed.is_err()
+            && let Some(owner) = signer.get()
+        {
             // The caller repeats the lookup, whatever this reports. Boxed to keep every other lookup small.
             let _ = Box::pin(self.service.locks.release_owner(lock_name, *owner)).await;
         }

@@ -15,6 +15,7 @@ use redfence::lock::error::ExtendError;
 use redfence::lock::{LockState, Overview};
 use redfence::memory::{Fence, new_operation};
 use redfence::{Lease, LockGuard, LostReason, ReleaseOutcome, Timestamp};
+use redfence_proto::Drift;
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,15 @@ use super::client::Client;
 
 /// An id has the form `local-SERVER-SECRET`. Load balancers route by its second field.
 const ID_PREFIX: &str = "local-";
+
+/// An allowance for one round trip to the nodes.
+pub(crate) const ROUND_TRIP_MARGIN: Duration = Duration::from_millis(250);
+
+/// The TTL with which a lock stays valid for `hold`, and expires as soon afterwards as it may.
+pub(crate) fn capped_ttl(ttl: Duration, hold: Duration) -> Duration {
+    let needed = Drift::default().ttl_left(hold).saturating_add(ROUND_TRIP_MARGIN);
+    Duration::from_millis(ttl.min(needed).as_millis() as u64)
+}
 
 /// Which process granted a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -192,9 +202,9 @@ impl LocalLeases {
 
     /// Extends the lock to `ttl` from now, but not beyond its maximum hold.
     pub(crate) async fn extend(&self, held: &LocalLease, ttl: Duration) -> Result<(), ExtendError> {
-        let left = held.hold_until.since(self.clock.now());
-        let ttl = Duration::from_millis(ttl.min(left).as_millis() as u64);
-        if ttl > held.lease.remaining() {
+        let left = self.hold_left(held);
+        if ttl.min(left) > held.lease.remaining() {
+            let ttl = capped_ttl(ttl, left);
             let guard = held.guard.read().await;
             let guard = guard.as_ref().ok_or(ExtendError::Lost(LostReason::Released))?;
             let extended = held.ending.run_until_cancelled(guard.extend(ttl)).await;

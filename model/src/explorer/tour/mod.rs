@@ -32,7 +32,7 @@ pub const INTRODUCTION: [&str; 3] = [
      that of every earlier holder, and the resource must check it on reads and writes. redfence's tokens need no \
      clocks. They assume that a majority of the nodes keeps its data, that \
      restarts are detected, and that clients share one list of nodes. Leases also never overlap if, in addition, \
-     no key is evicted or removed by force, no clock jumps, and each clock stays within about 0.5% of the true rate.",
+     no key is evicted or removed by force, no clock jumps, and each clock stays within 8.3% of the true rate.",
 ];
 
 /// The lessons, in order.

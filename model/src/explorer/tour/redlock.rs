@@ -250,8 +250,7 @@ const CLOCK_JUMP: Lesson = Lesson {
     ],
     conclusion: "redfence cannot prevent the two holders, but tokens do not depend on clocks, so the data \
                  stays correct. To keep leases apart as well, no clock may jump, and each must stay within \
-                 about 0.5% of the true rate. A time service that corrects clocks gradually can break that \
-                 bound too, as the next lesson explains.",
+                 8.3% of the true rate, as the next lesson explains.",
 };
 
 const CLOCK_DRIFT: Lesson = Lesson {
@@ -303,10 +302,9 @@ const CLOCK_DRIFT: Lesson = Lesson {
             ],
         },
     ],
-    conclusion: "The errors of a fast node and a slow client add up. redfence's default margin is 1% of the \
-                 TTL plus 2 ms, so each clock must stay within about 0.5% of the true rate. A time service \
-                 can exceed that, because it corrects a clock by changing its rate: chrony does so by up to \
-                 8.3% by default. Set `maxslewrate 1000` in `chrony.conf` on nodes and clients, which limits that to 0.1%.",
+    conclusion: "The errors of a fast node and a slow client add up. redfence's default margin is 16% of the \
+                 TTL plus 2 ms, so each clock must stay within 8.3% of the true rate. That is how much chrony, by \
+                 default, changes a clock's rate to correct it.",
 };
 
 const EMPTY_RESTART: Lesson = Lesson {

@@ -80,7 +80,7 @@ impl Scenario {
             (rate(60), rate(60), rate(60), rate(300));
         let network = Network { latency, lost_requests, lost_replies, late_requests, missed_watches };
         // Within the bound of `Drift::default`.
-        let drifts_ppm: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-9_900..=9_900)).collect();
+        let drifts_ppm: Vec<i64> = (0..rng.usize(2..=4)).map(|_| rng.i64(-159_000..=159_000)).collect();
         let span = |rng: &mut Rng| ttl.mul_f64(rng.f64() * 2.5);
         let fault = |rng: &mut Rng| match rng.u8(0..10) {
             0..=2 => Fault::Outage(span(rng)),

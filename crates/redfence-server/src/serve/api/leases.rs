@@ -132,13 +132,13 @@ impl Lease {
             token: held.fence().ok_or_else(no_token)?.token.get(),
             backend_id: server.locks.backend_id().to_string(),
             ttl_ms: millis(held.ttl()),
-            deadline: Deadline::since(started, server, held, held.ttl()),
+            deadline: Deadline::since(started, server, held),
         })
     }
 }
 
-/// A client can rely on its lock until the time it **sent** the request + `elapsed_ms` + `validity_ms`,
-/// minus an allowance for clock drift.
+/// A client can rely on its lock until the time it **sent** the request + 0.84 * `elapsed_ms` + `validity_ms`.
+/// The factor allows for clock drift, as `validity_ms` already does.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Deadline {
     /// Time that the server spent on the request.
@@ -151,13 +151,14 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    /// The deadline of a lease that was just granted or extended for `ttl`.
-    fn since(started: Timestamp, server: &ServerState, lease: &ClientLease, ttl: Duration) -> Self {
+    /// The deadline of a lease that was just granted or extended.
+    fn since(started: Timestamp, server: &ServerState, lease: &ClientLease) -> Self {
         // Read the elapsed time before the validity, so that a pause between the two readings can only
         // shorten the client's deadline.
         let elapsed_ms = millis(server.clock.now().since(started));
-        let ends_at_max_hold = (lease.hold_left() <= ttl).then_some(true);
-        Self { elapsed_ms, validity_ms: millis(lease.validity()), ends_at_max_hold }
+        let validity = lease.validity();
+        let ends_at_max_hold = (lease.hold_left() <= validity).then_some(true);
+        Self { elapsed_ms, validity_ms: millis(validity), ends_at_max_hold }
     }
 }
 
@@ -165,7 +166,8 @@ impl Deadline {
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct Heartbeat {
     /// Extends the lock to this many milliseconds from now. Later heartbeats do not shorten it. Default:
-    /// the granted TTL, which is also the maximum on PostgreSQL, etcd and ZooKeeper.
+    /// the granted TTL, which is also the maximum on PostgreSQL, etcd and ZooKeeper. With less, the lock
+    /// outlasts it by the drift allowance of the difference.
     #[schema(minimum = 1)]
     ttl_ms: Option<u64>,
 }
@@ -230,7 +232,7 @@ fn kind(request: &NewLease) -> Result<LeaseKind, Problem> {
 
 /// Extends a lock or a claim.
 ///
-/// Send a heartbeat every third of the TTL. The lock expires one TTL after the last heartbeat.
+/// Send a heartbeat at each third of `validity_ms`. The lock expires one TTL after the last heartbeat.
 #[utoipa::path(post, path = "/v1/leases/{lease_id}/heartbeat", tag = "leases", operation_id = "heartbeat", request_body = Option<Heartbeat>,
     params(("lease_id" = String, Path, description = "From `POST /v1/leases`, or from a claim")), responses(
     (status = 200, description = "The lock is held until the new deadline", body = Deadline),
@@ -256,7 +258,7 @@ pub(super) async fn heartbeat(
     let lease = server.client_leases.find(&id, &client, Lookup::Unverified).await?;
     let ttl = ttl.unwrap_or(lease.ttl());
     match lease.extend(ttl).await {
-        Ok(()) => Ok(Json(Deadline::since(started, &server, &lease, ttl))),
+        Ok(()) => Ok(Json(Deadline::since(started, &server, &lease))),
         Err(error @ ExtendError::NoQuorum { .. }) => {
             Err(Problem::from(error).with(|document| document.ms_left = Some(millis(lease.validity()))))
         }
