@@ -63,7 +63,7 @@
 //!   writes, as the stores in [`memory`] do.
 //! * **Valid leases do not overlap** under the same conditions as for tokens, if no key is evicted or
 //!   deleted, and clocks neither jump nor exceed the [drift allowance](LockBuilder::drift). The default of
-//!   1% covers a node and a client together, so each clock must stay within about 0.5% of the true rate.
+//!   16% covers a node and a client together, so each clock must stay within 8.3% of the true rate.
 //! * **The holder learns of a loss before its keys can expire**, through [`Lease::lost`],
 //!   [`Lease::is_held`] or [`Lease::cancellation_token`].
 //! * **Dropping a guard or a pending acquisition releases the lock** in the background.

@@ -196,7 +196,7 @@ impl FileRequest {
     }
 
     async fn acquire(&self, lock_name: &str) -> Result<LockGuard, AcquireError> {
-        let mut request = self.locks.lock(lock_name).auto_extend(true);
+        let mut request = self.locks.lock(lock_name);
         if let Some(ttl) = self.ttl {
             request = request.ttl(ttl);
         }

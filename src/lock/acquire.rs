@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::check::{Defaults, checked_extend, checked_ttl};
+use super::check::{Defaults, MaxHold, checked_extend, checked_ttl};
 use super::guard::LockGuard;
 use super::handle::DistributedLock;
 use super::local_queues::LocalWaiter;
@@ -29,7 +29,7 @@ use crate::proto::wait::retry::Backoff;
 /// # async fn example(locks: redfence::DistributedLock) -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 ///
-/// let request = locks.lock("reports/2026-12").ttl(Duration::from_secs(60)).auto_extend(true);
+/// let request = locks.lock("reports/2026-12").ttl(Duration::from_secs(60));
 /// let guard = request.timeout(Duration::from_secs(5)).await?;
 /// # Ok(()) }
 /// ```
@@ -73,7 +73,7 @@ impl LockRequest {
             defaults,
             timeout: None,
             max_attempts: None,
-            extend: false,
+            extend: true,
             portable: false,
             label,
             role: None,
@@ -111,8 +111,8 @@ impl LockRequest {
         self
     }
 
-    /// Extends the lock automatically while the guard lives, up to [`max_hold`](Self::max_hold).
-    /// Default: false.
+    /// Whether the lock is extended while the guard lives, up to [`max_hold`](Self::max_hold). Default: true.
+    /// With `false`, the lease ends after its TTL, unless you [extend](LockGuard::extend) it.
     pub fn auto_extend(mut self, on: bool) -> Self {
         self.extend = on;
         self
@@ -120,12 +120,12 @@ impl LockRequest {
 
     /// Overrides [`LockBuilder::max_hold`](super::LockBuilder::max_hold).
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
-        self.defaults.max_hold = Some(max_hold);
+        self.defaults.max_hold = MaxHold::Given(max_hold);
         self
     }
 
     pub(crate) fn without_max_hold(mut self) -> Self {
-        self.defaults.max_hold = None;
+        self.defaults.max_hold = MaxHold::Unlimited;
         self
     }
 

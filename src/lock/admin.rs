@@ -69,7 +69,7 @@ impl Admin<'_> {
             return Ok(Broken { former, token: None, next: Some(error) });
         }
         // Every grant raises the counter, so this token is above the old one.
-        match self.locks.try_acquire(lock_name).await {
+        match self.locks.lock(lock_name).auto_extend(false).try_acquire().await {
             Ok(guard) => {
                 let token = guard.token();
                 guard.release().await;

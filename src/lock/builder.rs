@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::check::{Defaults, HOUR, checked_ttl, in_range};
+use super::check::{Defaults, HOUR, MaxHold, checked_ttl, in_range};
 use super::handle::{DistributedLock, Inner};
 use crate::backend::{Backend, BackendConfig, Endpoint, url};
 use crate::credentials::CredentialsProvider;
@@ -45,7 +45,7 @@ impl Default for LockBuilder {
             defaults: Defaults {
                 ttl: DEFAULT_TTL,
                 backoff: Backoff { initial: Duration::from_millis(4), max: Duration::from_millis(250) },
-                max_hold: Some(HOUR),
+                max_hold: MaxHold::Default,
                 extend_interval: None,
             },
             max_rejoin_wait: DEFAULT_CAP.as_duration(),
@@ -221,8 +221,8 @@ impl LockBuilder {
         self
     }
 
-    /// The allowance for clock drift, which is subtracted from each lease. Default: 1% of the TTL plus 2 ms,
-    /// which assumes that the rate of each clock is accurate to about 0.5%.
+    /// The allowance for clock drift, which is subtracted from each lease. Default: 16% of the TTL plus 2 ms,
+    /// which assumes that the rate of each clock is accurate to 8.3%.
     pub fn drift(mut self, drift: Drift) -> Self {
         self.backend.drift = drift;
         self
@@ -264,9 +264,10 @@ impl LockBuilder {
         self
     }
 
-    /// Limits the total time for which a lock is extended automatically; at least 1 ms. Default: 1 h.
+    /// Limits the total time for which a lock is extended automatically; at least 1 ms. Default: 1 h, or the
+    /// TTL if that is longer.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
-        self.defaults.max_hold = Some(max_hold);
+        self.defaults.max_hold = MaxHold::Given(max_hold);
         self
     }
 
@@ -276,7 +277,7 @@ impl LockBuilder {
     /// An extension waits for each reply for a tenth of the TTL, up to 3 s. It replaces an unresponsive connection
     /// after `node_timeout / 2` at the earliest, and `max(2 * node_timeout, 1 s)` at the latest, unless the node is known
     /// to be slower. A failed one is repeated within `interval / 4`. With the default interval, a lease on independent
-    /// Redis nodes survives a dead connection if its TTL is at least four node timeouts.
+    /// Redis nodes survives a dead connection if its TTL is at least five node timeouts.
     pub fn extend_interval(mut self, interval: Duration) -> Self {
         self.defaults.extend_interval = Some(interval);
         self

@@ -17,9 +17,17 @@ pub const MAX_RESOURCE_BYTES: usize = 1024;
 pub(super) struct Defaults {
     pub(super) ttl: Duration,
     pub(super) backoff: Backoff,
-    /// `None` is no limit.
-    pub(super) max_hold: Option<Duration>,
+    pub(super) max_hold: MaxHold,
     pub(super) extend_interval: Option<Duration>,
+}
+
+/// The limit of automatic extension.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum MaxHold {
+    /// An hour, or the TTL if that is longer.
+    Default,
+    Given(Duration),
+    Unlimited,
 }
 
 /// The longest node timeout.
@@ -41,11 +49,22 @@ pub(super) fn in_range(what: &'static str, given: Duration, max: Duration) -> Re
 }
 
 impl Defaults {
+    /// The maximum hold, or `None` for no limit.
+    pub(super) fn hold_limit(&self) -> Option<Duration> {
+        match self.max_hold {
+            MaxHold::Default => Some(self.ttl.max(HOUR)),
+            MaxHold::Given(limit) => Some(limit),
+            MaxHold::Unlimited => None,
+        }
+    }
+
     /// Rejects durations that would cause a busy loop or an endless wait.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         in_range("the initial retry delay", self.backoff.initial, HOUR * 24)?;
         in_range("the maximum retry delay", self.backoff.max, HOUR * 24)?;
-        self.max_hold.map_or(Ok(()), |given| in_range("the maximum hold time", given, YEAR))?;
+        if let MaxHold::Given(given) = self.max_hold {
+            in_range("the maximum hold time", given, YEAR)?;
+        }
         self.extend_interval.map_or(Ok(()), |given| in_range("the extension interval", given, HOUR * 24))
     }
 }
@@ -68,7 +87,7 @@ pub(super) fn checked_extend(defaults: &Defaults, ttl: Ttl, drift: Drift) -> Res
     if interval > max || interval.is_zero() {
         return Err(ConfigError::ExtendTooRare { interval, validity, max });
     }
-    Ok(AutoExtend { interval, max_hold: defaults.max_hold.unwrap_or(ENDLESS) })
+    Ok(AutoExtend { interval, max_hold: defaults.hold_limit().unwrap_or(ENDLESS) })
 }
 
 pub(super) fn checked_lock_name(prefix: &str, lock_name: &str) -> Result<String, ConfigError> {

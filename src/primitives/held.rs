@@ -28,7 +28,8 @@ impl HeldLocks {
 
     /// Adds a lock that other acquisitions hold too. The last of them releases it.
     pub(super) fn push_shared(&mut self, guard: Arc<SharedGuard>, settings: &Settings) {
-        let renewal = (!settings.auto_extend).then_some(Renewal { ttl: settings.ttl });
+        let renewal = Renewal { ttl: settings.ttl, drift: settings.locks.drift() };
+        let renewal = (!settings.auto_extend).then_some(renewal);
         self.renewers.push(Box::pin(keep_renewed(Arc::clone(&guard), renewal, settings.clone())));
         self.guards.push((guard, renewal));
     }

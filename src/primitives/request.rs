@@ -31,7 +31,7 @@ impl<K> Request<K> {
         let settings = Settings {
             locks: locks.clone(),
             ttl: locks.default_ttl(),
-            auto_extend: false,
+            auto_extend: true,
             timeout: None,
             max_hold: None,
             backoff: None,
@@ -52,16 +52,16 @@ impl<K> Request<K> {
         self
     }
 
-    /// Extends the leases automatically while the guard lives, up to [`max_hold`](Self::max_hold).
-    /// Default: false. During the acquisition they are always extended.
+    /// Whether the leases are extended while the guard lives, up to [`max_hold`](Self::max_hold).
+    /// Default: true. During the acquisition they are always extended.
     pub fn auto_extend(mut self, on: bool) -> Self {
         self.settings.auto_extend = on;
         self
     }
 
     /// Overrides [`LockBuilder::max_hold`](crate::LockBuilder::max_hold). It counts from each lock's own
-    /// grant, and so includes the wait for later locks, or a writer's wait for readers. Without
-    /// `auto_extend`, it limits only that wait.
+    /// grant, and so includes the wait for later locks, or a writer's wait for readers. With
+    /// `auto_extend(false)`, it limits only that wait.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.settings.max_hold = Some(max_hold);
         self

@@ -38,7 +38,8 @@ async fn an_extension_keeps_the_token_and_never_shortens(kind: ServiceKind) {
     let service = Service::start(kind, 3);
     let locks = service.locks();
     let ttl = ms(4_000);
-    let guard = locks.lock(NAME).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let guard =
+        locks.lock(NAME).auto_extend(false).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
     let first_token = token(&guard);
     let stopwatch = Stopwatch::start();
     while stopwatch.elapsed() < ttl * 4 / 3 {
@@ -88,7 +89,8 @@ async fn without_extension_the_lock_ends_with_its_ttl(kind: ServiceKind) {
     let (locks, other) = (service.locks(), service.locks());
     let ttl = ms(2_000);
     let stopwatch = Stopwatch::start();
-    let guard = locks.lock(NAME).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let guard =
+        locks.lock(NAME).auto_extend(false).ttl(ttl).timeout(SHORT_DEADLINE).acquire().await.expect("free");
     let lease = guard.lease().clone();
     let waiting = tokio::spawn(async move {
         let guard = acquire(&other).await;
@@ -130,7 +132,14 @@ async fn validity_follows_the_granted_ttl_and_not_the_requested_one(kind: Servic
     let locks = service.locks();
     // Both services grant at least 2 s.
     let before = SystemClock::default().now();
-    let guard = locks.lock(NAME).ttl(ms(1_000)).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let guard = locks
+        .lock(NAME)
+        .auto_extend(false)
+        .ttl(ms(1_000))
+        .timeout(SHORT_DEADLINE)
+        .acquire()
+        .await
+        .expect("free");
     let validity = guard.valid_until().since(before);
     print_measurement("granted ttl", kind, "validity", validity);
     assert!(validity > ms(1_000), "{validity:?}");

@@ -23,7 +23,7 @@ async fn a_hand_over_and_a_loss_are_measured(kind: ServiceKind) {
     inputs.wait_until_queued().await;
     release(guard).await;
     release(waiting.await.expect("no panic")).await;
-    let lost = locks.lock(NAME).ttl(ms(2_000)).acquire().await.expect("free");
+    let lost = locks.lock(NAME).auto_extend(false).ttl(ms(2_000)).acquire().await.expect("free");
     lost.lost().await;
     let backend = format!("{{backend=\"{}\"", kind.name());
     let counts = || -> BTreeSet<String> {

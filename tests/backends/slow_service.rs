@@ -16,7 +16,8 @@ async fn an_extension_waits_for_a_reply_that_outlasts_the_node_timeout(kind: Ser
     let proxied = ProxiedService::start(kind);
     let locks = proxied.locks();
     warm_up(&locks).await;
-    let guard = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let guard =
+        locks.lock(NAME).auto_extend(false).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
     // The label is written in the background.
     guard.extend(TTL).await.expect("held");
     proxied.proxy.delay(ms(0), SLOW_REPLY);
@@ -53,7 +54,8 @@ async fn an_extension_replaces_a_connection_that_dies_just_after_a_reply(kind: S
     let proxied = ProxiedService::start(kind);
     let locks = proxied.locks();
     warm_up(&locks).await;
-    let guard = locks.lock(NAME).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let guard =
+        locks.lock(NAME).auto_extend(false).ttl(TTL).timeout(SHORT_DEADLINE).acquire().await.expect("free");
     // By then, only the connection of the next extension is in recent use.
     tokio::time::sleep(SLOW_REPLY * 2).await;
     guard.extend(TTL).await.expect("held");

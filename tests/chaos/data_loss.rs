@@ -92,7 +92,7 @@ async fn lose_data_between_acquisitions(loss: DataLoss, safeguard: bool) {
     left[2].cut();
     right[0].cut();
 
-    let held = first.acquire_timeout("lock", DEADLINE).await.expect("free");
+    let held = first.lock("lock").auto_extend(false).timeout(DEADLINE).await.expect("free");
     if !safeguard {
         // The holder would notice the restarts, and revoke a vote that is restored below with another node's seat.
         left.iter().for_each(Proxy::cut);

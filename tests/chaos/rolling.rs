@@ -62,7 +62,7 @@ fn restart_in_turn(run: &Run, period: Duration) {
 /// One lease is extended all the time, and the other survives only by being copied. `begin` starts the
 /// faults, and returns a check for their end.
 async fn hold_throughout<Over: Fn() -> bool>(locks: DistributedLock, begin: impl FnOnce() -> Over) {
-    let hold = async |name| locks.lock(name).ttl(LONG_TTL).acquire().await.expect("free");
+    let hold = async |name| locks.lock(name).auto_extend(false).ttl(LONG_TTL).acquire().await.expect("free");
     let (idle, busy) = (hold("idle").await, hold("busy").await);
     let is_over = begin();
     while !is_over() {

@@ -214,8 +214,13 @@ impl Worker {
         let Some(locks) = &self.locks else { return self.add_one(operation, None).await };
         let begun = self.clock.now();
         let acquired = match self.job.workload.has_readers() {
-            true => locks.write(LOCK_NAME).timeout(ACQUIRE_TIMEOUT).await.map(WriteGuard::into_inner),
-            false => locks.acquire_timeout(LOCK_NAME, ACQUIRE_TIMEOUT).await,
+            true => locks
+                .write(LOCK_NAME)
+                .auto_extend(false)
+                .timeout(ACQUIRE_TIMEOUT)
+                .await
+                .map(WriteGuard::into_inner),
+            false => locks.lock(LOCK_NAME).auto_extend(false).timeout(ACQUIRE_TIMEOUT).await,
         };
         let guard = match acquired {
             Ok(guard) => guard,
@@ -260,7 +265,7 @@ impl Worker {
         let (amount, begun) = (rng.i64(1..1_000_000), self.clock.now());
         let guard = match &self.locks {
             None => None,
-            Some(locks) => match locks.lock_all(&names).timeout(ACQUIRE_TIMEOUT).await {
+            Some(locks) => match locks.lock_all(&names).auto_extend(false).timeout(ACQUIRE_TIMEOUT).await {
                 Ok(guard) => Some(guard),
                 Err(error) => {
                     assert!(error.is_retryable(), "{error}");

@@ -38,7 +38,16 @@ async fn extensions_find_and_confirm_a_slow_primary_together(kind: BackendKind) 
     let mut guards = Vec::new();
     for number in 0..HOLDERS {
         let name = format!("guard/{number}");
-        guards.push(locks.lock(&name).ttl(TTL * 10).timeout(DEADLINE).acquire().await.expect("free"));
+        guards.push(
+            locks
+                .lock(&name)
+                .auto_extend(false)
+                .ttl(TTL * 10)
+                .timeout(DEADLINE)
+                .acquire()
+                .await
+                .expect("free"),
+        );
     }
     for proxy in deployment.proxies() {
         proxy.delay(Duration::ZERO, Duration::from_millis(700));

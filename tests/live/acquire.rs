@@ -75,7 +75,8 @@ async fn b6_two_black_holed_nodes_fail_with_no_quorum_within_the_deadline() {
         eventually(SHORT_DEADLINE, || count_grants(&proxied.proxies[1]) >= 2).await;
         clock.skip((started + wait).since(clock.now() + ms(200)));
     };
-    let (error, ()) = tokio::join!(within_deadline(client.acquire_timeout(NAME, wait)), advance_clock);
+    let request = client.lock(NAME).ttl(wait * 2).timeout(wait);
+    let (error, ()) = tokio::join!(within_deadline(request.acquire()), advance_clock);
     assert!(matches!(error, Err(AcquireError::NoQuorum { attempts: 2.., .. })), "{error:?}");
     let elapsed = clock.now().since(started);
     assert!(wait <= elapsed, "{elapsed:?}");
@@ -90,8 +91,8 @@ async fn b7_an_attempt_slower_than_the_ttl_reports_the_durations() {
     let error =
         client.lock(NAME).ttl(ms(300)).try_acquire().await.expect_err("the TTL is over before the answers");
     let AcquireError::ValidityExhausted { ttl, elapsed, drift, .. } = &error else { panic!("{error}") };
-    assert_eq!((*ttl, *drift), (ms(300), ms(5)));
-    assert!(*elapsed >= ms(295), "{elapsed:?}");
+    assert_eq!((*ttl, *drift), (ms(300), ms(50)));
+    assert!(*elapsed >= ms(250), "{elapsed:?}");
     let text = error.to_string();
     assert!(text.contains("too slow") && text.contains("300ms") && text.contains(&format!("{elapsed:.1?}")));
     assert!(error.is_retryable());

@@ -94,7 +94,7 @@ async fn hold_repeatedly(
 ) {
     let (stopwatch, deadline) = (Stopwatch::start(), Deadline::after(SHORT_DEADLINE));
     while stopwatch.elapsed() < duration || (holds.count() < 2 && !deadline.has_passed()) {
-        match locks.lock(&name).ttl(ttl).timeout(wait).acquire().await {
+        match locks.lock(&name).auto_extend(false).ttl(ttl).timeout(wait).acquire().await {
             Ok(guard) => {
                 let hold = holds.begin(index, &guard);
                 tokio::time::sleep(ttl.mul_f64(fastrand::f64() * 1.2)).await;

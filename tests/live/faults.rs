@@ -44,7 +44,7 @@ async fn an_expired_lock_can_be_acquired_by_another_client() {
     warm_up(&client).await;
     let ttl = ms(1_500);
     let ttl_bounds = TtlBounds::start(ttl);
-    let guard = client.lock(NAME).ttl(ttl).acquire().await.expect("the lock is free");
+    let guard = client.lock(NAME).auto_extend(false).ttl(ttl).acquire().await.expect("the lock is free");
     let next = rival.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("the keys end with their TTL");
     assert_eq!(guard.lost_reason(), Some(LostReason::Expired), "both believe to hold the lock");
     assert!(ttl_bounds.has_expired(), "a key ended before its TTL");
@@ -73,7 +73,8 @@ async fn an_extension_raises_the_ttl_of_the_keys() {
     let nodes = Cluster::start(5);
     let client = locks(&nodes);
     warm_up(&client).await;
-    let guard = client.lock(NAME).ttl(ms(20_000)).acquire().await.expect("the lock is free");
+    let guard =
+        client.lock(NAME).auto_extend(false).ttl(ms(20_000)).acquire().await.expect("the lock is free");
     let (token, before) = (guard.token(), guard.valid_until());
     eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 5).await;
     let ttl_bounds = TtlBounds::start(LONG_TTL);

@@ -53,7 +53,7 @@ async fn a_holders_label_is_visible_while_it_holds_the_lock() {
     let key = format!("redfence:label:{}", guard.owner());
     for _ in 0..2 {
         nodes.each(|node| node.ask::<()>(&["PEXPIRE", &key, "10000"]));
-        eventually(SHORT_DEADLINE, || nodes.iter().all(|node| node.pttl(&key) > 55_000)).await;
+        eventually(SHORT_DEADLINE, || nodes.iter().all(|node| node.pttl(&key) > 50_000)).await;
     }
     assert_eq!(
         labels(&other, |inspection| inspection.label).await,

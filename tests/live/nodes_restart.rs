@@ -75,7 +75,7 @@ async fn contest_after_data_loss(ttl: Duration, max_attempts: usize) {
     warm_up(&other).await;
     // Held on nodes 0 and 1 only; then 0 loses its data.
     nodes[2].kill();
-    let guard = holder.lock(NAME).ttl(ttl).acquire().await.expect("two of three are up");
+    let guard = holder.lock(NAME).auto_extend(false).ttl(ttl).acquire().await.expect("two of three are up");
     nodes[2].restart(Restart::KeepData);
     nodes[0].restart(Restart::Empty);
     for _ in (0..max_attempts).take_while(|_| guard.is_held()) {

@@ -61,7 +61,9 @@ fn b61_a_guard_that_outlives_its_runtime_is_harmless() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).node_timeout(FOREVER).build().expect("a lock");
     let runtime = runtime(&mut tokio::runtime::Builder::new_current_thread());
-    let guard = runtime.block_on(locks.lock(NAME).ttl(Duration::from_secs(2)).acquire()).expect("free");
+    let guard = runtime
+        .block_on(locks.lock(NAME).auto_extend(false).ttl(Duration::from_secs(2)).acquire())
+        .expect("free");
     drop(runtime);
     drop_without_blocking(&nodes, guard);
     // No task is left to release the keys, so they expire with their TTL, as documented.

@@ -35,7 +35,7 @@ fn volatile_nodes() -> Cluster {
 }
 
 async fn hold(locks: &DistributedLock, name: &str) -> LockGuard {
-    locks.acquire_timeout(name, SHORT_DEADLINE).await.expect("free")
+    locks.lock(name).auto_extend(false).timeout(SHORT_DEADLINE).await.expect("free")
 }
 
 async fn rejoin(nodes: &Cluster) {

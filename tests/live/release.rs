@@ -51,7 +51,8 @@ async fn b47_tasks_of_one_thread_do_not_free_each_others_lock() {
 /// A's lock expires, B takes over, A releases: "not held", and B's keys stay.
 async fn late_release_is_harmless(nodes: &Cluster, a: &DistributedLock, b: &DistributedLock) {
     warm_up(a).await;
-    let first = a.lock(NAME).ttl(ms(500)).timeout(SHORT_DEADLINE).acquire().await.expect("free");
+    let first =
+        a.lock(NAME).auto_extend(false).ttl(ms(500)).timeout(SHORT_DEADLINE).acquire().await.expect("free");
     wait_for_key_expiry(a, nodes).await;
     let second = b.try_acquire(NAME).await.expect("free again");
     let owner = second.owner().to_string();
@@ -94,7 +95,7 @@ async fn b49_releasing_an_expired_lock_answers_at_once() {
     let nodes = Cluster::start(3);
     let locks = builder(nodes.urls()).node_timeout(FOREVER).build().expect("a lock");
     warm_up(&locks).await;
-    let guard = locks.lock(NAME).ttl(ms(200)).acquire().await.expect("free");
+    let guard = locks.lock(NAME).auto_extend(false).ttl(ms(200)).acquire().await.expect("free");
     guard.lost().await;
     wait_for_key_expiry(&locks, &nodes).await;
     let released = within_deadline(guard.release()).await;
@@ -121,7 +122,7 @@ async fn b50_a_release_around_the_expiry_is_released_or_not_held() {
             tasks.spawn(async move {
                 let name = format!("{NAME}/{batch}/{i}");
                 let started = tokio::time::Instant::now();
-                let guard = locks.lock(&name).ttl(ttl).try_acquire().await.ok()?;
+                let guard = locks.lock(&name).auto_extend(false).ttl(ttl).try_acquire().await.ok()?;
                 // Release between 5 ms before and 5 ms after the keys expire.
                 tokio::time::sleep_until(started + ttl - ms(5) + ttl / 1600 * u32::try_from(i).ok()?).await;
                 Some(guard.release().await)
@@ -218,7 +219,7 @@ async fn b56_the_same_client_locks_again_after_an_expiry() {
     let locks = locks(&nodes);
     warm_up(&locks).await;
     for _ in 0..2 {
-        let expired = locks.lock(NAME).ttl(ms(300)).acquire().await.expect("free");
+        let expired = locks.lock(NAME).auto_extend(false).ttl(ms(300)).acquire().await.expect("free");
         assert_eq!(expired.lost().await, LostReason::Expired);
         wait_for_key_expiry(&locks, &nodes).await;
         assert_eq!(expired.release().await.outcome, ReleaseOutcome::NotHeld);

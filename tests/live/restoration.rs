@@ -24,7 +24,7 @@ async fn a_new_holder_restores_a_missing_key_without_an_extension() {
                 "a cut link" => proxied.proxies[2].cut(),
                 _ => nodes[2].ask(&["SET", NAME, "a failed attempt", "EX", "600"]),
             }
-            let guard = locks.try_acquire(NAME).await.expect("two nodes grant");
+            let guard = locks.lock(NAME).auto_extend(false).try_acquire().await.expect("two nodes grant");
             // The inspection follows the grant on each connection, so the grants have been executed when it
             // returns.
             locks.inspect(NAME).await.expect("a name");

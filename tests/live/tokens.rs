@@ -275,7 +275,7 @@ async fn b79_a_stale_holder_keeps_its_own_token() {
     let nodes = Cluster::start(3);
     let locks = locks(&nodes);
     warm_up(&locks).await;
-    let stale = locks.lock(NAME).ttl(ms(300)).acquire().await.expect("free");
+    let stale = locks.lock(NAME).auto_extend(false).ttl(ms(300)).acquire().await.expect("free");
     let token = stale.token();
     let next = locks.acquire_timeout(NAME, SHORT_DEADLINE).await.expect("free after the TTL");
     assert!(next.token() > token, "{:?} after {token:?}", next.token());

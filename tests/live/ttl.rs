@@ -94,7 +94,9 @@ async fn b20_a_ttl_is_not_rounded_to_whole_seconds() {
         let mut keys_seen = 0;
         for _ in 0..20 {
             let ttl_bounds = TtlBounds::start(ms(millis));
-            let Ok(guard) = client.lock(NAME).ttl(ms(millis)).timeout(SHORT_DEADLINE).acquire().await else {
+            let Ok(guard) =
+                client.lock(NAME).auto_extend(false).ttl(ms(millis)).timeout(SHORT_DEADLINE).acquire().await
+            else {
                 continue;
             };
             keys_seen = ttl_bounds.check(&nodes, NAME);
@@ -254,7 +256,7 @@ async fn b26_a_ttl_of_a_quarter_of_a_second_is_honoured() {
     let stopwatch = Stopwatch::start();
     let (guard, ttl_bounds) = eventually_async(SHORT_DEADLINE, async || {
         let ttl_bounds = TtlBounds::start(ttl);
-        client.lock(NAME).ttl(ttl).try_acquire().await.map(|guard| (guard, ttl_bounds))
+        client.lock(NAME).auto_extend(false).ttl(ttl).try_acquire().await.map(|guard| (guard, ttl_bounds))
     })
     .await;
     assert!(guard.remaining() < ttl);
@@ -270,7 +272,8 @@ async fn b26b_acquire_and_extend_read_the_ttl_in_the_same_unit() {
     let nodes = Cluster::start(3);
     let client = locks(&nodes);
     warm_up(&client).await;
-    let guard = client.lock(NAME).ttl(ms(20_000)).acquire().await.expect("the lock is free");
+    let guard =
+        client.lock(NAME).auto_extend(false).ttl(ms(20_000)).acquire().await.expect("the lock is free");
     eventually(SHORT_DEADLINE, || nodes_holding(&nodes, &guard) == 3).await;
     let ttl_bounds = TtlBounds::start(ms(30_000));
     guard.extend(ms(30_000)).await.expect("all nodes are up");

@@ -118,7 +118,7 @@ async fn a_lock_that_is_lost_and_a_store_that_rejects_its_token() {
     let _recorder_guard = set_default_local_recorder(recorder);
     let (locks, store) = (locks(&cluster), InProcessStore::default());
     let fence = |token| Fence::new(locks.backend_id(), token);
-    let stale = locks.lock("a").ttl(SHORT_TTL).acquire().await.unwrap();
+    let stale = locks.lock("a").auto_extend(false).ttl(SHORT_TTL).acquire().await.unwrap();
     assert_eq!(stale.lost().await, LostReason::Expired);
     // The keys outlive the validity, and waiting for them could count as a hand-over.
     tokio::time::sleep(SHORT_TTL).await;

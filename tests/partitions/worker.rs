@@ -103,7 +103,7 @@ async fn increment_many_times(links: &Links, state: &State, settings: Settings) 
     let store = open_store(&links.store.url()).await;
 
     while state.progress.load(Ordering::SeqCst) < settings.increments {
-        let guard = locks.acquire_timeout(COUNTER, DEADLINE).await.expect("the lock");
+        let guard = locks.lock(COUNTER).auto_extend(false).timeout(DEADLINE).await.expect("the lock");
         let fence = (settings.token_check == TokenCheck::On).then(|| guard.to_fence());
         // Checking the lease is the best that a client can do without a token.
         if let Some(count) = read(&store, fence.as_ref()).await

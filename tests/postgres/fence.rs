@@ -56,8 +56,14 @@ async fn a_stale_holder_is_rejected_directly_and_through_pgbouncer() {
         release(next).await;
 
         // An expired lease is rejected although it has no successor.
-        let expiring =
-            locks.lock(NAME).ttl(Duration::from_secs(1)).timeout(DEADLINE).acquire().await.expect("free");
+        let expiring = locks
+            .lock(NAME)
+            .auto_extend(false)
+            .ttl(Duration::from_secs(1))
+            .timeout(DEADLINE)
+            .acquire()
+            .await
+            .expect("free");
         admin.wait_for_row("SELECT count(*) FROM redfence_lock.entry WHERE expires > now()", "0").await;
         assert_eq!(old.try_run(&fence(&expiring)).await, Err(REJECTED_SQLSTATE.to_owned()));
     }

@@ -112,7 +112,7 @@ async fn run_client(
                 lock(&status).attempts += 1;
                 let (locks, status, held) = (locks.clone(), Arc::clone(&status), Rc::clone(&held));
                 tokio::task::spawn_local(async move {
-                    match locks.try_acquire(LOCK_NAME).await {
+                    match locks.lock(LOCK_NAME).auto_extend(false).try_acquire().await {
                         Ok(guard) => {
                             let lease = guard.lease().clone();
                             lock(&status).lease = Some(lease.clone());

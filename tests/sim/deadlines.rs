@@ -208,11 +208,11 @@ fn b26_b49_a_lease_ends_with_its_validity_and_the_next_holder_follows_its_ttl() 
         Box::pin(async move {
             let (holder, waiter) = (fixture.connected().await, fixture.connected().await);
             let (since, ttl) = (fixture.now(), ms(250));
-            let guard = holder.lock("r").ttl(ttl).acquire().await.expect("free");
+            let guard = holder.lock("r").auto_extend(false).ttl(ttl).acquire().await.expect("free");
             let waiting = tokio::spawn(waiter.lock("r").backoff(TTL, TTL).acquire());
             assert_eq!(guard.lost().await, LostReason::Expired);
             fixture.assert_took(guard.valid_until(), Duration::ZERO);
-            fixture.assert_within(since, ttl * 9 / 10..=ttl);
+            fixture.assert_within(since, ttl * 8 / 10..=ttl * 85 / 100);
             let _next = waiting.await.expect("no panic").expect("the keys expire");
             fixture.assert_within(since, ttl..=ttl + ROUND_TRIP * 4);
 
@@ -281,6 +281,72 @@ fn b39_automatic_extension_ends_at_the_longest_hold() {
             let guard = locks.lock("r").auto_extend(true).max_hold(max_hold).acquire().await.expect("free");
             assert_eq!(guard.lost().await, LostReason::MaxHold);
             fixture.assert_within(since, max_hold..=max_hold + ROUND_TRIP + STEP);
+        })
+    });
+}
+
+#[test]
+fn every_kind_of_guard_is_extended_unless_its_request_declines() {
+    run_script(|mut fixture| {
+        Box::pin(async move {
+            let locks = fixture.connected().await;
+            let plain = locks.lock("plain").await.expect("free");
+            let permit = locks.semaphore("permits", 2).await.expect("free");
+            let several = locks.lock_all(["a", "b"]).await.expect("free");
+            let reader = locks.read("read").await.expect("free");
+            let writer = locks.write("written").await.expect("free");
+            let expiring = locks.lock("expiring").auto_extend(false).await.expect("free");
+            fixture.sleep(TTL * 2).await;
+            let held =
+                [plain.is_held(), permit.is_held(), several.is_held(), reader.is_held(), writer.is_held()];
+            assert_eq!(held, [true; 5]);
+            assert_eq!(expiring.lost_reason(), Some(LostReason::Expired));
+        })
+    });
+}
+
+#[test]
+fn the_default_maximum_hold_does_not_shorten_a_long_ttl() {
+    run_script(|mut fixture| {
+        Box::pin(async move {
+            let hour = Duration::from_secs(3600);
+            let guard = fixture.connected().await.lock("r").ttl(hour * 4).await.expect("free");
+            assert!(guard.remaining() > hour * 3, "{:?}", guard.remaining());
+        })
+    });
+}
+
+/// The lease of a stored hold ends before the hold does, by the drift allowance.
+#[test]
+fn a_minimum_hold_keeps_its_length() {
+    run_script(|mut fixture| {
+        Box::pin(async move {
+            let locks = fixture.connected().await;
+            let span = TTL * 2;
+            let since = fixture.now();
+            locks.lock("r").min_hold(span).run(async |_| ()).await.expect("free");
+            for node in &locks.inspect("r").await.expect("a name") {
+                let stored = node.answer.as_ref().expect("an answer").remaining.expect("a key");
+                assert!(stored < span + span / 40, "{stored:?}");
+            }
+            let _next = locks.lock("r").await.expect("no timeout");
+            fixture.assert_within(since, span..=span + ms(200));
+        })
+    });
+}
+
+#[test]
+fn a_check_does_not_end_a_portable_lease_that_lives_on_short_extensions() {
+    run_script(|mut fixture| {
+        Box::pin(async move {
+            let locks = fixture.connected().await;
+            let lease = locks.lock("r").ttl(TTL * 2).acquire_portable().await.expect("free");
+            for _ in 0..40 {
+                fixture.sleep(ms(400)).await;
+                lease.extend(ms(1_000)).await.expect("it is held");
+                lease.verify().await.expect("it is still held");
+            }
+            assert!(lease.remaining() < ms(1_000), "{:?}", lease.remaining());
         })
     });
 }

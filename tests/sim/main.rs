@@ -188,7 +188,7 @@ fn three_thousand_updates_are_all_applied_under_random_link_faults() {
     config.world.lock.node_timeout = Duration::from_millis(120);
     config.think_time = Duration::from_millis(2);
     (config.extension_mode, config.clocks, config.max_drift_ppm, config.pause_rates) =
-        (ExtensionMode::Never, ClockAccuracy::WithinDrift, 4_000, Default::default());
+        (ExtensionMode::Never, ClockAccuracy::WithinDrift, 83_333, Default::default());
     (config.fault_phase, config.max_fault_duration) = (Duration::from_secs(600), Duration::from_millis(800));
     config.faults =
         BTreeMap::from([Mark::LinkCut, Mark::LinkCutOneWay, Mark::LinkHeld].map(|fault| (fault, 0.5)));

@@ -129,7 +129,7 @@ async fn increment_many_times(mut worker: Worker, progress: Arc<Progress>) {
     let index = usize::from(index);
     while progress.of(index) < INCREMENTS_PER_WORKER {
         let operation_id = (index as u128) << 64 | u128::from(progress.of(index));
-        let guard = worker.locks.acquire_timeout(COUNTER, DEADLINE).await.expect("the lock");
+        let guard = worker.locks.lock(COUNTER).auto_extend(false).timeout(DEADLINE).await.expect("the lock");
         if worker.increment(COUNTER, Some(&guard), THINK_TIME, operation_id).await {
             progress.add_one(index);
         }

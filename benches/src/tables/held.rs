@@ -40,7 +40,7 @@ async fn hold(count: usize) -> f64 {
     let mut guards = Vec::with_capacity(count);
     let names: Vec<_> = (0..count).map(|name| format!("held/{name}")).collect();
     for batch in names.chunks(64) {
-        let acquire = |name: &String| locks.lock(name).auto_extend(true).max_hold(6 * TTL).acquire();
+        let acquire = |name: &String| locks.lock(name).max_hold(6 * TTL).acquire();
         let batch = join_all(batch.iter().map(acquire)).await;
         guards.extend(batch.into_iter().map(|guard| guard.expect("free")));
     }

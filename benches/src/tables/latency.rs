@@ -186,7 +186,7 @@ impl ProxiedBackend {
 
     async fn extension_under_load(&self) {
         let locks = connected(self.builder.clone().extend_interval(ms(100))).await;
-        let guard = locks.lock("extended").auto_extend(true).acquire().await.expect("free");
+        let guard = locks.lock("extended").acquire().await.expect("free");
         let longest_gap = async || {
             guard.extended(guard.valid_until()).await;
             let mut longest = Duration::ZERO;

@@ -32,7 +32,7 @@ impl LockRequest {
         self.role = Some(Role::Reader);
         let waits = self.timeout.take_if(|timeout| *timeout == Duration::ZERO).is_none();
         let mut waiter = self.locks.inner.local_queues.queue(&self.lock_name);
-        let offer = waiter.accept_gate((self.defaults.ttl, self.defaults.max_hold));
+        let offer = waiter.accept_gate((self.defaults.ttl, self.defaults.hold_limit()));
         let acquiring = async {
             let queuing = async {
                 if waits {

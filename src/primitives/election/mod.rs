@@ -35,7 +35,7 @@ pub struct Election {
 impl DistributedLock {
     /// Prepares to take part in, or to observe, the election of this name. Sends no request.
     pub fn election(&self, name: &str) -> Election {
-        let request = self.lock(name).auto_extend(true).without_max_hold().for_term();
+        let request = self.lock(name).without_max_hold().for_term();
         Election {
             locks: self.clone(),
             name: name.to_owned(),

@@ -20,7 +20,7 @@ fn read(client: &Client) -> PendingCall<ReadGuard> {
 }
 
 fn write(client: &Client) -> PendingCall<WriteGuard> {
-    client.start(async |caller| caller.locks.write(LOCK_NAME).await.expect("no timeout"))
+    client.start(async |caller| caller.locks.write(LOCK_NAME).auto_extend(false).await.expect("no timeout"))
 }
 
 #[track_caller]
@@ -40,7 +40,7 @@ fn a_live_reader_does_not_renew_a_dead_one() {
     assert_waits(&mut harness, &writing);
     drop(alive);
     harness.run_for(SETTLE_TIME);
-    assert!(writing.take().is_some_and(|guard| guard.remaining() > TTL * 2 / 3));
+    assert!(writing.take().is_some_and(|guard| guard.remaining() > TTL / 2));
     harness.assert_safe();
 }
 
@@ -104,10 +104,10 @@ fn an_admitted_writer_has_its_own_ttl_and_extends_by_it() {
     assert_waits(&mut harness, &writing);
     drop(first);
     let guard = harness.finish(&writing);
-    assert!(guard.remaining() > TTL * 11);
+    assert!(guard.remaining() > TTL * 9);
     for _ in 0..15 {
         harness.run_for(TTL);
-        assert!(guard.remaining() > TTL * 7);
+        assert!(guard.remaining() > TTL * 6);
     }
     harness.assert_safe();
 }
@@ -162,7 +162,8 @@ fn a_downgrade_does_not_admit_a_waiting_writer() {
 #[test]
 fn releasing_a_read_lock_leaves_a_write_lock_alone() {
     let (mut harness, [client, other]) = harness();
-    let expired = harness.call(&client, async |caller| caller.locks.read(LOCK_NAME).await.unwrap());
+    let expired =
+        harness.call(&client, async |caller| caller.locks.read(LOCK_NAME).auto_extend(false).await.unwrap());
     let writer = harness.finish(&write(&client));
     assert!(!expired.is_held());
     harness.call(&client, async |_| expired.release().await);

@@ -71,12 +71,12 @@ fn a_cancellation_or_a_timeout_at_any_point_leaves_no_lock() {
 fn earlier_locks_are_renewed_during_the_wait_and_not_after_it() {
     let (mut harness, [client, other]) = harness();
     let last = occupy(&mut harness, &other, "b");
-    let call = client.start(async |caller| caller.locks.lock_all(["b", "a"]).await);
+    let call = client.start(async |caller| caller.locks.lock_all(["b", "a"]).auto_extend(false).await);
     harness.run_for(TTL * 3 + TTL / 4);
     assert_contended(&harness.call(&other, async |caller| caller.locks.try_acquire("a").await), "a");
     drop(last);
     let guard = harness.finish(&call).unwrap();
-    assert!(guard.remaining() >= TTL * 7 / 8 - Duration::from_millis(10), "{guard:?}");
+    assert!(guard.remaining() >= TTL * 84 / 100 * 7 / 8 - Duration::from_millis(10), "{guard:?}");
     harness.run_for(TTL);
     assert!(guard.leases().iter().all(|lease| lease.lost_reason() == Some(LostReason::Expired)));
     harness.assert_safe();

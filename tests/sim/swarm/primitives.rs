@@ -99,7 +99,8 @@ impl Task<'_> {
         let wait = if rng.u8(..8) == 0 { Duration::ZERO } else { ACQUIRE_TIMEOUT };
         match rng.u8(..5) {
             0 | 1 if self.skips_gate => {
-                let guard = locks.lock(&reader_name(LOCK_NAME, 0)).timeout(wait).acquire().await?;
+                let guard =
+                    locks.lock(&reader_name(LOCK_NAME, 0)).auto_extend(false).timeout(wait).acquire().await?;
                 self.hold(GrantKind::Read, &[guard.lease().clone()], rng).await;
             }
             choice @ (0 | 1) => {

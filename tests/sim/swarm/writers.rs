@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use redfence::lock::clock::Clock;
 use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
-use redfence::memory::{Committed, Fence, Fetch, Put, Read, SharedMemory, Store};
+use redfence::memory::{Committed, Fence, Fetch, Put, Read, SharedMemory, Store, StoreError};
 
 use super::config::{self, RunConfig};
 use super::updates::run_under_faults;
@@ -95,16 +95,25 @@ impl Writer<'_> {
         }
     }
 
-    /// Appends with a lease or a version, as a result or as a plain write. Returns `None` if it sent no write.
+    /// Appends with a lease, a claim's memory or a version, as a result or as a plain write. Returns `None` if it sent no write.
     async fn attempt(&mut self) -> Option<()> {
         let claim = if self.rng.bool() { Some(self.claim().await?) } else { None };
-        let guard =
-            if self.rng.bool() { Some(self.worker.locks.lock(KEY).try_acquire().await.ok()?) } else { None };
+        let guard = if self.rng.bool() {
+            Some(self.worker.locks.lock(KEY).auto_extend(false).try_acquire().await.ok()?)
+        } else {
+            None
+        };
         let fence = guard.as_ref().map(|guard| guard.fence().expect("a fenced lock"));
+        // A claim's memory states the version by itself.
+        let claim_memory = match &claim {
+            Some(claim) if self.rng.bool() => Some(self.queue().fenced(claim)),
+            _ => None,
+        };
         let mut is_answered = true;
         let read = loop {
-            match self.memory.store().read(KEY, fence.as_ref()).await {
+            match claim_memory.as_ref().unwrap_or(self.memory).store().read(KEY, fence.as_ref()).await {
                 Ok(read) => break read,
+                Err(StoreError::StaleClaim { .. }) => return None,
                 Err(_) => is_answered = false,
             }
         };
@@ -126,7 +135,8 @@ impl Writer<'_> {
         let value = serde_json::to_vec(&list).expect("JSON");
         let put = Put::set(KEY, &value);
         let put = fence.as_ref().map_or(put, |fence| put.under(fence));
-        let put = if fence.is_some() && is_answered { put } else { put.expecting(version) };
+        let is_protected = claim_memory.is_some() || (fence.is_some() && is_answered);
+        let put = if is_protected { put } else { put.expecting(version) };
         let outcome = match &claim {
             Some(claim) => {
                 self.complete(call, claim, if fence.is_none() { put.yielding() } else { put }).await

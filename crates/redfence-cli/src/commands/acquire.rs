@@ -29,7 +29,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: AcquireArgs) -> Result<Exit, 
     let outage = OutageWait::start(args.outage_timeout);
     let locks = nodes::client_with(global, |builder| OutageWait::observe(outage.as_ref(), builder))?;
     let label = args.label.clone().unwrap_or_else(|| holder::process_label(""));
-    let mut request = locks.lock(&args.resource).ttl(args.ttl).label(&label);
+    let mut request = locks.lock(&args.resource).ttl(args.ttl).label(&label).auto_extend(false);
     if let Some(timeout) = args.timeout {
         request = request.timeout(timeout);
     }

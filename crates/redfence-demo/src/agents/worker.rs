@@ -119,7 +119,7 @@ impl Worker {
     /// Waits for as long as another agent holds the lock.
     async fn acquire(&self, document: &str) -> Result<LockGuard, AgentsError> {
         loop {
-            match self.locks.lock(document).auto_extend(true).timeout(ACQUIRE_TIMEOUT).acquire().await {
+            match self.locks.lock(document).timeout(ACQUIRE_TIMEOUT).acquire().await {
                 Ok(guard) => return Ok(guard),
                 Err(AcquireError::Contended { .. } | AcquireError::ValidityExhausted { .. }) => {}
                 Err(error) => return Err(error.into()),

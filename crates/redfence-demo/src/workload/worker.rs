@@ -147,10 +147,12 @@ impl Worker {
         let stopwatch = Stopwatch::start(&self.clock);
         let mut no_quorum_left = if self.injector.is_some() { MAX_NO_QUORUM } else { 0 };
         loop {
+            // A simulated pause stops only the worker, and would not stop the extensions.
+            let request = locks.lock(LOCK_NAME).timeout(ACQUIRE_TIMEOUT).auto_extend(false);
             let acquired = tokio::select! {
                 biased;
                 () = self.watch.stop.cancelled() => return Err(ExperimentError::Stopped),
-                acquired = locks.acquire_timeout(LOCK_NAME, ACQUIRE_TIMEOUT) => acquired,
+                acquired = request.acquire() => acquired,
             };
             match acquired {
                 Ok(guard) => {

@@ -173,7 +173,7 @@ impl<'a> KeyLocks<'a> {
                     return Err(format!("another update still has the priority of {key:?}"));
                 }
             }
-            let lock = || locks.lock(name.as_ref()).auto_extend(true);
+            let lock = || locks.lock(name.as_ref());
             // Only a holder is waited for, and not a lock service that fails.
             let mut acquired = lock().try_acquire().await;
             if let Err(AcquireError::Contended { .. }) = acquired {
