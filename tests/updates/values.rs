@@ -67,6 +67,28 @@ async fn a_key_that_is_a_reserved_lock_name_works_with_every_strategy() {
 }
 
 #[tokio::test]
+async fn a_typed_update_runs_under_the_lock_that_its_caller_holds() {
+    let cluster = cluster().await;
+    let locks = long_lease_builder(&cluster).build().unwrap();
+    let memory = SharedMemory::new(InProcessStore::default()).with_locks(locks.clone());
+    let counter = memory.json::<u64>(KEY).strategy(Strategy::Locked);
+    let mut fences = Vec::new();
+    for expected in [1, 2] {
+        let guard = locks.lock(KEY).await.unwrap();
+        let fenced = counter.clone().under(&guard.to_fence());
+        let increment = tokio::spawn(async move { fenced.update(|count| count.unwrap_or(0) + 1).await });
+        assert_eq!(increment.await.unwrap().unwrap(), expected);
+        fences.push(guard.to_fence());
+        guard.release().await;
+    }
+    let late = counter.clone().under(&fences[0]).update(|_| 100).await;
+    assert!(matches!(late, Err(UpdateError::Fenced { .. })), "{late:?}");
+    let late = counter.clone().under(&fences[0]).get().await;
+    assert!(matches!(late, Err(UpdateError::Fenced { .. })), "{late:?}");
+    assert_eq!(counter.get().await.unwrap(), Some(2));
+}
+
+#[tokio::test]
 async fn a_typed_update_that_fails_leaves_the_value() {
     let memory = SharedMemory::new(InProcessStore::default());
     let price = memory.json::<f64>("price");

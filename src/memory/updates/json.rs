@@ -1,5 +1,6 @@
 //! Typed values, stored as JSON.
 
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::{Mutex, PoisonError};
 
@@ -7,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{SharedMemory, Strategy, UpdateError};
+use crate::memory::{Fence, Read};
 
 /// One key of a [`SharedMemory`] that holds a `T` as JSON, the Python client's format.
 #[derive(Clone, Debug)]
@@ -15,6 +17,7 @@ pub struct JsonValue<T> {
     memory: SharedMemory,
     key: String,
     strategy: Strategy,
+    fence: Option<Fence>,
     value: PhantomData<fn() -> T>,
 }
 
@@ -22,7 +25,7 @@ impl SharedMemory {
     /// The value at `key` as a `T`. Updates are adaptive if this memory has locks, else optimistic.
     pub fn json<T: Serialize + DeserializeOwned>(&self, key: &str) -> JsonValue<T> {
         let strategy = if self.locks.is_some() { Strategy::Adaptive } else { Strategy::Optimistic };
-        JsonValue { memory: self.clone(), key: key.to_owned(), strategy, value: PhantomData }
+        JsonValue { memory: self.clone(), key: key.to_owned(), strategy, fence: None, value: PhantomData }
     }
 }
 
@@ -33,12 +36,32 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
         self
     }
 
-    /// Reads the value without a lock.
+    /// Reads and updates under a lock that the caller holds, instead of by a strategy. They then fail with
+    /// [`UpdateError::Fenced`] if a later holder has used the key.
+    ///
+    /// ```no_run
+    /// # async fn example(locks: redfence::DistributedLock, memory: redfence::memory::SharedMemory) -> Result<(), Box<dyn std::error::Error>> {
+    /// let guard = locks.lock("count").await?;
+    /// let fence = guard.fence().expect("the default mode has tokens");
+    /// memory.json::<u64>("count").under(&fence).update(|count| count.unwrap_or(0) + 1).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn under(mut self, fence: &Fence) -> Self {
+        self.fence = Some(fence.clone());
+        self
+    }
+
+    /// Reads the value. It takes no lock.
     ///
     /// # Errors
-    /// [`UpdateError::Store`], or [`UpdateError::Json`] if the value is not a `T`.
+    /// [`UpdateError::Store`], [`UpdateError::Json`] if the value is not a `T`, and after [`under`](Self::under) also
+    /// [`UpdateError::Fenced`].
     pub async fn get(&self) -> Result<Option<T>, UpdateError> {
-        self.memory.get(&self.key).await?.map(|bytes| self.decode(&bytes)).transpose()
+        match self.memory.store.read(&self.key, self.fence.as_ref()).await? {
+            Read::Value { value, .. } => self.decode(&value).map(Some),
+            Read::Missing { .. } => Ok(None),
+            Read::Fenced { seen } => Err(UpdateError::Fenced { key: self.key.clone(), seen }),
+        }
     }
 
     /// Passes the current value to `change`, stores the result, and returns it. `change` can run more
@@ -59,7 +82,7 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
         F: Future<Output = Result<T, E>>,
     {
         let latest = &Mutex::new(None);
-        let updated = self.memory.update(&self.key, self.strategy, |old| {
+        let updated = self.update_bytes(|old| {
             let working = old.map(|bytes| self.decode::<E>(&bytes)).transpose().map(&mut work);
             async move {
                 let new = working?.await.map_err(UpdateError::Work)?;
@@ -73,6 +96,25 @@ impl<T: Serialize + DeserializeOwned> JsonValue<T> {
         updated.await.map_err(|error| error.split_as::<E>().unwrap_or_else(|outer| outer))?;
         let written = latest.lock().unwrap_or_else(PoisonError::into_inner).take();
         Ok(written.expect("an update writes the result of its last run"))
+    }
+
+    async fn update_bytes<E, F>(
+        &self,
+        mut work: impl FnMut(Option<Vec<u8>>) -> F,
+    ) -> Result<(), UpdateError<E>>
+    where
+        F: Future<Output = Result<Vec<u8>, E>>,
+    {
+        let Some(fence) = &self.fence else {
+            return self.memory.update(&self.key, self.strategy, work).await.map(drop);
+        };
+        let work_on_all = |mut old: BTreeMap<String, Vec<u8>>| {
+            let working = work(old.remove(&self.key));
+            async move { Ok(BTreeMap::from([(self.key.clone(), working.await?)])) }
+        };
+        let update = self.memory.update_all([&self.key]).under(fence);
+        // Boxed, so that an update without a fence stays small.
+        Box::pin(update.run(work_on_all)).await.map(drop)
     }
 
     fn decode<E>(&self, bytes: &[u8]) -> Result<T, UpdateError<E>> {
