@@ -40,7 +40,7 @@ pub use tasks::{
     TaskState, TaskStatus, queue_names, repair_queues,
 };
 #[doc(hidden)]
-pub use tasks::{Claimed, Completion};
+pub use tasks::{Claimed, Completion, has_only_expired};
 pub use worker::{ClaimedTask, Results, Worker, WorkerError};
 
 /// Process-local state, shared by the clones of a `SharedMemory`.
@@ -48,6 +48,7 @@ pub use worker::{ClaimedTask, Results, Worker, WorkerError};
 struct LocalState {
     budget_calls: budget::PendingCalls,
     choices: tasks::Choices,
+    claim_reads: tasks::ReadsByClaim,
     migrations: tasks::MigrationProgress,
     waiters: tasks::Waiters,
 }

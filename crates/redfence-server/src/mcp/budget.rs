@@ -10,11 +10,11 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::rejected;
-use super::claims::parse_claim_id;
 use super::progress::{capped_wait, with_progress};
 use super::recipes::{key_reused, update_refusal};
 use super::result::Refusal;
 use super::session::Session;
+use crate::service::claim_reads::parse_claim_id;
 use crate::service::client::Right;
 use crate::service::keys::check_task_name;
 

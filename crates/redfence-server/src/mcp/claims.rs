@@ -1,10 +1,10 @@
-//! The claims that the server renews for one session, and the `claim_id` that fences memory calls.
+//! The claims that the server renews for one session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use redfence::memory::recipes::{Claim, ClaimGuard};
+use redfence::memory::recipes::ClaimGuard;
 use redfence::{Lease, LostReason};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -15,20 +15,6 @@ use super::hold::HoldDeadline;
 
 /// How many claims one session can have renewed.
 pub(super) const MAX_RENEWED: usize = 100;
-
-/// Encodes a claim in an ID. The ID needs no server state, so it outlives a session.
-pub(super) fn claim_id(queue: &str, claim: &Claim) -> String {
-    format!("{}:{}:{queue}/{}", claim.number, queue.len(), claim.task)
-}
-
-/// The queue and the claim, without its payload.
-pub(super) fn parse_claim_id(id: &str) -> Option<(&str, Claim)> {
-    let (number, rest) = id.split_once(':')?;
-    let (length, names) = rest.split_once(':')?;
-    let (queue, task) = names.split_at_checked(length.parse().ok()?)?;
-    let task = task.strip_prefix('/')?.to_owned();
-    Some((queue, Claim { task, payload: Vec::new(), number: number.parse().ok()? }))
-}
 
 /// A claim's guard, shared with the timer that ends its hold. `None` once the renewal has stopped.
 #[derive(Clone)]
@@ -141,21 +127,5 @@ impl HeldClaims {
             false
         });
         self.lost.take(agent)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_id_names_one_claim() {
-        for (queue, task) in [("a", "b/c"), ("a/b", "c"), ("1:é:", "/2:"), ("", "t")] {
-            let claim = Claim { task: task.to_owned(), payload: Vec::new(), number: 7 };
-            assert_eq!(parse_claim_id(&claim_id(queue, &claim)), Some((queue, claim)));
-        }
-        for id in ["", "lock-1", "1:9:q/t", "1:1:é/t", "-1:1:q/t", "1:1:qt"] {
-            assert_eq!(parse_claim_id(id), None, "{id}");
-        }
     }
 }

@@ -168,7 +168,7 @@ impl Session {
         let mut guard = None;
         if own.is_none() {
             let request = locks.lock(&file.relative).ttl(self.terms.ttl).timeout(WAIT).label(&label);
-            match request.auto_extend(true).await {
+            match request.await {
                 Ok(acquired) => guard = Some(acquired),
                 Err(error) => return Err(self.file_busy(&file.relative, error).await),
             }

@@ -8,15 +8,15 @@ use rmcp::{tool, tool_router};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::claims::{claim_id, parse_claim_id};
 use super::excerpts::{Part, fit_page};
 use super::partial_reads::Text;
-use super::reads::{ClaimReads, Reader};
+use super::reads::Reader;
 use super::replaced_json::NewText;
 use super::result::{Refusal, refusal_without_effect};
 use super::session::Session;
 use super::text::{encode_value, text_of};
 use crate::EmbedderError;
+use crate::service::claim_reads::{ClaimReads, parse_claim_id};
 use crate::service::client::Right;
 use crate::service::content::{Condition, Content};
 use crate::service::keys::new_idempotency_key;
@@ -320,7 +320,7 @@ impl Session {
     pub(super) fn claim_memory(&self, claim_id: Option<&str>) -> Result<Option<SharedMemory>, Refusal> {
         let Some(id) = claim_id else { return Ok(None) };
         let (queue, claim) = parse_claim_id(id).ok_or_else(Refusal::malformed_claim_id)?;
-        Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced(&claim)))
+        Ok(Some(self.service.queue(&self.client, Right::Write, queue)?.fenced_without_reads(&claim)))
     }
 
     fn reader<'a>(&'a self, lock_id: Option<&'a str>) -> Reader<'a> {
@@ -330,7 +330,7 @@ impl Session {
     /// The reads under a claim, if the model names one.
     fn claim_reads(&self, id: Option<&str>) -> Option<ClaimReads<'_>> {
         let (queue, claim) = parse_claim_id(id?)?;
-        Some(ClaimReads::new(&**self.service.memory.store(), &claim_id(queue, &claim)))
+        Some(ClaimReads::new(&self.service.memory, queue, &claim))
     }
 
     /// Lets a later result build on the model's own update.

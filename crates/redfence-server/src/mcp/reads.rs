@@ -1,22 +1,16 @@
 //! The versions that a model has read, which its results expect unless they state one.
 //!
-//! A model cannot be relied on to pass a version back. A read under a `claim_id` is kept in the store, because that
-//! ID outlives a session. Every read is also kept in the session, under its agent and its lock.
+//! A model cannot be relied on to pass a version back. Every read is kept in the session, under its agent and its
+//! lock. One under a `claim_id` is also kept [in the store](crate::service::claim_reads).
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
-
-use redfence::memory::{Expiry, Put, Query, RESERVED, Store, StoreError, new_operation};
 
 /// How many reads a session remembers.
 const MAX_READS: usize = 1_000_000;
 
 /// Of how many open claims a session knows the agent.
 const MAX_CLAIMS: usize = 1_000;
-
-/// When the store drops the reads of a claim that no session has ended.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Who has made a call: its agent, whose name can be empty, and the lock that it names.
 #[derive(Clone, Copy)]
@@ -125,57 +119,6 @@ impl AgentReads {
 /// The empty name has every claim, since any agent can omit its own.
 fn claims_of(claimants: &HashMap<String, String>, name: &str) -> usize {
     claimants.values().filter(|claimant| name.is_empty() || *claimant == name).count()
-}
-
-/// The reads under one claim, each as a reserved key that holds the version.
-pub(super) struct ClaimReads<'a> {
-    store: &'a dyn Store,
-    prefix: String,
-}
-
-impl<'a> ClaimReads<'a> {
-    pub(super) fn new(store: &'a dyn Store, claim_id: &str) -> Self {
-        Self { store, prefix: format!("{RESERVED}reads/{}:{claim_id}/", claim_id.len()) }
-    }
-
-    /// Without `replaces`, an earlier read stays.
-    pub(super) async fn note_read(&self, key: &str, version: u64, replaces: bool) -> Result<(), StoreError> {
-        let key = format!("{}{key}", self.prefix);
-        let version = version.to_be_bytes();
-        let mut put = Put::set(&key, &version).expiry(Expiry::After(RETENTION));
-        put.expected = (!replaces).then_some(0);
-        self.store.commit(&[put], new_operation()).await.map(drop)
-    }
-
-    /// The version of each key that was read. A store without transactions has none, as it refuses claims.
-    pub(super) async fn versions(&self) -> Result<HashMap<String, u64>, StoreError> {
-        let mut versions = HashMap::new();
-        let mut listing = Query::prefix(&self.prefix).limit(1000);
-        loop {
-            let mut page = self.store.search(&listing).await?;
-            for entry in &page.entries {
-                // An unreadable version protects like an outdated one.
-                let version = entry.value.as_slice().try_into().map_or(0, u64::from_be_bytes);
-                versions.insert(entry.key[self.prefix.len()..].to_owned(), version);
-            }
-            if !page.more {
-                return Ok(versions);
-            }
-            listing.after = page.entries.pop().map(|entry| entry.key);
-        }
-    }
-
-    /// Deletes the reads of a claim that has ended. If that fails, they expire.
-    pub(super) async fn forget(&self) {
-        while let Ok(keys) = self.store.keys(&self.prefix, None, 1000).await
-            && !keys.is_empty()
-        {
-            let puts: Vec<_> = keys.iter().map(|key| Put::forget(key)).collect();
-            if self.store.commit(&puts, new_operation()).await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 #[cfg(test)]

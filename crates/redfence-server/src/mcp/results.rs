@@ -4,10 +4,11 @@ use redfence::memory::Read;
 use redfence::memory::recipes::{Claim, TaskError, TaskQueue};
 use serde_json::json;
 
-use super::reads::{ClaimReads, Reader};
+use super::reads::Reader;
 use super::recipes::key_reused;
 use super::result::{Refusal, without_effect};
 use super::session::Session;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::results::TaskResult;
 use crate::service::write::WriteOutcome;
 

@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 
 use super::arguments::rejected;
 use super::caller::REPEATED_CALL_WARNING;
-use super::claims::{MAX_RENEWED, RenewedClaim, claim_id, parse_claim_id};
+use super::claims::{MAX_RENEWED, RenewedClaim};
 use super::progress::{capped_wait, with_progress};
-use super::reads::ClaimReads;
 use super::recipes::{key_reused, update_refusal};
 use super::replaced_json::NewText;
 use super::result::Refusal;
 use super::results::CompleteCall;
 use super::session::Session;
 use super::text::{encode_value, text_of};
+use crate::service::claim_reads::{ClaimReads, claim_id, parse_claim_id};
 use crate::service::results::TaskResult;
 
 /// How many of a task's results get a hint.
@@ -308,7 +308,7 @@ impl Session {
         // Remove the claim from the session first. Its renewal may notice that this call has ended it, which
         // must not be reported as a loss.
         let renewed = self.claims().remove(&id);
-        let claim_reads = ClaimReads::new(&**self.service.memory.store(), &id);
+        let claim_reads = ClaimReads::new(&self.service.memory, name, &claim);
         let ended = match ending {
             ClaimEnd::Complete(call) => {
                 Box::pin(self.complete(&queue, (&claim, &id), &claim_reads, call)).await

@@ -22,6 +22,7 @@ use super::parked::ParkedAcquisitions;
 use super::problem::Problem;
 use super::release::Releases;
 use crate::service::Service;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 
 /// The header that names the lease under which a client reads or writes.
@@ -106,7 +107,13 @@ impl ServerState {
         headers: &HeaderMap,
     ) -> Result<Option<SharedMemory>, Problem> {
         let Some(ClaimId { queue, claim, .. }) = LeaseHeader::parse(headers)?.claim else { return Ok(None) };
-        Ok(Some(self.queue(client, Right::Write, &queue)?.fenced(&claim)))
+        Ok(Some(self.queue(client, Right::Write, &queue)?.fenced_without_reads(&claim)))
+    }
+
+    /// The reads under a claim, if the request names one. The caller has obtained that claim's memory.
+    pub(super) fn claim_reads(&self, headers: &HeaderMap) -> Result<Option<ClaimReads<'_>>, Problem> {
+        let claim = LeaseHeader::parse(headers)?.claim;
+        Ok(claim.map(|ClaimId { queue, claim, .. }| ClaimReads::new(&self.memory, &queue, &claim)))
     }
 }
 

@@ -1,9 +1,11 @@
-//! Drops the store's expired operation IDs while no client writes, and measures what remains of removed keys.
+//! Drops the store's expired operation IDs and the reads of ended claims, and measures what remains of removed keys.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use redfence::memory::Store;
+use redfence::memory::{SharedMemory, Store};
+
+use super::claim_reads;
 
 #[cfg(feature = "serve")]
 const REMOVED_KEYS: &str = "redfence_store_removed_keys";
@@ -21,6 +23,13 @@ pub(super) async fn purge_periodically(store: Weak<dyn Store>) {
             tracing::warn!(store = store.name(), error = error.with_causes(), "cannot drop old operations");
         }
         failing = purged.is_err();
+        if let Err(error) = claim_reads::forget_ended(&SharedMemory::shared(Arc::clone(&store))).await {
+            tracing::debug!(
+                store = store.name(),
+                error = error.with_causes(),
+                "cannot drop the reads of ended claims"
+            );
+        }
         #[cfg(feature = "serve")]
         measure_removed_keys(&*store).await;
         drop(store);

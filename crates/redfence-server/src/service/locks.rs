@@ -66,7 +66,7 @@ macro_rules! with_options {
             Renewal::Heartbeat => {
                 request.auto_extend(false).max_hold($options.max_hold.min(MAX_LIBRARY_HOLD))
             }
-            Renewal::Automatic => request.auto_extend(true).max_hold($options.max_hold),
+            Renewal::Automatic => request.max_hold($options.max_hold),
         }
     }};
 }

@@ -4,6 +4,7 @@
 //! [`Client`](client::Client). The service checks the client's rights and returns a handle to work with.
 //! All leases share one limit. Those that depend on this process are in [`LocalLeases`].
 
+pub(crate) mod claim_reads;
 pub(crate) mod client;
 pub(crate) mod content;
 pub(crate) mod digest;

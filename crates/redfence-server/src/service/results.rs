@@ -42,7 +42,7 @@ impl TaskResult {
 }
 
 impl Service {
-    /// `lease` is no part of the request's digest, as for a single value. By default, the write does not wait for a
+    /// `attempt` is no part of the request's digest, as for a single value. By default, the write does not wait for a
     /// reserved key. It waits for a priority only if `is_keyed`: the server then repeats its commit, which only a
     /// receipt ties to the earlier ones.
     pub(crate) fn completion<'a>(
@@ -50,7 +50,7 @@ impl Service {
         queue: &'a TaskQueue,
         claim: &'a Claim,
         results: &'a [TaskResult],
-        lease: &[u8],
+        attempt: &[u8],
         is_keyed: bool,
     ) -> Result<Write<'a, Completion<'a>>, TaskError> {
         if results.len() > MAX_RESULTS {
@@ -58,7 +58,7 @@ impl Service {
             return Err(StoreError::Invalid { problem }.into());
         }
         let requested = results.iter().map(TaskResult::requested).collect::<Result<Vec<_>, _>>()?;
-        let transaction = Completion::new(queue, claim, &requested, lease)?;
+        let transaction = Completion::new(queue, claim, &requested, attempt)?;
         let part = |(put, &TaskResult { read_version, .. }): (Put<'a>, &TaskResult)| Part {
             put,
             read_version,

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use redfence::FencingToken;
+use redfence::memory::recipes::has_only_expired;
 use redfence::memory::{
     Action, EmbeddingSource, Embeddings, Fence, KeyedWrite, Put, Read, SourceState, Store, StoreError,
 };
@@ -15,7 +16,7 @@ use super::Service;
 use super::embeddings::{Computed, WRITE_TIMEOUT};
 use super::priorities::Priorities;
 use super::turns::Caller;
-use super::versions::{has_changed, has_only_expired};
+use super::versions::has_changed;
 use super::write_count;
 
 /// How long a conditional write waits for a reserved key. Clients time out after 15 s.
@@ -56,8 +57,8 @@ pub(crate) trait Transaction: Sync {
 pub(super) struct Part<'a> {
     /// Without the fence.
     pub(super) put: Put<'a>,
-    /// The version that the client has read, for a put that expects none. It is no part of the request, so it can
-    /// differ between copies. It does not yield, and does not keep the value's embeddings and expiry.
+    /// The version that the client has read, for a put that expects none. It is no part of the request's digest, so it
+    /// can differ between attempts. It does not yield, and does not keep the value's embeddings and expiry.
     pub(super) read_version: Option<u64>,
     /// Whether any version without a value satisfies the condition.
     pub(super) if_absent: bool,

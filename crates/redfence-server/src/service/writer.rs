@@ -38,15 +38,16 @@ impl<'a> Writer<'a> {
         self.may_read
     }
 
-    /// `lease` is not part of the request's digest, so the same request may be resent under another lease.
+    /// `attempt` is not part of the request's digest, so the same request may be resent under another lease, or with
+    /// another read version.
     pub(crate) fn write(
         &self,
         idempotency_key: &[u8],
-        lease: &[u8],
+        attempt: &[u8],
         condition: Condition,
         content: Content<'a>,
     ) -> Result<Write<'a, OneValue<'a>>, StoreError> {
-        let idempotency = Idempotency::new(idempotency_key, content.request(condition)).attempt(lease);
+        let idempotency = Idempotency::new(idempotency_key, content.request(condition)).attempt(attempt);
         self.write_once(idempotency, condition, content)
     }
 

@@ -112,8 +112,8 @@ impl<'a> Completion<'a> {
 
 impl TaskQueue {
     /// Writes a task's results and completes it in one transaction, so that the task has exactly one set of
-    /// results. Give a result that was computed from its key's value the [version](Put::expecting) or the
-    /// [fence](Put::under) of that read.
+    /// results. A result expects the version that the claim's [memory](Self::fenced) has read. If it was computed from
+    /// any other read of its key, give it that read's [version](Put::expecting) or [fence](Put::under).
     ///
     /// # Errors
     /// [`TaskError::Stale`] as for [`complete`](Self::complete). [`TaskError::ReplacesBudget`] if a result has the key
@@ -123,8 +123,18 @@ impl TaskQueue {
         let fences = results.iter().filter_map(|put| put.fence);
         let leases: Vec<_> = fences.map(|fence| (fence.lock(), fence.token.get())).collect();
         let completion = Completion::new(self, claim, results, &to_json(&leases)?)?;
-        let (index, mut answer) = completion.commit(results).await?;
-        let result = results.get(index);
+        let reads = self.reads(claim);
+        let mut stated = reads.state(results);
+        let (index, mut answer) = loop {
+            let (index, answer) = completion.commit(&stated.puts).await?;
+            if let KeyedWrite::Conflict { version, .. } = answer
+                && stated.is_repeated_after(&**self.memory.store(), index, version).await?
+            {
+                continue;
+            }
+            break (index, answer);
+        };
+        let result = stated.puts.get(index);
         if !answer.is_final(result.and_then(|put| put.expected)) {
             answer = completion.cancel().await?.unwrap_or(answer);
         }

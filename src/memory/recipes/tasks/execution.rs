@@ -84,6 +84,12 @@ impl TaskQueue {
                 }
                 Ok(_) | Err(_) => {}
             }
+            if let (Request::Step { task, number, step, .. }, Ok(Executed::Outcome(outcome, _))) =
+                (&request, &result)
+                && step.has_ended_claim(*outcome == Outcome::Done)
+            {
+                local(&self.memory).claim_reads.forget(self.record_key(task), *number);
+            }
             if request.may_free_task() {
                 local(&self.memory).waiters.wake(&self.name);
             }

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
+use super::super::local;
 use super::index::decode;
+use super::reads::Reads;
 use super::{Claim, TaskQueue};
 use crate::memory::store::adapters;
 use crate::memory::store::error::unsupported;
@@ -19,25 +21,53 @@ use crate::memory::{
     BackendId, Capabilities, Change, Committed, Entry, Fence, Fetch, Finding, Operation, Page, Put, Query,
     Read, SharedMemory, Store, StoreError, VectorIndex, Written, checked_key,
 };
+use crate::proto::memory::read_version::Rank;
 
 impl TaskQueue {
     /// This queue's memory, as the holder of `claim` may use it. Once the task is claimed again, given back
     /// or completed, every write and every read of a single key fails with [`StoreError::StaleClaim`]. A
     /// write is checked in the same transaction that applies it.
     ///
-    /// A claim excludes only other claims of its task. Workers on different tasks that share a key must
-    /// [update](SharedMemory::update) it, under any strategy. Writes that were accepted stay, so a
-    /// successor must expect part of the work to be done.
+    /// A claim excludes only other claims of its task. So this memory remembers the version of each key that it reads,
+    /// and a write or a [result](Self::complete_with) of that key is a conflict if another writer has changed it
+    /// since. [Update](SharedMemory::update) a key that workers share, to repeat the work after a conflict. Writes that
+    /// were accepted stay, so a successor must expect part of the work to be done.
     ///
     /// The store needs [transactions](Capabilities::transactions). Complete the task through this queue,
     /// not through one on the returned memory.
     pub fn fenced(&self, claim: &Claim) -> SharedMemory {
+        let record = self.record_key(&claim.task);
+        let reads =
+            local(&self.memory).claim_reads.get_or_create(record, claim.number, self.memory.clock.now());
+        self.fenced_with(claim, Some(reads))
+    }
+
+    /// For the servers, which keep a claim's reads in the store: [`fenced`](Self::fenced), without remembering any.
+    #[doc(hidden)]
+    pub fn fenced_without_reads(&self, claim: &Claim) -> SharedMemory {
+        self.fenced_with(claim, None)
+    }
+
+    /// What the claim has read through its memory.
+    pub(super) fn reads(&self, claim: &Claim) -> Arc<Reads> {
+        local(&self.memory).claim_reads.get(self.record_key(&claim.task), claim.number).unwrap_or_default()
+    }
+
+    /// Those of these keys that the claim has not read.
+    pub(in super::super) fn unread(&self, claim: &Claim, mut keys: Vec<String>) -> Vec<String> {
+        let reads = self.reads(claim);
+        keys.retain(|key| !reads.contains(key));
+        keys
+    }
+
+    fn fenced_with(&self, claim: &Claim, reads: Option<Arc<Reads>>) -> SharedMemory {
         self.memory.with_store(Arc::new(ClaimFencedStore {
             store: Arc::clone(self.memory.store()),
             record: self.record_key(&claim.task),
             task: claim.task.clone(),
             number: claim.number,
             version: AtomicU64::new(UNREACHABLE_VERSION),
+            reads,
         }))
     }
 }
@@ -52,6 +82,7 @@ struct ClaimFencedStore {
     /// A version of the record at which the claim was the latest. Every renewal outdates it. It begins as
     /// an unreachable one, so the first commit is either a replay, or a conflict that returns the record.
     version: AtomicU64,
+    reads: Option<Arc<Reads>>,
 }
 
 impl ClaimFencedStore {
@@ -74,12 +105,12 @@ impl ClaimFencedStore {
             Read::Missing { .. } | Read::Fenced { .. } => self.accept(None, 0),
         }
     }
-}
 
-#[async_trait]
-#[warn(clippy::missing_trait_methods, reason = "a default method would not reach the underlying store")]
-impl Store for ClaimFencedStore {
-    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+    async fn commit_under_claim(
+        &self,
+        puts: &[Put<'_>],
+        operation_id: Operation,
+    ) -> Result<Committed, StoreError> {
         if !self.capabilities().transactions {
             return Err(unsupported(self.name(), "a write under a claim needs a store with transactions"));
         }
@@ -94,13 +125,45 @@ impl Store for ClaimFencedStore {
         }
     }
 
+    fn note_read(&self, key: &str, version: u64, rank: Rank) {
+        if let Some(reads) = &self.reads {
+            reads.note_read(key, version, rank);
+        }
+    }
+}
+
+#[async_trait]
+#[warn(clippy::missing_trait_methods, reason = "a default method would not reach the underlying store")]
+impl Store for ClaimFencedStore {
+    async fn commit(&self, puts: &[Put<'_>], operation_id: Operation) -> Result<Committed, StoreError> {
+        let Some(reads) = &self.reads else { return self.commit_under_claim(puts, operation_id).await };
+        let mut stated = reads.state(puts);
+        loop {
+            let committed = self.commit_under_claim(&stated.puts, operation_id).await?;
+            if let Committed::Conflict { index, version, .. } = committed
+                && stated.is_repeated_after(&*self.store, index, version).await?
+            {
+                continue;
+            }
+            if let Committed::Applied { versions, .. } = &committed {
+                stated.note_applied(versions);
+            }
+            return Ok(committed);
+        }
+    }
+
     async fn fetch(&self, key: &str, options: Fetch<'_>) -> Result<Read<Entry>, StoreError> {
         // Do not check the claim when a reservation is renewed or ended: a locked update must be able to end
-        // its reservation after the claim has ended.
-        if !options.is_renewal() {
-            self.check_claim().await?;
+        // its reservation after the claim has ended. Nor is that a read.
+        if options.is_renewal() {
+            return self.store.fetch(key, options).await;
         }
-        self.store.fetch(key, options).await
+        self.check_claim().await?;
+        let read = self.store.fetch(key, options).await?;
+        if let Read::Value { version, .. } | Read::Missing { version } = read {
+            self.note_read(key, version, Rank::Leased);
+        }
+        Ok(read)
     }
 
     async fn touch(&self, keys: &[&str]) -> Result<(), StoreError> {
@@ -137,7 +200,11 @@ impl Store for ClaimFencedStore {
     }
 
     async fn search(&self, query: &Query) -> Result<Page, StoreError> {
-        self.store.search(query).await
+        let page = self.store.search(query).await?;
+        for entry in &page.entries {
+            self.note_read(&entry.key, entry.version, Rank::Hit);
+        }
+        Ok(page)
     }
 
     async fn count_unembedded(&self, prefix: &str) -> Result<u64, StoreError> {

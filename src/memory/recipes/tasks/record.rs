@@ -94,6 +94,18 @@ pub(super) enum ClaimAction {
     FailPermanently,
 }
 
+impl ClaimAction {
+    /// Whether the claim is known to be over after this action was applied or refused.
+    pub(super) const fn has_ended_claim(self, is_applied: bool) -> bool {
+        match self {
+            Self::Extend(_) | Self::Resume { .. } => !is_applied,
+            // A refusal can also mean that another guard has taken the claim over.
+            Self::Abandon { .. } | Self::InterruptGuard { .. } => is_applied,
+            _ => true,
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     format: FormatVersion,

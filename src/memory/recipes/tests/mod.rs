@@ -1,5 +1,6 @@
 //! Recipes on a store that counts requests and injects failures.
 
+mod claim_reads;
 mod claims;
 mod listing;
 mod old_tasks;

@@ -124,9 +124,10 @@ impl Settings {
                 return self.fail_permanently(guard, error).await.map(|()| Progress::NotCompleted);
             }
         }
+        let replaced = self.queue.unread(guard.claim(), results.replaced_keys());
         match guard.complete_with(&results.puts()).await {
             Ok(()) => {
-                let repeated = self.result_keys.lock().note(results.replaced_keys());
+                let repeated = self.result_keys.lock().note(replaced);
                 if let Some(key) = repeated {
                     tracing::warn!(
                         queue = self.queue.name,

@@ -81,7 +81,8 @@ impl Results {
         Self { ending: Ending::FailPermanently(error.into()), ..Self::default() }
     }
 
-    /// Adds a value, which replaces any other at its key.
+    /// Adds a value. If the task's [memory](ClaimedTask::memory) has read the key and that has changed since, the
+    /// attempt fails. Otherwise the value replaces any other.
     pub fn set(mut self, key: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
         self.values.push(TaskResult { key: key.into(), value: value.into(), expected: None });
         self
@@ -97,7 +98,7 @@ impl Results {
         self.values.iter().map(TaskResult::put).collect()
     }
 
-    /// The keys whose values are replaced, whatever they are.
+    /// The keys for which no version is given.
     pub(super) fn replaced_keys(&self) -> Vec<String> {
         self.values
             .iter()

@@ -10,6 +10,7 @@ use super::tasks::task_problem;
 use crate::serve::claim::ClaimId;
 use crate::serve::problem::Problem;
 use crate::serve::state::ServerState;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 
 /// Makes the claim last for at least `ttl` from the start of this call.
@@ -29,7 +30,13 @@ pub(super) async fn extend(
 /// Gives the task back with a backoff, because clients release a claim when its work has failed.
 pub(super) async fn release(server: &ServerState, client: &Client, id: ClaimId) -> ReleaseOutcome {
     let Ok(queue) = server.queue(client, Right::Write, &id.queue) else { return ReleaseOutcome::NotHeld };
-    match run_on_workers(server, async move { queue.back_off(&id.claim).await }).await {
+    let memory = server.memory.clone();
+    let give_back = async move {
+        queue.back_off(&id.claim).await?;
+        ClaimReads::new(&memory, &id.queue, &id.claim).forget().await;
+        Ok(())
+    };
+    match run_on_workers(server, give_back).await {
         Ok(true) => ReleaseOutcome::Released,
         Ok(false) => ReleaseOutcome::NotHeld,
         Err(_) => ReleaseOutcome::Unknown,

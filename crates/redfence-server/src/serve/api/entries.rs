@@ -150,7 +150,7 @@ fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<u64>>, D
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
-        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
+        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(

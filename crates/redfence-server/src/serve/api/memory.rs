@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::conditions::{self, etag};
 use super::schemas::RawValue;
-use super::writes::{IDEMPOTENCY_KEY, Submitted, conclusive, fenced, submit};
+use super::writes::{IDEMPOTENCY_KEY, Submitted, attempt_of, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
 use crate::serve::buffers::MAX_UNCOUNTED_BYTES;
 use crate::serve::headers::{number_header, requested_wait, single_header};
@@ -54,6 +54,7 @@ pub(super) struct Stored {
 /// With `Redfence-Lease`, the store records the lease's fencing token and rejects smaller tokens from then
 /// on. Send the header with the first read under a lease: fencing only the writes can lose updates.
 /// After a read under a read lease, the store rejects the late writes of earlier writers to this key.
+/// A read under a claim records its version, unless it has `Redfence-Turn`.
 #[utoipa::path(get, path = "/v1/memory/{key}", tag = "memory", operation_id = "read_memory",
     params(
         ("key" = String, Path, description = "Name of the value"),
@@ -90,6 +91,7 @@ pub(super) async fn read(
 /// With `If-Match`, the write succeeds only if that version is current ("0" if the key was never written).
 /// With `Redfence-Lease`, it is rejected if the lease has ended or the store has seen a newer fencing token
 /// for the key, and without `If-Match` also if another writer has changed the value since the lease read it.
+/// Under a claim, that is a `conflict`.
 /// `Idempotency-Key` makes it safe to retry after `unknown` or a connection failure.
 /// Embeddings and expiry are kept with `If-Match`, and cleared without it.
 #[utoipa::path(put, path = "/v1/memory/{key}", tag = "memory", operation_id = "write_memory",
@@ -100,7 +102,7 @@ pub(super) async fn read(
         ("if-none-match" = Option<String>, Header, description = "`*` writes only if there is no value"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
-        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
+        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
@@ -127,7 +129,7 @@ pub(super) async fn write(
         ("if-match" = Option<String>, Header, description = "Delete only if this version is current"),
         ("idempotency-key" = Option<String>, Header, description = "1 to 255 bytes; new for each write, and remembered for 10 minutes"),
         ("redfence-lease" = Option<String>, Header, description = "The `lease_id` of a lock, of a claim, or both, separated by a comma. The request is fenced with each"),
-        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the lease has read. Send it after a read under that lease got no reply"),
+        ("redfence-read-version" = Option<u64>, Header, description = "Without `If-Match`: the version that the client has read. It overrides what is recorded for the lease, so send it after a read under that lease got no reply"),
         ("redfence-wait-ms" = Option<u64>, Header, description = "How long a conditional write waits for a reserved key; by default, and at most, 5,000"),
         ("redfence-turn" = Option<String>, Header, description = "The name of the turn in which the value was read. A conditional write ends it"),
     ), responses(
@@ -177,8 +179,12 @@ pub(super) async fn fetch(
         Some(_) => return Err(Problem::invalid("Redfence-Reserve: use true, together with Redfence-Lease")),
     };
     let read = read.map_err(|error| store_problem(&error))?;
-    if let Some((caller, version)) = turn_name(headers)?.zip(version_of(&read)) {
-        server.turns.note_version(key, caller.name, version);
+    if let Some(version) = version_of(&read) {
+        if let Some(caller) = turn_name(headers)? {
+            server.turns.note_version(key, caller.name, version);
+        } else if let Some(claim_reads) = server.claim_reads(headers)? {
+            claim_reads.note_read(key, version, true).await.map_err(|error| read_problem(&error))?;
+        }
     }
     match read {
         Read::Value { value, .. } => Ok(value),
@@ -212,17 +218,30 @@ pub(super) async fn write_value(
     let writer = server.writer(client, key)?.under_claim(claimed.as_ref());
     let operation_id =
         idempotency_key(headers)?.map_or_else(|| new_idempotency_key().into_bytes(), <[u8]>::to_vec);
-    let lease = single_header(headers, LEASE_HEADER)?.unwrap_or_default();
-    let write = writer.write(&operation_id, lease, conditions::of_write(headers)?, content);
+    let condition = conditions::of_write(headers)?;
+    let stated = number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?;
+    if stated.is_some() && condition != Condition::Always {
+        return Err(Problem::invalid("Redfence-Read-Version: send it without If-Match and If-None-Match"));
+    }
+    let attempt = attempt_of(headers, stated)?;
+    let write = writer.write(&operation_id, &attempt, condition, content);
     let mut write = write.map_err(|error| store_problem(&error))?;
     write.wait = requested_wait(headers)?.unwrap_or(write.wait);
     write.turn = turn_name(headers)?;
-    let read_version = number_header(headers, READ_VERSION_HEADER, "a version, as in 7")?;
-    if read_version.is_some() && conditions::of_write(headers)? != Condition::Always {
-        return Err(Problem::invalid("Redfence-Read-Version: send it without If-Match and If-None-Match"));
-    }
+    let claim_reads = server.claim_reads(headers)?;
+    let recorded = match &claim_reads {
+        Some(claim_reads) => claim_reads.version(key).await.map_err(|error| read_problem(&error))?,
+        None => None,
+    };
+    let read_version = if condition == Condition::Always { stated.or(recorded) } else { None };
     write.set_read_version(read_version);
-    let response = match submit(server, client, headers, &write).await {
+    let submitted = submit(server, client, headers, &write).await;
+    if let Ok(Submitted::Answered(WriteOutcome::Applied { version })) = submitted
+        && let Some((claim_reads, recorded)) = claim_reads.zip(recorded)
+    {
+        claim_reads.note_write(key, recorded, read_version, version).await;
+    }
+    let response = match submitted {
         Ok(Submitted::Answered(outcome)) => outcome_response(server, client, headers, outcome).await,
         Ok(Submitted::Lost(problem)) => problem.into_response(),
         Ok(Submitted::Inconclusive(problem)) => return Err(problem),
@@ -294,6 +313,14 @@ pub(super) fn store_problem(error: &StoreError) -> Problem {
         _ => (StatusCode::BAD_GATEWAY, "store"),
     };
     Problem::new(status, code, describe_and_log(error))
+}
+
+/// Maps an error at the records of a claim's reads. The client's own request has then changed nothing.
+pub(super) fn read_problem(error: &StoreError) -> Problem {
+    if matches!(error, StoreError::Unknown { .. }) {
+        return Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", describe_and_log(error));
+    }
+    store_problem(error)
 }
 
 /// Maps the error of a budget or task update to a response.

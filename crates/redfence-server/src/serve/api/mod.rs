@@ -57,7 +57,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
     info(
         title = "redfence serve",
         description = "Locks with fencing tokens, and shared memory that checks them.\n\nA client can rely on a lock \
-                       until the time it **sent the request** + `elapsed_ms` + `validity_ms`, minus an allowance \
+                       until the time it **sent the request** + 0.84 * `elapsed_ms` + `validity_ms`. The factor allows \
                        for clock drift. Errors are problem details (RFC 9457); match on their `code`.",
         license(name = "MIT OR Apache-2.0", identifier = "MIT OR Apache-2.0"),
     ),

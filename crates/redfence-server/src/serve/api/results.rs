@@ -9,14 +9,15 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::conditions;
-use super::memory::{READ_VERSION_HEADER, idempotency_key};
+use super::memory::{READ_VERSION_HEADER, idempotency_key, read_problem};
 use super::tasks::{claim_of, task_problem};
-use super::writes::{Submitted, conclusive, fenced, submit};
+use super::writes::{Submitted, attempt_of, conclusive, fenced, submit};
 use crate::serve::blob::Blob;
-use crate::serve::headers::{requested_wait, single_header};
+use crate::serve::headers::requested_wait;
 use crate::serve::problem::{Problem, ProblemDocument};
-use crate::serve::state::{LEASE_HEADER, LeaseHeader, StateExtractor};
+use crate::serve::state::{LeaseHeader, StateExtractor};
 use crate::serve::turn::turn_name;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::client::Client;
 use crate::service::results::TaskResult;
 use crate::service::write::WriteOutcome;
@@ -36,7 +37,8 @@ pub(super) struct Completion {
 struct NewResult {
     key: String,
     value: Blob,
-    /// The version that the value was computed from. Without it or a lease, any current value is replaced.
+    /// The version that the value was computed from. Without it, a lease or a read under the claim, any current
+    /// value is replaced.
     expected_version: Option<u64>,
     /// As the header `Redfence-Read-Version` of a single write.
     read_version: Option<u64>,
@@ -86,14 +88,26 @@ pub(super) async fn complete(
         let result = TaskResult::new(&client, key, value.try_into()?, expected_version)?;
         allowed.push(TaskResult { read_version, ..result });
     }
-    let lease = single_header(&headers, LEASE_HEADER)?.unwrap_or_default();
+    let attempt = attempt_of(&headers, allowed.iter().filter_map(|result| result.read_version))?;
+    let claim_reads = ClaimReads::new(&server.memory, &name, &claim);
+    let recorded = claim_reads.versions().await.map_err(|error| read_problem(&error))?;
+    for result in &mut allowed {
+        if result.expected.is_none() && result.read_version.is_none() {
+            result.read_version = recorded.get(&result.key).copied();
+        }
+    }
     let is_keyed = idempotency_key(&headers)?.is_some();
-    let mut write = server.completion(&queue, &claim, &allowed, lease, is_keyed).map_err(task_problem)?;
+    let mut write = server.completion(&queue, &claim, &allowed, &attempt, is_keyed).map_err(task_problem)?;
     write.turn = turn_name(&headers)?;
     write.waits_if_reserved = write.turn.is_some();
     write.wait = requested_wait(&headers)?.map_or(write.wait, |requested| requested.min(write.wait));
     let response = match submit(&server, &client, &headers, &write).await.map_err(task_problem)? {
-        Submitted::Answered(WriteOutcome::Applied { .. }) => StatusCode::NO_CONTENT.into_response(),
+        Submitted::Answered(WriteOutcome::Applied { .. }) => {
+            if !recorded.is_empty() {
+                claim_reads.forget().await;
+            }
+            StatusCode::NO_CONTENT.into_response()
+        }
         Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. }) => {
             conflict(key, version, reserved).into_response()
         }

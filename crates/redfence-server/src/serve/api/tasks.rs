@@ -18,6 +18,7 @@ use crate::serve::blob::Blob;
 use crate::serve::claim::ClaimId;
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::StateExtractor;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 
 /// A task to add.
@@ -356,7 +357,9 @@ pub(super) async fn complete(
         return Err(Problem::invalid("results: send them to /results instead of /complete"));
     }
     let queue = server.queue_for_call(&client, &name, call.key())?;
-    queue.complete(&claim_of(task, number)).await.map_err(task_problem)?;
+    let claim = claim_of(task, number);
+    queue.complete(&claim).await.map_err(task_problem)?;
+    ClaimReads::new(&server.memory, &name, &claim).forget().await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -410,6 +413,7 @@ pub(super) async fn give_back(
         (None, false) => queue.give_back_after(&claim, delay).await,
     };
     given.map_err(task_problem)?;
+    ClaimReads::new(&server.memory, &name, &claim).forget().await;
     Ok(StatusCode::NO_CONTENT)
 }
 

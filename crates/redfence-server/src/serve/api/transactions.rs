@@ -18,6 +18,7 @@ use crate::serve::headers::{requested_wait, single_header};
 use crate::serve::problem::{Problem, ProblemDocument};
 use crate::serve::state::{LEASE_HEADER, StateExtractor};
 use crate::serve::turn::turn_name;
+use crate::service::claim_reads::ClaimReads;
 use crate::service::client::{Client, Right};
 use crate::service::content::Content;
 use crate::service::keys::new_idempotency_key;
@@ -92,6 +93,9 @@ pub(super) async fn commit(
     let refusal = match submit(&server, &client, &headers, &write).await {
         Ok(Submitted::Answered(WriteOutcome::Applied { .. })) => {
             let versions = values.iter().map(|(key, _)| (key.clone(), expected[key] + 1)).collect();
+            if let Some(claim_reads) = server.claim_reads(&headers)? {
+                advance_reads(&claim_reads, &versions).await;
+            }
             return Ok(conclusive(&server, Json(StoredVersions { versions }).into_response()));
         }
         Ok(Submitted::Answered(WriteOutcome::Conflict { key, version, reserved, .. })) => {
@@ -113,6 +117,15 @@ pub(super) async fn commit(
         Err(error) => return Err(store_problem(&error)),
     };
     Ok(conclusive(&server, refusal.into_response()))
+}
+
+/// Lets the claim's later writes build on these new versions. If this fails, they are refused until it reads again.
+async fn advance_reads(claim_reads: &ClaimReads<'_>, created: &BTreeMap<String, u64>) {
+    for (key, &version) in created {
+        if let Ok(Some(read)) = claim_reads.version(key).await {
+            claim_reads.note_write(key, read, None, version).await;
+        }
+    }
 }
 
 fn changes<'a>(

@@ -6,9 +6,10 @@ use redfence::FencingToken;
 use redfence::memory::Idempotency;
 
 use super::durations::millis;
+use crate::serve::headers::single_header;
 use crate::serve::lease::Lookup;
 use crate::serve::problem::Problem;
-use crate::serve::state::{LeaseHeader, ServerState};
+use crate::serve::state::{LEASE_HEADER, LeaseHeader, ServerState};
 use crate::service::client::Client;
 use crate::service::memory::FenceCause;
 use crate::service::write::{Transaction, Write, WriteOutcome};
@@ -25,7 +26,7 @@ const READ_LEASE_DETAIL: &str = "another holder has written this key since this 
 
 const CHANGED_DETAIL: &str = "the value has changed since this lease read it, so this write was refused, and the lease \
     can no longer use this key. Its earlier writes stay, so do not repeat them. Acquire the lock again and reread. \
-    If the change was your own, its call lacked the lease (lease= in Python). \
+    If the change was your own, its call lacked the lease. \
     To retry automatically, use `update`, as in memory.update(key, change, lock=True), or `update_all` for \
     several keys; over HTTP, send If-Match with every write under the next lease, \
     which can then retry after a conflict";
@@ -37,6 +38,18 @@ pub(super) enum Submitted<'a> {
     Lost(Problem),
     /// This request was not applied. An earlier one may have been.
     Inconclusive(Problem),
+}
+
+/// What distinguishes the attempts at one request: their leases, and the read versions that the client states.
+///
+/// A version from a claim's records is left out. A delayed copy of a refused write could find a newer one there.
+pub(super) fn attempt_of(
+    headers: &HeaderMap,
+    stated: impl IntoIterator<Item = u64>,
+) -> Result<Vec<u8>, Problem> {
+    let mut attempt = single_header(headers, LEASE_HEADER)?.unwrap_or_default().to_vec();
+    attempt.extend(stated.into_iter().flat_map(u64::to_be_bytes));
+    Ok(attempt)
 }
 
 /// Commits a write under the lease that the request names, if any.
