@@ -33,9 +33,10 @@ const SETTINGS: [&str; 18] = [
 ];
 
 /// What `run` passes to its command.
-const EXPORTED: [&str; 10] = [
+const EXPORTED: [&str; 11] = [
     "BACKEND_ID",
     "BARRIER",
+    "ENCLOSING_FENCES",
     "ENCLOSING_RUNS",
     "OWNER",
     "PERMIT",

@@ -19,8 +19,12 @@ Examples:
 
 Only put, import and upgrade create a missing store.
 
+Under redfence run, get and put use its fencing token if their own settings name its lock service.
+A put is then refused if the key has changed since the run read it.
+
 Exit codes: 1 no value or another version, 2 bad input, 69 store unavailable (nothing was written), \
-74 output failed, 76 no answer (a write may have been applied), 78 the store refused.")]
+74 output failed, 76 no answer (a write may have been applied), 78 the store refused, \
+79 the store refused the token of the enclosing run.")]
 pub(crate) struct MemoryArgs {
     /// The store: sqlite:PATH, redis://HOST:PORT or postgres://HOST/DB. Required, unless it is that of
     /// --shared or the PostgreSQL --backend.

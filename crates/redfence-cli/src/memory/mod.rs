@@ -18,6 +18,8 @@ use serde_json::json;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::global::{GlobalArgs, StoreServer};
+#[cfg(unix)]
+use crate::run::enclosing_fence;
 use crate::{output, store};
 pub(crate) use args::MemoryArgs;
 use args::{Action, PutArgs, SearchArgs};
@@ -151,11 +153,28 @@ async fn open(
 }
 
 async fn get(global: &GlobalArgs, store: &dyn Store, key: &str) -> Result<(), Failure> {
-    match store.fetch(key, Fetch::default().with_embeddings()).await? {
+    let fence = enclosing_fence(global, key);
+    let mut options = Fetch::default().with_embeddings();
+    options.fence = fence.as_ref();
+    match store.fetch(key, options).await? {
         Read::Value { value: entry, .. } if global.json => print::document("get", print::record(&entry)),
         Read::Value { value: entry, .. } => print::value(&entry.value),
-        _ => Err(Failure::new(Exit::Mismatch, format!("there is no value at {key:?}"))),
+        Read::Missing { .. } => Err(Failure::new(Exit::Mismatch, format!("there is no value at {key:?}"))),
+        Read::Fenced { .. } => Err(fenced(key, "read")),
     }
+}
+
+/// The store has refused the token of the enclosing run.
+fn fenced(key: &str, access: &str) -> Failure {
+    let what = format!(
+        "{key:?} was not {access}: a later holder of this run's lock has used it, or it has changed since this run read it"
+    );
+    Failure::new(Exit::Lost, what).next("stop the job; a new redfence run can read the key again")
+}
+
+#[cfg(not(unix))]
+fn enclosing_fence(_: &GlobalArgs, _: &str) -> Option<redfence::memory::Fence> {
+    None
 }
 
 async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<(), Failure> {
@@ -165,6 +184,8 @@ async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<()
     };
     let (key, expiry) = (&args.key, args.ttl.map_or(Expiry::Never, Expiry::After));
     let mut put = Put::set(key, &value).embeddings(&args.embedding).expiry(expiry);
+    let fence = enclosing_fence(global, key);
+    put.fence = fence.as_ref();
     put.expected = args.if_version;
     let committed = loop {
         if args.if_absent {
@@ -195,6 +216,7 @@ async fn put(global: &GlobalArgs, store: &dyn Store, args: PutArgs) -> Result<()
         Committed::Conflict { version, .. } => {
             Err(Failure::new(Exit::Mismatch, format!("{key:?} has version {version}; nothing was written")))
         }
+        Committed::Fenced { .. } => Err(fenced(key, "written")),
         other => Err(Failure::new(Exit::Internal, format!("unexpected answer from the store: {other:?}"))),
     }
 }

@@ -149,10 +149,12 @@ The command finds these variables in its environment:
   REDFENCE_VALID_UNTIL_UNIX_MS  the lock's deadline when the command started
   REDFENCE_STATE_FILE           a JSON file with these values, rewritten on each extension
 
+`redfence memory get` and `put` use the token if their own settings name the same lock service.
+
 Signals are passed on to the command; a second Ctrl-C kills it.
 
 The exit code is that of the command, 128 + n if signal n terminated it, 126 if it cannot be
-executed, 127 if it was not found, and 79 if it was stopped because of the lock.
+executed, 127 if it was not found, and 79 if the lock ended before the command did.
 
 Examples:
   redfence run backup --nowait -- /usr/local/bin/backup --full

@@ -16,8 +16,8 @@ const MAX_ZOOKEEPER_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The extension interval, or `None` for the library's default. The command is signalled `notice` before the lease ends.
 pub(super) fn interval(backend: Option<&str>, args: &RunArgs, notice: Duration) -> Option<Duration> {
-    // On ZooKeeper, a lease is valid for only two thirds of the TTL. The default would extend it only a ninth of the
-    // TTL before the command's grace period, and a leader election can take longer.
+    // On ZooKeeper, a lease is valid for only half of the TTL. The default would extend it only just
+    // before the command's grace period, and a leader election can take longer.
     if matches!(backend.map(Service::parse), Some(Ok(Service::ZooKeeper(_)))) {
         return Some((args.ttl / 12).clamp(MIN_INTERVAL, MAX_ZOOKEEPER_INTERVAL));
     }
@@ -56,8 +56,8 @@ mod tests {
 
     #[test]
     fn the_grace_period_takes_no_time_from_a_slow_extension() {
-        assert_eq!(seconds(None, "--ttl=30s"), Some(3));
-        assert_eq!(seconds(Some("etcd://a:1"), "--ttl=30s --on-lost=kill"), Some(8));
+        assert_eq!(seconds(None, "--ttl=30s"), Some(2));
+        assert_eq!(seconds(Some("etcd://a:1"), "--ttl=30s --on-lost=kill"), Some(7));
         for options in ["--ttl=40s", "--ttl=4ms", "--ttl=30s --on-lost=ignore"] {
             assert_eq!(seconds(None, options), None, "{options}");
         }
@@ -66,6 +66,6 @@ mod tests {
     #[test]
     fn a_grant_that_covers_the_minimum_hold_is_not_extended_early() {
         assert_eq!(seconds(Some("etcd://a:1"), "--ttl=30s --min-hold=1h"), None);
-        assert_eq!(seconds(None, "--ttl=30s --min-hold=1h"), Some(3));
+        assert_eq!(seconds(None, "--ttl=30s --min-hold=1h"), Some(2));
     }
 }

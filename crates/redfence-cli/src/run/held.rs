@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redfence::lock::LockGuard;
 use redfence::primitives::{MultiGuard, ReadGuard, Term};
-use redfence::{FencingToken, Lease};
+use redfence::{DistributedLock, FencingToken, Lease, LostReason, ReleaseOutcome};
 
 /// Dereferences to a single lease that represents all of the locks.
 pub(super) enum HeldLocks {
@@ -62,13 +62,30 @@ impl HeldLocks {
         }
     }
 
-    pub(super) async fn release(self) {
-        match self {
-            Self::One(guard) => drop(guard.release().await),
-            Self::Read(guard) => drop(guard.release().await),
-            Self::All(guard, _) => drop(guard.release().await),
-            Self::Term(_) => {}
+    /// Whether no lease has expired. A missing key then proves a break, or a loss of data.
+    pub(super) fn is_unexpired(&self) -> bool {
+        self.leases().iter().all(|lease| matches!(lease.lost_reason(), None | Some(LostReason::QuorumGone)))
+    }
+
+    /// Asks the nodes whether a lease has ended, for a lock that is not released now.
+    pub(super) async fn is_known_lost(&self, locks: &DistributedLock) -> bool {
+        for lease in self.leases() {
+            if locks.is_known_lost(lease).await {
+                return true;
+            }
         }
+        false
+    }
+
+    /// Returns whether a lock turned out not to be held.
+    pub(super) async fn release(self) -> bool {
+        let reports = match self {
+            Self::One(guard) => vec![guard.release().await],
+            Self::Read(guard) => vec![guard.release().await],
+            Self::All(guard, _) => guard.release().await,
+            Self::Term(_) => Vec::new(),
+        };
+        reports.iter().any(|report| report.outcome == ReleaseOutcome::NotHeld)
     }
 }
 

@@ -7,11 +7,12 @@ use super::held::HeldLocks;
 use super::signals::Signals;
 use crate::output::note;
 
-/// Extends the lease until `end`. After a failure, only automatic extensions keep it.
-pub(super) async fn extend_to_end(hold: &MinHold, guard: &HeldLocks, end: Timestamp) {
+/// Extends the lock until `end`, and returns whether it lasts that long. Otherwise only automatic extensions keep it.
+pub(super) async fn extend_to_end(hold: &MinHold, guard: &HeldLocks, end: Timestamp) -> bool {
     if let Some(ttl) = hold.extension(guard.weakest_lease(), end) {
         guard.extend(ttl).await;
     }
+    hold.is_stored(guard.weakest_lease(), end)
 }
 
 /// Called after the command: releases the lock at `end`. Leaves the lock to expire instead if a signal
@@ -20,17 +21,14 @@ pub(super) async fn finish(
     hold: &MinHold,
     guard: HeldLocks,
     end: Timestamp,
+    was_stored: bool,
     stopped: bool,
     signals: &mut Signals,
 ) {
-    if hold.is_over(&guard, end) {
-        return guard.release().await;
-    }
-    extend_to_end(hold, &guard, end).await;
-    let is_stored = hold.is_stored(guard.weakest_lease(), end);
-    if is_stored && hold.is_in_the_grant() {
-        // Stop extending. The TTL includes the hold, so after an extension a killed process would block the
-        // lock for another whole hold.
+    let is_stored = was_stored || extend_to_end(hold, &guard, end).await;
+    if is_stored {
+        // The lease ends before the hold, and its loss must not release the lock. And where the TTL includes the hold,
+        // a process that is killed after an extension would block the lock for another whole hold.
         let leases = guard.keep();
         if !stopped {
             run_until_signal(hold.release_at(&leases, end), signals).await;
@@ -38,9 +36,7 @@ pub(super) async fn finish(
     } else if !stopped && run_until_signal(hold.wait(guard.leases(), end), signals).await {
         guard.release().await;
     } else {
-        if !is_stored {
-            note!("warning: the lock may end before --min-hold does, because this process is stopping");
-        }
+        note!("warning: the lock may end before --min-hold does, because this process is stopping");
         guard.keep();
     }
 }

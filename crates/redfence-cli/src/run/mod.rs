@@ -11,6 +11,7 @@
 mod alarm;
 mod args;
 mod channel;
+mod enclosing;
 mod extension;
 mod held;
 mod job;
@@ -32,16 +33,16 @@ mod waiting;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use redfence::DistributedLock;
 use redfence::lock::MinHold;
 use redfence::lock::clock::{Clock, SystemClock};
 use redfence::lock::error::AcquireError;
 use redfence::primitives::MAX_READERS;
+use redfence::{DistributedLock, ReleaseOutcome};
 use rustix::process::Signal;
 
 use args::OnLost;
 pub(crate) use args::RunArgs;
-pub(crate) use state::enclosing_owners;
+pub(crate) use enclosing::{enclosing_fence, enclosing_owners};
 pub(crate) use waiting::is_held_by_enclosing_run;
 
 use crate::commands::acquire::outage::OutageWait;
@@ -93,7 +94,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, Fail
     nested_read::resolve(&locks, &mut args).await?;
     // Listen before acquiring, so that no signal is missed between the grant and the start of the command.
     let mut signals = Signals::listen().map_err(|error| Failure::new(Exit::Internal, error))?;
-    let mut run = Runner { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address };
+    let is_exclusive = args.permits.is_none() && !args.read;
+    let service = is_exclusive.then(|| enclosing::lock_service(global, &locks));
+    let mut run = Runner { locks: &locks, clock, args: &args, hold: &hold, schedule, busy_address, service };
     let request = Request::new(&locks, &args, &hold);
     let ended = if args.leader {
         run.run_as_leader(&request, &mut signals).await
@@ -138,6 +141,8 @@ struct Runner<'a> {
     schedule: Schedule,
     /// The address of `--metrics`, if it was in use.
     busy_address: Option<SocketAddr>,
+    /// The [lock service](enclosing::lock_service), unless the lock is a permit or a reader's.
+    service: Option<String>,
 }
 
 impl Runner<'_> {
@@ -149,7 +154,7 @@ impl Runner<'_> {
     ) -> Result<RunOutcome, AcquireFailure> {
         let mut candidate = request.candidate().map_err(|error| AcquireFailure::Error(error.into()))?;
         loop {
-            let ended =
+            let mut ended =
                 self.run_once(async { candidate.campaign().await.map(HeldLocks::Term) }, signals).await?;
             if !ended.gone {
                 candidate.keep();
@@ -157,7 +162,11 @@ impl Runner<'_> {
             }
             // Resign even before a restart: a late extension may have saved the term whose command was
             // stopped.
-            candidate.resign().await;
+            let released = candidate.resign().await;
+            if ended.was_held && released.is_some_and(|released| released.outcome == ReleaseOutcome::NotHeld)
+            {
+                ended.report_break(self.args);
+            }
             if !ended.can_restart {
                 return Ok(ended);
             }
@@ -189,8 +198,9 @@ impl Runner<'_> {
         let lease = guard.weakest_lease().clone();
         let state =
             LeaseState::new(&guard, &self.args.resource, self.locks.backend_id(), Arc::clone(&self.clock));
+        let state = state.with_service(self.service.clone());
         let supervisor = Supervisor::new(guard, Arc::clone(&self.clock), self.schedule.clone(), state);
-        let ended = supervisor.run(self.args, self.hold, signals).await;
+        let ended = supervisor.run(self.locks, self.args, self.hold, signals).await;
         // The command is stopped while the term is still valid, so the library will see only a release.
         if ended.can_restart && ended.gone && lease.is_held() {
             lease.count_as_expired();

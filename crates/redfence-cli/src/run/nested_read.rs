@@ -7,14 +7,15 @@ use std::process::Command;
 use redfence::DistributedLock;
 
 use super::args::RunArgs;
+use super::enclosing::enclosing_owners;
 use super::job::spawn_failure;
-use super::{state, waiting};
+use super::waiting;
 use crate::failure::Failure;
 
 /// Replaces this process with the command if it can use the enclosing run's lease. Otherwise, a nested run
 /// behaves as with `--nowait`.
 pub(super) async fn resolve(locks: &DistributedLock, args: &mut RunArgs) -> Result<(), Failure> {
-    let enclosing = state::enclosing_owners();
+    let enclosing = enclosing_owners();
     if !args.read || enclosing.is_empty() {
         return Ok(());
     }

@@ -64,7 +64,7 @@ impl<'a> Request<'a> {
         // The library's request types have the same methods.
         macro_rules! acquire {
             ($request:expr) => {{
-                let request = $request.ttl(hold.ttl()).label(label).auto_extend(true);
+                let request = $request.ttl(hold.ttl()).label(label);
                 match timeout {
                     Some(Duration::ZERO) => request.try_acquire().await?,
                     Some(timeout) => request.timeout(timeout).acquire().await?,

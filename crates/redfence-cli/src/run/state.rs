@@ -14,12 +14,9 @@ use redfence::{FencingToken, Lease};
 use serde::Serialize;
 use tempfile::TempDir;
 
+use super::enclosing;
 use super::held::HeldLocks;
-use super::tree::own_session;
 use crate::output::note;
-
-/// One `SESSION:OWNER` word for each enclosing `redfence run`.
-const ENCLOSING_RUNS_VARIABLE: &str = "REDFENCE_ENCLOSING_RUNS";
 
 /// The JSON content of `REDFENCE_STATE_FILE`.
 #[derive(Debug, Serialize)]
@@ -52,6 +49,7 @@ pub(super) struct LeaseState {
     is_multi_lock: bool,
     barrier: Option<FencingToken>,
     backend_id: BackendId,
+    service: Option<String>,
     clock: Arc<dyn Clock>,
     /// Private to this user, because the owner value suffices to release the lock. `None` if the file cannot
     /// be written.
@@ -78,12 +76,18 @@ impl LeaseState {
             is_multi_lock,
             barrier: held.barrier(),
             backend_id,
+            service: None,
             clock,
             folder,
         }
     }
 
-    /// Sets or removes every variable, so that the command inherits none that describes the lock of an
+    /// Lets the command use the tokens, which this [lock service](enclosing::lock_service) has issued.
+    pub(super) fn with_service(self, service: Option<String>) -> Self {
+        Self { service, ..self }
+    }
+
+    /// Sets or removes every documented variable, so that the command inherits none that describes the lock of an
     /// enclosing `redfence run`.
     pub(super) fn set_variables(&self, command: &mut Command) {
         let StateFile {
@@ -97,11 +101,11 @@ impl LeaseState {
             valid_until_unix_ms,
             ..
         } = self.document();
-        let outer = std::env::var(ENCLOSING_RUNS_VARIABLE).unwrap_or_default();
-        let own = self.all.iter().map(|lease| format!(" {}:{}", own_session(), lease.owner()));
-        let enclosing: String = std::iter::once(outer).chain(own).collect();
+        if let Some(service) = &self.service {
+            command.env(enclosing::FENCES_VARIABLE, enclosing::fences_with(service, &self.lease, &self.all));
+        }
         let variables = [
-            (ENCLOSING_RUNS_VARIABLE, Some(enclosing.trim_start().into())),
+            (enclosing::RUNS_VARIABLE, Some(enclosing::runs_with(&self.all).into())),
             ("REDFENCE_RESOURCE", Some(resource.into())),
             ("REDFENCE_PERMIT", permit.map(|index| index.to_string().into())),
             ("REDFENCE_OWNER", Some(owner.into())),
@@ -169,14 +173,6 @@ impl LeaseState {
             valid_until_unix_ms: u64::try_from(until / 1_000).unwrap_or(u64::MAX),
         }
     }
-}
-
-/// The owner values of the runs that wait for this process. A daemon has left their session, and can wait
-/// for their locks like any other client.
-pub(crate) fn enclosing_owners() -> Vec<String> {
-    let (runs, session) =
-        (std::env::var(ENCLOSING_RUNS_VARIABLE).unwrap_or_default(), format!("{}:", own_session()));
-    runs.split(' ').filter_map(|run| run.strip_prefix(&session)).map(str::to_owned).collect()
 }
 
 fn warn_of_write_error(error: &io::Error) {

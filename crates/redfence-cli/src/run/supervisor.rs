@@ -5,13 +5,14 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redfence::DistributedLock;
 use redfence::lock::LostReason;
 use redfence::lock::MinHold;
 use redfence::lock::clock::Clock;
 use redfence_proto::Timestamp;
 use rustix::process::Signal;
 
-use super::args::{Daemons, RunArgs};
+use super::args::{Daemons, OnLost, RunArgs};
 use super::channel::Event;
 use super::held::HeldLocks;
 use super::job::Job;
@@ -49,6 +50,24 @@ pub(super) struct RunOutcome {
     pub(super) gone: bool,
     /// The command was stopped only because the lock ended.
     pub(super) can_restart: bool,
+    /// No lease had expired when the command ended.
+    pub(super) was_held: bool,
+}
+
+impl RunOutcome {
+    /// Replaces the command's exit code, because its lock was gone when it ended.
+    pub(super) fn report_break(&mut self, args: &RunArgs) {
+        if let Ok(Exit::Command(code)) = self.outcome
+            && args.on_lost != OnLost::Ignore
+        {
+            let lock_name = &args.resource;
+            let what =
+                format!("the lock on {lock_name:?} was lost before the command ended with exit code {code}");
+            let next = "check whether another job ran beside it; the lock may have been broken, or the nodes have lost \
+                        their data";
+            self.outcome = Err(Failure::new(Exit::Lost, what).next(next));
+        }
+    }
 }
 
 /// Why the supervisor stopped the command.
@@ -88,9 +107,15 @@ impl Supervisor {
     }
 
     /// Runs the command to its end, and releases the lock.
-    pub(super) async fn run(mut self, args: &RunArgs, hold: &MinHold, signals: &mut Signals) -> RunOutcome {
+    pub(super) async fn run(
+        mut self,
+        locks: &DistributedLock,
+        args: &RunArgs,
+        hold: &MinHold,
+        signals: &mut Signals,
+    ) -> RunOutcome {
         let end = hold.end();
-        min_hold::extend_to_end(hold, &self.guard, end).await;
+        let is_stored = min_hold::extend_to_end(hold, &self.guard, end).await;
         let running = match self.wait_for_validity(args.ttl).await {
             Ok(()) => self.start(args).await,
             Err(failure) => Err(failure),
@@ -104,14 +129,23 @@ impl Supervisor {
         };
         let is_lost = ended.as_ref().is_err_and(|failure| failure.exit == Exit::Lost);
         let can_restart = is_lost && !self.resign_requested && !self.max_hold_exceeded;
+        let was_held = self.guard.is_unexpired();
+        let mut ended = RunOutcome { outcome: ended, gone, can_restart, was_held };
         if !gone {
             self.guard.keep();
-        } else if started && !self.interrupted {
-            min_hold::finish(hold, self.guard, end, self.stop_requested, signals).await;
-        } else {
-            self.guard.release().await;
+            return ended;
         }
-        RunOutcome { outcome: ended, gone, can_restart }
+        let is_kept = started && !self.interrupted && !hold.is_over(&self.guard, end);
+        let is_broken = is_kept && self.guard.is_known_lost(locks).await;
+        if is_kept && !is_broken {
+            min_hold::finish(hold, self.guard, end, is_stored, self.stop_requested, signals).await;
+            return ended;
+        }
+        let is_broken = self.guard.release().await || is_broken;
+        if is_broken && was_held {
+            ended.report_break(args);
+        }
+        ended
     }
 
     async fn start(&mut self, args: &RunArgs) -> Result<RunningJob<'_>, Failure> {
@@ -381,7 +415,6 @@ impl RunningJob<'_> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, Command, FromArgMatches};
-    use redfence::DistributedLock;
     use redfence::lock::BackendId;
     use redfence::lock::clock::SystemClock;
     use redfence::node::EmbeddedCluster;

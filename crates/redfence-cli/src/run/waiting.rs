@@ -11,7 +11,7 @@ use redfence_proto::primitives::rwlock::reader_name;
 use redfence_proto::primitives::semaphore::permit_name;
 
 use super::args::RunArgs;
-use super::state;
+use super::enclosing::enclosing_owners;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::holder::describe_holder;
@@ -59,7 +59,7 @@ pub(super) async fn explain(locks: &DistributedLock, args: &RunArgs) -> Infallib
 
 /// Fails if an enclosing `redfence run` holds the lock, or every permit, since it waits for this process.
 pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> Result<(), Failure> {
-    let enclosing = state::enclosing_owners();
+    let enclosing = enclosing_owners();
     let gives_up_quietly = args.conflict_exit_code == Some(0) && (args.nowait || args.timeout.is_some());
     if enclosing.is_empty() || gives_up_quietly {
         return Ok(());
@@ -92,7 +92,7 @@ pub(super) async fn refuse_deadlock(locks: &DistributedLock, args: &RunArgs) -> 
 
 /// Whether a `redfence run` that waits for this process holds the lock.
 pub(crate) async fn is_held_by_enclosing_run(locks: &DistributedLock, lock_name: &str) -> bool {
-    let enclosing = state::enclosing_owners();
+    let enclosing = enclosing_owners();
     !enclosing.is_empty() && holder(locks, lock_name).await.is_some_and(|owner| enclosing.contains(&owner))
 }
 

@@ -45,7 +45,7 @@ fn one_url_serves_locks_and_memory_in_a_namespace_and_doctor_names_the_deploymen
             if is_sentinel { "down-after-milliseconds is 60s" } else { "cluster-node-timeout is 15s" };
         let plain = run(&["doctor", "--watch", "1ms"]).expect(1).stdout;
         assert!(plain.contains(setting), "{plain}");
-        run(&["doctor", "--watch", "1ms", "--ttl", "30s"]).expect(is_sentinel.into());
+        run(&["doctor", "--watch", "1ms", "--ttl", "31s"]).expect(is_sentinel.into());
         let short = run(&["doctor", "--watch", "1ms", "--ttl", "25s"]).expect(1).stdout;
         assert!(short.contains(setting), "{short}");
         run(&["simulate"]).expect(2).expect_stderr("the demos do not support");

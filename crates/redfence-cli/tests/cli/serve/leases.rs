@@ -36,7 +36,7 @@ fn a_lock_is_held_by_one_client_until_it_releases_it() {
     let first = daemon.post("/v1/leases", &request).expect(201).json();
     assert_fields(&first, &["lease_id", "token", "backend_id", "ttl_ms", "elapsed_ms", "validity_ms"]);
     let id = first["lease_id"].as_str().unwrap();
-    let min_validity = 296_000 - sent.elapsed().as_millis() as u64;
+    let min_validity = 251_000 - sent.elapsed().as_millis() as u64;
     assert!((min_validity..300_000).contains(&first["validity_ms"].as_u64().unwrap()), "{first}");
     // The holder's name is written in the background, after the grant and after each heartbeat.
     wait_until(DEADLINE, || {

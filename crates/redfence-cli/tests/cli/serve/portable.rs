@@ -125,7 +125,7 @@ fn an_id_cannot_be_altered_or_extended_past_its_maximum_hold() {
         }
         let extended = server.post(&format!("/v1/leases/{id}/heartbeat"), &json!({ "ttl_ms": 300_000 }));
         assert!(extended.expect(200).json()["validity_ms"].as_u64().unwrap() <= 100_000);
-        assert!((0..3).all(|node| nodes.query::<i64>(node, &["PTTL", "r"]) <= 102_250));
+        assert!((0..3).all(|node| nodes.query::<i64>(node, &["PTTL", "r"]) <= 119_300));
     }
 }
 

@@ -100,9 +100,10 @@ fn the_cron_line_runs_its_job_on_one_machine_of_three() {
 
 #[live(needs = require_shell_tools)]
 fn the_shell_blocks_of_the_cli_readme_work_as_written() {
-    let [install, run, primitives, script] = blocks(page("crates/redfence-cli/README.md"), "sh")[..] else {
-        panic!("a block is not tested")
-    };
+    let mut blocks = blocks(page("crates/redfence-cli/README.md"), "sh");
+    // `python/tests/test_run_fencing.py` runs that one.
+    blocks.retain(|block| !block.contains("redfence memory put count"));
+    let [install, run, primitives, script] = blocks[..] else { panic!("a block is not tested") };
     assert!(install.starts_with("cargo install"), "{install}");
     let deployment = Deployment::start();
 
