@@ -21,7 +21,7 @@ RULES = [
     (r"\basynccontextmanager\b", "contextmanager"),
     (r"\baclose\b", "close"),
     (r"\b__a(enter|exit)__\b", r"__\1__"),
-    (r"from \.entering import enterable\n| *@enterable\n", ""),
+    (r"from \.entering import .*\n| *@(enterable|covers_caller)\n", ""),
     (r" \| Awaitable\[\w+\]", ""),
     (r"\bAwaitable\[(\w+)\]", r"\1"),
     (r"\bAwaitable, ", ""),

@@ -13,6 +13,7 @@ from harness.servers import Node
 from proxy import Proxy
 
 import redfence
+from redfence._leases import enclosing
 
 os.environ["REDFENCE_CONFIG"] = str(Path(__file__).with_name("config.toml"))
 
@@ -36,6 +37,12 @@ def server(nodes: str, store_url: str) -> Iterator[redfence.Server]:
     server = redfence.Server(nodes=nodes, store=store_url)
     yield server
     server.stop()
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_leases() -> None:
+    """Tests share a thread, and many leave a lease or a claim held."""
+    enclosing._scopes.set(())
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 import inspect
 import math
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from urllib.parse import quote
 
@@ -19,6 +20,12 @@ def eventually(condition):
         assert time.monotonic() < until, "the condition never became true"
         time.sleep(0.02)
     return result
+
+
+def elsewhere(call, *arguments, **options):
+    """Makes the call as another writer: in a thread that inherits no lease."""
+    with ThreadPoolExecutor(1) as helper:
+        return helper.submit(call, *arguments, **options).result()
 
 
 async def done(result):

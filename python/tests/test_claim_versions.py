@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from proxy import response
-from support import LIMIT, done, eventually
+from support import LIMIT, done, elsewhere, eventually
 
 import redfence
 from redfence._leases import read_versions
@@ -32,9 +32,9 @@ async def test_a_change_refuses_the_write_until_the_claim_reads_again(either, rf
     rf.tasks(key).add("t")
     claim = await done(either.tasks(key).claim("w", 3600))
     await done(either.memory.read(key, lease=claim))
-    rf.memory.update(key, lambda _: "other")
+    elsewhere(rf.memory.update, key, lambda _: "other")
     for _ in range(2):
-        with pytest.raises(redfence.Fenced, match="lacked lease=") as refused:
+        with pytest.raises(redfence.Fenced, match="has changed since") as refused:
             await done(WAYS[way](either.memory, claim, key))
         assert (refused.value.reason, claim.held, rf.memory.get(key)) == ("changed", True, "other")
     await done(either.memory.read(key, lease=claim))
@@ -73,7 +73,7 @@ def test_the_claims_own_writes_advance_its_version(rf, claim, key):
 
 def test_an_unread_key_is_replaced(rf, claim, key):
     rf.memory.write(key, "begun", lease=claim)
-    rf.memory.write(key, "other")
+    elsewhere(rf.memory.write, key, "other")
     claim.complete({key: "done"})
     assert rf.memory.get(key) == "done"
 
@@ -82,14 +82,14 @@ def test_a_claim_forgets_no_read(rf, claim, key, monkeypatch):
     monkeypatch.setattr(read_versions, "_MAX_KEYS", 1)
     for name in (key, f"{key}-1", f"{key}-2"):
         rf.memory.read(name, lease=claim)
-    rf.memory.write(key, "other")
+    elsewhere(rf.memory.write, key, "other")
     with pytest.raises(redfence.Fenced):
         rf.memory.write(key, "own", lease=claim)
 
 
 def test_a_lock_takes_over_only_once_it_has_read(rf, claim, key):
     rf.memory.read(key, lease=claim)
-    rf.memory.write(key, "other")
+    elsewhere(rf.memory.write, key, "other")
     with rf.lock(key) as lease:
         with pytest.raises(redfence.Fenced):
             claim.complete({key: "own"}, lease=lease)
@@ -113,9 +113,9 @@ def test_a_write_may_not_follow_a_change_that_left_no_value(rf, claim, key, way,
     rf.memory.write(key, "old", ttl=3600)
     rf.memory.read(key, lease=claim)
     if change == "removal":
-        rf.memory.remove(key)
+        elsewhere(rf.memory.remove, key)
     else:
-        rf.memory.write(key, "other", ttl=0.001)
+        elsewhere(rf.memory.write, key, "other", ttl=0.001)
     eventually(lambda: not rf.memory.read(key).exists)
     with pytest.raises(redfence.Fenced):
         WAYS[way](rf.memory, claim, key)

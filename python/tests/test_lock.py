@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from proxy import response
 from support import LIMIT, lose
 
 import redfence
@@ -16,7 +18,7 @@ def test_a_lock_is_held_by_one_and_released_at_the_end(rf: redfence.Client, key:
     begun = now()
     with rf.lock(key, note="step 7") as lease:
         lease.check()
-        assert lease.held and 10 > lease.remaining > 9 - (now() - begun)
+        assert lease.held and 8.4 > lease.remaining > 8 - (now() - begun)
         with pytest.raises(redfence.Busy) as busy, rf.lock(key, wait=0):
             pass
         assert busy.value.holder == "test: step 7"
@@ -59,10 +61,24 @@ def test_the_deadline_counts_from_before_the_request(monkeypatch: pytest.MonkeyP
     sent = now() - 5
     monkeypatch.setattr("redfence._deadline.now", lambda: sent + 5)
     deadline = Deadline(sent, {"elapsed_ms": 1_000, "validity_ms": 9_000})
-    assert deadline.until == pytest.approx(sent + 10 - 0.1 - 0.002)
+    assert deadline.until == pytest.approx(sent + 0.84 + 9)
     # A late answer to an older heartbeat takes nothing back.
     deadline.extend(sent - 1, {"elapsed_ms": 0, "validity_ms": 10_000})
     assert 4 < deadline.remaining() < 5
+
+
+def test_a_long_wait_costs_no_lease(flaky, proxy, key):
+    """The allowance for a wait of a minute exceeds this TTL."""
+    heartbeats = []
+
+    def answer_after_a_minute(forward):
+        grant = json.loads(forward().partition(b"\r\n\r\n")[2])
+        return response(201, json.dumps({**grant, "elapsed_ms": 60_000}).encode())
+
+    proxy.once("POST /v1/leases ", answer_after_a_minute)
+    proxy.once("/heartbeat", lambda forward: heartbeats.append(True) or forward())
+    with flaky.lock(key, ttl=9) as lease:
+        assert heartbeats and lease.remaining < 9
 
 
 def test_wrong_arguments_and_a_server_that_is_not_there(rf: redfence.Client) -> None:

@@ -65,6 +65,16 @@ async def test_the_lock_is_released_when_the_hold_ends(rf, either, key):
     eventually(lambda: not rf.locked(key))
 
 
+def test_a_hold_that_outlasts_its_lease_is_stored_at_its_length_and_released(rf, key):
+    lease = rf.acquire(key, min_hold=HOLD)
+    assert HOLD > lease.remaining > 0.8 * HOLD
+    # The lock of an expired lease stays for the drift allowance, unless it is released.
+    brief = rf.acquire(f"{key}/brief", ttl=6, renew=False)
+    eventually(lambda: not brief.held)
+    eventually(lambda: rf.transport.call("DELETE", brief._tenure.path).json()["outcome"] != "unknown")
+    assert not rf.locked(f"{key}/brief")
+
+
 async def test_the_end_of_the_block_reports_a_loss(rf, either, key):
     with pytest.raises(redfence.LeaseLost):
         async with entered(either.lock(key, ttl=300, min_hold=HOLD)) as lease:
@@ -81,7 +91,7 @@ def test_heartbeats_do_not_add_the_hold_again(flaky, proxy, key):
 async def test_a_grant_that_is_too_short_is_extended_first(either, proxy, key):
     proxy.once("POST /v1/leases ", changed(validity_ms=100_000))
     lease = await done(either.acquire(key, min_hold=HOLD))
-    assert lease._tenure.deadline.until >= lease._tenure.keep_until > 0
+    assert lease.remaining > 0.84 * HOLD
 
 
 @pytest.mark.parametrize(
@@ -91,7 +101,7 @@ async def test_a_grant_that_is_too_short_is_extended_first(either, proxy, key):
         ({"min_hold": math.inf}, [], redfence.Rejected, "min_hold"),
         ({"min_hold": 20, "max_hold": 10}, [], redfence.Rejected, "less than max_hold"),
         ({"min_hold": 3600}, [], redfence.Unsupported, "--max-ttl"),
-        ({"min_hold": HOLD, "max_hold": HOLD + 1}, [], redfence.Unsupported, "--max-hold"),
+        ({"min_hold": HOLD}, [changed(ends_at_max_hold=True)] * 2, redfence.Unsupported, "--max-hold"),
         ({"min_hold": HOLD}, [changed(backend_id="zookeeper")], redfence.Unsupported, "ZooKeeper"),
         ({"min_hold": HOLD}, [changed(validity_ms=100_000)] * 2, redfence.Unsupported, "the back end"),
     ],

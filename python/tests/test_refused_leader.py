@@ -1,7 +1,7 @@
 """`lead` survives a write of its term that another writer has outdated."""
 
 import pytest
-from support import done
+from support import done, elsewhere
 
 import redfence
 from redfence._sync import election
@@ -9,7 +9,7 @@ from redfence._sync import election
 
 def overtaken_write(rf, key, lease):
     count = rf.memory.read(key, lease=lease).value or 0
-    rf.memory.update(key, lambda n: (n or 0) + 1)
+    elsewhere(rf.memory.update, key, lambda n: (n or 0) + 1)
     rf.memory.write(key, count + 100, lease=lease)
 
 
@@ -53,3 +53,14 @@ def test_a_refusal_under_another_lease_ends_the_call(rf, key):
 
     with pytest.raises(redfence.Fenced):
         rf.election(key).lead(work)
+
+
+def test_the_refusal_of_a_plain_write_starts_another_term(rf, key):
+    def work(term):
+        count = rf.memory.get(key, 0)
+        if not count:
+            elsewhere(rf.memory.write, key, 1)
+        rf.memory.write(key, count + 100)
+
+    rf.election(key).lead(work)
+    assert rf.memory.get(key) == 101

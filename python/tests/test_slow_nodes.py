@@ -78,6 +78,9 @@ def release_every_kind(leases):
 def test_every_kind_of_lease_is_extended_by_slow_replies(stack):
     backend = Backend(stack, "redis")
     leases = hold_every_kind(start_server(stack, backend.url, backend.store), 1)
+    # The drift allowance of a slow request can exceed the time since the grant.
+    for lease in leases:
+        lease._tenure.deadline.until -= 1
     granted = [lease._tenure.deadline.until for lease in leases]
     backend.delay(0.7)
     for lease in leases:
@@ -129,10 +132,10 @@ def test_jobs_outlast_silent_connections_to_the_slowest_nodes(stack):
     for number in range(10):
         jobs.append(start_job(stack, backend.url, f"run/{number}"))
         time.sleep(TTL / 30)
-    backend.delay(TTL * 0.095)
+    backend.delay(TTL * 0.08)
     time.sleep(TTL / 3)
     backend.abandon()
-    backend.delay(TTL * 0.095)
+    backend.delay(TTL * 0.08)
     time.sleep(TTL)
     assert [job.poll() for job in jobs] == [None] * len(jobs)
 

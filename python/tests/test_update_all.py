@@ -4,7 +4,7 @@ import time
 from urllib.parse import quote
 
 import pytest
-from support import done
+from support import done, elsewhere
 
 import redfence
 from redfence._sync import transport
@@ -229,7 +229,7 @@ def test_the_refusal_of_a_second_write_says_that_the_first_stays(rf, keys):
     with pytest.raises(redfence.Fenced, match=r"earlier writes.* stay.*update_all") as refusal:  # noqa: SIM117
         with rf.lock_in_order(keys) as leases:
             old = {key: rf.memory.read(key, lease=lease).value for key, lease in leases.items()}
-            rf.memory.update(keys[1], lambda balance: balance + 1)
+            elsewhere(rf.memory.update, keys[1], lambda balance: balance + 1)
             for key, value in move_ten(old).items():
                 rf.memory.write(key, value, lease=leases[key])
     assert "nothing was written" not in str(refusal.value)

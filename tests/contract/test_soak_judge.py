@@ -32,9 +32,8 @@ ADD = Call("add", "add", "", "quick-0", 120, 120, "ok")
 RUN = Call("run", "run", "worker", "quick-0", 150, 151, "ok", attempt=1, cost=5)
 RESULT = Call("result", "update", "worker", "quick-0", 151, 152, "ok", keys=["results"], mark="r", runs=1)
 LOOP = Call("loop", "loop", "agent", "plain0", 120, 121, "ok")
-HOLD = Call("", "hold", "agent", "jobs/1", 10, 20, "ok", granted=10, left=11, deadline=13, first_heartbeat=12)
+HOLD = Call("", "hold", "agent", "jobs/1", 10, 20, "ok", granted=10, left=11, deadline=13)
 LOSS = replace(HOLD, outcome="refused", is_loss=True, ttl=10, error="LeaseLost: (not_held)")
-AFTER_HEARTBEAT = replace(LOSS, id="l", first_heartbeat=10.9)
 LATER = [replace(UPDATE, id="", mark=f"{n}", begin=121 + n, end=122 + n, seconds=1) for n in range(31)]
 LEADER = replace(UPDATE, id="", mark="l", name="leader", lease="scheduler")
 SIGNALLED = [replace(failure("quick-0", 10), client="old"), fault("terminate_client", 10.05, 12, "old")]
@@ -57,8 +56,7 @@ CASES = {
     "two holders": (judge.leases_exclude_each_other, [HOLD, HOLD], {}, None),
     "three permits": (judge.leases_exclude_each_other, [replace(HOLD, name="permits")] * 3, {}, None),
     "loss": (judge.losses_are_true, [LOSS, fault("pause_server", 9, 20)], {}, [fault("restart_node", 12, 13)]),
-    "loss without a heartbeat": (judge.losses_are_true, [replace(LOSS, id="l")], {}, [AFTER_HEARTBEAT]),
-    "loss after the deadline": (judge.losses_are_true, [replace(AFTER_HEARTBEAT, ttl=3)], {}, None),
+    "loss after the deadline": (judge.losses_are_true, [replace(LOSS, ttl=3), fault("restart_node", 12, 13)], {}, None),
     "late loss": (judge.losses_are_true, [LOSS, replace(PAUSE, client="other")], {}, [PAUSE]),
     "held": (judge.released_locks_are_free, [HOLD, fault("cut_nodes", 10, 13)], {"held_locks": {"jobs/1"}}, [KILL]),
     "hung": (judge.calls_end, [replace(UNKNOWN, end=inf)], {}, [replace(KILL, name="kill_client", client="agent")]),

@@ -7,7 +7,6 @@ from typing import Any, NoReturn
 
 from ._grant import Grant
 from ._heartbeats import Heartbeats
-from ._leases.drafts import Drafts
 from ._leases.runs import Run
 from .errors import LeaseLost, StaleClaim, Unsupported, from_blob
 
@@ -33,13 +32,11 @@ class ClaimGrant(Grant):
         self.number: int = claimed["number"]
         """Rises with each claim of the task. Pass it to other systems that the work writes to."""
         self._attempt: int | None = claimed.get("attempt")
-        # The keys that were read under this claim, each at the version of its latest read or write.
-        self._versions: dict[str, int] = {}
-        self._drafts = Drafts(self._versions)
         # Under `work`, the latest run of the user's code.
         self._run: Run | None = None
-        answer = {"lease_id": claimed["lease_id"], "token": self.number, "backend_id": "", **_validity(ms)}
-        answer["elapsed_ms"] = claimed.get("elapsed_ms", 0)
+        # The store decides about a claim, so the wait for it needs no allowance for clock drift.
+        validity = _validity(claimed.get("elapsed_ms", 0) + ms)
+        answer = {"lease_id": claimed["lease_id"], "token": self.number, "backend_id": "", **validity}
         # No lock can have a name with this prefix.
         super().__init__(heartbeats, f"redfence:task/{queue}/{self.task}", sent, answer, renew=False)
 

@@ -8,6 +8,9 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+# By how much this clock may be slower than those of the server and the lock nodes.
+DRIFT_ALLOWANCE = 0.16
+
 # On macOS, time.monotonic() stops while the machine sleeps, and CLOCK_MONOTONIC does not.
 _CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
@@ -24,7 +27,7 @@ class Deadline:
     """The end of a lock's validity, by this machine's clock.
 
     It is counted from the time **before** the request was sent: nobody knows how long the answer was on its
-    way. A clock that runs too slowly would let this client believe for too long, so 1 % and 2 ms are taken off.
+    way. The server has already taken the drift allowance off the validity, but not off the time that it has spent.
     """
 
     def __init__(self, sent: float, answer: Mapping[str, Any]) -> None:
@@ -37,8 +40,7 @@ class Deadline:
 
     def extend(self, sent: float, answer: Mapping[str, Any]) -> None:
         """Counts the answer to a request that was sent at this time. It never shortens."""
-        span = (answer["elapsed_ms"] + answer["validity_ms"]) / 1000
-        span -= span * 0.01 + 0.002
+        span = (answer["elapsed_ms"] * (1 - DRIFT_ALLOWANCE) + answer["validity_ms"]) / 1000
         self.until = max(self.until, sent + span)
         self.is_max_hold = self.is_max_hold or answer.get("ends_at_max_hold", False)
 

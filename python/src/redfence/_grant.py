@@ -65,8 +65,6 @@ class Wanted:
         several = isinstance(resource, list)
         self.path = "/v1/leases/batch" if several else "/v1/leases" + query
         self._until = None if wait is None else now() + wait
-        # The allowance for clock error grows with the wait, and must leave most of a short TTL.
-        self._longest = min(LONGEST_WAIT, max(1.0, 30 * ttl))
         self._shortest = 0.0 if wait is None else min(SHORTEST_REMAINDER, wait / 2)
         self._polling = False
         self._pause = 0.01
@@ -87,7 +85,7 @@ class Wanted:
             del self._body["holder"]
             self._body["value"] = value
         # A wait of several requests keeps its place in the queue under this name.
-        self.headers = {"redfence-waiter": secrets.token_hex(16)} if wait is None or wait > self._longest else {}
+        self.headers = {"redfence-waiter": secrets.token_hex(16)} if wait is None or wait > LONGEST_WAIT else {}
         # Such a wait holds locks between its requests, until one with no wait ends it.
         self._must_end = bool(self.headers) and (several or mode in ("read", "write"))
 
@@ -97,7 +95,7 @@ class Wanted:
     def request(self, may_wait: bool) -> tuple[dict[str, Any], float]:
         """The next request, and how long the server may wait."""
         self._polling = not may_wait or self._left() < self._shortest or self._left() <= 0
-        wait = 0.0 if self._polling else min(self._left(), self._longest)
+        wait = 0.0 if self._polling else min(self._left(), LONGEST_WAIT)
         return {**self._body, "wait_ms": int(wait * 1000)}, wait
 
     def pause_after(self, error: RedfenceError, server_known: bool) -> float | None:
@@ -122,6 +120,18 @@ class Grant:
 
     _locks = True
     """False for a claim, which excludes only other claims of its task."""
+
+    _is_exclusive = True
+    """False for a permit and a read lock, which exclude no writer."""
+
+    _is_internal = False
+    """Whether an update has taken this lock for itself."""
+
+    _is_in_worker = False
+    """Whether this is a claim that `work` has made."""
+
+    _leave_scopes: tuple[Callable[[], None], ...] = ()
+    """These end its cover of the code that has acquired it without a block."""
 
     _ends_retries = True
     """False for the lease of an update's fallback, whose request must go on to learn its outcome."""
@@ -239,20 +249,13 @@ class Grant:
             raise Unsupported("a lease cannot be detached during its min_hold")
         self._end("detached")
         fields: list[object] = [self.resource, self.id, self.token, self.backend_id]
-        if self._read_versions.in_doubt:
-            fields.append(self._read_versions.in_doubt)
+        if in_doubt := self._read_versions.versions_in_doubt():
+            fields.append(in_doubt)
         return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
 
-    @contextmanager
-    def _writing(self) -> Iterator[None]:
-        """Defers the cancellation that a loss causes until the outcome of a write is known."""
-        self._tenure.writes.append(None)
-        try:
-            yield
-        finally:
-            self._tenure.writes.pop()
-            if self._tenure.reason is not None:
-                self._tenure.end(self._tenure.reason)
+    def _is_given_up(self) -> bool:
+        """Whether its holder has ended it, so that later writes in its block are not made under it."""
+        return self._tenure.reason in VOLUNTARY
 
     def _refused(self, error: LeaseLost) -> None:
         """Called when shared memory refuses a request under this lease. It may raise a more specific error."""
@@ -260,6 +263,9 @@ class Grant:
     def _end(self, reason: str) -> None:
         self._tenure.end(reason)
         self._heartbeats.tenures.discard(self._tenure)
+        if reason in VOLUNTARY:
+            for leave in self._leave_scopes:
+                leave()
 
     def _abandon(self) -> None:
         """Releases the lease in the background, for a caller that was interrupted."""

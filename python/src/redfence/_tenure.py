@@ -6,7 +6,8 @@ import asyncio
 import math
 import threading
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 from urllib.parse import quote
 
@@ -121,6 +122,21 @@ class Tenure:
             # A block cannot continue on a closed event loop.
             return True
         return bool(self.expire_if_dropped or self.in_generator) and self.orphaned()
+
+
+@contextmanager
+def deferring_losses(tenures: Sequence[Tenure]) -> Iterator[None]:
+    """Defers the cancellation that a loss causes until the outcome of a write is known."""
+    for tenure in tenures:
+        tenure.writes.append(None)
+    try:
+        yield
+    finally:
+        for tenure in tenures:
+            tenure.writes.pop()
+        for tenure in tenures:
+            if tenure.reason is not None:
+                tenure.end(tenure.reason)
 
 
 def _is_stranded(task: asyncio.Future[Any]) -> bool:

@@ -68,10 +68,10 @@ class LeaseLost(RedfenceError):
 
 
 class Fenced(LeaseLost):
-    """The store refused the lease's token, usually because a later holder was here before this write or read.
+    """The store refused a write or read, because a later holder was here or the value has changed.
 
-    `reason` is `changed` if the value was changed without this lease after it was read under it. Earlier writes stay.
-    Read again, under a new lease of the lock or under the same claim, or use `memory.update`, which retries.
+    `reason` is `changed` if another writer changed the value after it was read under a lock or claim. Earlier writes
+    stay. Read again, or use `memory.update`, which retries.
     It is `tokens_behind` if the lock service was rebuilt; see
     `redfence memory reset-tokens`. It is `read_lease` if another holder wrote the key after this reader had read it.
     """

@@ -42,7 +42,6 @@ class Call:
     granted: float = inf
     left: float = inf
     deadline: float = 0
-    first_heartbeat: float = inf
     ttl: float = 0
 
     attempt: int = 0
@@ -60,7 +59,7 @@ class Call:
         return " ".join(f"{name}={value}" for name, value in (shown | times).items())
 
 
-TIMES = {"begin", "end", "granted", "left", "deadline", "first_heartbeat"}
+TIMES = {"begin", "end", "granted", "left", "deadline"}
 
 
 class Mistake(Exception):

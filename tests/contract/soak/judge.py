@@ -56,12 +56,10 @@ def losses_are_true(history):
             continue
         # "A release reports not_held only if the lease had ended before it": a paused client begins it later.
         is_late = history.faults(hold.left, hold.end, "pause_client", client=hold.client) and hold.deadline < hold.end
-        # "Undisturbed releases": no node rejoins, and no heartbeat is on its way.
+        # "Undisturbed releases": no node rejoins.
         meets_rejoin = history.faults(hold.left, hold.end, "restart_node")
-        # The release, after which none is sent, begins a moment after the recorded time.
-        meets_heartbeat = "(not_held)" in hold.error and hold.first_heartbeat < hold.left + 0.1
         # Even then, "a not_held that arrives after the deadline becomes unknown".
-        if not (is_late or ((meets_rejoin or meets_heartbeat) and hold.end < hold.left + hold.ttl)):
+        if not (is_late or (meets_rejoin and hold.end < hold.left + hold.ttl)):
             yield "a block that ended with a valid lease reported its loss", [hold]
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 STORES = ["sqlite", "redis", "postgres"]
 SHARED_KEYS = ["plan", "notes", "todo"]
 FILE = "todo.json"
-KEYS = [*SHARED_KEYS, "threads", "results"]
+KEYS = [*SHARED_KEYS, "threads", "results", "ledger", "journal", "tally"]
 
 PERMITS = 2
 MAX_HOLD = 4
@@ -19,6 +19,8 @@ PROGRAMS = {
     "locked": [0, 3, 6, 6],
     "block": [0, 1, 2],
     "repeated_block": [0, 1, 2],
+    "plain_block": [0, 2, 3],
+    "plain_block_of_another_name": [0, 2, 3],
     "several": [0, 1, 1],
     "transfer": [0, 0, 1],
     "leader": [0, 1, 2],
@@ -29,7 +31,7 @@ PROGRAMS = {
 
 # A worker's function fails these only in their first attempt. It never completes the kind "failing".
 FAIL_ONCE = ["raising", "hanging", "unpriced"]
-SUCCEED = ["quick", "slow", "command", "draft"]
+SUCCEED = ["quick", "slow", "command", "revising", "counting"]
 
 # Each is a method of `faults.Faults`.
 OF_CLIENTS = ["kill_client", "pause_client", "interrupt_client", "terminate_client"]

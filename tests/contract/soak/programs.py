@@ -97,7 +97,7 @@ class Agent(Program):
             async with scope as lease:
                 granted = time.monotonic()
                 deadline = granted + lease.remaining
-                note(granted=granted, deadline=deadline, first_heartbeat=granted + lease.remaining / 3)
+                note(granted=granted, deadline=deadline)
                 try:
                     yield lease
                 finally:
@@ -118,6 +118,14 @@ class Agent(Program):
 
     async def repeated_block(self):
         await self.example(snippets.REPEATED_BLOCK)
+
+    async def plain_block(self, name="ledger", key="ledger"):
+        async with self.lock(name):
+            with self._updating([key]) as change:
+                await self.rf.memory.write(key, await change(await self.rf.memory.get(key)))
+
+    async def plain_block_of_another_name(self):
+        await self.plain_block("guard", "journal")
 
     async def several(self):
         await self.update_all(self.loop.keys, self.code)
@@ -177,10 +185,19 @@ class Worker(Program):
             if kind == "hanging":
                 with self.updating("hanging", [task.key], self.hang) as change:
                     await self.rf.memory.update(task.key, change, lock=True, lease=claim)
-            if kind == "draft":
-                await self.rf.memory.read(task.name, lease=claim)
-                await self.rf.memory.write(task.name, "a draft")
+            if kind == "revising":
+                await self.rf.memory.get(task.name)
+                await self.rf.memory.write(task.name, "a first version")
+            if kind == "counting":
+                await self.count()
             return {task.name: "the result"}
+
+    async def count(self):
+        """No lock excludes the other workers, so this repeats a write that was refused."""
+        while True:
+            with suppress(redfence.Fenced), self.updating("counting", ["tally"], partial(self.sleep, 0.05)) as change:
+                await self.rf.memory.write("tally", await change(await self.rf.memory.get("tally")))
+                return
 
     async def complete(self, complete, task, results, **_):
         """The worker calls this with the function's results. It adds updates, as if the function had returned them."""

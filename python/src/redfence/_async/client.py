@@ -16,6 +16,7 @@ from ..errors import NoQuorum, Rejected
 from ..server import PROGRAM_ADVICE, Server
 from .budgets import AsyncBudget
 from .election import AsyncElection
+from .entering import covers_caller
 from .files import AsyncFileUpdate
 from .leases import AsyncHandover, AsyncLease, AsyncLock, AsyncLocks, AsyncReadWriteLock, AsyncSemaphore
 from .memory import AsyncMemory, json_memory
@@ -175,6 +176,7 @@ class AsyncBaseClient:
         """
         return AsyncLocks(self, resources, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold)
 
+    @covers_caller
     async def acquire(
         self,
         resource: str,
@@ -195,6 +197,7 @@ class AsyncBaseClient:
         lock = self.lock(resource, wait=wait, ttl=ttl, note=note, max_hold=max_hold, min_hold=min_hold, renew=renew)
         return await lock.acquire(expire_if_dropped=expire_if_dropped)
 
+    @covers_caller
     async def try_acquire(
         self,
         resource: str,
@@ -252,6 +255,11 @@ class AsyncBaseClient:
     def memory(self) -> AsyncMemory[Any]:
         """Shared memory of JSON values."""
         return json_memory(self)
+
+    @cached_property
+    def _unenclosed_memory(self) -> AsyncMemory[Any]:
+        """For LangGraph's store and saver, which have their own rules."""
+        return json_memory(self, is_enclosed=False)
 
     def budget(self, name: str) -> AsyncBudget:
         """The budget of this name."""

@@ -77,7 +77,7 @@ class AsyncElection:
         campaign._terms["awaits_server"] = True
         backoff = FIRST_BACKOFF
         while True:
-            term = await campaign.acquire()
+            term = await campaign._obtain()
             pause = 0.0
             try:
                 async with _Granted(self._client, term):

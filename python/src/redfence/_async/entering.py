@@ -1,4 +1,4 @@
-"""Lets `async with f()` stand for `async with await f()`."""
+"""Decorators for the coroutine functions that return a lease."""
 
 from __future__ import annotations
 
@@ -10,7 +10,12 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, ParamSpec, TypeVar
 
+from .._grant import Grant
+from .._leases import enclosing
+
 P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+G = TypeVar("G", bound=Grant | None)
 T = TypeVar("T", bound="AbstractAsyncContextManager[Any] | None", covariant=True)
 
 
@@ -44,12 +49,38 @@ class Enterable(Coroutine[Any, Any, T]):
 
 
 def enterable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Enterable[T]]:
-    """Decorates a coroutine function. It stays one for `unittest.mock`."""
+    """Lets `async with f()` stand for `async with await f()`."""
 
     @functools.wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> Enterable[T]:
         return Enterable(function(*args, **kwargs))
 
+    return _marked_as_coroutine_function(call)
+
+
+def covers_caller(function: Callable[P, Coroutine[Any, Any, G]]) -> Callable[P, Coroutine[Any, Any, G]]:
+    """Lets the lease cover the caller even if `asyncio.wait_for` or `gather` runs the call in another task."""
+
+    @functools.wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, G]:
+        reserved = enclosing.reserve()
+
+        async def obtain() -> G:
+            lease = None
+            try:
+                lease = await function(*args, **kwargs)
+                return lease
+            finally:
+                enclosing.settle(reserved, lease)
+
+        obtain.__qualname__ = function.__qualname__
+        return obtain()
+
+    return _marked_as_coroutine_function(call)
+
+
+def _marked_as_coroutine_function(call: F) -> F:
+    """For `unittest.mock`."""
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:

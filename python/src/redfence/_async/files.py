@@ -17,7 +17,7 @@ from .._leases.nesting import Nesting
 from .._memory.fencing import update_limit
 from ..errors import AlreadyHeld, Conflict, Rejected, Unsupported
 from .client_like import AsyncClientLike
-from .leases import AsyncLock
+from .leases import AsyncInternalLock
 from .settled import settled
 from .waiting import run_blocking, sleep
 
@@ -53,7 +53,7 @@ class AsyncFileUpdate:
         held = Nesting(client.transport.heartbeats.get(), lock_name).own_lease()
         callers = [grant for grant in (lease, held, enclosing_run(lock_name)) if grant is not None]
         is_locked = any(grant.resource == lock_name for grant in callers)
-        lock = AsyncLock(client, lock_name, wait=wait, ttl=ttl, note=None, max_hold=None)
+        lock = AsyncInternalLock(client, lock_name, wait=wait, ttl=ttl)
         limit = update_limit(lease)
         for attempts in range(MAX_ATTEMPTS):
             _check(callers)

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from .._memory.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
 from .client_like import AsyncClientLike
-from .leases import AsyncLock
+from .leases import AsyncInternalLock, AsyncLock
 from .transport import path
 from .values import AsyncValues
 from .waiting import sleep
@@ -23,7 +23,7 @@ def update_lock(
     client: AsyncClientLike, name: str, wait: float | None, leases: Leases | None, query: str = ""
 ) -> AsyncLock:
     """A lock for an update under these leases."""
-    return AsyncLock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=each(leases), query=query)
+    return AsyncInternalLock(client, name, wait=wait, ttl=10, leases=each(leases), query=query)
 
 
 class AsyncPriorityWait:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import warnings
 from abc import ABC, abstractmethod
 from asyncio import CancelledError
@@ -13,14 +14,16 @@ from typing import Any
 
 from .._blocks import OpenBlocks, Site
 from .._deadline import now
+from .._leases import enclosing
 from .._leases.decorator import F, locking
 from .._grant import Wanted, milliseconds, permit_name, read_ticket
 from .._leases.nesting import Nesting
 from .._leases.runs import current_run
 from .._tenure import VOLUNTARY, Tenure, lease_path
 from ..errors import Busy, LeaseLost, RedfenceError, Unknown, _is_transient
-from .acquiring import request
+from .acquiring import refreshed, request
 from .client_like import AsyncClientLike
+from .entering import covers_caller
 from .min_hold import AsyncMinHold
 from .queues import turn
 from .waiting import AsyncBlock, AsyncWaitable, sleep
@@ -39,6 +42,8 @@ log = logging.getLogger("redfence")
 
 class AsyncLease(AsyncWaitable):
     """A lock that is held, and extended in the background until it is released."""
+
+    _scope: enclosing.Scope | None = None
 
     def __init__(self, client: AsyncClientLike, resource: str, sent: float, answer: dict[str, Any]) -> None:
         super().__init__(client.transport.heartbeats.get(), resource, sent, answer)
@@ -93,6 +98,15 @@ class AsyncLease(AsyncWaitable):
         log.debug("the release of %r with token %s ended as %s", self.resource, self.token, outcome)
         return outcome
 
+    def _end_scope(self) -> None:
+        if self._scope is not None:
+            self._scope.end()
+
+    def _share(self) -> None:
+        """Marks a permit or a read lock. The store's own record protects what they read."""
+        self._is_exclusive = False
+        self._read_versions.is_bounded = True
+
     async def _keep(self) -> str:
         self._heartbeats.release_after_hold(self._tenure)
         try:
@@ -127,19 +141,33 @@ class AsyncScope(ABC):
         self._client = client
         self._resource = resource
         self._blocks: OpenBlocks[tuple[AsyncLease, AsyncBlock]] = OpenBlocks()
+        # False where other code decides how the lease covers the caller's memory calls.
+        self._encloses = True
 
-    @abstractmethod
+    @covers_caller
     async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
         """Obtains the lease without a block. See the client's `acquire` for `expire_if_dropped`."""
+        return self._held(await self._obtain(), expire_if_dropped)
+
+    @abstractmethod
+    async def _obtain(self) -> AsyncLease: ...
+
+    def _held(self, lease: AsyncLease, expire_if_dropped: bool) -> AsyncLease:
+        lease._tenure.expire_if_dropped = expire_if_dropped
+        if self._encloses and lease._is_exclusive:
+            enclosing.hold(lease)
+        return lease
 
     async def __aenter__(self) -> AsyncLease:
-        lease = await self.acquire()
+        lease = await self._obtain()
         try:
             # The response can arrive after the lease has expired.
             lease.check()
             lease._tenure.site = Site()
             lease._tenure.in_generator = self._blocks.enter((lease, AsyncBlock(lease)))
             lease._tenure.has_open_block = True
+            if self._encloses and lease._is_exclusive:
+                lease._scope = enclosing.enter([lease])
         except BaseException:
             self._blocks.abort()
             lease._cancel_min_hold()
@@ -154,6 +182,7 @@ class AsyncScope(ABC):
         try:
             lease, block = entry = self._blocks.exit()
             lease._tenure.has_open_block = False
+            lease._end_scope()
             failed = block.leave(kind)
             if isinstance(error, (KeyboardInterrupt, CancelledError)):
                 lease._cancel_min_hold()
@@ -163,8 +192,10 @@ class AsyncScope(ABC):
         except BaseException:
             # Ctrl-C can arrive in any of these calls.
             entry = entry or self._blocks.abort()
-            if entry is not None and entry[0]._needs_release:
-                entry[0]._abandon()
+            if entry is not None:
+                entry[0]._end_scope()
+                if entry[0]._needs_release:
+                    entry[0]._abandon()
             raise
         reason = lease.lost_reason or "released"
         if not failed and reason not in VOLUNTARY:
@@ -181,14 +212,11 @@ class AsyncLock(AsyncScope):
         self._renew = renew
         self._terms = terms
 
-    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
-        """Acquires it. See the client's `acquire` for `expire_if_dropped`."""
-        return await self._acquire(self._terms, expire_if_dropped)
-
+    @covers_caller
     async def try_acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease | None:
         """Acquires it without waiting. Returns `None` if another client holds it."""
         try:
-            return await self._acquire({**self._terms, "wait": 0}, expire_if_dropped)
+            return self._held(await self._acquire({**self._terms, "wait": 0}), expire_if_dropped)
         except Busy:
             return None
 
@@ -202,7 +230,10 @@ class AsyncLock(AsyncScope):
         blocking, asynchronous = self._client.blocking, self._client.asynchronous
         return locking(function, blocking.lock(self._resource, **terms), asynchronous.lock(self._resource, **terms))
 
-    async def _acquire(self, terms: dict[str, Any], expire_if_dropped: bool) -> AsyncLease:
+    async def _obtain(self) -> AsyncLease:
+        return await self._acquire(self._terms)
+
+    async def _acquire(self, terms: dict[str, Any]) -> AsyncLease:
         terms = dict(terms)
         hold = AsyncMinHold(terms.pop("min_hold", 0), terms["ttl"], terms["max_hold"])
         terms["ttl"] = hold.ttl
@@ -210,7 +241,23 @@ class AsyncLock(AsyncScope):
         heartbeats = self._client.transport.heartbeats.get()
         nesting = Nesting(heartbeats, self._resource, terms.get("mode"), terms.get("permits"), terms["wait"] is None)
         [lease] = await _acquired(self._client, wanted, [nesting], terms, self._renew, hold)
-        lease._tenure.expire_if_dropped = expire_if_dropped
+        if terms.get("permits") is not None or terms.get("mode") == "read":
+            lease._share()
+        if terms.get("mode") == "leader":
+            lease._read_versions.is_bounded = True
+        return lease
+
+
+class AsyncInternalLock(AsyncLock):
+    """A lock that an update takes for itself. It does not cover the memory calls of the update's function."""
+
+    def __init__(self, client: AsyncClientLike, resource: str, **terms: Any) -> None:
+        super().__init__(client, resource, note=None, max_hold=None, **terms)
+        self._encloses = False
+
+    async def _obtain(self) -> AsyncLease:
+        lease = await super()._obtain()
+        lease._is_internal = True
         return lease
 
 
@@ -234,7 +281,8 @@ async def _acquired(
                 sent, answer = await request(client.transport, wanted, names)
                 grants = answer.json()
                 for name, grant in zip(names, grants.get("leases", [grants]), strict=True):
-                    leases.append(lease := AsyncLease(client, grant.get("resource", name.resource), sent, grant))
+                    since, latest = await refreshed(client.transport, sent, grant)
+                    leases.append(lease := AsyncLease(client, grant.get("resource", name.resource), since, latest))
                     lease._tenure.renew = renew
                     name.record(lease._tenure, bounded=terms.get("max_hold") is not None)
                     log.debug("acquired %r with token %s", lease.resource, lease.token)
@@ -287,19 +335,19 @@ class AsyncReadWriteLock(AsyncLock):
 
 
 class AsyncHandover(AsyncScope):
-    """A lease that its previous holder detached."""
+    """A lease that its previous holder detached. It keeps its fencing token, and raises `LeaseLost` if it has ended."""
 
     def __init__(self, client: AsyncClientLike, ticket: str) -> None:
         resource, self._grant = read_ticket(ticket)
         super().__init__(client, resource)
 
-    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
-        """Continues the lease with the same fencing token. Raises `LeaseLost` if it has ended."""
+    async def _obtain(self) -> AsyncLease:
         sent = now()
         answer = await self._client.transport.call_again("POST", f"{lease_path(self._grant['lease_id'])}/heartbeat")
         lease = AsyncLease(self._client, self._resource, sent, {**self._grant, **answer.json()})
         Nesting(lease._heartbeats, self._resource).record(lease._tenure)
-        lease._tenure.expire_if_dropped = expire_if_dropped
+        if re.search(r"/(permit|reader)-[0-9]+\Z", lease.resource):
+            lease._share()
         return lease
 
 
@@ -310,7 +358,7 @@ class _Granted(AsyncScope):
         super().__init__(client, lease.resource)
         self._lease = lease
 
-    async def acquire(self, *, expire_if_dropped: bool = False) -> AsyncLease:
+    async def _obtain(self) -> AsyncLease:
         return self._lease
 
 
@@ -338,12 +386,12 @@ class AsyncLocks:
             async with AsyncExitStack() as held:
                 leases: dict[str, AsyncLease] = {}
                 for lease in granted:
-                    leases[lease.resource] = await held.enter_async_context(_Granted(self._client, lease))
+                    leases[lease.resource] = await held.enter_async_context(_member(_Granted(self._client, lease)))
                 for resource in () if granted else self._resources:
                     left = None if until is None else max(0.0, until - now())
                     lock = AsyncLock(self._client, resource, wait=left, **terms)
                     with hold.acquiring():
-                        leases[resource] = await held.enter_async_context(lock)
+                        leases[resource] = await held.enter_async_context(_member(lock))
                     for lease in leases.values():
                         lease.check()
                 if not granted:
@@ -356,6 +404,8 @@ class AsyncLocks:
                 _link(leases.values(), tuple(lease._tenure for lease in leases.values()))
                 for lease in granted[:1]:
                     lease.check()
+                if leases:
+                    held.callback(enclosing.enter(list(leases.values())).end)
                 self._blocks.enter(held.pop_all())
         except BaseException:
             for lease in granted:
@@ -378,6 +428,12 @@ class AsyncLocks:
         heartbeats = self._client.transport.heartbeats.get()
         names = [Nesting(heartbeats, resource, endless=self._terms["wait"] is None) for resource in self._resources]
         return await _acquired(self._client, wanted, names, terms, True, hold)
+
+
+def _member(block: AsyncScope) -> AsyncScope:
+    """One lock of several, which cover the caller's memory calls together."""
+    block._encloses = False
+    return block
 
 
 def _link(leases: Iterable[AsyncLease], tenures: tuple[Tenure, ...]) -> None:

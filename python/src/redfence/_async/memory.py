@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
 
 from .._entries import Embedding, Vector, encoded, vector
-from .._leases.drafts import note_plain_write
+from .._leases.read_versions import Rank
 from .._memory.fencing import Leases, has_lock, under
 from .._patience import DefaultWait
 from ..errors import NotJSON, Rejected, from_blob
@@ -40,27 +40,31 @@ class AsyncItem(Generic[T]):
 
 
 class AsyncMemory(AsyncValues[T]):
-    """Values by key. `client.memory` holds JSON values, `client.memory.raw` the same ones as bytes."""
+    """Values by key. `client.memory` holds JSON values, `client.memory.raw` the same ones as bytes.
+
+    While the caller holds an exclusive lock or a claim, a write of a key that it has read is refused if another
+    writer has changed that key since. In a `with` block or a worker's function, no write begins once a lock is lost.
+    A call with `lease=()` opts out.
+    """
 
     @property
     def raw(self) -> AsyncMemory[bytes]:
         """The same values as bytes, as other programs may have written them."""
         return AsyncMemory(self._client, bytes, bytes)
 
-    async def get(self, key: str, default: T | None = None) -> T | None:
-        """The value, or `default` if there is none."""
-        item = await self.read(key)
+    async def get(self, key: str, default: T | None = None, *, lease: Leases | None = None) -> T | None:
+        """The value, or `default` if there is none. See `read` for `lease`."""
+        item = await self.read(key, lease=lease)
         return default if item.value is None else item.value
 
     async def read(self, key: str, *, lease: Leases | None = None, refresh_ttl: bool = False) -> AsyncItem[T]:
         """The value and its version.
 
-        Under a lease the memory also notes the fencing token, and keeps earlier holders out from then on. Read so
-        before you compute what you will write. Under a claim that has ended, it raises `ClaimLost`. `refresh_ttl`
-        restarts the TTL of a value that has one.
+        With a lock's `lease`, the store also records the fencing token, and refuses earlier holders from then on. With
+        a claim that has ended, it raises `ClaimLost`. `refresh_ttl` restarts the TTL of a value that has one.
         """
         with under(lease) as headers:
-            read = await self._read(key, headers, lease, refresh_ttl)
+            read = await self._read(key, headers, lease, refresh_ttl, is_plain=True)
         return AsyncItem(key, read.value, read.version, exists=read.exists)
 
     async def write(
@@ -76,20 +80,19 @@ class AsyncMemory(AsyncValues[T]):
     ) -> int:
         """Writes a value, and returns its version.
 
-        With `expected` only if nobody has written since that version, else `Conflict`. With `lease` only if no later
-        holder was here, and without `expected` only if nobody else has written since a read under that lease, else
-        `Fenced`. Without both the last write wins. `lease` can also be a claim, which must still be the latest of its
-        task, else `ClaimLost`; or a tuple of a lock's lease and a claim.
+        With `expected` only if nobody has written since that version, else `Conflict`. Without it, under an exclusive
+        lock or a claim, only if nobody else has written since the caller's read, else `Fenced`. In a block whose lock
+        is lost, it raises `LeaseLost`. Otherwise, or with `lease=()`, the last write wins.
+
+        `lease` fences the key with a lock of any name, also if it was not read. It can also be a claim, or a tuple of
+        a lock's lease and a claim.
 
         `embedding` is one vector or several, for `query`. The value expires after `ttl` seconds. If these are omitted,
         a write with `expected` keeps the current ones, and any other write clears them. `[]` and `math.inf` always
         clear them. Repeating a write with its `idempotency_key` within 10 minutes returns the first result.
         """
         target, body = self._request(key, value, embedding, ttl)
-        version = await self._change("PUT", key, target, expected, lease, idempotency_key, **body)
-        if expected is None and not lease:
-            note_plain_write(self._transport.endpoint.label, key, version)
-        return version
+        return await self._change("PUT", key, target, expected, lease, idempotency_key, **body)
 
     async def remove(
         self, key: str, *, expected: int | None = None, lease: Leases | None = None, idempotency_key: str | None = None
@@ -174,7 +177,9 @@ class AsyncMemory(AsyncValues[T]):
             if there.exists:
                 return cast(T, there.value)
         filling = AsyncValueUpdate(self, key, lambda _: fill(), wait, lease, embed, ttl, only_if_missing=True)
-        return await filling.apply(lock=True)
+        value = await filling.apply(lock=True)
+        self._coverage(lease).note_read(key, filling.version)
+        return value
 
     async def query(
         self,
@@ -213,7 +218,7 @@ class AsyncMemory(AsyncValues[T]):
             body.update(offset=offset, limit=min(limit - len(items), 1000))
             answer = await self._transport.call_again("POST", path("search"), json=body, read_only=True)
             page = answer.json()
-            items.update((item.key, item) for item in self._items(page))
+            items.update((item.key, self._hit(item)) for item in self._items(page))
             offset += len(page["items"])
             if not page["more"]:
                 break
@@ -233,6 +238,10 @@ class AsyncMemory(AsyncValues[T]):
                 return
             params["after"] = page["next"]
 
+    def _hit(self, item: AsyncItem[T]) -> AsyncItem[T]:
+        self._coverage(None).note_read(item.key, item.version, Rank.HIT)
+        return item
+
     def _items(self, page: Mapping[str, Any]) -> list[AsyncItem[T]]:
         items: list[AsyncItem[T]] = []
         for entry in page["items"]:
@@ -250,12 +259,12 @@ class AsyncMemory(AsyncValues[T]):
         while True:
             found = (await self._transport.call_again("GET", path("memory"), params=params)).json()
             for item in self._items(found):
-                yield item
+                yield self._hit(item)
             if "next" not in found:
                 return
             params["after"] = found["next"]
 
 
-def json_memory(client: AsyncClientLike) -> AsyncMemory[Any]:
-    """Values as JSON."""
-    return AsyncMemory(client, json.loads, encoded)
+def json_memory(client: AsyncClientLike, is_enclosed: bool = True) -> AsyncMemory[Any]:
+    """Values as JSON. Unless `is_enclosed`, only the leases that a call names apply to it."""
+    return AsyncMemory(client, json.loads, encoded, is_enclosed)

@@ -17,7 +17,8 @@ from .._blocks import current_worker, entered_in_generator
 from .._claim import ClaimGrant
 from .._deadline import now
 from .._grant import milliseconds
-from .._leases.read_versions import changed
+from .._leases import enclosing
+from .._memory.coverage import Coverage
 from .._memory.fencing import Leases, each, note_refusal, under
 from .._memory.losses import combined
 from .._tasks import cleanup
@@ -25,7 +26,7 @@ from .._tasks.backoff import MAX_PAUSE, Backoff, Failures
 from .._tasks.returned_results import ResultKeys
 from .._tasks.signals import is_shutdown
 from .._tasks.status import DeadTask, OpenTask, TaskStatus, task_status
-from .._tenure import VOLUNTARY
+from .._tenure import VOLUNTARY, deferring_losses
 from ..errors import (
     Conflict,
     LeaseLost,
@@ -39,11 +40,11 @@ from ..errors import (
 )
 from .attempt import AsyncJob
 from .budgets import AsyncBudget
-from .entering import enterable
+from .entering import covers_caller, enterable
 from .long_polls import AsyncLongPoll
 from .mutating import mutate
 from .pool import AsyncPool
-from .results import AsyncResultsUpdate, Result, given_results
+from .results import AsyncResultsUpdate, Result, given_results, note_results
 from .shutdown import AsyncShutdown, finish_cleanup
 from .spending import AsyncSpending
 from .transport import AsyncTransport, TurnHeaders, path
@@ -197,6 +198,7 @@ class AsyncTasks:
     ) -> AsyncClaim | None: ...
 
     @enterable
+    @covers_caller
     async def claim(
         self,
         holder: str,
@@ -223,13 +225,18 @@ class AsyncTasks:
         if claim is not None and idempotency_key is not None:
             with suppress(StaleClaim):
                 await claim.extend(lease)
+        if claim is not None:
+            enclosing.hold(claim)
         return claim
 
     async def _claim_for_worker(
         self, holder: str, lease: float, wait: float, check: Callable[[], None] | None = None
     ) -> AsyncClaim | None:
         poll = AsyncLongPoll(self.transport, wait, None, check)
-        return await self._claim(holder, milliseconds("lease", lease), poll, 86_400, True)
+        claim = await self._claim(holder, milliseconds("lease", lease), poll, 86_400, True)
+        if claim is not None:
+            claim._is_in_worker = True
+        return claim
 
     async def _claim(
         self, holder: str, ms: int, poll: AsyncLongPoll, max_hold: float, respect_backoff: bool
@@ -276,7 +283,7 @@ class AsyncTasks:
 
 
 class AsyncClaim(ClaimGrant, AsyncWaitable):
-    """A task to work on until its claim ends. Pass it as `lease` to shared memory.
+    """A task to work on until its claim ends. In its block, writes to shared memory are refused after that.
 
     An `async with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
     the block has done either itself. `KeyboardInterrupt` uses no attempt, nor does an exit with the code `None`, 0, 130
@@ -290,6 +297,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         self._ms = ms
         self._max_hold = max_hold
         self._block: AsyncBlock | None = None
+        self._scope: enclosing.Scope | None = None
         self._decided = False
         # After a rejected `complete` or `give_back`, the end of the block gives the task back.
         self._tried_to_decide = False
@@ -321,9 +329,9 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         take turns with other updates, and are called again after a conflict. With `updates`, `idempotency_key`
         must be that of an `Unknown` which this claim has raised.
 
-        A result raises `Fenced` if its key was read under this claim and has changed since. The claim continues.
-        If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
-        under that lease, with `Fenced` or `LeaseLost`, and the task is not completed.
+        A result raises `Fenced` if its key was read during this claim and has changed since. The claim continues.
+        With a lock's `lease`, the results are also fenced like a write under that lease. After `Fenced` or `LeaseLost`
+        the task is not completed.
         """
         if results is None and updates is None and lease is None:
             if not self._completed_by_block:
@@ -335,7 +343,11 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         for name, mapping in (("results", results), ("updates", updates)):
             if mapping is not None and not isinstance(mapping, Mapping):
                 raise TypeError(f"{name} must be a dict by memory key, not {type(mapping).__name__}")
-        given = given_results(results or {}, (self, *each(lease)))
+        coverage = self._coverage(lease)
+        is_repetition = self._is_completed or idempotency_key in self._in_doubt
+        if (results or updates) and not is_repetition:
+            coverage.check_locks("no result was written")
+        given = given_results(results or {}, coverage)
         if not updates:
             return await self._send_results(given, idempotency_key, lease, None)
         if self._tasks._memory is None:
@@ -350,11 +362,16 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             lambda computed, leases, in_turn: self._send_results(given + computed, None, leases, in_turn),
         ).run()
 
+    def _coverage(self, lease: Leases | None) -> Coverage:
+        return Coverage(self._tasks.transport.endpoint.identity, () if lease == () else (self, *each(lease)))
+
     async def _send_results(
         self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
     ) -> None:
+        coverage = self._coverage(lease)
         try:
-            await self._finish("results", key, lease, in_turn, results=results)
+            with deferring_losses([held._tenure for held in coverage.enclosing_leases()]):
+                await self._finish("results", key, lease, in_turn, results=results)
         except Unknown as doubt:
             self._in_doubt[doubt.idempotency_key] = results
             raise
@@ -363,10 +380,11 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
                 # This value cannot be computed again.
                 is_outdated = result.get("read_version", conflict.version) != conflict.version
                 if is_outdated and result["key"] == conflict.problem.get("key"):
-                    refusal = changed(result["key"], conflict)
+                    refusal = coverage.refusal(result["key"], conflict)
                     note_refusal(lease, refusal)
                     raise refusal from None
             raise
+        note_results(results, coverage)
 
     def spend(self, amount: int) -> None:
         """States a cost, in the function of `work`. Its budget is charged their sum, even beyond the reservation."""
@@ -423,6 +441,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
         tenure.hold_until, tenure.due = now() + self._max_hold, now() + self._ms / 4000
         self._block, self._loss_seen = AsyncBlock(self), False
         self.renew = True
+        self._scope = enclosing.enter([self])
         return self
 
     async def __aexit__(
@@ -452,9 +471,14 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
                     await self._fail_block(error)
         finally:
             self._block = None
+            cast(enclosing.Scope, self._scope).end()
             self._end("released")
         if not failed and self.lost_reason not in VOLUNTARY:
             raise self._lost(self.lost_reason or "released") from error
+
+    def _is_given_up(self) -> bool:
+        """A claim that its worker has given back still fences a function that runs on."""
+        return self._decided and self._tenure.reason == "released"
 
     async def _fail_block(self, error: BaseException | None, is_permanent: bool = False) -> None:
         """Tries once to give the task back. Otherwise the claim expires, and the error of the work says more."""
@@ -499,7 +523,7 @@ class AsyncClaim(ClaimGrant, AsyncWaitable):
             await self._spending.settle()
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
-        with self._writing():
+        with deferring_losses([self._tenure]):
             try:
                 await self._say(what, key, lease, in_turn, **more)
             except (Rejected, Conflict, LeaseLost, NoQuorum) as refusal:

@@ -17,14 +17,11 @@ from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, U
 from .key_locks import AsyncPriorityWait, update_lock
 from .leases import AsyncLease
 from .settled import settled
-from .transport import TurnHeaders, path
+from .transport import TurnHeaders
 from .updating import AsyncUpdate
 from .values import AsyncValues, VersionedValue
 
 T = TypeVar("T")
-
-# No key reaches this version, so a write that expects it changes nothing.
-_UNREACHABLE = 2**63 - 1
 
 # How long the server repeats its refusal of a request with an idempotency key, in seconds.
 REFUSAL_TTL = 600.0
@@ -52,6 +49,8 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         # A fill writes nothing if the value exists.
         self.reserves = not self.only_if_missing
         self._value: T | None = None
+        self.version = 0
+        """For `get_or_fill`, the version of the result."""
         self._request: tuple[str, dict[str, Any]] | None = None
         # The version at which the server refuses this idempotency key without a lease, and since when.
         self._barred: int | None = None
@@ -73,10 +72,11 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         if not (self.only_if_missing and item.exists):
             return False
         self._value = item.value
+        self.version = item.version
         return True
 
     async def recall(self) -> bool:
-        if self.idempotency_key is None or not await self._is_used(self.idempotency_key):
+        if self.idempotency_key is None or not await self.values._is_used(self.key, self.idempotency_key, self.lease):
             return False
         self._value = (await self.values._read(self.key, {}, self.lease)).value
         return True
@@ -137,7 +137,9 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         assert self._request is not None
         target, body = self._request
         try:
-            await self.values._change("PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body)
+            self.version = await self.values._change(
+                "PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body
+            )
         except Rejected as error:
             if not _outcomes.is_reuse(error):
                 raise
@@ -172,17 +174,3 @@ class AsyncValueUpdate(AsyncUpdate[T]):
         for held in self.values._transport.heartbeats.get().tenures.copy():
             if held.resource == name and held.in_generator is False and held.worker() is current_worker():
                 raise Rejected(f"the caller already holds the lock on {name!r} and would wait for itself; pass lease=")
-
-    async def _is_used(self, idempotency_key: str) -> bool:
-        """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
-        headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
-        try:
-            await self.values._transport.call_again(
-                "DELETE", path("memory", self.key), headers=headers, leases=self.lease, read_only=True
-            )
-        except Conflict:
-            return False
-        except Rejected as error:
-            if not _outcomes.is_reuse(error):
-                raise
-        return True

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._http.wait_checks import WaitEnded
+from .._leases import enclosing
 from .._tasks.backoff import Backoff
 from ..errors import Exceeded, RedfenceError, StaleClaim, _is_transient
 from .attempt import AsyncAttempt, AsyncJob
@@ -152,6 +153,9 @@ class AsyncWorker:
     async def _hold(self, claim: Any) -> None:
         async with claim:
             try:
+                # Every task's writes would be refused, and use up its attempts.
+                scopes = enclosing.covering(self.tasks.transport.endpoint.identity)
+                enclosing.check_locks(scopes, "the worker in its block has stopped")
                 if await self._reserve(claim):
                     await AsyncAttempt(self.job, claim).run()
             except Exception:

@@ -28,6 +28,9 @@ DNS_CACHE_SECONDS = 30.0
 
 Address = tuple[int, Any]
 
+# A URL and a bearer token.
+Identity = tuple[str, str | None]
+
 
 class Endpoint:
     """One server. Any thread, event loop or forked child can use it. Proxy variables are ignored."""
@@ -73,6 +76,8 @@ class Endpoint:
             headers["authorization"] = f"Bearer {self.token}"
         elif self.token:
             headers["authorization"] = f"Bearer {self.token.strip()}"
+        self.identity: Identity = (self.url.rstrip("/"), self.token)
+        """The leases of one client cover the memory calls of every client with the same."""
         self._headers = _header_lines(headers)
         self._addresses: tuple[list[Address], float] = ([], 0.0)
         self._idle = PerProcess(self._new_pool)

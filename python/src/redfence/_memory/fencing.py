@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from .._claim import ClaimGrant
 from .._grant import Grant
-from .._leases.read_versions import ReadVersions, RequestReads
 from .._leases.runs import UpdateLimit, current_run
+from .._tenure import deferring_losses
 from ..errors import LeaseLost, _is_transient
 
 Leases = Grant | tuple[Grant, ...]
@@ -43,13 +43,6 @@ def update_limit(leases: Leases | None) -> UpdateLimit:
     return UpdateLimit(current_run(*(claim._run for claim in claims(leases))))
 
 
-def read_versions(leases: Leases | None) -> RequestReads:
-    """What the lock's lease and the claim have read. For one that is absent, nothing is remembered."""
-    lock = next((lease._read_versions for lease in each(leases) if lease._locks), None)
-    claim = next((claim._versions for claim in claims(leases)), {})
-    return RequestReads(lock or ReadVersions(), claim)
-
-
 def note_refusal(leases: Leases | None, error: LeaseLost) -> None:
     """Tells the leases that shared memory has refused a request under them. A claim may raise a more specific error."""
     for lease in each(leases):
@@ -64,12 +57,10 @@ def lock_name(key: str | bytes) -> str:
 
 
 @contextmanager
-def under(leases: Leases | None, *, writing: bool = False) -> Iterator[dict[str, str]]:
-    """Surrounds one request, and yields its headers."""
+def under(leases: Leases | None, *, writing: bool = False, enclosing: Sequence[Grant] = ()) -> Iterator[dict[str, str]]:
+    """Surrounds one request, and yields its headers. The `enclosing` leases are not sent, but wait for a write too."""
     ids = ", ".join(lease._header()["redfence-lease"] for lease in each(leases))
-    with ExitStack() as writes:
-        for lease in each(leases) if writing else ():
-            writes.enter_context(lease._writing())
+    with deferring_losses([lease._tenure for lease in (*each(leases), *enclosing)] if writing else ()):
         try:
             yield {"redfence-lease": ids} if ids else {}
         except LeaseLost as error:

@@ -5,12 +5,14 @@
 from __future__ import annotations
 
 import logging
+from typing import Any
 
-from .._deadline import now
+from .._deadline import DRIFT_ALLOWANCE, now
 from .._grant import Wanted
 from .._http.exchange import TIMEOUT, Response
 from .._leases.nesting import Nesting
 from .._memory.losses import combined, first_loss
+from .._tenure import lease_path
 from ..errors import Busy, RedfenceError, _is_transient
 from .queues import acquire_slot
 from .transport import Transport
@@ -51,3 +53,17 @@ def request(transport: Transport, wanted: Wanted, names: list[Nesting]) -> tuple
                 warned = True
                 log.warning("waiting for a server to acquire %r: %s", names[0].resource, error)
         sleep(pause)
+
+
+def refreshed(transport: Transport, sent: float, grant: dict[str, Any]) -> tuple[float, dict[str, Any]]:
+    """A grant and when it was asked for. After a long wait, whose drift allowance shortens it, those of a heartbeat."""
+    if grant["elapsed_ms"] * DRIFT_ALLOWANCE <= grant["validity_ms"] / 10:
+        return sent, grant
+    sent_again = now()
+    try:
+        answer = transport.call("POST", f"{lease_path(grant['lease_id'])}/heartbeat")
+    except RedfenceError as error:
+        # The next heartbeat is due soon, and reports a loss.
+        log.info("the first heartbeat of token %s failed: %r", grant["token"], error)
+        return sent, grant
+    return sent_again, {**grant, **answer.json()}

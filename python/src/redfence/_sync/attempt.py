@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from .._memory.fencing import read_versions
+from .._leases import enclosing
 from .._tasks.backoff import Failures
 from .._tasks.max_hold import MaxHold
 from .._tasks.returned_results import ResultKeys, split_results
@@ -49,10 +49,9 @@ class Attempt:
     def run(self) -> None:
         """Completes or fails the task. An exception leaves that to the claim's block."""
         try:
-            with self._claim._drafts.accepting():
-                returned = self._job.shutdown.call(self._call, self._settle, self._hold)
-                if not inspect.iscoroutine(returned):
-                    return self._complete(returned)
+            returned = self._job.shutdown.call(self._call, self._settle, self._hold)
+            if not inspect.iscoroutine(returned):
+                return self._complete(returned)
         except BaseException as error:
             failure = error
             self._hold.release_updates()
@@ -78,8 +77,13 @@ class Attempt:
         return self._job.shutdown.call_again(partial(self._limited, change, old), self._hold)
 
     def _limited(self, function: Callable[[Any], Any], argument: Any) -> Any:
-        with self._hold.counting():
-            return function(argument)
+        # Under `concurrency` the function has a thread or task of its own, which can outlast the claim's block.
+        scope = enclosing.enter([self._claim])
+        try:
+            with self._hold.counting():
+                return function(argument)
+        finally:
+            scope.end()
 
     def _settle(self) -> None:
         if self._claim._spending is not None:
@@ -97,7 +101,7 @@ class Attempt:
         # The function may have ended the claim itself.
         if claim._decided and not returned:
             return
-        replaced = [key for key in values if read_versions(claim).required(key) is None]
+        replaced = [key for key in values if claim._read_versions.get(key) is None]
         limited = {key: partial(self._update, change) for key, change in updates.items()}
         try:
             claim.complete(values or None, updates=limited or None)

@@ -255,6 +255,11 @@ class BaseClient:
         """Shared memory of JSON values."""
         return json_memory(self)
 
+    @cached_property
+    def _unenclosed_memory(self) -> Memory[Any]:
+        """For LangGraph's store and saver, which have their own rules."""
+        return json_memory(self, is_enclosed=False)
+
     def budget(self, name: str) -> Budget:
         """The budget of this name."""
         return Budget(self.transport, name)

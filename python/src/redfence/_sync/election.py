@@ -78,7 +78,7 @@ class Election:
         campaign._terms["awaits_server"] = True
         backoff = FIRST_BACKOFF
         while True:
-            term = campaign.acquire()
+            term = campaign._obtain()
             pause = 0.0
             try:
                 with _Granted(self._client, term):

@@ -19,7 +19,7 @@ from .._leases.nesting import Nesting
 from .._memory.fencing import update_limit
 from ..errors import AlreadyHeld, Conflict, Rejected, Unsupported
 from .client_like import ClientLike
-from .leases import Lock
+from .leases import InternalLock
 from .waiting import run_blocking, sleep
 
 log = logging.getLogger("redfence")
@@ -54,7 +54,7 @@ class FileUpdate:
         held = Nesting(client.transport.heartbeats.get(), lock_name).own_lease()
         callers = [grant for grant in (lease, held, enclosing_run(lock_name)) if grant is not None]
         is_locked = any(grant.resource == lock_name for grant in callers)
-        lock = Lock(client, lock_name, wait=wait, ttl=ttl, note=None, max_hold=None)
+        lock = InternalLock(client, lock_name, wait=wait, ttl=ttl)
         limit = update_limit(lease)
         for attempts in range(MAX_ATTEMPTS):
             _check(callers)

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 from .._memory.fencing import Leases, each, lock_name
 from ..errors import Busy, Conflict, RedfenceError
 from .client_like import ClientLike
-from .leases import Lock
+from .leases import InternalLock, Lock
 from .transport import path
 from .values import Values
 from .waiting import sleep
@@ -25,7 +25,7 @@ def update_lock(
     client: ClientLike, name: str, wait: float | None, leases: Leases | None, query: str = ""
 ) -> Lock:
     """A lock for an update under these leases."""
-    return Lock(client, name, wait=wait, ttl=10, note=None, max_hold=None, leases=each(leases), query=query)
+    return InternalLock(client, name, wait=wait, ttl=10, leases=each(leases), query=query)
 
 
 class PriorityWait:

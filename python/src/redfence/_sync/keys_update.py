@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 
 from .. import _outcomes
 from .._entries import warn_if_erased
-from .._memory.fencing import Leases, read_versions, under
+from .._memory.fencing import Leases, under
 from ..errors import Conflict, Rejected, to_blob
 from .transport import TurnHeaders, path
 from .turn import jitter
 from .updating import Update
-from .values import Values, VersionedValue
+from .values import UNREACHABLE, Values, VersionedValue
 
 T = TypeVar("T")
 
@@ -24,9 +24,6 @@ Change = Callable[[dict[str, Any]], NewValues]
 
 # The server's limit.
 MAX_KEYS = 1000
-
-# No key reaches this version, so a write that expects it changes nothing.
-_UNREACHABLE = 2**63 - 1
 
 
 class KeysUpdate(Update[T]):
@@ -97,8 +94,9 @@ class KeysUpdate(Update[T]):
         mutation = _outcomes.write(self._idempotency_key, None)
         with under(leases, writing=True) as headers:
             written = self._send(leases, json=body, mutation=mutation, headers=headers, in_turn=in_turn)
+        coverage = self.values._coverage(leases)
         for key, version in (written or {}).items():
-            read_versions(leases).note_write(key, version)
+            coverage.note_write(key, version, versions[key] if coverage.names_lease else None)
         return written is not None
 
     def _current(self) -> dict[str, VersionedValue[T]]:
@@ -106,7 +104,7 @@ class KeysUpdate(Update[T]):
 
     def _is_used(self, idempotency_key: str) -> bool:
         """Whether an update of these keys was applied under this idempotency key. A refusal does not use it up."""
-        body = {"expected": dict.fromkeys(self._order, _UNREACHABLE)}
+        body = {"expected": dict.fromkeys(self._order, UNREACHABLE)}
         headers = {"idempotency-key": idempotency_key, "redfence-wait-ms": "0"}
         try:
             self._send(self.lease, json=body, headers=headers, read_only=True)

@@ -8,15 +8,15 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from .._deadline import now
+from .._deadline import DRIFT_ALLOWANCE, Deadline, now
 from .._grant import milliseconds
 from .._heartbeats import Heartbeats
 from .._tenure import Tenure
 from ..errors import RedfenceError, Rejected, Unsupported
 
-# The server and the client each deduct 1% and a few milliseconds from a TTL for clock drift.
-DRIFT_FACTOR = 1.03
-DRIFT_SECONDS = 0.05
+# What the TTL of a hold allows for the time that storing it takes.
+SLACK_FACTOR = 1.03
+SLACK_SECONDS = 0.05
 
 
 class LeaseLike(Protocol):
@@ -43,7 +43,7 @@ class MinHold:
             raise Rejected(f"min_hold ({seconds} s) must be less than max_hold ({max_hold} s)")
         self._seconds = seconds
         self._renewal_ms = milliseconds("ttl", ttl)
-        self.ttl = max(ttl, seconds * DRIFT_FACTOR + DRIFT_SECONDS) if seconds and self._renewal_ms else ttl
+        self.ttl = max(ttl, seconds * SLACK_FACTOR + SLACK_SECONDS) if seconds and self._renewal_ms else ttl
         """The TTL to acquire the lock with. Only Redis can extend a lock beyond it."""
         self._raises_ttl = self.ttl > ttl
 
@@ -80,10 +80,17 @@ class MinHold:
             raise Unsupported("ZooKeeper cannot store min_hold, because its locks end with the server's session")
         deadline = lease._tenure.deadline
         # A wait or a slow response can use up part of the TTL.
-        if deadline.until < end:
+        if _lock_end(deadline) < end:
             lease.extend()
-        if deadline.until < end:
+        if _lock_end(deadline) < end:
             limit = "max_hold or the server's --max-hold" if deadline.is_max_hold else "the back end"
             raise Unsupported(
                 f"min_hold={self._seconds} cannot be stored: {limit} limits the lease to {lease.remaining:.1f} s"
             )
+
+
+def _lock_end(deadline: Deadline) -> float:
+    """When a lock ends that was just granted or extended. It outlasts its lease by the drift allowance."""
+    if deadline.is_max_hold:
+        return deadline.until
+    return now() + deadline.remaining() / (1 - DRIFT_ALLOWANCE)

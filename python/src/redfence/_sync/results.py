@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from .._entries import encoded, warn_if_erased
-from .._memory.fencing import Leases, read_versions
+from .._memory.coverage import Coverage
+from .._memory.fencing import Leases
 from ..errors import to_blob
 from .transport import TurnHeaders
 from .updating import Update
@@ -44,14 +45,21 @@ class ResultsUpdate(Update[Any]):
         return True
 
 
-def given_results(values: Mapping[str, Any], lease: Leases | None) -> list[Result]:
+def given_results(values: Mapping[str, Any], coverage: Coverage) -> list[Result]:
     """The results that the caller has computed itself."""
     results = [_result(key, value) for key, value in values.items()]
-    seen = read_versions(lease)
     for result in results:
-        if (version := seen.required(result["key"])) is not None:
+        if (version := coverage.stated_version(result["key"])) is not None:
             result["read_version"] = version
     return results
+
+
+def note_results(results: list[Result], coverage: Coverage) -> None:
+    """Lets later writes under an enclosing lock build on the results. The server does not report their versions."""
+    for result in results:
+        replaced = result.get("read_version", result.get("expected_version"))
+        if replaced is not None:
+            coverage.note_write(result["key"], replaced + 1, result.get("read_version"))
 
 
 def _result(key: str, value: Any) -> Result:

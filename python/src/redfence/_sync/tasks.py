@@ -19,7 +19,8 @@ from .._blocks import current_worker, entered_in_generator
 from .._claim import ClaimGrant
 from .._deadline import now
 from .._grant import milliseconds
-from .._leases.read_versions import changed
+from .._leases import enclosing
+from .._memory.coverage import Coverage
 from .._memory.fencing import Leases, each, note_refusal, under
 from .._memory.losses import combined
 from .._tasks import cleanup
@@ -27,7 +28,7 @@ from .._tasks.backoff import MAX_PAUSE, Backoff, Failures
 from .._tasks.returned_results import ResultKeys
 from .._tasks.signals import is_shutdown
 from .._tasks.status import DeadTask, OpenTask, TaskStatus, task_status
-from .._tenure import VOLUNTARY
+from .._tenure import VOLUNTARY, deferring_losses
 from ..errors import (
     Conflict,
     LeaseLost,
@@ -44,7 +45,7 @@ from .budgets import Budget
 from .long_polls import LongPoll
 from .mutating import mutate
 from .pool import Pool
-from .results import Result, ResultsUpdate, given_results
+from .results import Result, ResultsUpdate, given_results, note_results
 from .shutdown import Shutdown, finish_cleanup
 from .spending import Spending
 from .transport import Transport, TurnHeaders, path
@@ -221,13 +222,18 @@ class Tasks:
         if claim is not None and idempotency_key is not None:
             with suppress(StaleClaim):
                 claim.extend(lease)
+        if claim is not None:
+            enclosing.hold(claim)
         return claim
 
     def _claim_for_worker(
         self, holder: str, lease: float, wait: float, check: Callable[[], None] | None = None
     ) -> Claim | None:
         poll = LongPoll(self.transport, wait, None, check)
-        return self._claim(holder, milliseconds("lease", lease), poll, 86_400, True)
+        claim = self._claim(holder, milliseconds("lease", lease), poll, 86_400, True)
+        if claim is not None:
+            claim._is_in_worker = True
+        return claim
 
     def _claim(
         self, holder: str, ms: int, poll: LongPoll, max_hold: float, respect_backoff: bool
@@ -274,7 +280,7 @@ class Tasks:
 
 
 class Claim(ClaimGrant, Waitable):
-    """A task to work on until its claim ends. Pass it as `lease` to shared memory.
+    """A task to work on until its claim ends. In its block, writes to shared memory are refused after that.
 
     An `with` block renews the claim. Its end completes the task, and an exception gives the task back, unless
     the block has done either itself. `KeyboardInterrupt` uses no attempt, nor does an exit with the code `None`, 0, 130
@@ -288,6 +294,7 @@ class Claim(ClaimGrant, Waitable):
         self._ms = ms
         self._max_hold = max_hold
         self._block: Block | None = None
+        self._scope: enclosing.Scope | None = None
         self._decided = False
         # After a rejected `complete` or `give_back`, the end of the block gives the task back.
         self._tried_to_decide = False
@@ -319,9 +326,9 @@ class Claim(ClaimGrant, Waitable):
         take turns with other updates, and are called again after a conflict. With `updates`, `idempotency_key`
         must be that of an `Unknown` which this claim has raised.
 
-        A result raises `Fenced` if its key was read under this claim and has changed since. The claim continues.
-        If the results were computed from reads under a lock, pass its `lease`. They are then refused like a write
-        under that lease, with `Fenced` or `LeaseLost`, and the task is not completed.
+        A result raises `Fenced` if its key was read during this claim and has changed since. The claim continues.
+        With a lock's `lease`, the results are also fenced like a write under that lease. After `Fenced` or `LeaseLost`
+        the task is not completed.
         """
         if results is None and updates is None and lease is None:
             if not self._completed_by_block:
@@ -333,7 +340,11 @@ class Claim(ClaimGrant, Waitable):
         for name, mapping in (("results", results), ("updates", updates)):
             if mapping is not None and not isinstance(mapping, Mapping):
                 raise TypeError(f"{name} must be a dict by memory key, not {type(mapping).__name__}")
-        given = given_results(results or {}, (self, *each(lease)))
+        coverage = self._coverage(lease)
+        is_repetition = self._is_completed or idempotency_key in self._in_doubt
+        if (results or updates) and not is_repetition:
+            coverage.check_locks("no result was written")
+        given = given_results(results or {}, coverage)
         if not updates:
             return self._send_results(given, idempotency_key, lease, None)
         if self._tasks._memory is None:
@@ -348,11 +359,16 @@ class Claim(ClaimGrant, Waitable):
             lambda computed, leases, in_turn: self._send_results(given + computed, None, leases, in_turn),
         ).run()
 
+    def _coverage(self, lease: Leases | None) -> Coverage:
+        return Coverage(self._tasks.transport.endpoint.identity, () if lease == () else (self, *each(lease)))
+
     def _send_results(
         self, results: list[Result], key: str | None, lease: Leases | None, in_turn: TurnHeaders | None
     ) -> None:
+        coverage = self._coverage(lease)
         try:
-            self._finish("results", key, lease, in_turn, results=results)
+            with deferring_losses([held._tenure for held in coverage.enclosing_leases()]):
+                self._finish("results", key, lease, in_turn, results=results)
         except Unknown as doubt:
             self._in_doubt[doubt.idempotency_key] = results
             raise
@@ -361,10 +377,11 @@ class Claim(ClaimGrant, Waitable):
                 # This value cannot be computed again.
                 is_outdated = result.get("read_version", conflict.version) != conflict.version
                 if is_outdated and result["key"] == conflict.problem.get("key"):
-                    refusal = changed(result["key"], conflict)
+                    refusal = coverage.refusal(result["key"], conflict)
                     note_refusal(lease, refusal)
                     raise refusal from None
             raise
+        note_results(results, coverage)
 
     def spend(self, amount: int) -> None:
         """States a cost, in the function of `work`. Its budget is charged their sum, even beyond the reservation."""
@@ -421,6 +438,7 @@ class Claim(ClaimGrant, Waitable):
         tenure.hold_until, tenure.due = now() + self._max_hold, now() + self._ms / 4000
         self._block, self._loss_seen = Block(self), False
         self.renew = True
+        self._scope = enclosing.enter([self])
         return self
 
     def __exit__(
@@ -450,9 +468,14 @@ class Claim(ClaimGrant, Waitable):
                     self._fail_block(error)
         finally:
             self._block = None
+            cast(enclosing.Scope, self._scope).end()
             self._end("released")
         if not failed and self.lost_reason not in VOLUNTARY:
             raise self._lost(self.lost_reason or "released") from error
+
+    def _is_given_up(self) -> bool:
+        """A claim that its worker has given back still fences a function that runs on."""
+        return self._decided and self._tenure.reason == "released"
 
     def _fail_block(self, error: BaseException | None, is_permanent: bool = False) -> None:
         """Tries once to give the task back. Otherwise the claim expires, and the error of the work says more."""
@@ -497,7 +520,7 @@ class Claim(ClaimGrant, Waitable):
             self._spending.settle()
         was_decided, self._decided, self._tried_to_decide = self._decided, True, True
         # Renewal goes on meanwhile. A heartbeat that follows this request is refused, which is not a loss.
-        with self._writing():
+        with deferring_losses([self._tenure]):
             try:
                 self._say(what, key, lease, in_turn, **more)
             except (Rejected, Conflict, LeaseLost, NoQuorum) as refusal:

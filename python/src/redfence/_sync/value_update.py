@@ -18,14 +18,11 @@ from .._memory.fencing import Leases, each, has_lock, lock_name
 from ..errors import Conflict, LeaseLost, RedfenceError, Rejected, StaleClaim, Unknown
 from .key_locks import PriorityWait, update_lock
 from .leases import Lease
-from .transport import TurnHeaders, path
+from .transport import TurnHeaders
 from .updating import Update
 from .values import Values, VersionedValue
 
 T = TypeVar("T")
-
-# No key reaches this version, so a write that expects it changes nothing.
-_UNREACHABLE = 2**63 - 1
 
 # How long the server repeats its refusal of a request with an idempotency key, in seconds.
 REFUSAL_TTL = 600.0
@@ -53,6 +50,8 @@ class ValueUpdate(Update[T]):
         # A fill writes nothing if the value exists.
         self.reserves = not self.only_if_missing
         self._value: T | None = None
+        self.version = 0
+        """For `get_or_fill`, the version of the result."""
         self._request: tuple[str, dict[str, Any]] | None = None
         # The version at which the server refuses this idempotency key without a lease, and since when.
         self._barred: int | None = None
@@ -74,10 +73,11 @@ class ValueUpdate(Update[T]):
         if not (self.only_if_missing and item.exists):
             return False
         self._value = item.value
+        self.version = item.version
         return True
 
     def recall(self) -> bool:
-        if self.idempotency_key is None or not self._is_used(self.idempotency_key):
+        if self.idempotency_key is None or not self.values._is_used(self.key, self.idempotency_key, self.lease):
             return False
         self._value = (self.values._read(self.key, {}, self.lease)).value
         return True
@@ -138,7 +138,9 @@ class ValueUpdate(Update[T]):
         assert self._request is not None
         target, body = self._request
         try:
-            self.values._change("PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body)
+            self.version = self.values._change(
+                "PUT", self.key, target, expected, leases, self.idempotency_key, in_turn, **body
+            )
         except Rejected as error:
             if not _outcomes.is_reuse(error):
                 raise
@@ -173,17 +175,3 @@ class ValueUpdate(Update[T]):
         for held in self.values._transport.heartbeats.get().tenures.copy():
             if held.resource == name and held.in_generator is False and held.worker() is current_worker():
                 raise Rejected(f"the caller already holds the lock on {name!r} and would wait for itself; pass lease=")
-
-    def _is_used(self, idempotency_key: str) -> bool:
-        """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
-        headers = {"if-match": f'"{_UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
-        try:
-            self.values._transport.call_again(
-                "DELETE", path("memory", self.key), headers=headers, leases=self.lease, read_only=True
-            )
-        except Conflict:
-            return False
-        except Rejected as error:
-            if not _outcomes.is_reuse(error):
-                raise
-        return True

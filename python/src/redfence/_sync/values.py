@@ -11,13 +11,16 @@ from typing import Any, Generic, TypeVar
 
 from .. import _outcomes
 from .._entries import Embedding, attributes
-from .._leases.read_versions import changed
-from .._memory.fencing import Leases, claims, read_versions, under
-from ..errors import Conflict, NotJSON, Rejected, from_blob, to_blob
+from .._memory.coverage import Coverage
+from .._memory.fencing import Leases, under
+from ..errors import Conflict, LeaseLost, NotJSON, Rejected, from_blob, to_blob
 from .client_like import ClientLike
 from .transport import Transport, TurnHeaders, path
 
 T = TypeVar("T")
+
+# No key reaches this version, so a write that expects it changes nothing.
+UNREACHABLE = 2**63 - 1
 
 
 @dataclass(frozen=True)
@@ -32,20 +35,38 @@ class VersionedValue(Generic[T]):
 class Values(Generic[T]):
     """The values of one client, in one encoding."""
 
-    def __init__(self, client: ClientLike, load: Callable[[bytes], T], dump: Callable[[T], bytes]) -> None:
+    def __init__(
+        self, client: ClientLike, load: Callable[[bytes], T], dump: Callable[[T], bytes], is_enclosed: bool = True
+    ) -> None:
         self._client = client
         self._transport: Transport = client.transport
         self._load = load
         self._dump = dump
+        self._server = client.transport.endpoint.identity if is_enclosed else None
+
+    def _coverage(self, leases: Leases | None) -> Coverage:
+        return Coverage(self._server, leases)
 
     def _read(
-        self, key: str, headers: dict[str, str], leases: Leases | None, refresh_ttl: bool = False
+        self,
+        key: str,
+        headers: dict[str, str],
+        leases: Leases | None,
+        refresh_ttl: bool = False,
+        is_plain: bool = False,
     ) -> VersionedValue[T]:
+        """It is remembered if it is sent under a lease of the program, or `is_plain`."""
         target = f"{path('entries', key)}?refresh_ttl=true" if refresh_ttl else path("memory", key)
-        sent_under = leases if "redfence-lease" in headers else None
+        coverage = self._coverage(leases)
+        is_remembered = is_plain or (coverage.names_lease and "redfence-lease" in headers)
 
         def unanswered() -> None:
-            read_versions(sent_under).lock.note_unanswered(key)
+            if is_remembered:
+                coverage.note_unanswered(key)
+
+        def note(version: int) -> None:
+            if is_remembered:
+                coverage.note_read(key, version)
 
         try:
             answer = self._transport.call_again(
@@ -55,7 +76,7 @@ class Values(Generic[T]):
             if error.problem.get("code") != "missing":
                 raise
             version = int(error.problem["version"])
-            self._note_read(key, version, sent_under)
+            note(version)
             return VersionedValue(None, version, exists=False)
         if refresh_ttl:
             entry = answer.json()
@@ -64,15 +85,8 @@ class Values(Generic[T]):
         else:
             content = answer.content
             version = int(answer.headers["etag"].removeprefix("W/").strip('"'))
-        self._note_read(key, version, sent_under)
+        note(version)
         return VersionedValue(self._decode(key, content), version)
-
-    def _note_read(self, key: str, version: int, leases: Leases | None) -> None:
-        if leases is None:
-            return
-        read_versions(leases).note_read(key, version)
-        for claim in claims(leases)[:1]:
-            claim._drafts.note_read(self._transport.endpoint.label, key)
 
     def _decode(self, key: str, content: bytes) -> T:
         try:
@@ -101,21 +115,50 @@ class Values(Generic[T]):
         **body: Any,
     ) -> int:
         mutation = _outcomes.write(idempotency_key, expected)
-        seen = read_versions(lease)
-        read_version = seen.required(key) if expected is None else None
-        with under(lease, writing=True) as headers:
-            if expected is not None:
-                headers["if-match"] = f'"{expected}"'
-            if read_version is not None:
-                headers["redfence-read-version"] = str(read_version)
+        coverage = self._coverage(lease)
+
+        def send(headers: dict[str, str], leases: Leases | None) -> int:
+            answer = self._transport.call_again(
+                method, target, mutation=mutation, leases=leases, headers=headers, in_turn=in_turn, **body
+            )
+            return int(answer.json()["version"])
+
+        if expected is not None:
+            with under(lease, writing=True) as headers:
+                version = send({**headers, "if-match": f'"{expected}"'}, lease)
+            coverage.note_write(key, version, expected if coverage.names_lease else None)
+            return version
+        self._check_locks(coverage, key, idempotency_key)
+        carried = coverage.carried(key)
+        read_version = coverage.read_version(key)
+        stated = coverage.stated_version(key)
+        with under(carried, writing=True, enclosing=coverage.enclosing_leases()) as headers:
+            if stated is not None:
+                headers["redfence-read-version"] = str(stated)
             try:
-                answer = self._transport.call_again(
-                    method, target, mutation=mutation, leases=lease, headers=headers, in_turn=in_turn, **body
-                )
+                version = send(headers, carried + coverage.watched())
             except Conflict as conflict:
-                if read_version is None:
-                    raise
-                raise changed(key, conflict) from None
-        version = int(answer.json()["version"])
-        seen.note_write(key, version)
+                raise coverage.refusal(key, conflict) from None
+        coverage.note_write(key, version, read_version)
         return version
+
+    def _check_locks(self, coverage: Coverage, key: str, idempotency_key: str | None) -> None:
+        try:
+            coverage.check_locks(f"{key!r} was not written")
+        except LeaseLost:
+            # The repetition of an applied write is no new one, and only learns its result.
+            if idempotency_key is None or not self._is_used(key, idempotency_key, None):
+                raise
+
+    def _is_used(self, key: str, idempotency_key: str, leases: Leases | None) -> bool:
+        """Whether a write of the key was applied under this idempotency key. A refusal does not use it up."""
+        headers = {"if-match": f'"{UNREACHABLE}"', "idempotency-key": _outcomes.checked(idempotency_key)}
+        target = path("memory", key)
+        try:
+            self._transport.call_again("DELETE", target, headers=headers, leases=leases, read_only=True)
+        except Conflict:
+            return False
+        except Rejected as error:
+            if not _outcomes.is_reuse(error):
+                raise
+        return True

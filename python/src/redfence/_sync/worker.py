@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from .._deadline import now
 from .._http.wait_checks import WaitEnded
+from .._leases import enclosing
 from .._tasks.backoff import Backoff
 from ..errors import Exceeded, RedfenceError, StaleClaim, _is_transient
 from .attempt import Attempt, Job
@@ -154,6 +155,9 @@ class Worker:
     def _hold(self, claim: Any) -> None:
         with claim:
             try:
+                # Every task's writes would be refused, and use up its attempts.
+                scopes = enclosing.covering(self.tasks.transport.endpoint.identity)
+                enclosing.check_locks(scopes, "the worker in its block has stopped")
                 if self._reserve(claim):
                     Attempt(self.job, claim).run()
             except Exception:

@@ -18,7 +18,7 @@ class AsyncItems:
     """The items in the shared memory of one client."""
 
     def __init__(self, client: AsyncClient, keys: Keys, newest_first: bool) -> None:
-        self._memory = client.memory
+        self._memory = client._unenclosed_memory
         self._keys = keys
         self._newest_first = newest_first
 

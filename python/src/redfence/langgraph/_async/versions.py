@@ -16,7 +16,7 @@ class AsyncVersions:
     """The versions in the shared memory of one client."""
 
     def __init__(self, client: AsyncClient) -> None:
-        self._memory = client.memory
+        self._memory = client._unenclosed_memory
 
     async def note(self, writer: Writer, config: RunnableConfig) -> None:
         """Gives a new writer the current version."""

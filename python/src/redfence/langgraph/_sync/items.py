@@ -20,7 +20,7 @@ class Items:
     """The items in the shared memory of one client."""
 
     def __init__(self, client: Client, keys: Keys, newest_first: bool) -> None:
-        self._memory = client.memory
+        self._memory = client._unenclosed_memory
         self._keys = keys
         self._newest_first = newest_first
 

@@ -18,7 +18,7 @@ class Versions:
     """The versions in the shared memory of one client."""
 
     def __init__(self, client: Client) -> None:
-        self._memory = client.memory
+        self._memory = client._unenclosed_memory
 
     def note(self, writer: Writer, config: RunnableConfig) -> None:
         """Gives a new writer the current version."""
