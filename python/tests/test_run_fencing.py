@@ -52,6 +52,7 @@ def test_the_put_of_a_broken_run_is_refused(command, key, options):
     ("options", "prefix", "is_fenced"),
     [
         ([], "", True),
+        (["--prefix=jobs/"], "", True),
         (["--permits=2"], "", False),
         (["--read"], "", False),
         ([], "unset REDFENCE_NODES; ", False),

@@ -64,8 +64,7 @@ pub(super) fn lock_service(global: &GlobalArgs, locks: &DistributedLock) -> Stri
     addresses.sort_unstable();
     let url = global.backend.as_deref().and_then(parse::postgres_url).unwrap_or_default();
     let database = url.split('?').next().and_then(|url| url.splitn(4, '/').nth(3));
-    serde_json::json!([locks.backend_id().as_str(), addresses, database, locks.qualified_name("")])
-        .to_string()
+    serde_json::json!([locks.backend_id().as_str(), addresses, database, global.namespace]).to_string()
 }
 
 /// The fence for `key`, from the enclosing runs whose lock service this command's own settings name. It is that of the
