@@ -225,12 +225,12 @@ fn overlaps(grants: &[Grant], until: &BTreeMap<Owner, u64>) -> Vec<String> {
     found
 }
 
-/// Runs one seed for every 50 of the main sweep. Odd seeds have breaks. `REDFENCE_SIM_FROM=N
+/// Runs one seed for every 25 of the main sweep. Odd seeds have breaks. `REDFENCE_SIM_FROM=N
 /// REDFENCE_SIM_SEEDS=1` replays one.
 #[test]
 fn a_sweep_finds_nothing_wrong_with_readers_writers_and_several_locks() {
     let from = crate::env_number("REDFENCE_SIM_FROM").unwrap_or(0);
-    let seeds = crate::env_number("REDFENCE_SIM_SEEDS").unwrap_or(crate::DEFAULT_SEEDS).div_ceil(50);
+    let seeds = crate::env_number("REDFENCE_SIM_SEEDS").unwrap_or(crate::DEFAULT_SEEDS).div_ceil(25);
     let mut granted = BTreeMap::new();
     for seed in from..from + seeds {
         let config = RunConfig::new(seed, Strategy::Fenced);

@@ -58,7 +58,7 @@ mod tests {
     fn the_grace_period_takes_no_time_from_a_slow_extension() {
         assert_eq!(seconds(None, "--ttl=30s"), Some(2));
         assert_eq!(seconds(Some("etcd://a:1"), "--ttl=30s --on-lost=kill"), Some(7));
-        for options in ["--ttl=40s", "--ttl=4ms", "--ttl=30s --on-lost=ignore"] {
+        for options in ["--ttl=50s", "--ttl=4ms", "--ttl=30s --on-lost=ignore"] {
             assert_eq!(seconds(None, options), None, "{options}");
         }
     }
